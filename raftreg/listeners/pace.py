@@ -68,3 +68,5 @@ def _acked(transport: asyncio.BaseTransport | None) -> int:
         return int(_ACKED.unpack(found)[0])
     except (OSError, struct.error):  # closed, a Unix socket, or an old kernel
         return 0
+    except AttributeError:  # a closed TLS transport has no socket any more
+        return 0

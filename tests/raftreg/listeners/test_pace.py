@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
-from raftreg.listeners.pace import incoming
+from raftreg import certificates
+from raftreg.listeners.pace import incoming, outgoing
 
 IDLE_S, RATE = 60.0, 1000
 
@@ -62,3 +64,24 @@ def test_a_sender_that_drips_ends_when_its_pauses_exceed_the_limit(loop: Stepped
 
 def test_a_large_first_piece_gives_no_credit_for_a_longer_pause(loop: SteppedLoop) -> None:
     assert transferred(loop, [(0.0, 10_000_000), (IDLE_S + 1, 1)]) == 10_000_000
+
+
+@pytest.mark.parametrize("closes", [1, 2])
+@pytest.mark.parametrize("with_tls", [False, True])
+async def test_an_answer_to_a_client_that_has_gone_is_no_error_of_the_time_limit(
+    tmp_path: Path, with_tls: bool, closes: int
+) -> None:
+    files = certificates.issue(certificates.create_authority("test"), certificates.Subject("a", "peer"), tmp_path)
+    serving, dialling = certificates.server_context(files), certificates.client_context(files)
+    listener = await asyncio.start_server(
+        lambda _reader, writer: writer.close(), "127.0.0.1", 0, ssl=serving if with_tls else None
+    )
+    async with listener:
+        address = listener.sockets[0].getsockname()
+        reader, writer = await asyncio.open_connection(*address, ssl=dialling if with_tls else None)
+        await reader.read()
+        for _ in range(closes):
+            writer.close()
+        await writer.wait_closed()
+    async with outgoing(writer.transport, IDLE_S, RATE):
+        pass

@@ -149,7 +149,9 @@ class Cluster:
 
     def stop(self) -> None:
         """Stop everything, clients before servers, and remove the state file."""
-        for name in (*self.gateways, *self.observers, *self.peers, PROXY):
+        # The voters that were added later are only among the processes.
+        servers = [name for name in self.processes if name != PROXY]
+        for name in dict.fromkeys((*self.gateways, *self.observers, *servers, PROXY)):
             if name in self.processes:
                 self.processes[name].stop()
         if self._links is not None and PROXY not in self.processes:

@@ -73,6 +73,14 @@ def test_a_peer_that_fails_to_start_is_named_with_its_log_and_nothing_is_left_ru
     assert not any(process.running for process in cluster.processes.values())
 
 
+def test_a_voter_that_was_added_stops_with_its_cluster(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(peers=("a",), gateways={})
+    cluster.start()
+    cluster.add_voter("b")
+    cluster.stop()
+    assert {name: process.running for name, process in cluster.processes.items()} == {"a": False, "b": False}
+
+
 def test_cutting_links_of_a_cluster_without_proxy_is_refused(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     with pytest.raises(ClusterError, match="proxied=True"):

@@ -15,6 +15,7 @@ from chaos.simulation.patches import Patches, replaced
 from raftreg.age_clock import AgeClock
 from raftreg.offline import recovery, voter_change
 from raftreg.offline.recovery import begin_epoch_entry
+from raftreg.peer import leadership
 from raftreg.peer.reads import Reads
 from raftreg.peer.registry_time import RegistryTime
 from raftreg.raft import clock, engine
@@ -80,6 +81,8 @@ RULES: dict[str, Callable[[], Patches]] = {
         (Context, "age_us", property(lambda ctx: ctx.time_us)),
         (checker, "CLOCK_OFF_MAX_US", float("inf")),
     ],
+    "stores-appear-complete": lambda: [(recovery, "new_store", contextlib.nullcontext)],
+    "stuck-voters-name-the-way-out": lambda: [(leadership, "why_no_leader", lambda _raft: "none is elected yet")],
     "timeouts-grow-with-commits": lambda: [(Pace, "extra_s", property(lambda _pace: 0.0))],
 }
 

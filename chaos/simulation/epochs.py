@@ -8,20 +8,26 @@ from __future__ import annotations
 
 import contextlib
 import shutil
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from chaos.simulation.checker import Log
+from chaos.simulation.checker import Log, Violation
 from chaos.simulation.processes import RegistryProcess
 from raftreg.backup import create
 from raftreg.offline import recovery, voter_change
+from raftreg.offline.init import InitError
 from raftreg.raft.engine import regular_entry
+from raftreg.storage.errors import StoreError
 from raftreg.storage.store import Store
 from raftreg.stored_peer import Configured
 
 if TYPE_CHECKING:
     from chaos.simulation.schedule import Schedule
 
+# One of so many restores is killed, at one of its first reports of progress: each costs a copy of the disk.
+KILLED_EVERY, KILL_POINTS_MAX = 3, 6
 _BACKUP = "backup"
 _REGULAR = regular_entry(b"")
 
@@ -61,11 +67,39 @@ def restored(schedule: Schedule) -> bool:
     shutil.rmtree(first.directory)
     first.directory.mkdir()
     configured = Configured(first.directory / "raftreg.toml", first.config)
-    now_us = schedule.world.wall_us()
-    recovery.from_backup(configured, file, epoch=schedule.next_epoch(), id_floor=None, now_us=now_us)
+    restore = partial(
+        recovery.from_backup, configured, file, epoch=schedule.next_epoch(), id_floor=None, now_us=schedule.world.wall_us()
+    )  # fmt: skip
+    if schedule.world.steps % KILLED_EVERY:
+        restore()
+    else:
+        _kill_and_repeat(schedule, first.directory, restore)
     _grow(schedule, first, from_backup=True)
     schedule.world.note(f"a new epoch begins with a backup at {first.name}")
     return True
+
+
+def _kill_and_repeat(schedule: Schedule, directory: Path, command: Callable[..., object]) -> None:
+    """Kill a command at one of its reports of progress, and run it again.
+
+    A killed process doesn't clean up. So the command runs to its end, and the disk is put back to what it held then.
+    """
+    disks: list[Path] = []
+
+    def copy_disk(_done: int, _total: int) -> None:
+        if len(disks) < KILL_POINTS_MAX:
+            disks.append(shutil.copytree(directory, directory.with_name(f"killed-{len(disks)}")))
+
+    command(progress=copy_disk)
+    shutil.rmtree(directory)
+    disks.pop(schedule.random.randrange(len(disks))).rename(directory)
+    for disk in disks:
+        shutil.rmtree(disk)
+    schedule.world.note(f"a command for {directory.name} is killed, and repeated")
+    try:
+        command()
+    except (InitError, StoreError) as error:
+        raise Violation(f"a command that was killed can't be repeated: {error}") from error
 
 
 def _back_up(schedule: Schedule, source: RegistryProcess, file: Path) -> None:

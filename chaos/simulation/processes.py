@@ -276,6 +276,11 @@ class RegistryProcess(Process):
         known = self._durable_positions.get(other)
         return (-1, -1) if known is None else known[:2]
 
+    def errors(self) -> list[str]:
+        """What the status of the running peer shows under `errors`."""
+        with self.world.inside(self):
+            return list(self.running.status()["errors"])
+
     def state(self) -> View:
         return self.running.store.view()
 

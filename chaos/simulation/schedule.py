@@ -10,6 +10,7 @@ import random
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import NoReturn, TypeVar
 
@@ -54,6 +55,8 @@ FAULT_RATES = (0.01, 0.02, 0.04)
 SMALL_BATCH_BYTES = 1024  # a few entries, so that a repeated transmission is split
 SLOW_OBSERVERS_BYTES_PER_S = 5000  # so little that observers lag for much of a schedule
 MENDS_PER_FAULT = (1, 2, 4)
+# One of so many schedules ends with a registry that can't go on. Its voters must name this command.
+DISKS_LOST_EVERY, WAY_OUT = 10, "raftreg recover"
 
 
 @dataclass(frozen=True)
@@ -171,6 +174,8 @@ class Schedule:
             self._work_in_peace()
             self._converge()
             self._check_final_state()
+            if outcome.seed % DISKS_LOST_EVERY == 0 and VOTER_CHANGE not in self.mix.kinds:
+                self._lose_most_disks()
         except Violation as violation:
             outcome.violation = str(violation)
             outcome.trace = self.world.trace_lines()
@@ -468,6 +473,22 @@ class Schedule:
         for gateway in self.gateways:
             gateway.check_final_state(view, owners)
         self.outcome.installs = sum(peer.installs for peer in self.world.peers)
+
+    def _lose_most_disks(self) -> None:
+        """Replace the disks of a majority at once. No leader may be elected, and every voter must name the way out."""
+        voters = self.world.voters
+        for voter in voters:
+            voter.crash()
+        for voter in self.random.sample(voters, len(voters) // 2 + 1):
+            self.replace(voter, partial(voter.wipe, recovering=True))
+        self.world.note("most voters get an empty disk and rejoin")
+
+        def name_the_way_out() -> bool:
+            if self.world.leaders():
+                raise Violation("a leader was elected although most voters have lost their disks")
+            return all(voter.alive and WAY_OUT in " ".join(voter.errors()) for voter in voters)
+
+        self._until(name_the_way_out, f"name `{WAY_OUT}`")
 
     @property
     def workers(self) -> list[Caller]:

@@ -32,6 +32,17 @@ MISSED_BY = {
     "keys-outlive-clock-jumps": (22, 3),
     "timeouts-grow-with-commits": (91, 5),
     "grown-sets-elect-a-leader": (0, 5),
+    "stuck-voters-name-the-way-out": (0, 3),
+    "stores-appear-complete": (0, 3),
+    "epochs-have-numbers-of-their-own": (0, 3),
+    "ages-count-suspensions": (0, 3),
+}
+# Rules that matter only under faults which few seeds draw together.
+RESTORES = ("--faults", "restored", "crash", "lost-request")
+ONLY_UNDER = {
+    "stores-appear-complete": RESTORES,
+    "epochs-have-numbers-of-their-own": RESTORES,
+    "ages-count-suspensions": ("--faults", "suspension", "partition", "lost-request"),
 }
 
 
@@ -103,11 +114,12 @@ def test_a_violation_is_reported_with_its_last_events_and_the_command_that_repea
 @pytest.mark.parametrize(("rule", "found_by"), MISSED_BY.items())
 def test_without_a_rule_a_schedule_ends_in_a_violation(tmp_path: Path, rule: str, found_by: tuple[int, int]) -> None:
     seed, voters = found_by
-    done = simulate(tmp_path, "--seeds", SEARCHED, "--base", seed, "--peers", voters, "--without", rule)
+    cluster = ("--peers", voters, *ONLY_UNDER.get(rule, ()))
+    done = simulate(tmp_path, "--seeds", SEARCHED, "--base", seed, *cluster, "--without", rule)
     assert done.stdout.splitlines()[-1].endswith("needed to find a violation: PASS"), done.stdout
     found = re.search(r"make sim SEEDS=1 BASE=(\d+)", done.stdout)
     assert found is not None
-    assert simulate(tmp_path, "--seeds", 1, "--base", found[1], "--peers", voters).returncode == 0
+    assert simulate(tmp_path, "--seeds", 1, "--base", found[1], *cluster).returncode == 0
 
 
 @pytest.mark.slow

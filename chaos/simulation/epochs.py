@@ -67,9 +67,8 @@ def restored(schedule: Schedule) -> bool:
     shutil.rmtree(first.directory)
     first.directory.mkdir()
     configured = Configured(first.directory / "raftreg.toml", first.config)
-    restore = partial(
-        recovery.from_backup, configured, file, epoch=schedule.next_epoch(), id_floor=None, now_us=schedule.world.wall_us()
-    )  # fmt: skip
+    epoch, now_us = schedule.next_epoch(), schedule.world.wall_us()
+    restore = partial(recovery.from_backup, configured, file, epoch=epoch, id_floor=None, now_us=now_us)
     if schedule.world.steps % KILLED_EVERY:
         restore()
     else:

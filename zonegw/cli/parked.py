@@ -111,8 +111,16 @@ def _started(job: dict[str, Any]) -> str:
     parked = dict(job["parked"])
     count = parked.pop(job["code"], 0)
     text = f"nothing is parked for {job['code']}"
-    if count:
-        text = f"retrying {count} writes in the background: `zonegw queue stats` shows the progress"
+    if count and job["code"] == "uuid_taken":
+        text = (
+            f"{count} creates stay parked as long as other images have their UUIDs: use `zonegw parked retry POSITION "
+            "--new-uuid` for each"
+        )
+    elif count:
+        text = (
+            f"retrying {count} writes in the background: `zonegw queue stats` shows the progress, and `zonegw parked "
+            "list` afterwards what could not be retried"
+        )
     if parked:
         others = ", ".join(f"{code} ({number})" for code, number in sorted(parked.items()))
         text += f"\nparked for other reasons: {others}. Choose them with --reason CODE, after `zonegw parked list`"

@@ -14,6 +14,7 @@ from tests.harness.parked import lost_chain, operator, places, retry
 from tests.harness.registry import Registry, registry
 from tests.harness.restoring import in_epoch, restorable, zone_of
 from tests.zonegw.sync.test_drainer import hold
+from zonegw.cli import main as cli
 from zonegw.database.store import u64
 
 
@@ -62,7 +63,7 @@ async def test_writes_of_others_never_follow_a_parked_create_with_the_same_uuid(
 
 
 async def test_no_part_of_a_long_chain_reaches_another_image_with_the_same_uuid(
-    cluster: Registry, client: Client, tmp_path: Path
+    cluster: Registry, client: Client, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The registry refuses its create again."""
     uuid, small = str(uuid4()), {"park_batch_max": 3}
@@ -82,7 +83,9 @@ async def test_no_part_of_a_long_chain_reaches_another_image_with_the_same_uuid(
             assert [behind for _, behind in places(zone)] == [None] + [first] * 7
             other = await client.get_image(uuid)
             assert (other["name"], other["status"]) == ("theirs", "queued")
-            zone.gateway.retries.retry_all("uuid_taken")
+            retry_all = ["retry", "--all", "--reason", "uuid_taken", "--config", str(tmp_path / "fra" / "zonegw.toml")]
+            assert await asyncio.to_thread(cli.main, ["parked", *retry_all]) == 0
+            assert "1 creates stay parked" in capsys.readouterr().out
             await until(lambda: zone.gateway.retries.under_way() is None, "the end of the retries")
 
 

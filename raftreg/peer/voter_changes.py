@@ -183,7 +183,7 @@ class VoterChanges:
 
     def _check_free(self, name: str, raft: str, api: str) -> None:
         for other, status in self.members().items():
-            if other != name and (raft == status["raft"] or api == status["api"]):
+            if other != name and _listeners(raft, api) & _listeners(status["raft"], status["api"]):
                 raise errors.Conflict(f"{other} has that address already; give {name} addresses of its own")
 
     def _check_quorum(self, wanted: Membership, promoted: str | None = None, away: str | None = None) -> None:
@@ -243,6 +243,11 @@ class VoterChanges:
                 done.set_exception(errors.OutcomeUnknown("leadership was lost during the change; repeat the command"))
 
 
+def _listeners(raft: str, api: str) -> set[str]:
+    """The two addresses of a peer, both as HOST:PORT."""
+    return {raft, api.partition("://")[2]}
+
+
 def _check_addresses(raft: str, api: str) -> None:
     scheme, _, address = api.partition("://")
     try:
@@ -252,3 +257,5 @@ def _check_addresses(raft: str, api: str) -> None:
         raise errors.BadRequest(f"raft must be HOST:PORT and api https://HOST:PORT: {error}") from None
     if scheme not in ("https", "http"):
         raise errors.BadRequest(f"api must be https://HOST:PORT, not {api[:80]!r}")
+    if address == raft:
+        raise errors.BadRequest(f"raft and api are both {raft[:80]!r}; give each a port of its own")

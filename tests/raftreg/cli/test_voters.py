@@ -162,6 +162,8 @@ def test_changes_that_are_not_possible_are_refused_before_anything_happens(
         free = addresses()
         for arguments, reason in (
             (("add", "b", "--raft", taken, "--api", "127.0.0.1:1"), "a has that address already"),
+            (("add", "b", "--raft", "127.0.0.1:1", "--api", taken), "a has that address already"),
+            (("add", "b", "--raft", "127.0.0.1:1", "--api", "127.0.0.1:1"), "give each a port of its own"),
             (("add", "b", "--raft", "nowhere", "--api", "127.0.0.1:1"), "HOST:PORT"),
             (("add", "b c", *free), "letters, digits"),
             (("remove", "a"), "a is the only voter; add another one first"),

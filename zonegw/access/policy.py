@@ -1,7 +1,7 @@
 """What a client may do: Glance's policy, with its rule language, evaluated by oslo.policy.
 
-`visibility` is checked first: a client that may not see an image gets 404 whatever the policy allows. Rules may use
-`%(project_id)s`, `%(member_id)s` and any attribute or property of the image.
+`visibility` is checked first: a client that may not see an image gets 404 whatever the policy allows. Changes need
+`ownership` too. Rules may use `%(project_id)s`, `%(member_id)s` and any attribute or property of the image.
 """
 
 import logging

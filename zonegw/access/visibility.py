@@ -1,4 +1,4 @@
-"""Which images an identity may see. What it may do with them is decided by `policy`."""
+"""Which images an identity may see. What it may do with them is decided by `policy` and `ownership`."""
 
 from zonegw.access.identity import Identity
 from zonegw.records import Access, MemberStatus

@@ -11,6 +11,7 @@ from uuid import UUID, uuid4
 
 from zonegw.access import visibility
 from zonegw.access.identity import Identity
+from zonegw.access.ownership import require_owner
 from zonegw.access.policy import Policy
 from zonegw.access.property_protection import PropertyProtections
 from zonegw.config.limits import Limits
@@ -396,6 +397,7 @@ class Images:
         Conflict, Degraded."""
         image = self.find(txn, who, uuid)
         self.policy.require(action, who, image)
+        require_owner(action, who, image)
         self._check_own_create(txn, image)
         if image["home_zone"] != self.zone and not self._registry.available():
             home = f"zone {image['home_zone']}" if image["home_zone"] else "the registry"

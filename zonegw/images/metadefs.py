@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
 from zonegw.access.identity import Identity
+from zonegw.access.ownership import require_owner
 from zonegw.access.policy import Policy
 from zonegw.config.limits import Limits
 from zonegw.database import metadefs
@@ -92,25 +93,33 @@ class Metadefs:
     # Writes.
 
     async def create(self, who: Identity, namespace: str, definition: Document) -> Metadef:
-        """Raises Conflict if the namespace exists."""
+        """Raises Forbidden, and Conflict if the namespace exists."""
         self.policy.require("add_metadef_namespace", who)
-        return await self._write(namespace, None, {"owner": who.project, "visibility": "private", **definition})
+        definition = {"owner": who.project, "visibility": "private", **definition}
+        _check_new_owner(who, definition)
+        return await self._write(namespace, None, definition)
 
     async def change(self, who: Identity, namespace: str, action: str, edit: Edit) -> Metadef:
         """Change a namespace as `edit` does; returns the new one. Raises NotFound, Forbidden, what `edit` raises."""
         for _ in range(ATTEMPTS_MAX):
-            before = self._allowed(who, namespace, await self._latest(namespace), (action,))
+            before = await self._writable(who, namespace, action)
             definition = copy.deepcopy(before["definition"])
             edit(definition)
+            _check_new_owner(who, definition)
             with contextlib.suppress(Overtaken):
                 return await self._write(namespace, before, definition)
         raise Conflict(f"Others are changing namespace {namespace}: try again")
 
     async def delete(self, who: Identity, namespace: str) -> None:
         """Delete a namespace with all that is in it. Raises NotFound, Forbidden."""
-        before = self._allowed(who, namespace, await self._latest(namespace), ("delete_metadef_namespace",))
+        before = await self._writable(who, namespace, "delete_metadef_namespace")
         check_unprotected(before["definition"])
         await self._write(namespace, before, None)
+
+    async def _writable(self, who: Identity, namespace: str, action: str) -> Metadef:
+        metadef = self._allowed(who, namespace, await self._latest(namespace), (action,))
+        require_owner(action, who, _access(metadef), "namespace")
+        return metadef
 
     async def _latest(self, namespace: str) -> Metadef | None:
         """The namespace as the registry has it."""
@@ -149,6 +158,11 @@ class Metadefs:
 
 class Overtaken(Conflict):
     """Another client has changed the namespace first."""
+
+
+def _check_new_owner(who: Identity, definition: Document) -> None:
+    if definition.get("owner") != who.project and not who.is_admin:
+        raise Forbidden("Only administrators can give a namespace to another project")
 
 
 def _access(metadef: Metadef) -> Access:

@@ -1,8 +1,8 @@
 """Property protections: which roles may create, read, update and delete custom properties, by patterns of names.
 
-The first pattern that matches a name decides. A name that no pattern matches is closed to all roles; end the list with
-".*" to open the rest. Without any pattern all properties are open. In a list of roles "@" means every role and "!"
-none.
+The first pattern that matches a name decides. As in Glance, it may match anywhere in the name: "^" and "$" anchor it.
+A name that no pattern matches is closed to all roles; end the list with ".*" to open the rest. Without any pattern all
+properties are open. In a list of roles "@" means every role and "!" none.
 """
 
 import re
@@ -35,7 +35,7 @@ class PropertyProtections:
         """Whether `who` may do `operation`, one of OPERATIONS, on the property `name`."""
         if not self._protections:
             return True
-        found = next((one for one in self._protections if one.pattern.fullmatch(name)), None)
+        found = next((one for one in self._protections if one.pattern.search(name)), None)
         if found is None:
             return False
         return _has(who, found.roles[operation])

@@ -49,7 +49,8 @@ class KeystoneAuth:
     service_type: Text = "image"
     """Type of this service in the access rules of application credentials."""
     service_token_roles: tuple[Text, ...] = ("service",)
-    """Roles that the sender of an X-Service-Token must have one of. Its user's token may then have expired."""
+    """Roles that the sender of an X-Service-Token must have one of. Its user's token may then have expired, and its
+    roles count for property protections."""
     token_cache_max_s: Annotated[
         float, Meta(gt=0, le=CACHE_MAX_S, description=f"a number above 0 and at most {CACHE_MAX_S}")
     ] = CACHE_MAX_S

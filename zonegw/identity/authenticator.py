@@ -134,7 +134,7 @@ class KeystoneTokens:
         rules = known.seen["access_rules"]
         if rules is not None and not by_service and not self._permits(rules, shown):
             raise Unauthenticated("the access rules of the application credential don't permit this request")
-        if not service_roles:
+        if not by_service:
             return known.client
         return replace(known.client, identity=replace(known.client.identity, service_roles=service_roles))
 

@@ -163,6 +163,22 @@ def test_the_first_matching_pattern_decides_and_an_unmatched_property_is_closed(
     assert rules.readable(OWNER, {"x_secret": "1", "x_open": "2", "y": "3"}) == {"x_open": "2"}
 
 
+@pytest.mark.parametrize(
+    ("pattern", "protected"),
+    [
+        ("billing", {"billing", "billing_code", "x_billing", "x\nbilling"}),
+        ("^billing", {"billing", "billing_code"}),
+        ("billing$", {"billing", "x_billing", "x\nbilling"}),
+        ("^billing$", {"billing"}),
+    ],
+)
+def test_a_pattern_matches_anywhere_in_a_name_unless_it_is_anchored(pattern: str, protected: set[str]) -> None:
+    rules = protections((pattern, {}), (".*", {operation: ["@"] for operation in OPERATIONS}))
+    names = ("billing", "billing_code", "x_billing", "x\nbilling", "other")
+    for operation in OPERATIONS:
+        assert {name for name in names if not rules.allows(operation, OWNER, name)} == protected
+
+
 def test_writing_is_a_creation_or_an_update_and_each_has_its_roles() -> None:
     rules = protections(("billing", {"create": ["admin"], "update": ["member"], "delete": ["admin"], "read": ["@"]}))
     assert rules.refused(OWNER, (), ["billing"], ()) == "billing"

@@ -153,3 +153,11 @@ async def test_property_protections_know_the_roles_of_services_and_of_any_case(t
             return await status(zone, token, service, method="POST", json={"vendor_x": "1"})
 
         assert [await create("vendor"), await create("member"), await create("member", "nova")] == [201, 403, 201]
+
+
+async def test_a_second_token_adds_its_roles_only_if_it_is_that_of_a_service(tmp_path: Path) -> None:
+    keystone = Keystone()
+    keystone.tokens |= {"vendor": ["member", "ImageVendor"], "member": ["member"], "nova": ["service"]}
+    async with serving(tmp_path, keystone, VENDORS) as zone:
+        for second, wanted in (("vendor", 403), ("nova", 201)):
+            assert await status(zone, "member", second, method="POST", json={"vendor_x": "1"}) == wanted

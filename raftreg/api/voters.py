@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
+from hashlib import sha256
 from typing import Any, Protocol
 
 from aiohttp import web
@@ -12,6 +14,8 @@ from raftreg.api.context import Context
 from raftreg.protocol import wire
 
 _PATH = f"{wire.PREFIX}/voters"
+# Changes whose idempotency keys are remembered. Operators make a few in a day.
+_KEYS_MAX = 1024
 
 
 class AddBody(Body):
@@ -52,6 +56,7 @@ class Voters:
 
     def __init__(self, context: Context, changes: Changes) -> None:
         self._context, self._changes = context, changes
+        self._done: deque[bytes] = deque(maxlen=_KEYS_MAX)
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -69,8 +74,7 @@ class Voters:
     async def add(self, request: web.Request) -> web.Response:
         """Add a learner, which gets the log and doesn't vote yet; {"incarnation", "voters"}. For operators."""
         body = await self._context.body(request, AddBody)
-        await self._context.leadership.known()
-        await self._changes.add(body.name, body.raft, body.api)
+        await self._once(request, self._changes.add, body.name, body.raft, body.api)
         answer = {"incarnation": self._changes.incarnation(body.name), "voters": self._changes.members()}
         return self._context.answer(request, answer)
 
@@ -90,6 +94,20 @@ class Voters:
     async def _changed(
         self, request: web.Request, change: Callable[..., Awaitable[None]], *arguments: str
     ) -> web.Response:
-        await self._context.leadership.known()
-        await change(request.match_info["voter"], *arguments)
+        await self._once(request, change, request.match_info["voter"], *arguments)
         return await self.list(request)
+
+    async def _once(self, request: web.Request, change: Callable[..., Awaitable[None]], *arguments: str) -> None:
+        """Make a change, unless this peer has made it under the same idempotency key: that would undo later changes.
+
+        Changes of the voters are no commands, so their keys are in memory only. A delayed request still finds its key,
+        since no peer forwards it. The key's age is not checked: voters must be replaceable while clocks are wrong.
+        """
+        await self._context.leadership.known()
+        key, caller = request.headers.get(wire.HEADER_KEY), str(self._context.caller(request).subject)
+        name = sha256(ascii((caller, key, request.method, request.path, arguments)).encode()).digest()
+        if name in self._done:
+            return
+        await change(*arguments)
+        if key is not None:
+            self._done.append(name)

@@ -67,7 +67,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     except WrongUsage as error:
         return _fail(str(error), WRONG_USAGE)
     except errors.RegistryError as error:
-        return _refused(error)
+        return _refused(error, takes_key="key" in arguments)
     except KeyboardInterrupt:
         return FAILED
 
@@ -77,13 +77,13 @@ def _fail(message: str, status: int = FAILED) -> int:
     return status
 
 
-def _refused(error: errors.RegistryError) -> int:
+def _refused(error: errors.RegistryError, *, takes_key: bool) -> int:
     message = f"{error.message} [{error.code}]"
     if isinstance(error, errors.Unreachable):
         message += "; if the registry's peers have other addresses now, name one with --endpoint"
     if error.definite:
         return _fail(message, CURSOR_GONE if isinstance(error, errors.Gone) else FAILED)
-    key = error.details.get("key")
+    key = error.details.get("key") if takes_key else None
     return _fail(f"{message}; repeat it with --key {key}" if key else message, OUTCOME_UNKNOWN)
 
 

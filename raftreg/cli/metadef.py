@@ -12,6 +12,7 @@ from raftreg.cli.connection import (
     Commands,
     WrongUsage,
     add_command,
+    add_key,
     add_noun,
     ask,
     print_json,
@@ -50,6 +51,7 @@ def add(commands: Commands) -> None:
     showing.add_argument("namespace", metavar="NAMESPACE")
     deleting = add_command(verbs, "delete", "delete a namespace with all that is in it", _delete)
     deleting.add_argument("namespace", metavar="NAMESPACE")
+    add_key(deleting)
 
 
 def _list(arguments: argparse.Namespace) -> int:
@@ -77,7 +79,7 @@ def _show(arguments: argparse.Namespace) -> int:
 
 
 def _delete(arguments: argparse.Namespace) -> int:
-    result = ask(arguments, lambda client: client.set_metadef(arguments.namespace, None))
+    result = ask(arguments, lambda client: client.set_metadef(arguments.namespace, None, key=arguments.key))
     if arguments.json:
         print_json(result)
     else:

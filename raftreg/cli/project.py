@@ -9,6 +9,7 @@ from raftreg.cli.connection import (
     Commands,
     WrongUsage,
     add_command,
+    add_key,
     add_noun,
     ask,
     count,
@@ -47,6 +48,7 @@ def add(commands: Commands) -> None:
     setting.add_argument("project", metavar="PROJECT")
     setting.add_argument("--images", type=_limit, metavar="N", help=f"the most images, or {_NO_LIMIT}")
     setting.add_argument("--bytes", type=_limit, metavar="N", help=f"the most bytes of all copies, or {_NO_LIMIT}")
+    add_key(setting)
 
 
 def _limit(text: str) -> int | str:
@@ -85,6 +87,7 @@ async def _changed(client: Client, arguments: argparse.Namespace) -> Project:
         arguments.project,
         images_max=_chosen(arguments.images, before["images_max"]),
         bytes_max=_chosen(arguments.bytes, before["bytes_max"]),
+        key=arguments.key,
     )
 
 

@@ -9,6 +9,7 @@ from raftreg.cli.connection import (
     DONE,
     Commands,
     add_command,
+    add_key,
     add_noun,
     ask,
     moment,
@@ -44,6 +45,7 @@ def add(commands: Commands) -> None:
     adding.add_argument(
         "--capability", action="append", default=[], type=pair, metavar="NAME=VALUE", help="may be repeated"
     )
+    add_key(adding)
 
 
 def _list(arguments: argparse.Namespace) -> int:
@@ -63,7 +65,9 @@ def _add(arguments: argparse.Namespace) -> int:
     endpoint, capabilities = arguments.zone_endpoint, dict(arguments.capability) or None
     zone = ask(
         arguments,
-        lambda client: client.register_zone(arguments.zone, endpoint=endpoint, capabilities=capabilities),
+        lambda client: client.register_zone(
+            arguments.zone, endpoint=endpoint, capabilities=capabilities, key=arguments.key
+        ),
     )
     return _print(arguments, zone)
 

@@ -201,17 +201,28 @@ class Client(FeedRequests):
         return found
 
     async def register_zone(
-        self, zone: str, *, endpoint: str | None = None, capabilities: Mapping[str, Capability] | None = None
+        self,
+        zone: str,
+        *,
+        endpoint: str | None = None,
+        capabilities: Mapping[str, Capability] | None = None,
+        key: str | None = None,
     ) -> Zone:
         """Register a zone, or change the values that are not None."""
         body = {"endpoint": endpoint, "capabilities": capabilities}
-        answer = await self.request("PUT", _path("zones", zone), body=body)
+        replaces_nothing = endpoint is None and capabilities is None
+        answer = await self.request("PUT", _path("zones", zone), body=body, key=key, safe=replaces_nothing or None)
         found: Zone = answer["zone"]
         return found
 
     async def register_gateway(self, zone: str, gateway: str, endpoint: str) -> Zone:
-        """Register a gateway with the URL at which the gateways of other zones reach it."""
-        answer = await self.request("PUT", _path("zones", zone, "gateways", gateway), body={"endpoint": endpoint})
+        """Register a gateway with the URL at which the gateways of other zones reach it.
+
+        This has no idempotency key: a gateway registers only itself, and must be able to while keys are refused,
+        because its clock is wrong or the registry remembers too many.
+        """
+        path = _path("zones", zone, "gateways", gateway)
+        answer = await self.request("PUT", path, body={"endpoint": endpoint}, safe=True)
         found: Zone = answer["zone"]
         return found
 
@@ -236,10 +247,12 @@ class Client(FeedRequests):
         found: Project = answer["project"]
         return found
 
-    async def set_quota(self, project: str, *, images_max: int | None = None, bytes_max: int | None = None) -> Project:
+    async def set_quota(
+        self, project: str, *, images_max: int | None = None, bytes_max: int | None = None, key: str | None = None
+    ) -> Project:
         """Replace a project's quota; None: no limit. For operators."""
         body = {"images_max": images_max, "bytes_max": bytes_max}
-        answer = await self.request("PUT", _path("projects", project), body=body)
+        answer = await self.request("PUT", _path("projects", project), body=body, key=key)
         found: Project = answer["project"]
         return found
 
@@ -458,20 +471,20 @@ class Client(FeedRequests):
     async def add_voter(self, name: str, raft: str, api: str) -> int:
         """Add a peer that gets the log and doesn't vote yet; return its incarnation. For operators."""
         body = {"name": name, "raft": raft, "api": api}
-        answer = await self.request("POST", "voters", body=body, safe=True)
+        answer = await self.request("POST", "voters", body=body, key=new_key())
         return int(answer["incarnation"])
 
     async def promote_voter(self, name: str) -> None:
         """Make such a peer a voter. Raises Unavailable until it has caught up. For operators."""
-        await self.request("POST", f"{_path('voters', name)}/promote", safe=True)
+        await self.request("POST", f"{_path('voters', name)}/promote", key=new_key())
 
     async def move_voter(self, name: str, raft: str, api: str) -> None:
         """Change the addresses of a voter. For operators."""
-        await self.request("PATCH", _path("voters", name), body={"raft": raft, "api": api}, safe=True)
+        await self.request("PATCH", _path("voters", name), body={"raft": raft, "api": api}, key=new_key())
 
     async def remove_voter(self, name: str) -> None:
         """Remove a voter or learner. Raises Conflict if the others would have no quorum. For operators."""
-        await self.request("DELETE", _path("voters", name), safe=True)
+        await self.request("DELETE", _path("voters", name), key=new_key())
 
     async def transfer_leadership(self, to: str | None = None) -> Document:
         """Transfer leadership to a voter, by default the one with the longest log; return {"from", "to", "took_s"}.

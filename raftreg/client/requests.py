@@ -1,7 +1,8 @@
 """Requests of the client: the choice of an endpoint, retries and deadlines.
 
-Reads, PUTs, requests with an idempotency key and operations of a session are safe to repeat, and so is a request that
-was surely not applied. Other requests are sent once. If their outcome is unknown, they raise OutcomeUnknown.
+Reads, requests with an idempotency key and operations of a session are safe to repeat, and so is a request that was
+surely not applied. A PUT needs a key too: its repetition could undo what another client wrote in between. Other
+requests are sent once. If their outcome is unknown, they raise OutcomeUnknown.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ ATTEMPT_MIN_S = 0.05
 RETRY_MIN_S, RETRY_MAX_S = 0.02, 0.25
 """Delay after all endpoints were tried, for example during an election; it doubles."""
 CONNECTIONS_MAX = 512
-_IDEMPOTENT = frozenset({"GET", "HEAD", "PUT"})
+_READS = frozenset({"GET", "HEAD"})
 # The request was surely not applied, and succeeds once there is a leader.
 _NOT_NOW = (errors.NotLeader, errors.NoQuorum)
 # The first measurement may include the round trips for a new connection.
@@ -141,12 +142,12 @@ class Requests:
     ) -> Document:
         """Send a request and return the decoded answer. `path` is relative to the API's prefix, or starts with it.
 
-        `safe`: it may be repeated if its outcome is unknown; the default is true for reads, PUTs, and requests with a
-        `key`. A DELETE without key gets one. `near`: send it to the nearest endpoint instead of the leader; the default
-        is true for reads that are not linearizable. `answered` is filled with the headers of the answer. Raises errors
-        of `raftreg.errors`.
+        `safe`: it may be repeated if its outcome is unknown; the default is true for reads and requests with a `key`.
+        A PUT or DELETE without key gets one, unless it is `safe` without. `near`: send it to the nearest endpoint
+        instead of the leader; the default is true for reads that are not linearizable. `answered` is filled with the
+        headers of the answer. Raises errors of `raftreg.errors`.
         """
-        if method == "DELETE" and key is None:
+        if method in ("PUT", "DELETE") and key is None and not safe:
             key = new_key()
         attempt = Attempt(
             method,
@@ -160,7 +161,7 @@ class Requests:
             attempt.headers["Content-Type"] = wire.MSGPACK
         if key is not None:
             attempt.headers[wire.HEADER_KEY] = key
-        repeatable = (method in _IDEMPOTENT or key is not None) if safe is None else safe
+        repeatable = (method in _READS or key is not None) if safe is None else safe
         if near is None:
             near = method == "GET" and (params or {}).get("consistency", "linearizable") != "linearizable"
         return await self._persist(attempt, repeatable, near, self._deadline_s if deadline_s is None else deadline_s)

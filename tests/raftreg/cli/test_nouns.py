@@ -147,6 +147,13 @@ def test_a_write_that_is_repeated_with_its_key_is_applied_once(running: Path) ->
     assert "[idempotency_mismatch]" in said("image", "create", "--name", "other", "--key", "the-key", status=1)
 
 
+def test_a_command_that_is_repeated_with_its_key_does_not_undo_a_later_one(running: Path) -> None:
+    for number, key in (("1", "first"), ("2", "second"), ("1", "first")):
+        said("project", "set", "repeated", "--images", number, "--key", f"{key}-quota")
+    assert documented("project", "show", "repeated")["images_max"] == 2
+    said("project", "set", "repeated", "--images", "none")
+
+
 @pytest.mark.slow
 def test_a_write_without_an_answer_exits_with_3_and_prints_its_key() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:

@@ -88,7 +88,8 @@ def is_running(identity: Identity) -> bool:
 
 def send(identity: Identity, number: signal.Signals) -> bool:
     """Send a signal to this process; False if it has ended."""
-    if sys.platform == "linux":
+    # Only on Linux, and not in builds of Python for old kernels, such as conda's.
+    if hasattr(os, "pidfd_open") and hasattr(signal, "pidfd_send_signal"):
         return _send_through_descriptor(identity, number)
     if not is_running(identity):
         return False

@@ -2,7 +2,8 @@
 
 The limits below affect the results of apply, so they are part of the stored format, and no settings: with different
 limits, the states of two peers would differ. Raising a limit needs a feature level; lowering one is not possible. The
-wording of refusals is part of the format, too, since sessions and idempotency rows store them.
+wording of refusals is part of the format, too, since sessions and idempotency rows store them. So it must not depend
+on the release of Python or of a library: values are quoted with `shown`, and texts of their exceptions are never used.
 """
 
 from __future__ import annotations
@@ -64,6 +65,8 @@ IDS_PER_COMMAND_MAX = 65_536
 BLOCK_SIZE_MAX = 1 << 24
 # Several payloads share a log entry of 1 MiB.
 PAYLOAD_BYTES_MAX = 512 * 1024
+# Levels of lists and maps in a payload. A valid one has 3; msgpack gives up at about 1000, depending on its build.
+PAYLOAD_DEPTH_MAX = 32
 HASH_BYTES = 16
 # Each epoch has a range of this many numbers, so that no two epochs issue the same one. 2^53 numbers are enough for
 # EPOCH_MAX epochs, and nobody uses up 4 * 10^12 numbers.

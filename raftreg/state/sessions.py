@@ -15,7 +15,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Literal
 
-from raftreg.state.commands import SESSION_OPS, SESSION_WINDOW, SESSIONS_PER_GATEWAY_MAX, Invalid, validate
+from raftreg.state.commands import (
+    PAYLOAD_DEPTH_MAX,
+    SESSION_OPS,
+    SESSION_WINDOW,
+    SESSIONS_PER_GATEWAY_MAX,
+    Invalid,
+    validate,
+)
 from raftreg.state.context import Context, Refused, command_failed, outcome
 from raftreg.state.images import create_image, delete_image, update_image, with_current_images, without_images
 from raftreg.state.numbers import check_floor, live_session, raise_floor, seal_all, transfer_blocks
@@ -38,6 +45,7 @@ from raftreg.state.tables import hash16, pack, result_key, unpack
 from raftreg.state.zones import ensure_gateway, save_gateway
 
 CHAIN_START = bytes(16)
+_UNREADABLE = "the payload is not msgpack"
 
 _INNER: dict[str, Callable[[Context, Any, Session], Ok]] = {
     "create_image": create_image,
@@ -280,12 +288,28 @@ def _perform(ctx: Context, command: SessionOperation, session: Session) -> Resul
         return command_failed().result()
     try:
         inner = unpack(command["payload"])
+    except ValueError:  # its text differs between releases of Python and msgpack
+        return Refused("invalid", _UNREADABLE).result()
+    try:
         validate(inner, ctx.head.level)
         if inner["op"] not in SESSION_OPS:
             raise Invalid(f"op {inner['op']} cannot come in a session; {', '.join(sorted(SESSION_OPS))} can")
-    except (Invalid, ValueError) as invalid:
-        return Refused("invalid", str(invalid) or "the payload is not msgpack").result()
+    except Invalid as invalid:
+        return Refused("invalid", _UNREADABLE if _is_too_deep(inner) else str(invalid)).result()
     return outcome(_inner, ctx, inner, session, (command.get("actor") or {}).get("peer"))
+
+
+def _is_too_deep(value: Any) -> bool:
+    """Whether another peer's msgpack may have given up on this value."""
+    level = [value]
+    for _ in range(PAYLOAD_DEPTH_MAX):
+        level = [
+            item
+            for outer in level
+            if type(outer) in (list, dict)
+            for item in (outer.values() if type(outer) is dict else outer)
+        ]
+    return bool(level)
 
 
 def _set_origin(actor: Actor, name: Literal["zone", "gateway"], value: str) -> None:

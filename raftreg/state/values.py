@@ -26,12 +26,15 @@ SHOWN_CHARS_MAX = 60
 
 
 def shown(value: Any) -> str:
-    """Return the beginning of the value's repr, which is the same on all peers.
+    """Return the beginning of the value in Python's notation, which is the same on all peers.
+
+    All characters beyond ASCII are escaped: which of them `repr` escapes depends on the Unicode tables of the release
+    of Python. Objects that msgpack makes of its extension types are not shown: their notation is the library's.
 
     `repr` of deeply nested values fails at a depth that depends on the caller's stack. Every level and every item has
     at least one character, so what is left out here is beyond the limit.
     """
-    return repr(_beginning(value, SHOWN_CHARS_MAX))[:SHOWN_CHARS_MAX]
+    return ascii(_beginning(value, SHOWN_CHARS_MAX))[:SHOWN_CHARS_MAX]
 
 
 def _beginning(value: Any, chars: int) -> Any:
@@ -39,7 +42,7 @@ def _beginning(value: Any, chars: int) -> Any:
         return [_beginning(item, chars - 1) for item in value[:chars]]
     if type(value) is dict:
         return {key: _beginning(item, chars - 1) for key, item in islice(value.items(), chars)}
-    return value
+    return value if value is None or type(value) in (str, bytes, int, float, bool) else "<extension type>"
 
 
 def text(chars_max: int, *, empty: bool = True) -> Check:

@@ -47,7 +47,8 @@ PROPERTY_NAME_CHARS_MAX = 255
 # Properties and tags of one image together: changes, results and listings contain whole images.
 METADATA_BYTES_MAX = 64 * 1024
 # A whole image as it is stored. Each change writes it twice, so this bounds what an entry of small commands can write.
-# An image with all else at its limit and names of usual length has 150 KiB.
+# An image with all else at its limit and names of usual length has 150 KiB. Changes that add no content, such as a
+# deactivation, may exceed it by the few bytes of numbers and states.
 IMAGE_BYTES_MAX = 192 * 1024
 # One for each data store that has the data.
 LOCATIONS_MAX = 128
@@ -104,7 +105,7 @@ CONFIRMATIONS_MAX = 512
 COMPACT_ROWS_MAX = 1000
 # Rows that one command migrates to the next feature level. The proposer repeats it until the last row.
 MIGRATION_ROWS_MAX = 1000
-# Entries in the attribute versions of one image. The oldest are merged beyond that.
+# Entries in the attribute versions of one image. The oldest are merged beyond that, and when the image is too large.
 ATTRIBUTE_VERSIONS_MAX = 256
 
 VISIBILITIES = ("private", "shared", "community", "public")

@@ -64,6 +64,8 @@ _TRANSITIONS = {
 }
 # They describe the image's data, and are fixed once it has data.
 _DATA_ATTRIBUTES = ("size", "checksum", "os_hash_algo", "os_hash_value")
+# The parts of an image whose length clients choose. All others but `attribute_versions` have a few bytes each.
+_CONTENT = ("name", "owner", "os_hash_value", "tags", "properties", "locations", "members")
 
 
 # -- create -------------------------------------------------------------------------------------------------------
@@ -102,17 +104,28 @@ def create_image(ctx: Context, command: CreateImage, session: Session | None = N
     return {"number": number, "uuid": uuid, "version": 1, "revision": image["revision"], "image": image}
 
 
-def _packed(ctx: Context, image: Image) -> bytes:
-    """Return the image as it is stored with the next revision. Raises Refused if it is too large."""
+def _packed(ctx: Context, image: Image, before: Image | None = None) -> bytes:
+    """Return the image as it is stored with the next revision. Raises Refused if it is too large.
+
+    Its history gives way to its content. A change that adds no content is never too large, so that a full image can be
+    deactivated, unprotected and made smaller.
+    """
     image["revision"] = ctx.head.revision + 1
     packed = pack(image)
-    if len(packed) > IMAGE_BYTES_MAX:
+    while len(packed) > IMAGE_BYTES_MAX and (listed := len(image["attribute_versions"].keys() - {OTHERS})):
+        _merge_attribute_versions(image, kept=listed // 2)
+        packed = pack(image)
+    if len(packed) > IMAGE_BYTES_MAX and (before is None or _content_bytes(image) > _content_bytes(before)):
         raise Refused(
             "invalid",
             f"the image would have {len(packed)} bytes; {IMAGE_BYTES_MAX} are allowed: remove properties, members or "
             "locations",
         )
     return packed
+
+
+def _content_bytes(image: Mapping[str, object]) -> int:
+    return len(pack([image[name] for name in _CONTENT]))
 
 
 def _new_image(ctx: Context, command: CreateImage, home_zone: str | None) -> Image:
@@ -280,8 +293,9 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
     image["version"] += 1
     image["updated_at"] = ctx.time_us
     image["attribute_versions"].update(dict.fromkeys(changed, image["version"]))
-    _bound_attribute_versions(image)
-    new = _packed(ctx, image)
+    if len(image["attribute_versions"]) > ATTRIBUTE_VERSIONS_MAX:
+        _merge_attribute_versions(image, kept=ATTRIBUTE_VERSIONS_MAX // 2)
+    new = _packed(ctx, image, before)
     ctx.next_revision()
     ctx.replace(image_key(image["number"]), packed, new)
     for project in charged:
@@ -419,13 +433,11 @@ def _formats(image: Image) -> tuple[str | None, str | None]:
     return image["disk_format"], image["container_format"]
 
 
-def _bound_attribute_versions(image: Image) -> None:
-    """Merge the oldest entries into OTHERS when there are too many. This can cause false conflicts, but hides none."""
+def _merge_attribute_versions(image: Image, kept: int) -> None:
+    """Merge all but the `kept` newest entries into OTHERS. This can cause false conflicts, but hides none."""
     versions = image["attribute_versions"]
-    if len(versions) <= ATTRIBUTE_VERSIONS_MAX:
-        return
     oldest_first = sorted((version, name) for name, version in versions.items() if name != OTHERS)
-    for version, name in oldest_first[: len(oldest_first) - ATTRIBUTE_VERSIONS_MAX // 2]:
+    for version, name in oldest_first[: len(oldest_first) - kept]:
         del versions[name]
         versions[OTHERS] = max(versions.get(OTHERS, 1), version)
 

@@ -50,7 +50,8 @@ FEATURE_LEVEL_MIN = 1
 NUMBER_MAX = 2**53 - 1
 """The highest image number, revision and version: JSON readers that use doubles represent it exactly."""
 
-# LMDB keys have at most 511 bytes. Longer sort values are cut, longer scopes are hashed.
+# LMDB's limit. Longer sort values are cut, longer scopes are hashed.
+KEY_BYTES_MAX = 511
 TEXT_SORT_BYTES_MAX = 128
 SCOPE_BYTES_MAX = 64
 
@@ -256,7 +257,11 @@ def write_head(view: View, head: Head) -> None:
 # -- digest -------------------------------------------------------------------------------------------------------
 
 DIGEST_VERSION = 1
-_DIGEST_PREFIXES = tuple(bytes((DIGEST_VERSION, length)) for length in range(256))
+# By the length of the key. No key is empty, so a length of 0 announces one of two bytes.
+_DIGEST_PREFIXES = tuple(
+    bytes((DIGEST_VERSION, length) if length < 256 else (DIGEST_VERSION, 0, *divmod(length, 256)))
+    for length in range(KEY_BYTES_MAX + 1)
+)
 
 
 def row_hash(key: bytes, value: bytes) -> int:

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from raftreg.state.commands import _OPS, LOCATIONS_MAX, NUMBER_MAX, OPS, SESSION_OPS, Invalid, validate
 from raftreg.state.projects import SUM_MAX
-from raftreg.state.tables import FEATURE_LEVEL, hash16, pack, unpack
+from raftreg.state.tables import FEATURE_LEVEL, hash16, pack, row_hash, unpack
 from tests.harness.state_life import Document, Gateway, Life, a_state, create, location, update, uuid_of
 
 INTEGERS = st.sampled_from((-(2**63), -1, 0, 1, 2, 3, NUMBER_MAX, NUMBER_MAX + 1, 2**63, 2**64 - 1))
@@ -151,3 +151,20 @@ def test_a_project_owns_no_more_bytes_than_can_be_stored(tmp_path: Path) -> None
         small = life.ok(create("small", owner="p1"))["number"]
         grown = update(small, set={"size": NUMBER_MAX}, add_locations=places("small"))
         assert life.refused(grown)["code"] == "quota_exceeded"
+
+
+@pytest.mark.parametrize("chars", [63, 64, 80, 255])
+def test_names_of_four_bytes_per_character_fit_into_all_keys(life: Life, chars: int) -> None:
+    name = "\U0001f600" * chars
+    life.ok({"op": "raise_level", "level": FEATURE_LEVEL})
+    life.ok(create("a", name=name, owner=name, tags=[name], locations=[location(name)], key=name[:32]))
+    life.ok(update(1, set_members={name: {}}))
+    life.ok({"op": "set_quota", "project": name, "images_max": 1})
+    for definition in ({}, None):
+        assert life.ok({"op": "set_metadef", "namespace": name[:80], "definition": definition})["changed"]
+
+
+def test_every_key_that_lmdb_takes_has_a_hash_that_tells_it_from_its_value(life: Life) -> None:
+    assert life.view.env is not None
+    most = life.view.env.max_key_size()
+    assert len({row_hash(bytes(length), bytes(most - length)) for length in range(1, most + 1)}) == most

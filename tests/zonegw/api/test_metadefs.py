@@ -194,6 +194,13 @@ async def test_a_name_that_no_namespace_can_have_is_not_found(zone: Zone, name: 
         assert await zone.status(method, f"{NAMESPACES}/{name}{path}", json=body, user="root") == 404
 
 
+async def test_a_name_may_have_80_characters_of_four_bytes(zone: Zone) -> None:
+    name = "\U0001f600" * 80
+    await sent(zone, "POST", NAMESPACES, {"namespace": name}, status=201)
+    assert (await sent(zone, "GET", f"{NAMESPACES}/{name}"))["namespace"] == name
+    await sent(zone, "DELETE", f"{NAMESPACES}/{name}", status=204)
+
+
 async def test_only_administrators_write_and_only_the_owner_sees_a_private_namespace(zone: Zone) -> None:
     await sent(zone, "POST", NAMESPACES, {"namespace": "n", "owner": "demo"}, status=201)
     await sent(zone, "POST", NAMESPACES, {"namespace": "mine"}, user="alice", status=403)

@@ -133,7 +133,7 @@ class Changes:
     async def compact(self, request: web.Request) -> web.Response:
         """{"floor", "more"}: remove changes below `floor`, or older than `age_s`. For operators.
 
-        It takes many commands, each of a bounded number of rows. `more` means that the deadline came before the floor
+        It takes many commands, each bounded in rows and bytes. `more` means that the deadline came before the floor
         was reached: send the request again. It is safe to repeat, so it needs no idempotency key.
         """
         context = self._context

@@ -12,10 +12,11 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable
+from typing import cast
 
 from raftreg import errors
 from raftreg.peer.peer import Peer
-from raftreg.state.schema import CompactChanges
+from raftreg.state.schema import ChangesCompacted, CompactChanges
 from raftreg.state.tables import View
 
 logger = logging.getLogger(__name__)
@@ -66,9 +67,13 @@ class ChangeCompactor:
             wanted = max(revision - self._limits.changes_keep_rows, self._first_since(view, oldest_us))
             wanted = min(wanted, settled)
         while wanted > floor and self._peer.raft.is_leader:
-            floor = min(wanted, floor + self._limits.compact_rows_max)
-            command: CompactChanges = {"op": "compact_changes", "actor": {}, "floor": floor}
-            await self._peer.proposer.propose([command], deadline_s=_PROPOSE_DEADLINE_S)
+            step = min(wanted, floor + self._limits.compact_rows_max)
+            command: CompactChanges = {"op": "compact_changes", "actor": {}, "floor": step}
+            (result,) = await self._peer.proposer.propose([command], deadline_s=_PROPOSE_DEADLINE_S)
+            if "error" in result:
+                raise errors.refusal(result["error"])
+            compacted = cast(ChangesCompacted, result["ok"])
+            floor = compacted["floor"] if compacted["more"] else step  # large changes end a step early
 
     def _settled(self, revision: int) -> int:
         """The revision of `bootstrap_max_s` ago, as far as this process remembers."""

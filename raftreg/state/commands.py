@@ -103,6 +103,8 @@ IDEMPOTENCY_PRUNE_MAX = 2
 CONFIRMATIONS_MAX = 512
 # Changes that one command removes. The proposer repeats it until the floor is reached.
 COMPACT_ROWS_MAX = 1000
+# It also ends once it has removed as many bytes: each row is read and hashed. Twice COMPACT_ROWS_MAX usual changes.
+COMPACT_BYTES_MAX = 2 * 1024 * 1024
 # Rows that one command migrates to the next feature level. The proposer repeats it until the last row.
 MIGRATION_ROWS_MAX = 1000
 # Entries in the attribute versions of one image. The oldest are merged beyond that, and when the image is too large.

@@ -16,7 +16,7 @@ from typing import Any
 
 import lmdb
 
-from raftreg.state.commands import COMPACT_ROWS_MAX, OPS, Invalid, validate
+from raftreg.state.commands import COMPACT_BYTES_MAX, COMPACT_ROWS_MAX, OPS, Invalid, validate
 from raftreg.state.context import Context, Refused, command_failed, context, outcome
 from raftreg.state.deletions import confirm_deletions
 from raftreg.state.epochs import begin_epoch
@@ -187,12 +187,15 @@ def _all(ctx: Context, command: Atomic) -> list[Result]:
 
 
 def compact_changes(ctx: Context, command: CompactChanges) -> ChangesCompacted:
-    """Remove changes below `floor`, a bounded number per command."""
+    """Remove changes below `floor`, a bounded number of rows and bytes per command."""
     wanted = min(command["floor"], ctx.head.revision + 1)
-    floor = max(ctx.head.floor, min(wanted, ctx.head.floor + COMPACT_ROWS_MAX))
-    for revision in range(ctx.head.floor, floor):
-        ctx.delete(change_key(revision))
+    floor, end, removed_bytes = ctx.head.floor, min(wanted, ctx.head.floor + COMPACT_ROWS_MAX), 0
+    while floor < end and removed_bytes < COMPACT_BYTES_MAX:
+        key = change_key(floor)
+        removed_bytes += len(ctx.get(key) or b"")
+        ctx.delete(key)
         ctx.head.changes -= 1
+        floor += 1
     ctx.head.floor = floor
     return {"floor": floor, "more": floor < wanted, "revision": ctx.head.revision}
 

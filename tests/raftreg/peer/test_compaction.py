@@ -54,6 +54,18 @@ async def test_changes_that_are_too_old_go_however_few_there_are(cluster: Regist
         assert floor(cluster) == expected, "a bootstrap may follow from the newest on"
 
 
+async def test_one_check_reaches_the_floor_although_large_changes_end_each_step_early(
+    cluster: Registry, clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftreg.state.machine.COMPACT_BYTES_MAX", 1)
+    compacting = compactor(cluster, clock)
+    last = await create(cluster, 30)
+    await compacting.check()
+    clock.now += LIMITS.bootstrap_max_s + 1
+    await compacting.check()
+    assert floor(cluster) == last - KEPT
+
+
 async def test_changes_beyond_the_number_to_keep_go_once_no_bootstrap_can_need_them(
     cluster: Registry, clock: Clock
 ) -> None:

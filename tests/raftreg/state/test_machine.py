@@ -502,6 +502,15 @@ def test_one_compaction_removes_a_bounded_number_of_rows(life: Life, monkeypatch
     assert life.ok({"op": "compact_changes", "floor": 5}) == {"floor": 5, "more": False, "revision": 5}
 
 
+def test_one_compaction_removes_a_bounded_number_of_bytes(life: Life) -> None:
+    size = commands.METADATA_BYTES_MAX
+    fitting = commands.COMPACT_BYTES_MAX // size
+    life.do(*(create(str(n), properties={"p": "x" * (size - 1)}) for n in range(fitting + 5)))
+    everything = {"op": "compact_changes", "floor": fitting + 6}
+    assert life.ok(everything) == {"floor": fitting + 1, "more": True, "revision": fitting + 5}
+    assert life.ok(everything) == {"floor": fitting + 6, "more": False, "revision": fitting + 5}
+
+
 # -- digest -------------------------------------------------------------------------------------------------------
 
 

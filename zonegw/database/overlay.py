@@ -278,8 +278,8 @@ def base_version(registered: Image, own_versions: list[int], base: int, attribut
     changed = registered["attribute_versions"]
     for attribute in attributes:
         last = changed.get(attribute, changed.get(OTHERS, 0))
-        # An attribute that is not listed may have changed in any version up to that of OTHERS.
-        first = last if attribute in changed else base + 1
+        # An attribute that is not listed may have changed in any version up to that of OTHERS; 1 is the create.
+        first = last if attribute in changed else max(base, 1) + 1
         if last > base and any(version not in own_versions for version in range(first, last + 1)):
             return base
     return registered["version"]

@@ -6,7 +6,7 @@ import pytest
 
 from raftreg.state.commands import IMAGE_BYTES_MAX, MEMBERS_MAX, METADATA_BYTES_MAX
 from raftreg.state.tables import pack
-from tests.harness.state_life import Life, create, delete, location, update
+from tests.harness.state_life import Document, Life, create, delete, location, update
 from zonegw.database.overlay import base_version
 
 
@@ -44,7 +44,7 @@ def test_names_that_were_removed_take_no_room_from_an_image_and_still_conflict(l
     assert len(pack(life.image(1))) <= IMAGE_BYTES_MAX
     for n in range(250):
         name, before_removal = long_name(n), 2 + 2 * n
-        again = {"set": {f"properties.{name}": ""}} if kind == "properties" else {"set_members": {name: {}}}
+        again: Document = {"set": {f"properties.{name}": ""}} if kind == "properties" else {"set_members": {name: {}}}
         assert life.refused(update(1, base_version=before_removal, **again))["code"] == "conflict"
 
 
@@ -72,3 +72,4 @@ def test_a_gateway_sees_a_conflict_that_was_merged_with_its_own_later_change(
     assert base_version(image, [3, 4], 1, ["name"]) == 1, "version 2 is another client's"  # type: ignore[arg-type]
     assert base_version(image, [2, 3], 1, ["name"]) == 4  # type: ignore[arg-type]
     assert base_version(image, [3], 2, ["name"]) == 4  # type: ignore[arg-type]
+    assert base_version(image, [2, 3], 0, ["name"]) == 4, "the create is no change"  # type: ignore[arg-type]

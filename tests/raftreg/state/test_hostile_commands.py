@@ -160,7 +160,7 @@ def test_names_of_four_bytes_per_character_fit_into_all_keys(life: Life, chars: 
     life.ok(create("a", name=name, owner=name, tags=[name], locations=[location(name)], key=name[:32]))
     life.ok(update(1, set_members={name: {}}))
     life.ok({"op": "set_quota", "project": name, "images_max": 1})
-    for definition in ({}, None):
+    for definition in ({"owner": name}, None):
         assert life.ok({"op": "set_metadef", "namespace": name[:80], "definition": definition})["changed"]
 
 

@@ -22,7 +22,7 @@ def set_metadef(ctx: Context, command: SetMetadef) -> MetadefSet:
     # Compared as stored: 1, 1.0 and true are equal in Python.
     if pack(definition) == pack(None if old is None else old["definition"]):
         return {"namespace": name, "changed": False, "revision": ctx.head.revision}
-    if old is None and sum(1 for _ in ctx.view.scan(METADEFS, prefix_end(METADEFS))) >= METADEFS_MAX:
+    if old is None and ctx.view.count(METADEFS, prefix_end(METADEFS)) >= METADEFS_MAX:
         raise Refused("too_many_metadefs", f"there are {METADEFS_MAX} namespaces, which is the most: delete one")
     revision = ctx.next_revision()
     if definition is None:

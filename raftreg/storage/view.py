@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import takewhile
 from typing import Any
 
 import lmdb
@@ -78,6 +79,13 @@ class View:
         """Whether the row was there. Needs a write transaction."""
         deleted: bool = self.txn.delete(key, b"", self.db)
         return deleted
+
+    def count(self, start: bytes, end: bytes) -> int:
+        """The number of rows with start <= key < end. Their values are not read."""
+        cursor: Any
+        with self.txn.cursor(self.db) as cursor:
+            keys = cursor.iternext(values=False) if cursor.set_range(start) else ()
+            return sum(1 for _ in takewhile(lambda key: key < end, keys))
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Rows with start <= key < end, in key order or backwards. Don't write while a scan is open."""

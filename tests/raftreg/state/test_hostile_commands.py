@@ -168,3 +168,13 @@ def test_every_key_that_lmdb_takes_has_a_hash_that_tells_it_from_its_value(life:
     assert life.view.env is not None
     most = life.view.env.max_key_size()
     assert len({row_hash(bytes(length), bytes(most - length)) for length in range(1, most + 1)}) == most
+
+
+def test_namespaces_are_counted_without_reading_them(life: Life, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Together they may have 32 MiB, which each command of an entry would read."""
+    life.do({"op": "raise_level", "level": FEATURE_LEVEL}, create("rows before and after the namespaces"))
+    life.validate = False
+    monkeypatch.setattr("raftreg.state.metadefs.METADEFS_MAX", 2)
+    monkeypatch.delattr("raftreg.storage.view.View.scan")
+    results = life.do(*({"op": "set_metadef", "namespace": name, "definition": {}} for name in "abc"))
+    assert [result.get("error", {}).get("code") for result in results] == [None, None, "too_many_metadefs"]

@@ -248,8 +248,8 @@ class Fuzzer:
         tags = [{"name": f"t{n}"} for n in range(self.some(0, 1, 3, 9000))]
         definition = {"properties": {"p": schema} if self.maybe(0.5) else {}, "tags": tags}
         command: Document = {"op": "set_metadef", "namespace": f"n{self.random.randrange(self.some(3, 3, 999))}"}
-        if self.maybe(0.1):
-            command["namespace"] = self.text()[:80]
+        if command["namespace"] == "n2":
+            command["namespace"] = "𝕊" * 80  # the longest key
         command["definition"] = definition if self.maybe(0.8) else None
         if self.maybe(0.3):
             command["base_revision"] = self.random.choice((0, 0, self.revision, 7))

@@ -2,7 +2,8 @@
 
 The limits below affect the results of apply, so they are part of the stored format, and no settings: with different
 limits, the states of two peers would differ. Raising a limit needs a feature level; lowering one is not possible. The
-wording of refusals is part of the format, too, since sessions and idempotency rows store them.
+wording of refusals is part of the format, too, since sessions and idempotency rows store them. So it must not depend
+on the release of Python or of a library: values are quoted with `shown`, and texts of their exceptions are never used.
 """
 
 from __future__ import annotations
@@ -46,7 +47,8 @@ PROPERTY_NAME_CHARS_MAX = 255
 # Properties and tags of one image together: changes, results and listings contain whole images.
 METADATA_BYTES_MAX = 64 * 1024
 # A whole image as it is stored. Each change writes it twice, so this bounds what an entry of small commands can write.
-# An image with all else at its limit and names of usual length has 150 KiB.
+# An image with all else at its limit and names of usual length has 150 KiB. Changes that add no content, such as a
+# deactivation, may exceed it by the few bytes of numbers and states.
 IMAGE_BYTES_MAX = 192 * 1024
 # One for each data store that has the data.
 LOCATIONS_MAX = 128
@@ -64,6 +66,8 @@ IDS_PER_COMMAND_MAX = 65_536
 BLOCK_SIZE_MAX = 1 << 24
 # Several payloads share a log entry of 1 MiB.
 PAYLOAD_BYTES_MAX = 512 * 1024
+# Levels of lists and maps in a payload. A valid one has 3; msgpack gives up at about 1000, depending on its build.
+PAYLOAD_DEPTH_MAX = 32
 HASH_BYTES = 16
 # Each epoch has a range of this many numbers, so that no two epochs issue the same one. 2^53 numbers are enough for
 # EPOCH_MAX epochs, and nobody uses up 4 * 10^12 numbers.
@@ -99,9 +103,11 @@ IDEMPOTENCY_PRUNE_MAX = 2
 CONFIRMATIONS_MAX = 512
 # Changes that one command removes. The proposer repeats it until the floor is reached.
 COMPACT_ROWS_MAX = 1000
+# It also ends once it has removed as many bytes: each row is read and hashed. Twice COMPACT_ROWS_MAX usual changes.
+COMPACT_BYTES_MAX = 2 * 1024 * 1024
 # Rows that one command migrates to the next feature level. The proposer repeats it until the last row.
 MIGRATION_ROWS_MAX = 1000
-# Entries in the attribute versions of one image. The oldest are merged beyond that.
+# Entries in the attribute versions of one image. The oldest are merged beyond that, and when the image is too large.
 ATTRIBUTE_VERSIONS_MAX = 256
 
 VISIBILITIES = ("private", "shared", "community", "public")

@@ -292,7 +292,8 @@ class LostData:
         images = self._images
         request = Request(Identity("zonegw", "", frozenset({"admin"})), wait_s=self._limits.registry_wait_max_s)
         with images.store.transaction() as txn:
-            image = images.writable(txn, request.who, uuid)
+            image = images.find(txn, request.who, uuid)
+            images.check_changeable(txn, image)  # the policy is for clients
             now = next((at for at in image["locations"] if at["key"] == location["key"]), None)
             if now is None or now["status"] == status:
                 return

@@ -398,11 +398,15 @@ class Images:
         image = self.find(txn, who, uuid)
         self.policy.require(action, who, image)
         require_owner(action, who, image)
+        self.check_changeable(txn, image)
+        return image
+
+    def check_changeable(self, txn: Txn, image: Image) -> None:
+        """Raises Conflict or Degraded if this zone can't change the image now, whoever asks."""
         self._check_own_create(txn, image)
         if image["home_zone"] != self.zone and not self._registry.available():
             home = f"zone {image['home_zone']}" if image["home_zone"] else "the registry"
             raise Degraded(f"the image belongs to {home}, and this zone can't reach the registry now: try again later")
-        return image
 
     @staticmethod
     def check_same(before: Image, image: Image) -> None:

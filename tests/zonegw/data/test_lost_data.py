@@ -7,6 +7,8 @@ import shutil
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from raftreg.client.client import Client
 from tests.harness import registry
 from tests.harness.gateway import FORMATS, Zone, running, until
@@ -73,6 +75,19 @@ async def test_a_gateway_that_began_in_a_wrong_directory_has_its_images_back_whe
             return await lost(client) == []
 
         await registry.until(is_back)
+
+
+@pytest.mark.parametrize("rule", ['context_is_admin = "role:cloud_admin"', 'modify_image = "!"'])
+async def test_lost_data_are_reported_whatever_the_policy_allows_clients(
+    cluster: Registry, client: Client, tmp_path: Path, rule: str
+) -> None:
+    async with running(tmp_path / "fra", registry=cluster) as fra:
+        image = await fra.create_active(BLOB, name="n", **FORMATS)
+        await fra.drained()
+    async with running(tmp_path / "empty", registry=cluster, more=f"[policy]\n{rule}\n", **PROMPT) as fra:
+        await until(lambda: status_of(fra, image) == ["pending"], "the report of the loss")
+        await fra.drained()
+        assert await lost(client) == [image["id"]]
 
 
 async def test_a_file_system_that_is_not_mounted_loses_no_image(

@@ -4,6 +4,9 @@ from dataclasses import dataclass
 
 from zonegw.records import Actor
 
+# Roles that the registry accepts in a command. It only records them.
+ACTOR_ROLES_MAX = 64
+
 
 @dataclass(frozen=True, slots=True)
 class Identity:
@@ -27,5 +30,5 @@ class Identity:
         """The identity as commands carry it, for audit."""
         return {
             "user": self.user, "project": self.project, "zone": zone, "gateway": gateway, "request_id": request_id,
-            "roles": sorted(self.roles), "admin": self.is_admin,
+            "roles": sorted(self.roles)[:ACTOR_ROLES_MAX], "admin": self.is_admin,
         }  # fmt: skip

@@ -15,6 +15,13 @@ KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
 # The registry remembers 256 results of a session. The handshake names the last acked operation, so that one must stay
 # remembered beside a batch whose response was lost; otherwise the session would count as diverged.
 SESSION_WINDOW_MAX = 255
+# What the registry accepts of an image: characters of a name or tag; tags, properties, members and locations, each; and
+# bytes of properties and tags together.
+NAME_MAX_CHARS, ITEMS_MAX, METADATA_MAX_BYTES = 255, 128, 64 * KIB
+
+
+def _at_most(most: int) -> Meta:
+    return Meta(ge=1, le=most, description=f"a whole number from 1 to {most}, since the registry accepts no more")
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,19 +192,19 @@ class Limits(ListenerLimits):
     """Images with an equal first sort key that are sorted in memory."""
     list_group_max_bytes: Count = 32 * MIB
     """Size of these images, about."""
-    name_max_chars: Count = 255
+    name_max_chars: Annotated[int, _at_most(NAME_MAX_CHARS)] = NAME_MAX_CHARS
     """Length of an image's name."""
-    tag_max_chars: Count = 255
+    tag_max_chars: Annotated[int, _at_most(NAME_MAX_CHARS)] = NAME_MAX_CHARS
     """Length of a tag."""
-    tags_max: Count = 128
+    tags_max: Annotated[int, _at_most(ITEMS_MAX)] = ITEMS_MAX
     """Tags of an image."""
-    members_max: Count = 128
+    members_max: Annotated[int, _at_most(ITEMS_MAX)] = ITEMS_MAX
     """Members of an image. The registry accepts no more."""
-    properties_max: Count = 128
+    properties_max: Annotated[int, _at_most(ITEMS_MAX)] = ITEMS_MAX
     """Custom properties of an image."""
     property_value_max_bytes: Count = 64 * KIB
     """Size of a custom property."""
-    metadata_max_bytes: Count = 64 * KIB
+    metadata_max_bytes: Annotated[int, _at_most(METADATA_MAX_BYTES)] = METADATA_MAX_BYTES
     """Size of all metadata of an image."""
     patch_operations_max: Count = 300
     """Operations in one JSON patch: enough to replace all properties of an image by others."""

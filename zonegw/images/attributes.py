@@ -37,8 +37,13 @@ def check_attributes(
     _check_formats_match(attributes)
     _check_properties(properties, limits)
     check_tags(tags, limits)
-    if len(pack([attributes["name"], properties, tags])) > limits.metadata_max_bytes:
+    if metadata_bytes(attributes["name"], properties, tags) > limits.metadata_max_bytes:
         raise BodyTooLarge(f"the image's metadata are larger than {limits.metadata_max_bytes} bytes")
+
+
+def metadata_bytes(name: str | None, properties: Mapping[str, Any], tags: list[str]) -> int:
+    """The size that `limits.metadata_max_bytes` bounds."""
+    return len(pack([name, properties, tags]))
 
 
 def _check_formats_match(attributes: Mapping[str, Any]) -> None:

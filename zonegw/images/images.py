@@ -19,10 +19,11 @@ from zonegw.database.catalogue import Catalogue
 from zonegw.database.id_pool import IdPool
 from zonegw.database.store import Store, Txn
 from zonegw.database.write_queue import WriteQueue
-from zonegw.errors import Conflict, Degraded, Forbidden, NotFound, Unavailable
+from zonegw.errors import BodyTooLarge, Conflict, Degraded, Forbidden, NotFound, Unavailable
 from zonegw.images.activity import Activity
-from zonegw.images.attributes import DEFAULTS, check_attributes, check_tags
+from zonegw.images.attributes import DEFAULTS, check_attributes, metadata_bytes
 from zonegw.images.quotas import Quotas
+from zonegw.images.sizes import check_growth
 from zonegw.images.turns import Turns
 from zonegw.records import (
     Access,
@@ -37,6 +38,7 @@ from zonegw.records import (
     MemberChange,
     PatchState,
     UpdateImage,
+    UpdatePatch,
 )
 
 
@@ -284,14 +286,15 @@ class Images:
         self._check_protected(who, image["properties"], written, removed)
         properties = {n: v for n, v in (image["properties"] | written).items() if n not in removed}
         properties = self.protections.readable(who, properties) | written
-        self._check_attributes(who, after, properties, values.get("tags", image["tags"]))
+        self._check_attributes(who, after, properties, values.get("tags", image["tags"]), self.readable(who, image))
         return after
 
     def _check_attributes(
-        self, who: Identity, attributes: Mapping[str, Any], properties: dict[str, str], tags: list[str]
-    ) -> None:
+        self, who: Identity, attributes: Mapping[str, Any], properties: dict[str, str], tags: list[str],
+        before: Image | None = None,
+    ) -> None:  # fmt: skip
         """Check what `who` sees and sets of an image. Room is kept for properties that are hidden from this client:
-        their number and size must not show in refusals."""
+        their number and size must not show in refusals. What was above a limit `before` an update must not grow."""
         limits = self.limits
         if not self.protections.reads_all(who):
             limits = replace(
@@ -299,7 +302,12 @@ class Images:
                 properties_max=limits.properties_max * 3 // 4,
                 metadata_max_bytes=limits.metadata_max_bytes * 3 // 4,
             )
-        check_attributes(attributes, properties, tags, limits)
+        try:
+            check_attributes(attributes, properties, tags, limits)
+        except BodyTooLarge:
+            if before is None:
+                raise
+            check_attributes(attributes, properties, tags, _widened(limits, before))
 
     async def activate(self, request: Request, uuid: str, *, active: bool) -> None:
         """Reactivate or deactivate the image. Only administrators can download the data of a deactivated one."""
@@ -316,9 +324,10 @@ class Images:
     async def add_tag(self, request: Request, uuid: str, tag: str) -> None:
         """Add a tag, unless the image has it."""
         image = self.writable(self.store.read(), request.who, uuid)
-        check_tags([*image["tags"], tag] if tag not in image["tags"] else [tag], self.limits)
         if tag not in image["tags"]:
-            await self.change(request, uuid, Changes({"tags": [*image["tags"], tag]}), "modify_image")
+            changes = Changes({"tags": [*image["tags"], tag]})
+            self.check_update(request.who, image, changes)
+            await self.change(request, uuid, changes, "modify_image")
 
     async def remove_tag(self, request: Request, uuid: str, tag: str) -> None:
         """Remove a tag. Raises NotFound if the image doesn't have it."""
@@ -332,7 +341,8 @@ class Images:
         *, add_locations: Sequence[Location] = (), remove_locations: Sequence[str] = (), conditional: bool = True,
     ) -> int:  # fmt: skip
         """Queue an update and return its position. `conditional` has the registry refuse it if another client has
-        changed the same attributes. `remove_locations` are keys."""
+        changed the same attributes. `remove_locations` are keys. Raises BodyTooLarge if the image would outgrow what
+        the registry accepts."""
         command: UpdateImage = {
             "op": "update_image", "actor": self._actor(request), "image": self._reference(image), "set": changes.set,
             "unset": changes.unset, "add_locations": [*add_locations], "remove_locations": [*remove_locations],
@@ -341,6 +351,7 @@ class Images:
             command["set_members"], command["remove_members"] = changes.set_members, changes.remove_members
         if conditional:
             command["base_version"] = image["version"]
+        check_growth(image, overlay.patched(image, cast("UpdatePatch", overlay.patch_of(0, 0, command))))
         if self.catalogue.undecided(txn, image["uuid"]) >= self.limits.image_writes_max:
             raise Unavailable(
                 f"image {image['uuid']} has {self.limits.image_writes_max} changes that the registry has yet to decide "
@@ -448,6 +459,17 @@ class Images:
     @staticmethod
     def _reference(image: Image) -> ImageReference:
         return {"number": image["number"], "uuid": image["uuid"]}
+
+
+def _widened(limits: Limits, image: Image) -> Limits:
+    """Limits that `image` just meets. A client with higher ones may have written it."""
+    size = metadata_bytes(image["name"], image["properties"], image["tags"])
+    return replace(
+        limits,
+        properties_max=max(limits.properties_max, len(image["properties"])),
+        tags_max=max(limits.tags_max, len(image["tags"])),
+        metadata_max_bytes=max(limits.metadata_max_bytes, size),
+    )
 
 
 def _check_formats_kept(image: Image, after: Image) -> None:

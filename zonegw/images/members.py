@@ -11,6 +11,7 @@ from zonegw.database import listing
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, Forbidden, NotFound
 from zonegw.images.attributes import check_string
 from zonegw.images.images import Changes, Images, Request
+from zonegw.images.sizes import MEMBER_NAMES_MAX_BYTES, text_bytes
 from zonegw.images.turns import Turn
 from zonegw.records import Image, Member, MemberChange
 
@@ -146,8 +147,10 @@ class Members:
                 raise BadRequest("the member must be the ID of a project")
             check_string("member", project, self._images.limits.name_max_chars)
         after = set(projects) if replacing else {*image["members"], *projects}
-        if len(after) > self._images.limits.members_max:
+        if len(after) > max(self._images.limits.members_max, len(image["members"])):
             raise BodyTooLarge(f"an image can be shared with at most {self._images.limits.members_max} projects")
+        if text_bytes(after) > max(MEMBER_NAMES_MAX_BYTES, text_bytes(image["members"])):
+            raise BodyTooLarge(f"the IDs of an image's members can have at most {MEMBER_NAMES_MAX_BYTES} bytes in all")
 
     @staticmethod
     def _knows(who: Identity, image: Image, project: str) -> bool:

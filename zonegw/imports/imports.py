@@ -31,6 +31,7 @@ from zonegw.errors import BadRequest, Conflict, DataUnavailable, GatewayError, N
 from zonegw.images.activity import Activity
 from zonegw.images.images import Changes, Images, Request
 from zonegw.images.import_jobs import Job
+from zonegw.images.sizes import check_locations
 from zonegw.imports.staging import Staging
 from zonegw.imports.web_download import WebDownload
 from zonegw.records import Attributes, Image, StoredLocation
@@ -115,6 +116,7 @@ class Imports:
     def _allowed(self, request: Request, image: Image, wanted: Wanted) -> list[str]:
         self._check(image, wanted)
         targets = self._targets(image, wanted)
+        check_locations(len(image["locations"]) + len(targets))
         self._check_quotas(image, wanted, len(targets))
         projects = [job.project for job in self._jobs.unfinished()]
         own = projects.count(request.who.project)

@@ -1,0 +1,61 @@
+"""The registry's bounds for a whole image. An update beyond them would be acknowledged here and then parked.
+
+Only what grows is refused, so that an image which is too large already can still be reduced, deactivated and deleted.
+"""
+
+from collections.abc import Iterable
+
+from zonegw.config.limits import ITEMS_MAX, KIB, METADATA_MAX_BYTES
+from zonegw.database.store import pack
+from zonegw.errors import BodyTooLarge
+from zonegw.records import Image
+
+# An image as the registry stores it.
+ROW_MAX_BYTES = 192 * KIB
+# The part of it that only locations may take, so that an upload can always finish: about twenty of them.
+DATA_ROOM_BYTES = 8 * KIB
+# Names of an image's members together: ITEMS_MAX of Keystone's longest IDs, and some more. With the largest metadata
+# they don't fill the row, so that no client can use them to measure properties that are hidden from it.
+MEMBER_NAMES_MAX_BYTES = 10 * KIB
+# Upper bounds of what the registry stores beside names and values: of an image (all attributes of fixed size, with
+# their versions), a property (its version), a member (status, times, version) and a location (all but store and key).
+_IMAGE_BYTES, _PROPERTY_BYTES, _MEMBER_BYTES, _LOCATION_BYTES = 2 * KIB, 24, 96, 272
+
+
+def check_growth(before: Image, after: Image) -> None:
+    """Raises BodyTooLarge if the registry has no room for the image `after` an update."""
+    for name in ("properties", "tags", "members"):
+        if len(after[name]) > max(ITEMS_MAX, len(before[name])):
+            raise BodyTooLarge(f"an image can have at most {ITEMS_MAX} {name}")
+    if len(after["locations"]) > len(before["locations"]):
+        check_locations(len(after["locations"]))
+    if (size := _metadata_bytes(after)) > METADATA_MAX_BYTES and size > _metadata_bytes(before):
+        raise BodyTooLarge(f"the image's metadata are larger than {METADATA_MAX_BYTES} bytes")
+    most = ROW_MAX_BYTES - (0 if len(after["locations"]) > len(before["locations"]) else DATA_ROOM_BYTES)
+    if (size := row_bytes(after)) > most and size > row_bytes(before):
+        raise BodyTooLarge("the image's metadata would be too large: remove properties, members or copies of its data")
+
+
+def check_locations(count: int) -> None:
+    """Raises BodyTooLarge if an image can't have so many locations."""
+    if count > ITEMS_MAX:
+        raise BodyTooLarge(f"the data of an image can be in at most {ITEMS_MAX} stores")
+
+
+def row_bytes(image: Image) -> int:
+    """An upper bound of the image's size in the registry, which also keeps the name of each property and member with
+    its version. It does not depend on the status of the image, of a member or of a location."""
+    properties, members, locations = image["properties"], [*image["members"]], image["locations"]
+    places = [[at["zone"], at.get("placed_by", image["home_zone"]), at["store"], at["key"]] for at in locations]
+    named = pack([image["name"], image["owner"], image["tags"], properties, [*properties], members, members, places])
+    fixed = len(properties) * _PROPERTY_BYTES + len(members) * _MEMBER_BYTES + len(locations) * _LOCATION_BYTES
+    return len(named) + fixed + _IMAGE_BYTES
+
+
+def text_bytes(texts: Iterable[str]) -> int:
+    """The size of these strings in UTF-8."""
+    return len("".join(texts).encode("utf-8", "surrogatepass"))
+
+
+def _metadata_bytes(image: Image) -> int:
+    return text_bytes([*image["properties"], *image["properties"].values(), *image["tags"]])

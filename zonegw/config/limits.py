@@ -56,7 +56,8 @@ class Limits(ListenerLimits):
     needs some tens of KiB."""
     scarce_part: Amount = 0.1
     """The last part of the metadata quota and of the disk, which a project with more than half of all images must leave
-    to others. So one project can't fill a zone that has no quotas."""
+    to others. So one project can't fill a zone that has no quotas. Also the last part of the write queue, in places and
+    bytes, of which each project leaves as much as its own writes take."""
     scarce_disk_max_bytes: Count = 10 * GIB
     """Upper bound of this part of the disk."""
 

@@ -141,6 +141,8 @@ class Store:
         directory.mkdir(parents=True, exist_ok=True)
         # Whether so little room is left that projects with many images must leave it to others.
         self.is_scarce = False
+        # What was left of the quota and the disk when a transaction that grows last began.
+        self.room_bytes = limits.store_soft_limit_bytes
         part_bytes = min(limits.scarce_part * shutil.disk_usage(directory).total, limits.scarce_disk_max_bytes)
         self._scarce_below_bytes = limits.disk_reserve_bytes + part_bytes
         self._lock = _lock(directory)
@@ -315,6 +317,7 @@ class Store:
         limits, used, free = self.limits, self.used_bytes(), free_bytes(self.directory)
         scarce_above_bytes = (1 - limits.scarce_part) * limits.store_soft_limit_bytes
         self.is_scarce = used > scarce_above_bytes or free < self._scarce_below_bytes
+        self.room_bytes = max(0, min(limits.store_soft_limit_bytes - used, free - limits.disk_reserve_bytes))
         if used > limits.store_soft_limit_bytes + reserve_bytes:
             return "the gateway's metadata quota is used up (limits.store_soft_limit_bytes); delete images"
         if free < 2 * limits.disk_reserve_bytes:

@@ -9,6 +9,7 @@
   They never change afterwards: the registry may have applied the write, so a retry must repeat it byte for byte.
 - Writes that the registry refused are parked, that is, kept in a dead-letter queue, with the later writes of the same
   image. None is dropped.
+- No project can fill the queue: the last `scarce_part` of its places and bytes is shared (`queue_shares`).
 - Applied writes are retained for `queue_retain_h`, so that they can be sent again to a registry that was restored
   (`zonegw.sync.rewind`). Of a refused write only its sequence and hash are retained.
 """
@@ -19,7 +20,9 @@ from dataclasses import dataclass
 from hashlib import blake2b
 from uuid import UUID
 
+from raftreg.listeners.shares import has_share
 from zonegw.config.limits import Limits
+from zonegw.database import queue_shares
 from zonegw.database.store import Txn, pack, u64, unpack
 from zonegw.errors import StorageFull
 from zonegw.records import Ack, Command, ParkedRow, PendingWriteRow, Refusal, RetainedRow
@@ -117,6 +120,20 @@ class WriteQueue:
         if depth and depth + writes > self.depth_max:
             raise StorageFull("the write-ahead queue is full (limits.queue_depth_max) until the registry is back")
 
+    def check_share(self, txn: Txn, project: str) -> None:
+        """Raises StorageFull if the queue is full, or the project must leave its last places to others. A project
+        takes one while more are free than it has, or than `scarce_part` of all."""
+        self.check_room(txn)
+        own, _ = queue_shares.of(txn, project)
+        if not has_share(min(own, int(self._limits.scarce_part * self.depth_max)), self.depth(txn), self.depth_max):
+            raise _share_used_up(project)
+
+    def check_bytes_share(self, txn: Txn, project: str, room_bytes: int) -> None:
+        """The same for `room_bytes`, which the metadata store has left. Parked writes count too."""
+        _, own_bytes = queue_shares.of(txn, project)
+        if min(own_bytes, self._limits.scarce_part * self._limits.store_soft_limit_bytes) > room_bytes:
+            raise _share_used_up(project)
+
     def requeue(
         self, txn: Txn, uuid: str, command: Command, create_position: int | None, *, epoch: int, reoffered: bool
     ) -> int:
@@ -131,8 +148,8 @@ class WriteQueue:
         writes = [self.get(txn, position) for position in positions]
         if any(write is None or write.sequence is not None or write.reoffered for write in writes):
             return False
-        for position in positions:
-            txn.delete("queue", u64(position))
+        for write in filter(None, writes):
+            _delete_row(txn, "queue", write)
         return True
 
     def put_back(self, txn: Txn, write: PendingWrite) -> None:
@@ -143,7 +160,7 @@ class WriteQueue:
 
     @staticmethod
     def _put(txn: Txn, write: PendingWrite) -> None:
-        txn.put_row("queue", u64(write.position), write.row())
+        _put_row(txn, "queue", write, write.row())
 
     def _next_position(self, txn: Txn) -> int:
         position = self.highest_position(txn) + 1
@@ -238,7 +255,7 @@ class WriteQueue:
             raise AssertionError(f"answer for position {write.position} out of order")
         session.acked_sequence += 1
         session.acked_hash = chain_hash(write.previous_hash, write.payload)
-        txn.delete("queue", u64(write.position))
+        _delete_row(txn, "queue", write)
         self.save_session(txn, session)
         row: RetainedRow = {
             "session": session.uuid, "ordinal": session.ordinal, "sequence": session.acked_sequence,
@@ -281,7 +298,7 @@ class WriteQueue:
     def _move_to_parked(
         self, txn: Txn, write: PendingWrite, reason: Refusal, behind: int | None, session: str | None
     ) -> None:
-        txn.delete("queue", u64(write.position))
+        _delete_row(txn, "queue", write)
         write.keep_sent_base()
         self._put_parked(txn, write, reason, behind, session)
 
@@ -291,7 +308,7 @@ class WriteQueue:
         row: ParkedRow = {
             "write": write.row(), "reason": reason, "behind": behind, "parked_us": self._now_us(), "session": session,
         }  # fmt: skip
-        txn.put_row("parked", u64(write.position), row)
+        _put_row(txn, "parked", write, row)
         txn.put("parked_images", UUID(write.uuid).bytes + u64(write.position), b"")
 
     def parked(self, txn: Txn, after: int = 0) -> Iterator[ParkedRow]:
@@ -328,7 +345,7 @@ class WriteQueue:
 
     def unpark(self, txn: Txn, write: PendingWrite) -> None:
         """Remove `write` from the parked ones."""
-        txn.delete("parked", u64(write.position))
+        _delete_row(txn, "parked", write)
         txn.delete("parked_images", UUID(write.uuid).bytes + u64(write.position))
 
     def parked_count(self, txn: Txn) -> int:
@@ -377,3 +394,25 @@ class WriteQueue:
         for key in doomed:
             txn.delete("retained", key)
         return len(doomed)
+
+
+def _put_row(txn: Txn, table: str, write: PendingWrite, row: PendingWriteRow | ParkedRow) -> None:
+    """Store the row of a pending or parked write, and count it for its project."""
+    key, data = u64(write.position), pack(row)
+    old = txn.get(table, key)
+    txn.put(table, key, data)
+    queue_shares.add(txn, write.command, int(old is None and table == "queue"), len(data) - len(old or b""))
+
+
+def _delete_row(txn: Txn, table: str, write: PendingWrite) -> None:
+    key = u64(write.position)
+    if (old := txn.get(table, key)) is not None:
+        txn.delete(table, key)
+        queue_shares.add(txn, write.command, -int(table == "queue"), -len(old))
+
+
+def _share_used_up(project: str) -> StorageFull:
+    return StorageFull(
+        f"project {project} has used up its share of this zone's write-ahead queue (limits.scarce_part): try again "
+        "when the registry has taken its earlier writes"
+    )

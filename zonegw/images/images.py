@@ -209,6 +209,8 @@ class Images:
         if self.catalogue.is_used(txn, uuid):
             raise Conflict(f"Image ID {uuid} already exists!")
         self.quotas.check_create(txn, attributes["owner"])
+        self.queue.check_share(txn, request.who.project)
+        self.queue.check_bytes_share(txn, request.who.project, self.store.room_bytes)
         command: CreateImage = {
             "op": "create_image", "actor": self._actor(request), "uuid": uuid, "attributes": attributes,
             "properties": properties, "tags": tags, "home_zone": self.zone, "created_at": self.catalogue.now_us(),
@@ -357,6 +359,8 @@ class Images:
                 f"image {image['uuid']} has {self.limits.image_writes_max} changes that the registry has yet to decide "
                 "on (limits.image_writes_max): try again later"
             )
+        if not add_locations and not remove_locations:  # these are small, and work in a full store, as deletes do
+            self.queue.check_bytes_share(txn, request.who.project, self.store.room_bytes)
         owners.record(txn, image["uuid"], (location for location in add_locations if location["zone"] == self.zone))
         if add_locations:
             self._data.data_named(txn, [location["key"] for location in add_locations])
@@ -436,6 +440,7 @@ class Images:
                 raise Conflict(f"image {uuid} is parked: omit `wait`, since the registry can't confirm writes to it")
             position = self.queue.park_new(txn, uuid, command, create["position"])
         else:
+            self.queue.check_share(txn, request.who.project)
             position = self.queue.append(
                 txn, uuid, command, create["position"] if create else None, epoch=self.catalogue.epoch(txn)
             )

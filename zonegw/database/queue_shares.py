@@ -1,0 +1,38 @@
+"""Shares of the write queue: how many pending writes each project has, and how many bytes these and its parked ones.
+
+A write counts for the project of the client that made it. The sums change in the transaction that changes a row, so a
+start reads no queue. Rows that were set aside as damaged can make them inexact, until no write is left.
+"""
+
+from hashlib import blake2b
+from typing import Any
+
+from zonegw.database.store import Txn
+
+# Rows of `meta`.
+_FIRST, _END = b"queue.share.", b"queue.share/"
+
+
+def of(txn: Txn, project: str) -> tuple[int, int]:
+    """(pending writes, bytes) of a project."""
+    writes, size_bytes = txn.row("meta", _key(project)) or (0, 0)
+    return min(writes, txn.count("queue")), size_bytes
+
+
+def add(txn: Txn, command: Any, writes: int, size_bytes: int) -> None:
+    """The row of `command` was added, changed or removed."""
+    actor = command.get("actor") if isinstance(command, dict) else None
+    key = _key(str(actor.get("project")) if isinstance(actor, dict) else "")
+    had_writes, had_bytes = txn.row("meta", key) or (0, 0)
+    row = [max(0, had_writes + writes), max(0, had_bytes + size_bytes)]
+    if any(row):
+        txn.put_row("meta", key, row)
+    else:
+        txn.delete("meta", key)
+    if not txn.count("queue") and not txn.count("parked"):
+        for left, _ in list(txn.scan("meta", _FIRST, _END)):
+            txn.delete("meta", left)
+
+
+def _key(project: str) -> bytes:
+    return _FIRST + blake2b(project.encode(), digest_size=16).digest()

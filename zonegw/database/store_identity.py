@@ -1,5 +1,9 @@
 """Identity of a data directory: distinguishes it from a copy or a restored backup, which must not issue its image
-numbers again."""
+numbers again.
+
+A snapshot of the machine or its disk brings the identity back with the data. Nothing on the machine can tell that from
+a restart; the registry does, at the next handshake (`zonegw.sync.sessions`).
+"""
 
 import ctypes
 import os

@@ -227,7 +227,8 @@ Patch = CreatePatch | UpdatePatch | DeletePatch
 
 class OverlayRow(TypedDict):
     """`base` is the image as the last ack returned it, `acked` the highest revision of an ack. `own_versions` are the
-    image's versions that acks of this zone made, `own_before` those of earlier epochs."""
+    image's versions that acks of this zone made, `own_before` those of earlier epochs. `own_run` is the start and the
+    end (exclusive) of a range of such versions, which are older than `own_versions`."""
 
     base: Image | None
     acked: int
@@ -235,6 +236,7 @@ class OverlayRow(TypedDict):
     patches: list[Patch]
     own_versions: list[int]
     own_before: list[int]
+    own_run: NotRequired[list[int]]
 
 
 # Write-ahead queue.

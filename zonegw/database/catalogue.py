@@ -92,7 +92,7 @@ class Catalogue:
             before = overlay.version_before(registered, older_than_revision)
             base = min(base, before)
             own = own + [version for version in row["own_before"] if version <= before]
-        return overlay.base_version(registered, own, base, attributes)
+        return overlay.base_version(registered, own, base, attributes, overlay.own_run(row))
 
     def is_settled(self, txn: Txn, uuid: str) -> bool:
         """Whether the registry has decided on all of this zone's pending writes to the image, and the feed has reached
@@ -188,7 +188,7 @@ class Catalogue:
         for patch in patches:
             overlay.insert_before_parked(row, patch)
             self._fold(txn, key, row)
-        row["own_versions"] = [*row["own_versions"], *own_versions][-overlay.OWN_VERSIONS_MAX :]
+        overlay.add_own_versions(row, own_versions)
         self._save(txn, key, row, before)
 
     def remove_patches(self, txn: Txn, uuid: str, positions: list[int]) -> None:

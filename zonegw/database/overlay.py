@@ -23,8 +23,8 @@ from zonegw.records import (
     UpdatePatch,
 )
 
-# Versions that acks of this zone made of one image until the catalogue has caught up. Older ones count as another
-# client's, which can only report a conflict where there is none.
+# Versions that acks of this zone made of one image until the catalogue has caught up. Of older ones only the last
+# run without a gap is kept. The others count as another client's, which can only report a conflict where there is none.
 OWN_VERSIONS_MAX = 256
 # In `attribute_versions`: the highest version of all attributes that are not listed.
 OTHERS = "*"
@@ -157,7 +157,7 @@ def acknowledge(row: OverlayRow, position: int, revision: int, version: int | No
     """
     row["acked"] = max(row["acked"], revision, image["revision"] if image is not None else 0)
     if version is not None:
-        row["own_versions"] = [*row["own_versions"], version][-OWN_VERSIONS_MAX:]
+        add_own_versions(row, [version])
     patch = _patch_with(row, position)
     if patch is None:
         return
@@ -169,6 +169,21 @@ def acknowledge(row: OverlayRow, position: int, revision: int, version: int | No
         patch["state"], patch["revision"] = "acked", revision
         return
     remove(row, position)
+
+
+def add_own_versions(row: OverlayRow, versions: list[int]) -> None:
+    """Writes of this zone made these versions."""
+    own = [*row["own_versions"], *versions]
+    row["own_versions"] = own[-OWN_VERSIONS_MAX:]
+    for version in own[:-OWN_VERSIONS_MAX]:
+        run = own_run(row)
+        if version not in run:
+            row["own_run"] = [run.start if version == run.stop else version, version + 1]
+
+
+def own_run(row: OverlayRow) -> range:
+    """Versions that this zone made one after the other, before `own_versions`."""
+    return range(*row.get("own_run", [0]))
 
 
 def park(row: OverlayRow, position: int) -> None:
@@ -228,6 +243,7 @@ def forget_acks(row: OverlayRow) -> None:
     """Remove what an earlier epoch acknowledged, since the new one may not have it. Pending and parked writes stay."""
     own = [*row["own_before"], *row["own_versions"]][-OWN_VERSIONS_MAX:]
     row |= {"base": None, "acked": 0, "deleted": False, "own_versions": [], "own_before": own}
+    row.pop("own_run", None)
     row["patches"] = [patch for patch in row["patches"] if patch["state"] != "acked"]
 
 
@@ -269,17 +285,20 @@ def version_before(registered: Image, epoch_revision: int) -> int:
     return registered.get("epoch_version", 1)
 
 
-def base_version(registered: Image, own_versions: list[int], base: int, attributes: list[str]) -> int:
+def base_version(
+    registered: Image, own_versions: list[int], base: int, attributes: list[str], run: range = range(0)
+) -> int:
     """The base version to send with an update of `attributes` that was made on version `base`.
 
     If no other client changed one of them since, this is the present version. Otherwise it is `base`, with which the
-    registry detects the conflict.
+    registry detects the conflict. The versions in `run` are this zone's too.
     """
     changed = registered["attribute_versions"]
     for attribute in attributes:
         last = changed.get(attribute, changed.get(OTHERS, 0))
         # An attribute that is not listed may have changed in any version up to that of OTHERS; 1 is the create.
         first = last if attribute in changed else max(base, 1) + 1
+        first = run.stop if first in run else first
         if last > base and any(version not in own_versions for version in range(first, last + 1)):
             return base
     return registered["version"]

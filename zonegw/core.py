@@ -114,7 +114,7 @@ class Core:
         )  # fmt: skip
         self.store.on_lack(self.cache.give_way)
         for files in self.own_stores.files():
-            files.on_lack(self.cache.give_way)
+            files.on_lack(self.cache.give_way_to_upload)
         self.prefetch = Prefetch(self.store, self.catalogue, self.cache, self.cached, config)
 
         # What happens to image data when their metadata change.
@@ -216,6 +216,7 @@ class Core:
             "far garbage": self.garbage_removal.withdraw,
             "imports": self.imports.run,
             "deletions": self.deletions.run,
+            "data stores": self.own_stores.watch,
             "prefetch": self.prefetch.run,
             "retries": self.retries.run,
             "lost data": self.lost_data.run,

@@ -21,6 +21,7 @@ from zonegw.config.limits import Limits
 from zonegw.database.store import free_bytes
 from zonegw.errors import Conflict, DataUnavailable
 from zonegw.records import Location, StoredLocation
+from zonegw.stores.disk import Disk
 from zonegw.stores.interface import is_key
 
 logger = logging.getLogger(__name__)
@@ -96,6 +97,7 @@ class DataCache:
         self._images = images
         self._receiver = Receiver(origin, bandwidth, limits)
         self._limits = limits
+        self.disk = Disk("the data cache", limits)
         self._fetches: dict[str, Fetch] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._incoming.mkdir(parents=True, exist_ok=True)
@@ -220,6 +222,11 @@ class DataCache:
             if free_bytes(directory) >= size:
                 return
 
+    def give_way_to_upload(self, device: int, size: int) -> None:
+        """The same for the file system with this device number. Its directory is not touched: it may hang."""
+        if device == self._directory.stat().st_dev:
+            self.give_way(self._directory, size)
+
     def _evict_down_to(self, size: int) -> None:
         bound = self._limits.data_cache_max_bytes
         if size > bound:
@@ -315,6 +322,7 @@ class DataCache:
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        self.disk.shared.end()
 
 
 def _readable(locations: Sequence[Location]) -> list[StoredLocation]:

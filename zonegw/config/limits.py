@@ -215,6 +215,13 @@ class Limits(ListenerLimits):
     """Pieces of one upload that wait for the disk or for the digests."""
     data_store_max_bytes: Count = 1 << 60
     """Size of a data store in files whose entry has no `max_bytes`."""
+    file_call_max_s: Amount = 30
+    """How long one call to the file system of a data store may take. Then it counts as hanging, like NFS without its
+    server, and the client gets 503."""
+    file_sync_max_s: Amount = 300
+    """The same for calls that take long on a busy disk: a sync, a delete, a look at hundreds of files."""
+    file_threads_max: Count = 16
+    """Threads of one data store in files, beside those of its uploads. While so many calls hang, no more are made."""
     data_cache_max_bytes: Count = 50 * GIB
     """Cached image data of other zones, without pinned ones."""
     data_pinned_max_bytes: Count = 50 * GIB
@@ -302,7 +309,7 @@ class Limits(ListenerLimits):
     store_probe_max_s: Amount = 1.5
     """How long a list of stores waits for another zone."""
     store_probe_keep_s: Amount = 5
-    """How long the result of such a probe is kept."""
+    """How long the result of such a probe is kept, and the free space of a disk that the status reports."""
     zone_away_keep_s: Amount = 5
     """How long a zone that did not respond is asked for no data. Its clients get an error at once meanwhile."""
 

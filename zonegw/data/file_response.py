@@ -5,14 +5,17 @@ import logging
 import os
 import re
 from collections.abc import AsyncGenerator, Callable, Iterator
-from contextlib import aclosing, contextmanager
-from pathlib import Path
+from contextlib import aclosing, closing, contextmanager, suppress
+from functools import partial
+from socket import SHUT_RDWR
+from socket import socket as Socket
 
 from aiohttp import web
 
 from raftreg.listeners.pace import outgoing
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, DataUnavailable, RangeUnsatisfiable
+from zonegw.stores.disk import File, OpenFile
 
 logger = logging.getLogger(__name__)
 
@@ -56,28 +59,26 @@ def begin(request: web.Request, size: int, headers: dict[str, str]) -> tuple[web
     return response, start, end
 
 
-async def send_file(request: web.Request, path: Path, headers: dict[str, str], limits: Limits) -> web.StreamResponse:
+async def send_file(request: web.Request, source: File, headers: dict[str, str], limits: Limits) -> web.StreamResponse:
     """Respond with a file. Raises DataUnavailable if it can't be opened: it may just have been deleted."""
-    try:
-        handle = os.open(path, os.O_RDONLY)
-    except OSError as error:
-        logger.warning("image data in %s can't be read: %s", path, error.strerror)
-        raise DataUnavailable("the image data can't be read now; try again", retry_after_s=1) from None
-    try:
-        response, start, end = begin(request, os.fstat(handle).st_size, headers)
+    with closing(OpenFile(source)) as file:
+        try:
+            size = await file.open()
+        except OSError as error:
+            logger.warning("image data in %s can't be read: %s", source.path, error.strerror)
+            raise DataUnavailable("the image data can't be read now; try again", retry_after_s=1) from None
+        response, start, end = begin(request, size, headers)
         transport = request.transport
         plain = transport is not None and transport.get_extra_info("sslcontext") is None
         writer = await response.prepare(request)
         with _cut_off(request):
             if plain and transport is not None and writer is not None:
                 writer.send_headers()
-                await _sendfile(transport, handle, start, end, limits)
+                await _sendfile(transport, file, start, end, limits)
             else:
-                await _copy(request, response, handle, start, end, limits)
+                await _copy(request, response, file, start, end, limits)
             await response.write_eof()
         return response
-    finally:
-        os.close(handle)
 
 
 async def send_stream(
@@ -114,10 +115,10 @@ def _cut_off(request: web.Request) -> Iterator[None]:
 
 
 async def _copy(
-    request: web.Request, response: web.StreamResponse, handle: int, start: int, end: int, limits: Limits
+    request: web.Request, response: web.StreamResponse, file: OpenFile, start: int, end: int, limits: Limits
 ) -> None:
     while start < end:
-        piece = await asyncio.to_thread(os.pread, handle, min(limits.data_chunk_bytes, end - start), start)
+        piece = await file.read(start, min(limits.data_chunk_bytes, end - start))
         if not piece:
             raise OSError("the file is shorter than it was")
         async with outgoing(request.transport, limits.answer_idle_max_s, limits.transfer_bytes_per_s_min):
@@ -125,7 +126,7 @@ async def _copy(
         start += len(piece)
 
 
-async def _sendfile(transport: asyncio.Transport, handle: int, start: int, end: int, limits: Limits) -> None:
+async def _sendfile(transport: asyncio.Transport, file: OpenFile, start: int, end: int, limits: Limits) -> None:
     """Let the kernel copy the data. While a slow client's socket is full, the loop waits and no thread is in use."""
     await _flushed(transport, limits)
     socket = os.dup(transport.get_extra_info("socket").fileno())
@@ -134,7 +135,7 @@ async def _sendfile(transport: asyncio.Transport, handle: int, start: int, end: 
             if transport.is_closing():
                 raise ConnectionResetError("the client is gone")
             try:
-                sent = await asyncio.to_thread(_send_piece, socket, handle, start, min(SENDFILE_BYTES, end - start))
+                sent = await file.use(partial(_send_piece, socket, start, min(SENDFILE_BYTES, end - start)))
             except BlockingIOError:
                 await _writable(transport, socket, limits)
                 continue
@@ -142,10 +143,13 @@ async def _sendfile(transport: asyncio.Transport, handle: int, start: int, end: 
                 raise OSError("the file is shorter than it was")
             start += sent
     finally:
-        os.close(socket)
+        if file.is_in_use:  # the stuck call keeps the socket open, so closing the transport would not tell the client
+            with suppress(OSError), Socket(fileno=os.dup(socket)) as connection:
+                connection.shutdown(SHUT_RDWR)
+        file.after_use(partial(os.close, socket))
 
 
-def _send_piece(socket: int, handle: int, start: int, size: int) -> int:
+def _send_piece(socket: int, start: int, size: int, handle: int) -> int:
     """One call of sendfile. The disk reads ahead meanwhile; otherwise disk and network would wait for each other."""
     if hasattr(os, "posix_fadvise"):
         os.posix_fadvise(handle, start + size, SENDFILE_BYTES, os.POSIX_FADV_WILLNEED)

@@ -23,6 +23,7 @@ from zonegw.errors import BadRequest, Conflict, DataUnavailable, Forbidden, Gate
 from zonegw.images.activity import SAVING, Activity
 from zonegw.images.images import Changes, Images, Request
 from zonegw.records import Access, Attributes, Image, Location, StoredLocation
+from zonegw.stores.disk import File
 from zonegw.stores.interface import is_key
 from zonegw.stores.own import OwnStores, RemoteData
 
@@ -33,7 +34,7 @@ class Source:
     without files."""
 
     image: Image
-    file: Path | None = None
+    file: File | None = None
     fetch: Fetch | RemoteData | None = None
 
 
@@ -214,11 +215,12 @@ class ImageData:
         here = [location for location in image["locations"] if location["zone"] == self._own.zone]
         return [location for location in here if owners.owns(read, image, location)]
 
-    @staticmethod
-    def _source(image: Image, found: Path | Fetch | RemoteData) -> Source:
-        return Source(image, file=found) if isinstance(found, Path) else Source(image, fetch=found)
+    def _source(self, image: Image, found: Path | File | Fetch | RemoteData) -> Source:
+        if isinstance(found, Path):
+            found = File(found, self._cache.disk)
+        return Source(image, file=found) if isinstance(found, File) else Source(image, fetch=found)
 
-    async def _find(self, location: Location) -> Path | RemoteData | None:
+    async def _find(self, location: Location) -> File | RemoteData | None:
         store, key, size = location["store"], location["key"], location["size"]
         return await self._own.find_in(store, key, size) if is_key(key) else None
 

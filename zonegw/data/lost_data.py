@@ -16,6 +16,7 @@ import logging
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection
 from contextlib import aclosing
+from functools import partial
 from itertools import islice
 from typing import Literal, Protocol
 from uuid import uuid4
@@ -28,6 +29,7 @@ from zonegw.database.quarantine import skipped
 from zonegw.errors import DataUnavailable, GatewayError
 from zonegw.images.images import Changes, Images, Request
 from zonegw.records import Location
+from zonegw.stores.disk import DiskHangs
 from zonegw.stores.filesystem import FilesystemStore, fsync_directory
 from zonegw.stores.interface import DataStore, Digests, is_key
 from zonegw.stores.own import OwnStores
@@ -72,7 +74,10 @@ class LostData:
         self._untold = {FILES: False, REMOTE: False}  # what the registry does not know yet
         self._unmounted: str | None = None
         self._empty: str | None = None
-        self._identify()
+        self._silent: set[str] = set()  # stores whose file system hung during the last check
+        for store in own.files():
+            store.is_absent = not self._is_known(store, _identity(store))
+        self._note_unmounted()
 
     @property
     def count(self) -> int:
@@ -81,16 +86,27 @@ class LostData:
 
     @property
     def problem(self) -> str | None:
-        """Names a directory that may not be mounted, or a store that may be the wrong container."""
-        return self._unmounted or self._empty
+        """Names a store whose file system hangs or may not be mounted, or that may be the wrong container."""
+        hangs = next(filter(None, (store.disk.problem for store in self._own.files())), None)
+        return hangs or self._unmounted or self._empty
 
     # Directories of data.
 
-    def _identify(self) -> None:
+    async def _identify(self) -> None:
         """Find out which directories are those that this gateway has used before."""
+        for store in self._own.files():
+            try:
+                await store.mounted(self._is_known(store, await store.disk.call(partial(_identity, store))))
+            except DiskHangs:
+                self._silent.add(store.name)
+        self._note_unmounted()
+
+    def _usable(self) -> dict[str, FilesystemStore]:
+        return {store.name: store for store in self._own.files() if not (store.is_absent or store.name in self._silent)}
+
+    def _note_unmounted(self) -> None:
         before, self._unmounted = self._unmounted, None
         for store in self._own.files():
-            store.mounted(self._is_known(store))
             if store.is_absent:
                 self._unmounted = (
                     f"{store.directory} is not the directory that data store {store.name} has used before: mount its "
@@ -103,9 +119,8 @@ class LostData:
         found: str | None = self._images.store.read().row("meta", f"data_store.{store.name}".encode())
         return found
 
-    def _is_known(self, store: FilesystemStore) -> bool:
+    def _is_known(self, store: FilesystemStore, found: str | None) -> bool:
         file, recorded = store.directory / IDENTITY_FILE, self._recorded(store)
-        found = (file.read_text().strip() or None) if file.exists() else None
         if recorded is not None:
             return found == recorded
         if found is None:
@@ -134,7 +149,7 @@ class LostData:
             await self.check()
             if not self._lost[FILES]:
                 backoff.reset()
-            is_over = not self._lost[FILES] and not self._untold[FILES]
+            is_over = not self._lost[FILES] and not self._untold[FILES] and not self._silent
             await self._pause(limits.lost_data_check_s if is_over else backoff.next_s())
 
     async def _pause(self, seconds: float) -> None:
@@ -146,7 +161,7 @@ class LostData:
             if self._is_current() and not self._was_current:
                 return
             if self._unmounted is not None:
-                self._identify()
+                await self._identify()
                 if self._unmounted is None:
                     return
 
@@ -162,7 +177,8 @@ class LostData:
 
     async def check(self) -> None:
         """Compare catalogue and files."""
-        self._identify()
+        self._silent.clear()
+        await self._identify()
         if len(self._zones.endpoints(self._own.zone)) > 1:
             return  # what is missing here may be in files of the zone's other gateway
         await self._settle(FILES, *await self._compare())
@@ -191,17 +207,24 @@ class LostData:
         lost: list[Copy] = []
         found: list[Copy] = []
         after: bytes | None = None
-        files = {store.name for store in self._own.files() if not store.is_absent}
-        while copies := self._copies(after, files):
+        while (files := self._usable()) and (copies := self._copies(after, files)):
             after = copies[-1][0]
-            here = [(uuid, location) for _, uuid, locations in copies for location in locations]
-            sizes = await asyncio.to_thread(self._sizes, here)
-            for (uuid, location), size in zip(here, sizes, strict=True):
-                if size is None or location["size"] not in (None, size):
-                    lost.append((uuid, location))
-                elif location["status"] == "pending":
-                    found.append((uuid, location))
-        return lost, found
+            for store in files.values():
+                here = [(uuid, at) for _, uuid, locations in copies for at in locations if at["store"] == store.name]
+                try:
+                    sizes = await store.sizes([location["key"] for _, location in here])
+                except DiskHangs:
+                    self._silent.add(store.name)
+                    continue
+                for (uuid, location), size in zip(here, sizes, strict=True):
+                    if size is None or location["size"] not in (None, size):
+                        lost.append((uuid, location))
+                    elif location["status"] == "pending":
+                        found.append((uuid, location))
+        if lost:  # an operator may have unmounted a file system meanwhile, because it hung
+            await self._identify()
+        usable = self._usable()
+        return [copy for copy in lost if copy[1]["store"] in usable], found
 
     async def _ask(self) -> tuple[list[Copy], list[Copy]]:
         """The same for stores without files. One that doesn't answer is left out until the next check."""
@@ -258,16 +281,6 @@ class LostData:
     def _is_in(self, stores: Collection[str], location: Location) -> bool:
         is_own = location["zone"] == self._own.zone and location["store"] in stores
         return is_own and location["status"] != "deleted" and is_key(location["key"])
-
-    def _sizes(self, copies: list[Copy]) -> list[int | None]:
-        return [self._size(location) for _, location in copies]
-
-    def _size(self, location: Location) -> int | None:
-        path = self._own.file(location["store"], location["key"])
-        try:
-            return None if path is None else path.stat().st_size
-        except FileNotFoundError:
-            return None
 
     # Registry.
 
@@ -341,3 +354,9 @@ class LostData:
             return True
         await store.delete(location["key"])
         return False
+
+
+def _identity(store: FilesystemStore) -> str | None:
+    """What the store's directory calls itself."""
+    file = store.directory / IDENTITY_FILE
+    return (file.read_text().strip() or None) if file.exists() else None

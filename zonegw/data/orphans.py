@@ -11,6 +11,7 @@ import re
 import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import islice
 from uuid import UUID
 
@@ -70,7 +71,7 @@ class Orphans:
         found: list[Orphan] = []
         candidates: dict[str, Orphan] = {}
         for directory in range(256):
-            candidates |= await asyncio.to_thread(self._listed, f"{directory:02x}", self._age_s(older_than_h))
+            candidates |= await self._listed(f"{directory:02x}", self._age_s(older_than_h))
             if len(candidates) >= self._limits.orphans_scan_max or directory == 255:
                 found += await self._without_owner(candidates)
                 candidates = {}
@@ -97,7 +98,7 @@ class Orphans:
     async def _named(self, keys: list[str], age_s: float) -> list[Orphan]:
         candidates: dict[str, Orphan] = {}
         for directory in sorted({key[:2] for key in keys if is_key(key)}):
-            listed = await asyncio.to_thread(self._listed, directory, age_s)
+            listed = await self._listed(directory, age_s)
             candidates |= {key: orphan for key, orphan in listed.items() if key in keys}
         orphans = await self._without_owner(candidates)
         if missing := set(keys) - {orphan.key for orphan in orphans}:
@@ -112,9 +113,13 @@ class Orphans:
             raise BadRequest(f"orphans are at least {least:g} hours old (limits.orphan_age_min_h)")
         return (older_than_h or least) * 3600
 
-    def _listed(self, directory: str, age_s: float) -> dict[str, Orphan]:
-        """Old files of one directory of each store. Runs in a worker thread."""
-        found = (orphan for store in self._files for orphan in self._listed_in(store, directory))
+    async def _listed(self, directory: str, age_s: float) -> dict[str, Orphan]:
+        """Old files of one directory of each store. Raises DataUnavailable."""
+        found: list[Orphan] = []
+        for store in self._files:
+            found += await store.disk.call(
+                partial(self._listed_in, store, directory), max_s=self._limits.file_sync_max_s
+            )
         return {orphan.key: orphan for orphan in found if orphan.age_s >= age_s}
 
     def _listed_in(self, store: FilesystemStore, directory: str) -> list[Orphan]:

@@ -9,11 +9,9 @@ gets all locations at the end if every store must succeed, else after each store
 
 import asyncio
 import logging
-import os
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any, cast
 from uuid import uuid4
 
@@ -283,7 +281,7 @@ class Imports:
         if job.sha512 not in (None, staged["sha512"]):
             raise BadRequest(f"the data have the sha512 {staged['sha512']}, not the one in validation_data")
         inspection = self._image_data.inspection(self._image(job))
-        async with aclosing(_file_pieces(self._data.path(staged["key"]), self._limits.data_chunk_bytes)) as pieces:
+        async with aclosing(self._data.file(staged["key"]).read(0, None, self._limits.data_chunk_bytes)) as pieces:
             async for _ in inspection.of(self._while_wanted(job, pieces)):
                 if inspection.decided:
                     break
@@ -309,7 +307,7 @@ class Imports:
 
     async def _copy(self, job: Job, staged: StoredLocation | None, store: str) -> StoredLocation:
         image = self._image(job)
-        source = Source(image, file=self._data.path(staged["key"])) if staged else await self._image_data.open(image)
+        source = Source(image, file=self._data.file(staged["key"])) if staged else await self._image_data.open(image)
         body = self._while_wanted(job, _pieces(source, self._limits.data_chunk_bytes))
         placed = await self._placement.place(job.uuid, store, body, staged["size"] if staged else image["size"])
         wanted = staged["sha512"] if staged else image["os_hash_value"]
@@ -427,19 +425,5 @@ async def _pieces(source: Source, chunk_bytes: int) -> AsyncGenerator[bytes]:
         async for piece in source.fetch.read(0, source.fetch.size, chunk_bytes):
             yield piece
     elif source.file is not None:
-        async for piece in _file_pieces(source.file, chunk_bytes):
+        async for piece in source.file.read(0, None, chunk_bytes):
             yield piece
-
-
-async def _file_pieces(path: Path, chunk_bytes: int) -> AsyncGenerator[bytes]:
-    try:
-        handle = await asyncio.to_thread(os.open, path, os.O_RDONLY)
-    except FileNotFoundError:
-        raise NotFound("the image's data are gone") from None
-    try:
-        offset = 0
-        while piece := await asyncio.to_thread(os.pread, handle, chunk_bytes, offset):
-            offset += len(piece)
-            yield piece
-    finally:
-        os.close(handle)

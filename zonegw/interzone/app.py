@@ -6,7 +6,6 @@ gateways know: from the registry, or because they uploaded the data themselves.
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 
 import orjson
 from aiohttp import web
@@ -22,6 +21,7 @@ from zonegw.data.file_response import send_file, send_stream
 from zonegw.errors import DataUnavailable, GatewayError
 from zonegw.interzone import tls
 from zonegw.interzone.remote_uploads import RemoteUploads
+from zonegw.stores.disk import File
 from zonegw.stores.interface import is_key
 from zonegw.stores.own import OwnStores
 
@@ -90,12 +90,14 @@ class _Handlers:
 
     async def read(self, request: web.Request) -> web.StreamResponse:
         key = _key(request)
-        found = await self._own.find(key) or self._cache.path(key)
+        found = await self._own.find(key)
+        if found is None and (cached := self._cache.path(key)) is not None:
+            found = File(cached, self._cache.disk)
         if found is None:
             raise web.HTTPNotFound(text="no such data here")
         with self._stream(request):
             headers = {"Content-Type": "application/octet-stream"}
-            if isinstance(found, Path):
+            if isinstance(found, File):
                 return await send_file(request, found, headers, self._limits)
             return await send_stream(request, found.size, headers, found.read, self._limits)
 

@@ -2,7 +2,7 @@
 
 Data are written to a temporary file in `incoming`, fsynced, and renamed to their key; then the directory is fsynced. So
 a key is readable only when its data are complete and durable. What a crash leaves in `incoming` is removed at start.
-Only `delete` deletes data.
+Only `delete` deletes data. After the start, the event loop makes no call to the file system itself (`disk`).
 """
 
 import asyncio
@@ -10,16 +10,19 @@ import errno
 import hashlib
 import logging
 import os
+import threading
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+from zonegw.config.limits import Limits
 from zonegw.database.store import free_bytes
-from zonegw.errors import DataUnavailable, NotFound, StorageFull
+from zonegw.errors import DataUnavailable, StorageFull
+from zonegw.stores.disk import Call, Disk, DiskHangs, File
 from zonegw.stores.interface import DEFAULT_STORE, Stored, is_key
 
 logger = logging.getLogger(__name__)
@@ -37,8 +40,8 @@ class FilesystemStore:
     kind = "file"
 
     def __init__(
-        self, directory: Path, *, max_bytes: int, disk_reserve_bytes: int, chunk_bytes: int, batches_max: int = 4,
-        name: str = DEFAULT_STORE,
+        self, directory: Path, *, max_bytes: int, disk_reserve_bytes: int, chunk_bytes: int,
+        name: str = DEFAULT_STORE, limits: Limits | None = None,
     ) -> None:  # fmt: skip
         self.name = name
         self.directory = directory
@@ -46,27 +49,48 @@ class FilesystemStore:
         self._max_bytes = max_bytes
         self._disk_reserve_bytes = disk_reserve_bytes
         self._chunk_bytes = chunk_bytes
-        self._batches_max = batches_max
+        self._limits = limits or Limits()
+        self.disk = Disk(f"data store {name}", self._limits)
+        self._probes = self.disk.lane()
         # Whether the directory is not the one that was used before: its file system may not be mounted.
         self.is_absent = False
-        self._make_room: Callable[[Path, int], None] = lambda _directory, _size: None
+        self._make_room: Callable[[int, int], None] = lambda _device, _size: None
+        # Keys of failed writes whose files are yet to be removed.
+        self._discarding: set[str] = set()
+        self._counting = threading.Lock()
         self._incoming.mkdir(parents=True, exist_ok=True)
         for leftover in self._incoming.iterdir():
             leftover.unlink()
-        self.used_bytes = self._measured()
+        self.used_bytes = self._measured("??")
+        self._free_bytes = free_bytes(directory)
 
-    def on_lack(self, make_room: Callable[[Path, int], None]) -> None:
-        """`make_room(directory, size)` frees so many bytes on the file system of this store, if it can."""
+    def on_lack(self, make_room: Callable[[int, int], None]) -> None:
+        """`make_room(device, size)` frees so many bytes on the file system of this store, if it can."""
         self._make_room = make_room
 
-    def _measured(self) -> int:
-        return sum(file.stat().st_size for file in self.directory.glob("??/*") if file.is_file())
+    def _measured(self, directories: str) -> int:
+        return sum(file.stat().st_size for file in self.directory.glob(f"{directories}/*") if file.is_file())
 
-    def mounted(self, is_mounted: bool) -> None:
-        """Whether the directory is the one that was used before."""
+    def _measure_free(self) -> None:
+        self._free_bytes = free_bytes(self.directory)
+
+    def _count(self, size: int) -> None:
+        with self._counting:
+            self.used_bytes += size
+
+    async def mounted(self, is_mounted: bool) -> None:
+        """Whether the directory is the one that was used before. Raises DiskHangs."""
         if is_mounted and self.is_absent:
-            self.used_bytes = self._measured()
+            parts = (partial(self._measured, f"{number:02x}") for number in range(256))
+            self.used_bytes = sum([await self.disk.call(part, max_s=self._limits.file_sync_max_s) for part in parts])
         self.is_absent = not is_mounted
+
+    async def watch(self) -> None:
+        """Measure the free space for `problem`; never returns."""
+        while True:
+            await asyncio.sleep(self._limits.store_probe_keep_s)
+            with suppress(OSError, DiskHangs):
+                await self.disk.call(self._measure_free, lane=self._probes)
 
     def path(self, key: str) -> Path:
         if not is_key(key):
@@ -76,46 +100,59 @@ class FilesystemStore:
     def exists(self, key: str) -> bool:
         return self.path(key).is_file()
 
+    def file(self, key: str) -> File:
+        return File(self.path(key), self.disk)
+
     async def size(self, key: str) -> int | None:
+        return await self.disk.call(partial(self._size, key))
+
+    async def sizes(self, keys: list[str]) -> list[int | None]:
+        """The `size` of each key. Raises DiskHangs."""
+        return await self.disk.call(lambda: [self._size(key) for key in keys], max_s=self._limits.file_sync_max_s)
+
+    def _size(self, key: str) -> int | None:
         try:
-            return (await asyncio.to_thread(self.path(key).stat)).st_size
+            return None if key in self._discarding else self.path(key).stat().st_size
         except FileNotFoundError:
             return None
 
-    async def read(self, key: str, start: int, end: int) -> AsyncGenerator[bytes]:
+    def read(self, key: str, start: int, end: int) -> AsyncGenerator[bytes]:
         """The bytes from `start` up to `end`, or up to where the file ends. Raises NotFound."""
-        try:
-            handle = await asyncio.to_thread(os.open, self.path(key), os.O_RDONLY)
-        except FileNotFoundError:
-            raise NotFound("the image's data are gone") from None
-        try:
-            while piece := await asyncio.to_thread(os.pread, handle, min(self._chunk_bytes, end - start), start):
-                start += len(piece)
-                yield piece
-        finally:
-            os.close(handle)
+        return self.file(key).read(start, end, self._chunk_bytes)
 
     async def write(self, key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
         """Store `body` under `key`; a failure leaves nothing behind. Raises StorageFull, DataUnavailable."""
-        self._check_room(size or 0)
-        with self._translated():
-            writer = _Writer(self._incoming / key, self.path(key), self._batches_max)
+        await self._check_room(size or 0, measure=True)
+        if key in self._discarding:
+            raise DataUnavailable(f"data store {self.name} has yet to remove an earlier attempt to write these data")
+        writer = _Writer(self._incoming / key, self.path(key), self.disk, self._measure_free)
         taken = 0
         try:
+            with self._translated():
+                await writer.open()
             async for batch in batches(body, self._chunk_bytes):
                 held = sum(map(len, batch))
-                self._check_room(held)
+                await self._check_room(held)
                 taken += held
-                self.used_bytes += held
+                self._count(held)
                 with self._translated():
                     await writer.take(batch)
             with self._translated():
                 await writer.finish()
-        except BaseException:
-            self.used_bytes -= taken
-            await asyncio.shield(writer.discard())
+        except BaseException as error:
+            self._count(-taken)
+            await self._discard(key, writer, error)
             raise
         return Stored(key, taken, writer.md5.hexdigest(), writer.sha512.hexdigest(), self.name)
+
+    async def _discard(self, key: str, writer: "_Writer", reason: BaseException) -> None:
+        """Remove what a failed write has left. If the disk hangs, that happens when it is back."""
+        self._discarding.add(key)
+        removal = writer.discard(then=partial(self._discarding.discard, key))
+        if not isinstance(reason, DiskHangs):
+            is_stopping = not isinstance(reason, Exception)
+            wait_s = self._limits.store_probe_max_s if is_stopping else self._limits.file_call_max_s
+            await asyncio.wait([asyncio.wrap_future(removal)], timeout=wait_s)
 
     @contextmanager
     def _translated(self) -> Iterator[None]:
@@ -129,9 +166,17 @@ class FilesystemStore:
             message = f"the disk of data store {self.name} failed, nothing was kept of this upload; see the log"
             raise DataUnavailable(message) from error
 
-    def _check_room(self, size: int) -> None:
+    async def _check_room(self, size: int, *, measure: bool = False) -> None:
+        """Without `measure`, the disk is asked only if it had no room after the last write."""
         if self.is_absent:
             raise DataUnavailable(f"data store {self.name} can't be used now", cause=f"{self.directory} is not mounted")
+        wanted = size + self._disk_reserve_bytes
+        if measure or self._free_bytes < wanted:
+            with self._translated():
+                await self.disk.call(self._measure_free)
+                if self._free_bytes < wanted and self.used_bytes + size <= self._max_bytes:
+                    self._make_room((await self.disk.call(self.directory.stat)).st_dev, wanted)
+                    await self.disk.call(self._measure_free)
         if (lack := self._lack(size)) is not None:
             logger.warning("an upload to data store %s is refused: %s", self.name, lack)
             raise StorageFull(lack)
@@ -139,80 +184,115 @@ class FilesystemStore:
     def _lack(self, size: int) -> str | None:
         if self.used_bytes + size > self._max_bytes:
             return "the data store's quota is used up (limits.data_store_max_bytes); delete images"
-        wanted = size + self._disk_reserve_bytes
-        if free_bytes(self.directory) < wanted:
-            self._make_room(self.directory, wanted)
-        if free_bytes(self.directory) < wanted:
+        if self._free_bytes < size + self._disk_reserve_bytes:
             return "the data store's disk is nearly full; delete images to make room"
         return None
 
     def problem(self) -> str | None:
-        """Why uploads are refused now."""
+        """Why uploads are refused, as of the last measurement."""
         return self._lack(0)
 
     async def delete(self, key: str) -> None:
-        """Delete the data; it is no error if there are none. Raises DataUnavailable while the disk is absent."""
+        """Delete the data; it is no error if there are none. Raises DataUnavailable while the disk is absent or
+        hangs."""
         if self.is_absent:
             raise DataUnavailable(f"the disk of data store {self.name} is not mounted")
-        freed = await asyncio.to_thread(_remove, self.path(key))
-        self.used_bytes -= freed  # in a statement of its own: the value may have changed during the await
+        # A short call first: deletes in other stores wait for this one.
+        await self.size(key)
+        await self.disk.call(partial(self._remove, key), max_s=self._limits.file_sync_max_s)
+
+    def _remove(self, key: str) -> None:
+        """Counts in its thread, because the caller may have given up."""
+        path, is_counted = self.path(key), key not in self._discarding
+        try:
+            size = path.stat().st_size
+            path.unlink()
+        except FileNotFoundError:
+            return
+        if is_counted:
+            self._count(-size)
+        fsync_directory(path.parent)
 
     async def reachable(self) -> bool:
-        return await asyncio.to_thread(self.directory.is_dir)
+        try:
+            async with asyncio.timeout(self._limits.store_probe_max_s):
+                return await self.disk.call(self.directory.is_dir, lane=self._probes)
+        except (TimeoutError, DiskHangs):
+            return False
 
     async def properties(self) -> dict[str, Any]:
         return {"data_dir": str(self.directory), "used_bytes": self.used_bytes}
 
     async def close(self) -> None:
-        pass
+        self.disk.shared.end()
+        self._probes.end()
 
 
 class _Writer:
     """A temporary file and the digests of its content.
 
     The file and each digest have a thread of their own, because computing a digest takes as long as writing. At most
-    `batches_max` batches wait for them. A fourth thread syncs what is written while more arrives.
+    `data_batches_max` batches wait for them. A fourth thread syncs what is written while more arrives. The file is
+    opened, written and closed by one thread, so that no pending write can hit a reused descriptor.
     """
 
-    def __init__(self, path: Path, target: Path, batches_max: int) -> None:
+    def __init__(self, path: Path, target: Path, disk: Disk, after_write: Callable[[], None]) -> None:
         self._path = path
         self._target = target
-        self._batches_max = batches_max
-        self._handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        self._disk = disk
+        self._after_write = after_write
+        self._handle = -1
+        # The name that the file has now.
+        self._made: Path | None = None
         self.md5 = hashlib.md5(usedforsecurity=False)
         self.sha512 = hashlib.sha512()
-        self._disk, self._sync, *digesting = (ThreadPoolExecutor(1, "image data") for _ in range(4))
-        self._lanes: list[tuple[ThreadPoolExecutor, Callable[[list[bytes]], None]]] = [(self._disk, self._write)]
-        self._lanes += zip(digesting, (partial(_digest, self.md5), partial(_digest, self.sha512)), strict=True)
-        self._under_way: deque[asyncio.Future[Any]] = deque()
-        self._syncing: asyncio.Future[None] | None = None
+        self._writes, self._syncs = disk.lane(), disk.lane()
+        self._digests = [(ThreadPoolExecutor(1, "image data"), digest) for digest in (self.md5, self.sha512)]
+        self._under_way: deque[tuple[Call[None], asyncio.Future[Any]]] = deque()
+        self._syncing: Call[None] | None = None
         self._unsynced_bytes = 0
-        self._is_published = False
+
+    async def open(self) -> None:
+        await self._disk.call(self._open, lane=self._writes)
+
+    def _open(self) -> None:
+        self._handle = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        self._made = self._path
 
     async def take(self, batch: list[bytes]) -> None:
-        """Write and digest a batch in the background; wait if `batches_max` are pending. Raises errors of earlier
+        """Write and digest a batch in the background; wait if `data_batches_max` are pending. Raises errors of earlier
         batches."""
-        if len(self._under_way) >= self._batches_max:
-            await self._under_way.popleft()
-        loop = asyncio.get_running_loop()
-        self._under_way.append(asyncio.gather(*(loop.run_in_executor(lane, work, batch) for lane, work in self._lanes)))
+        disk, loop = self._disk, asyncio.get_running_loop()
+        if len(self._under_way) >= disk.limits.data_batches_max:
+            await self._oldest()
+        written = disk.start(partial(self._write, batch), lane=self._writes)
+        digested = [loop.run_in_executor(thread, _digest, digest, batch) for thread, digest in self._digests]
+        self._under_way.append((written, asyncio.gather(*digested, return_exceptions=True)))
         self._unsynced_bytes += sum(map(len, batch))
         if self._unsynced_bytes >= SYNC_BYTES and (self._syncing is None or self._syncing.done()):
             await self._synced()
-            self._syncing = loop.run_in_executor(self._sync, os.fdatasync, self._handle)
+            sync = partial(os.fdatasync, self._handle)
+            self._syncing = disk.start(sync, lane=self._syncs, max_s=disk.limits.file_sync_max_s)
             self._unsynced_bytes = 0
+
+    async def _oldest(self) -> None:
+        written, digested = self._under_way.popleft()
+        errors = await digested
+        await self._disk.result(written)
+        for error in filter(None, errors):
+            raise error
 
     async def _synced(self) -> None:
         """Wait for the last background sync. Raises its error, which the kernel reports only once."""
         if self._syncing is not None:
-            await self._syncing
+            await self._disk.result(self._syncing)
 
     async def finish(self) -> None:
         """Make the data durable, then rename the file, then make the name durable."""
         while self._under_way:
-            await self._under_way.popleft()
+            await self._oldest()
         await self._synced()
-        await asyncio.get_running_loop().run_in_executor(self._disk, self._publish)
+        await self._disk.call(self._publish, lane=self._writes, max_s=self._disk.limits.file_sync_max_s)
         self._end()
 
     def _write(self, batch: list[bytes]) -> None:
@@ -220,32 +300,49 @@ class _Writer:
         rest = memoryview(b"".join(batch))[written:] if written < sum(map(len, batch)) else memoryview(b"")
         while rest:
             rest = rest[os.write(self._handle, rest) :]
+        self._after_write()
 
     def _publish(self) -> None:
         os.fsync(self._handle)
+        self._close()
         self._target.parent.mkdir(exist_ok=True)
         self._path.rename(self._target)
-        self._is_published = True
+        self._made = self._target
         fsync_directory(self._target.parent)
         # Always, because the upload that made the directory may not have synced it; syncing a clean one is cheap.
         fsync_directory(self._target.parent.parent)
 
-    async def discard(self) -> None:
-        """Delete the file, in its own thread, so that no pending write can hit a reused descriptor."""
-        for batch in self._under_way:
-            batch.cancel()
-        await asyncio.gather(*self._under_way, self._synced(), return_exceptions=True)
-        await asyncio.get_running_loop().run_in_executor(self._disk, self._remove)
+    def discard(self, then: Callable[[], None]) -> Call[None]:
+        """Delete the file after the calls that are running, and call `then` in that thread."""
+        for written, _ in self._under_way:
+            written.cancel()
+        removal = self._writes.start(partial(self._remove, then), self._disk.limits.file_sync_max_s)
         self._end()
+        return removal
 
-    def _remove(self) -> None:
+    def _remove(self, then: Callable[[], None]) -> None:
         """Never delete what was under the key before."""
-        (self._target if self._is_published else self._path).unlink(missing_ok=True)
+        if self._syncing is not None and not self._syncing.cancel():
+            wait([self._syncing])
+        with suppress(OSError):  # an error of writing, reported late
+            self._close()
+        try:
+            if self._made is not None:
+                self._made.unlink(missing_ok=True)
+        except OSError as error:
+            logger.error("%s is left of a failed upload and can't be removed: %s", self._made, error)
+        then()
+
+    def _close(self) -> None:
+        handle, self._handle = self._handle, -1
+        if handle >= 0:
+            os.close(handle)
 
     def _end(self) -> None:
-        for lane in (self._sync, *(lane for lane, _ in self._lanes)):
-            lane.shutdown(wait=False)
-        os.close(self._handle)
+        self._writes.end()
+        self._syncs.end()
+        for thread, _ in self._digests:
+            thread.shutdown(wait=False)
 
 
 def _digest(digest: "hashlib._Hash", batch: list[bytes]) -> None:
@@ -259,16 +356,6 @@ def fsync_directory(path: Path) -> None:
         os.fsync(handle)
     finally:
         os.close(handle)
-
-
-def _remove(path: Path) -> int:
-    try:
-        size = path.stat().st_size
-        path.unlink()
-    except FileNotFoundError:
-        return 0
-    fsync_directory(path.parent)
-    return size
 
 
 async def batches(body: AsyncIterator[bytes], size: int) -> AsyncIterator[list[bytes]]:

@@ -4,6 +4,7 @@ A zone without [[stores]] has the store `default`: files below `data_dir`. If al
 gets no new data, but its data are still read and deleted. Staged data are always files of this gateway.
 """
 
+import asyncio
 import logging
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
@@ -14,6 +15,7 @@ from typing import Protocol
 from zonegw.config.gateway import Config
 from zonegw.config.stores import STAGING, FilesystemConfig
 from zonegw.errors import BadRequest, DataUnavailable, NotFound, Unavailable
+from zonegw.stores.disk import File
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import DEFAULT_STORE, DataStore
 from zonegw.stores.opening import opened
@@ -87,10 +89,11 @@ class OwnStores:
         found = self._stores.get(store)
         return None if found is None else found.path(key)
 
-    async def find(self, key: str) -> Path | RemoteData | None:
+    async def find(self, key: str) -> File | RemoteData | None:
         """The data, from the first store that has them. Raises Unavailable if a store that may have them is down."""
         problem: Unavailable | None = None
-        for name in self._stores:
+        hanging = {store.name for store in self.files() if store.disk.problem}
+        for name in sorted(self._stores, key=lambda name: name in hanging):
             try:
                 if (found := await self.find_in(name, key)) is not None:
                     return found
@@ -100,7 +103,7 @@ class OwnStores:
             raise problem
         return None
 
-    async def find_in(self, name: str, key: str, size: int | None = None) -> Path | RemoteData | None:
+    async def find_in(self, name: str, key: str, size: int | None = None) -> File | RemoteData | None:
         """The data in this store. Data of another `size` than expected are damaged and treated as missing, because a
         client could take them for complete."""
         store = self.get(name)
@@ -109,7 +112,13 @@ class OwnStores:
             if there is not None:
                 logger.error("data %s in store %s are damaged: %d of %s bytes are left", key, name, there, size)
             return None
-        return store.path(key) or RemoteData(store, key, there)
+        return store.file(key) if isinstance(store, FilesystemStore) else RemoteData(store, key, there)
+
+    async def watch(self) -> None:
+        """Measure the free space of the stores that have files; never returns."""
+        async with asyncio.TaskGroup() as group:
+            for store in self.files():
+                group.create_task(store.watch())
 
     async def close(self) -> None:
         for store in (*self._stores.values(), *(store for stores in self.shared.values() for store in stores)):

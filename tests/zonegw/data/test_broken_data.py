@@ -23,6 +23,7 @@ from zonegw.config.limits import MIB, Limits
 from zonegw.data.file_response import send_file
 from zonegw.errors import DataUnavailable
 from zonegw.stores import filesystem
+from zonegw.stores.disk import Disk, File
 
 BLOB = os.urandom(3 * MIB + 7)
 MD5 = hashlib.md5(BLOB)
@@ -258,4 +259,4 @@ async def test_a_source_zone_that_dies_during_a_download_breaks_the_transfer_and
 async def test_data_that_were_deleted_meanwhile_are_unavailable(tmp_path: Path) -> None:
     """A deletion may come between the search for the file and the answer."""
     with pytest.raises(DataUnavailable, match="try again"):
-        await send_file(make_mocked_request("GET", "/"), tmp_path / "deleted", {}, Limits())
+        await send_file(make_mocked_request("GET", "/"), File(tmp_path / "deleted", Disk("d", Limits())), {}, Limits())

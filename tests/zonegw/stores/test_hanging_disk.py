@@ -1,0 +1,147 @@
+"""A data store whose file system hangs, like NFS without its server: only requests that need it fail."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+
+from tests.harness.gateway import FORMATS, WAIT_S, plain_tokens, running, settings, until
+from tests.harness.registry import Registry
+from tests.zonegw.stores.test_several_stores import entry, files, put
+from zonegw.errors import DataUnavailable
+from zonegw.stores.filesystem import FilesystemStore
+
+BLOB = os.urandom(100_000)
+STORES = entry("default") + entry("other")
+LIMITS: dict[str, Any] = {"file_threads_max": 4, "far_garbage_retry_s": 0.1}
+CALLS = ("stat", "fstat", "statvfs", "open", "close", "pread", "sendfile", "writev", "fsync", "rename", "unlink")
+
+
+@contextmanager
+def hanging(store: FilesystemStore, *calls: str) -> Iterator[list[str]]:
+    """These functions of `os` block for files of the store, which waits only briefly meanwhile. Yields the calls
+    that block."""
+    back, stuck, in_loop = threading.Event(), list[str](), list[str]()
+
+    def is_below(argument: object) -> bool:
+        path = os.path.realpath(f"/proc/self/fd/{argument}") if isinstance(argument, int) else str(argument)
+        return path.startswith(str(store.directory))
+
+    def blocking(name: str, real: Callable[..., Any]) -> Callable[..., Any]:
+        def call(*arguments: Any, **options: Any) -> Any:
+            if is_below(arguments[name == "sendfile"]):
+                if threading.current_thread() is threading.main_thread():
+                    in_loop.append(name)
+                else:
+                    stuck.append(name)
+                    back.wait()
+            return real(*arguments, **options)
+
+        return call
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(store.disk, "limits", replace(store.disk.limits, file_call_max_s=1, file_sync_max_s=1))
+        for name in calls:
+            patch.setattr(os, name, blocking(name, getattr(os, name)))
+        try:
+            yield stuck
+        finally:
+            back.set()
+    assert not in_loop
+
+
+async def test_a_store_that_hangs_fails_only_its_own_requests_and_loses_nothing(
+    cluster: Registry, tmp_path: Path
+) -> None:
+    directory = tmp_path / "fra" / "default"
+    async with running(tmp_path / "fra", registry=cluster, more=STORES, **LIMITS) as zone:
+        gateway = zone.gateway
+        image, doomed = await zone.create_active(BLOB), await zone.create_active(BLOB)
+        new, elsewhere = await zone.create(**FORMATS), await zone.create(**FORMATS)
+        await zone.drained()
+        with hanging(gateway.own_stores.local, *CALLS) as stuck:
+            downloads = [zone.status("GET", f"{image['self']}/file") for _ in range(40)]
+            assert set(await asyncio.gather(*downloads, put(zone, new, BLOB, "fra"))) == {503}
+            assert await put(zone, elsewhere, BLOB, "fra.other") == 204
+            assert await zone.data(elsewhere) == BLOB
+            assert await zone.status("DELETE", doomed["self"]) == 204
+            assert await zone.status("GET", "/v2/info/stores") == 200
+            assert "data store default does not respond" in (await zone.get("/zonegw/v1/status"))["errors"]["data"]
+            await gateway.lost_data.check()
+            assert (gateway.lost_data.count, zone.known(image)["locations"][0]["status"]) == (0, "active")
+            with pytest.raises(DataUnavailable):
+                await gateway.orphans.find()
+            assert len(stuck) <= LIMITS["file_threads_max"] + 1  # and the one that measures the free space
+        await until(lambda: gateway.lost_data.problem is None, "the store to be back")
+        await until(lambda: len(files(directory)) == 1, "the data of the deleted image to go")
+        assert await put(zone, new, BLOB, "fra") == 204
+        assert [await zone.data(image), await zone.data(new)] == [BLOB, BLOB]
+        assert gateway.own_stores.local.used_bytes == 2 * len(BLOB)
+
+
+@pytest.mark.parametrize("call", ["statvfs", "open", "writev", "fsync", "close", "rename"])
+async def test_an_upload_that_hangs_at_any_step_gets_503_and_leaves_nothing(tmp_path: Path, call: str) -> None:
+    async with running(tmp_path, more=STORES, **LIMITS) as zone:
+        image, store = await zone.create(**FORMATS), zone.gateway.own_stores.local
+        with hanging(store, call):
+            assert await put(zone, image, BLOB, "fra") == 503
+        await until(lambda: not store.disk.problem and not store._discarding, "the store to be back")
+        assert (files(store.directory), store.used_bytes) == ([], 0)
+        assert await put(zone, image, BLOB, "fra") == 204
+        assert await zone.data(image) == BLOB
+
+
+@pytest.mark.parametrize("call", ["stat", "open", "fstat", "sendfile"])
+async def test_a_download_that_hangs_at_any_step_ends_and_leaves_no_open_file(tmp_path: Path, call: str) -> None:
+    def is_open() -> bool:
+        return any(os.path.realpath(handle) == str(file) for handle in Path("/proc/self/fd").iterdir())
+
+    async with running(tmp_path, more=STORES, **LIMITS) as zone:
+        image = await zone.create_active(BLOB)
+        (file,) = files(tmp_path / "default")
+        with hanging(zone.gateway.own_stores.local, call):
+            if call == "sendfile":
+                with pytest.raises(aiohttp.ClientPayloadError):
+                    await zone.data(image)
+            else:
+                assert await zone.status("GET", f"{image['self']}/file") == 503
+        await until(lambda: not zone.gateway.lost_data.problem and not is_open(), "the file to be closed")
+        assert await zone.data(image) == BLOB
+
+
+@pytest.mark.slow
+async def test_a_gateway_whose_store_hangs_ends_at_sigterm(tmp_path: Path) -> None:
+    """Opening a FIFO without a writer blocks. Its size is that of the empty image."""
+    async with running(tmp_path, more=STORES) as zone:
+        image = await zone.create_active(b"")
+    (file,) = files(tmp_path / "default")
+    file.unlink()
+    os.mkfifo(file)
+    settings(tmp_path, more=STORES, file_call_max_s=1)
+    code = "import sys; from zonegw.cli.main import main; sys.exit(main(sys.argv[1:]))"
+    command = [sys.executable, "-c", code, "serve", "--config", str(tmp_path / "zonegw.toml")]
+    process = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
+    try:
+        async with asyncio.timeout(WAIT_S), aiohttp.ClientSession() as http:
+            assert process.stdout is not None
+            url = (await process.stdout.readline()).decode().split()[-1]
+            token = {"X-Auth-Token": plain_tokens(tmp_path)["alice"]}
+            async with http.get(f"{url}{image['self']}/file", headers=token) as answer:
+                assert answer.status == 503
+            process.send_signal(signal.SIGTERM)
+            assert await process.wait() == 0
+    finally:
+        if process.returncode is None:
+            process.kill()
+            await process.wait()

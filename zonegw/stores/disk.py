@@ -1,0 +1,250 @@
+"""Calls to a file system that may hang, as NFS does while its server is away.
+
+Such a call can't be interrupted. So it runs in a thread that serves only this file system and doesn't keep the process
+from ending, and its caller waits for a limited time. A call that was given up may still take effect later.
+"""
+
+import asyncio
+import logging
+import math
+import os
+import threading
+import time
+from collections import deque
+from collections.abc import AsyncGenerator, Callable
+from concurrent.futures import Future
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeVar
+
+from zonegw.config.limits import Limits
+from zonegw.errors import DataUnavailable, NotFound
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+# A thread without work ends after this time. Starting one takes a tenth of a millisecond.
+_IDLE_S = 2.0
+
+
+class DiskHangs(DataUnavailable):
+    """A call to a file system did not return in time."""
+
+
+class Call(Future[T]):
+    """A call that may take `max_s` from when a thread begins it."""
+
+    def __init__(self, work: Callable[[], T], lane: "Lane", max_s: float) -> None:
+        super().__init__()
+        self.max_s = max_s
+        self._work = work
+        self._lane = lane
+        self._made_at = time.monotonic()
+        self._begun_at: float | None = None
+
+    def left_s(self) -> float:
+        """A call that waits for a thread is not late while those before it make progress: a busy disk doesn't hang."""
+        since = self._begun_at or max(self._made_at, self._lane.moved_at)
+        return since + self.max_s - time.monotonic()
+
+    def run(self, running: set["Call[Any]"]) -> None:
+        """Make the call, unless it was cancelled. It is in `running` meanwhile."""
+        if not self.set_running_or_notify_cancel():
+            return
+        self._begun_at = self._lane.moved_at = time.monotonic()
+        running.add(self)
+        try:
+            result = self._work()
+        except BaseException as error:
+            running.discard(self)
+            self.set_exception(error)
+        else:
+            running.discard(self)
+            self.set_result(result)
+
+
+class Lane:
+    """At most `threads_max` threads that begin calls in their order. Unlike those of ThreadPoolExecutor, they are not
+    waited for when the process ends."""
+
+    def __init__(self, threads_max: int, running: set[Call[Any]]) -> None:
+        self.moved_at = -math.inf
+        self._threads_max = threads_max
+        self._running = running
+        self._waiting: deque[Call[Any]] = deque()
+        self._changed = threading.Condition()
+        self._threads = self._idle = 0
+        self._is_ending = False
+
+    def start(self, work: Callable[[], T], max_s: float) -> Call[T]:
+        """Queue a call. Any thread may do that."""
+        call = Call(work, self, max_s)
+        with self._changed:
+            while self._waiting and self._waiting[-1].cancelled():
+                self._waiting.pop()
+            if len(self._waiting) >= self._idle and self._threads < self._threads_max:
+                threading.Thread(target=self._serve, name="image data", daemon=True).start()
+                self._threads += 1
+            self._waiting.append(call)
+            self._changed.notify()
+        return call
+
+    def end(self) -> None:
+        """Let the threads end as soon as they have no work."""
+        with self._changed:
+            self._is_ending = True
+            self._changed.notify_all()
+
+    def _serve(self) -> None:
+        while (call := self._next()) is not None:
+            call.run(self._running)
+            del call  # with its data
+
+    def _next(self) -> Call[Any] | None:
+        with self._changed:
+            self._idle += 1
+            self._changed.wait_for(lambda: self._waiting or self._is_ending, _IDLE_S)
+            self._idle -= 1
+            if self._waiting:
+                return self._waiting.popleft()
+            self._threads -= 1
+            return None
+
+
+class Disk:
+    """The threads for one directory; `name` says whose it is. While `file_threads_max` calls are late, further ones are
+    refused at once, so that the number of stuck threads is bounded."""
+
+    def __init__(self, name: str, limits: Limits) -> None:
+        self.limits = limits
+        self._name = name
+        self._running: set[Call[Any]] = set()
+        self.shared = Lane(limits.file_threads_max, self._running)
+
+    def lane(self) -> Lane:
+        """A further thread, for calls that must keep their order or must not wait for others."""
+        return Lane(1, self._running)
+
+    def _late(self) -> int:
+        return sum(call.left_s() <= 0 for call in self._running.copy())
+
+    @property
+    def problem(self) -> str | None:
+        """Says that the file system hangs, while a call is late."""
+        return f"the file system of {self._name} does not respond" if self._late() else None
+
+    def start(self, work: Callable[[], T], *, lane: Lane | None = None, max_s: float | None = None) -> Call[T]:
+        """Queue a call that may take `max_s`, by default `file_call_max_s`. Raises DiskHangs."""
+        most = self.limits.file_threads_max
+        if len(self._running) >= most and self._late() >= most:
+            raise self._hangs()
+        return (lane or self.shared).start(work, max_s or self.limits.file_call_max_s)
+
+    async def result(self, call: Call[T]) -> T:
+        """Wait for a call. Raises its error, or DiskHangs. A call that is given up before it began is never made."""
+        loop = asyncio.get_running_loop()
+        try:
+            while not call.done():
+                if (left_s := call.left_s()) <= 0:
+                    logger.error("the file system of %s has not responded for %g s", self._name, call.max_s)
+                    raise self._hangs()
+                woken: asyncio.Future[None] = loop.create_future()
+                call.add_done_callback(partial(_wake_from_thread, woken))
+                timer = loop.call_later(left_s, _wake, woken)
+                try:
+                    await woken
+                finally:
+                    timer.cancel()
+        finally:
+            call.cancel()
+        return call.result()
+
+    async def call(self, work: Callable[[], T], *, lane: Lane | None = None, max_s: float | None = None) -> T:
+        """Make a call and wait for it. Raises its error, or DiskHangs."""
+        return await self.result(self.start(work, lane=lane, max_s=max_s))
+
+    def _hangs(self) -> DiskHangs:
+        return DiskHangs(f"{self._name} can't be used now", cause="its file system does not respond")
+
+
+def _wake(woken: asyncio.Future[None]) -> None:
+    if not woken.done():
+        woken.set_result(None)
+
+
+def _wake_from_thread(woken: asyncio.Future[None], _call: object) -> None:
+    with suppress(RuntimeError):  # the event loop has ended
+        woken.get_loop().call_soon_threadsafe(_wake, woken)
+
+
+@dataclass(frozen=True, slots=True)
+class File:
+    """A complete file with image data."""
+
+    path: Path
+    disk: Disk
+
+    async def read(self, start: int, end: int | None, chunk_bytes: int) -> AsyncGenerator[bytes]:
+        """The bytes from `start` up to `end`, or up to where the file ends. Raises NotFound, DiskHangs."""
+        with closing(OpenFile(self)) as file:
+            try:
+                size = await file.open()
+            except FileNotFoundError:
+                raise NotFound("the image's data are gone") from None
+            end = size if end is None else end
+            while start < end and (piece := await file.read(start, min(chunk_bytes, end - start))):
+                start += len(piece)
+                yield piece
+
+
+class OpenFile:
+    """A file that is read by one call after the other. Its descriptor is closed only after the last call has returned;
+    otherwise a call that was given up could read another file that got the same number."""
+
+    def __init__(self, file: File) -> None:
+        self._path = file.path
+        self._disk = file.disk
+        self._handle: int | None = None
+        self._last: Call[Any] | None = None
+
+    async def open(self) -> int:
+        """Open the file and return its size. Raises OSError, DiskHangs."""
+        return await self._call(self._open)
+
+    def _open(self) -> int:
+        self._handle = os.open(self._path, os.O_RDONLY)
+        return os.fstat(self._handle).st_size
+
+    async def read(self, start: int, size: int) -> bytes:
+        return await self.use(lambda handle: os.pread(handle, size, start))
+
+    async def use(self, work: Callable[[int], T]) -> T:
+        """Call `work` with the descriptor. Raises its error, or DiskHangs."""
+        assert self._handle is not None
+        return await self._call(partial(work, self._handle))
+
+    async def _call(self, work: Callable[[], T]) -> T:
+        self._last = call = self._disk.start(work)
+        return await self._disk.result(call)
+
+    @property
+    def is_in_use(self) -> bool:
+        """Whether a call is still running."""
+        return self._last is not None and not self._last.done()
+
+    def after_use(self, then: Callable[[], object]) -> None:
+        """Call `then` once no call is running: now, or later in another thread."""
+        if self._last is None:
+            then()
+        else:
+            self._last.add_done_callback(lambda _: then())
+
+    def close(self) -> None:
+        """Close the file in the background."""
+        self.after_use(self._close)
+
+    def _close(self) -> None:
+        if self._handle is not None:
+            self._disk.shared.start(partial(os.close, self._handle), self._disk.limits.file_call_max_s)

@@ -276,6 +276,9 @@ class Limits(ListenerLimits):
     """Size of a part of an upload to S3. Parts are held in memory."""
     s3_parts_at_once_max: Count = 2
     """Parts sent at once, beside the one that is being filled."""
+    s3_memory_max_bytes: Count = 1536 * MIB
+    """Parts of all uploads to S3 together: 32 large uploads, 16 of one project. Further ones wait for
+    `store_idle_max_s`, then get 503. An upload that announces a small size needs only that."""
     s3_parts_max: Count = 10_000
     """Parts of one image. S3 accepts no more."""
 

@@ -69,7 +69,7 @@ class ImageData:
         inspection = self.inspection(image)
         body = self._room(image["owner"], inspection.of(body), size)
         with self._marked(uuid, image["owner"]):
-            placed = await self._placement.place(uuid, chosen, body, size, md5)
+            placed = await self._placement.place(uuid, chosen, body, size, md5, project=image["owner"])
             with self._placement.discarded_on_failure([placed["key"]]):
                 image, position = self._activate(request, image, placed, inspection, changes)
         await self._images.settle(image, position, request)
@@ -92,7 +92,7 @@ class ImageData:
         images.quotas.check_create(images.store.read(), owner)
         body = self._room(owner, inspection.of(body), size)
         with self._marked(uuid, owner):
-            placed = await self._placement.place(uuid, chosen, body, size, md5)
+            placed = await self._placement.place(uuid, chosen, body, size, md5, project=owner)
             with self._placement.discarded_on_failure([placed["key"]]):
                 image, position = self._create_active(request, uuid, checked, properties, placed, inspection)
         await images.settle(image, position, request)

@@ -331,7 +331,7 @@ class LostData:
             if zone is None or zone == self._own.zone or not is_key(key):
                 continue
             try:
-                await store.write(location["key"], self._verified(zone, key, sha512), size)
+                await self._own.write(store, location["key"], self._verified(zone, key, sha512), size, "lost data")
             except GatewayError as error:
                 logger.info("lost data of image %s are not in zone %s: %s", uuid, zone, error)
                 continue

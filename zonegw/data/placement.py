@@ -46,28 +46,31 @@ class Placement:
         self._limits = limits
 
     async def place(
-        self, uuid: str, store: str, body: AsyncIterator[bytes], size: int | None = None, md5: str | None = None
-    ) -> StoredLocation:
+        self, uuid: str, store: str, body: AsyncIterator[bytes], size: int | None = None, md5: str | None = None,
+        *, project: str | None = None,
+    ) -> StoredLocation:  # fmt: skip
         """Write `body` into the store with that name and return its location, to which the caller gives an owner
-        (`owned`). A failure leaves nothing behind. `size` and `md5` are what the client announced."""
-        return await self._place(uuid, self._target(store), body, size, md5)
+        (`owned`). A failure leaves nothing behind. `size` and `md5` are what the client announced. The memory
+        of the upload counts towards the share of `project`."""
+        return await self._place(uuid, self._target(store), body, size, md5, project)
 
     async def stage(
         self, uuid: str, body: AsyncIterator[bytes], size: int | None = None, md5: str | None = None
     ) -> StoredLocation:
         """Write `body` into files of this gateway."""
-        return await self._place(uuid, (self._own.zone, self._own.local.name), body, size, md5)
+        return await self._place(uuid, (self._own.zone, self._own.local.name), body, size, md5, None)
 
     async def _place(
-        self, uuid: str, target: Target, body: AsyncIterator[bytes], size: int | None, md5: str | None
-    ) -> StoredLocation:
+        self, uuid: str, target: Target, body: AsyncIterator[bytes], size: int | None, md5: str | None,
+        project: str | None,
+    ) -> StoredLocation:  # fmt: skip
         key = mint_key()
         if size is not None and size > self._limits.image_max_bytes:
             raise _too_large(self._limits.image_max_bytes)
         await self._record(uuid, key, target)
         with self.discarded_on_failure([key]):
             body = bounded(body, self._limits.image_max_bytes)
-            stored = await self._write(uuid, target, key, body, size)
+            stored = await self._write(uuid, target, key, body, size, project)
             _check_announced(stored, size, md5)
             return location(target[0], stored)
 
@@ -79,10 +82,14 @@ class Placement:
         self._garbage.note_new(key)
         await self._store.durable()
 
-    async def _write(self, uuid: str, target: Target, key: str, body: AsyncIterator[bytes], size: int | None) -> Stored:
+    async def _write(
+        self, uuid: str, target: Target, key: str, body: AsyncIterator[bytes], size: int | None, project: str | None
+    ) -> Stored:
         zone, store = target
         if zone == self._own.zone:
-            return await self._own.get(store or self._own.default).write(key, body, size)
+            return await self._own.write(
+                self._own.get(store or self._own.default), key, body, size, f"project {project}"
+            )
         return await self._others.write(zone, key, uuid, gather(body, self._limits.data_chunk_bytes), store)
 
     @staticmethod

@@ -309,7 +309,8 @@ class Imports:
         image = self._image(job)
         source = Source(image, file=self._data.file(staged["key"])) if staged else await self._image_data.open(image)
         body = self._while_wanted(job, _pieces(source, self._limits.data_chunk_bytes))
-        placed = await self._placement.place(job.uuid, store, body, staged["size"] if staged else image["size"])
+        size = staged["size"] if staged else image["size"]
+        placed = await self._placement.place(job.uuid, store, body, size, project=image["owner"])
         wanted = staged["sha512"] if staged else image["os_hash_value"]
         with self._placement.discarded_on_failure([placed["key"]]):
             if wanted is not None and placed["sha512"] != wanted:

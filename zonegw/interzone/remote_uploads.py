@@ -93,7 +93,7 @@ class RemoteUploads:
         arrived: Counter[str] = Counter()
         try:
             with self._placement.discarded_on_failure([key]):
-                stored = await into.write(key, self._bounded(zone, body, arrived))
+                stored = await self._own.write(into, key, self._bounded(zone, body, arrived), None, f"zone {zone}")
                 with self._store.transaction() as txn:
                     if key in self._withdrawn:
                         raise Conflict("the sender has withdrawn these data")

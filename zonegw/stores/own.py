@@ -6,7 +6,7 @@ gets no new data, but its data are still read and deleted. Staged data are alway
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,8 +17,10 @@ from zonegw.config.stores import STAGING, FilesystemConfig
 from zonegw.errors import BadRequest, DataUnavailable, NotFound, Unavailable
 from zonegw.stores.disk import File
 from zonegw.stores.filesystem import FilesystemStore
-from zonegw.stores.interface import DEFAULT_STORE, DataStore
+from zonegw.stores.interface import DEFAULT_STORE, DataStore, Stored
 from zonegw.stores.opening import opened
+from zonegw.stores.part_memory import PartMemory
+from zonegw.stores.s3 import S3Store
 
 logger = logging.getLogger(__name__)
 
@@ -47,6 +49,7 @@ class OwnStores:
         self.default = next((entry.name for entry in entries if entry.default), self.offered[0])
         # Files first: they answer without a round trip.
         self._stores: dict[str, DataStore] = {self.local.name: self.local, **made}
+        self._part_memory = PartMemory(config.limits)
         self.shared: dict[str, list[DataStore]] = {}
         for entry in config.stores:
             if entry.zone is not None:
@@ -83,6 +86,16 @@ class OwnStores:
         if name is not None and name not in self.offered:
             raise BadRequest(f"zone {self.zone} has no store {name!r:.80}; there are: {', '.join(self.offered)}")
         return self._stores[name or self.default]
+
+    async def write(
+        self, store: DataStore, key: str, body: AsyncIterator[bytes], size: int | None, caller: str
+    ) -> Stored:
+        """Write to one of these stores. Only S3 holds large parts in memory: they count towards the share of `caller`,
+        a project or a zone. Raises what `DataStore.write` does."""
+        if not isinstance(store, S3Store):
+            return await store.write(key, body, size)
+        async with self._part_memory.reserved(caller, body, size) as fitting:
+            return await store.write(key, fitting, size)
 
     def file(self, store: str, key: str) -> Path | None:
         """The file with the data, if the store has files."""

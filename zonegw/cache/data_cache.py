@@ -204,14 +204,29 @@ class DataCache:
         return fetch
 
     def _make_room(self, size: int, pinned: bool) -> None:
-        """Evict until `size` more fits."""
-        if not pinned:
-            self._evict_down_to(size)
+        """Evict until `size` more fits. Raises DataUnavailable, before anything is evicted, if that can't succeed."""
         coming = sum(fetch.size - fetch.received for fetch in self._fetches.values())
         wanted = size + coming + self._limits.disk_reserve_bytes
-        self.give_way(self._directory, wanted)
+        if not pinned:
+            self._check_bound(size)
+        if self._can_free(wanted):
+            if not pinned:
+                self._evict_down_to(size)
+            self.give_way(self._directory, wanted)
         if free_bytes(self._directory) < wanted:
             raise DataUnavailable("the disk of the data cache is nearly full")
+
+    def _check_bound(self, size: int) -> None:
+        bound = self._limits.data_cache_max_bytes
+        if size > bound:
+            raise DataUnavailable(f"the image is larger than the data cache (limits.data_cache_max_bytes = {bound})")
+        if size + sum(fetch.size for fetch in self._fetches.values() if not fetch.pinned) > bound:
+            raise DataUnavailable("the data cache is full of running fetches")
+
+    def _can_free(self, size: int) -> bool:
+        """Whether `size` bytes would be free without all that may be evicted."""
+        lack = size - free_bytes(self._directory)
+        return lack <= 0 or lack <= sum(held for key, held in self._files.items() if not self._is_pinned(key))
 
     def give_way(self, directory: Path, size: int) -> None:
         """Evict until `size` bytes are free on the file system of `directory`, if the cache is there too."""
@@ -223,15 +238,13 @@ class DataCache:
                 return
 
     def give_way_to_upload(self, device: int, size: int) -> None:
-        """The same for the file system with this device number. Its directory is not touched: it may hang."""
-        if device == self._directory.stat().st_dev:
+        """The same for the file system with this device number, unless that would not be enough. The directory of the
+        upload is not touched: it may hang."""
+        if device == self._directory.stat().st_dev and self._can_free(size):
             self.give_way(self._directory, size)
 
     def _evict_down_to(self, size: int) -> None:
-        bound = self._limits.data_cache_max_bytes
-        if size > bound:
-            raise DataUnavailable(f"the image is larger than the data cache (limits.data_cache_max_bytes = {bound})")
-        surplus = self._unpinned_bytes + size - bound
+        surplus = self._unpinned_bytes + size - self._limits.data_cache_max_bytes
         for key in [key for key in self._files if not self._is_pinned(key)]:
             if surplus <= 0:
                 return

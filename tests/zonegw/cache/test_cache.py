@@ -13,7 +13,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from tests.harness.gateway import Zone, running, until
+from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
 from tests.harness.registry import Registry, free_ports, registry
 from tests.zonegw.imports.test_imports import files, imported, method
 from zonegw.cache import data_cache
@@ -102,6 +102,31 @@ async def test_cached_data_give_way_to_an_upload_on_the_same_disk(
     image = await fra.create_active(b"x" * 50, name="own")
     assert await fra.data(image) == b"x" * 50
     assert len(cache.files()) == 1
+
+
+@pytest.mark.parametrize("limits", [{"data_cache_max_bytes": 350}])
+async def test_nothing_is_evicted_for_data_that_would_not_fit_without_the_cache(
+    fra: Zone, ams: Zone, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """What the disk has free: 200 bytes above the reserve, without what is cached."""
+    small, fitting, large = [await ams.create_active(b"x" * size, **PUBLIC) for size in (100, 200, 300)]
+    await fra.seen(large, status="active")
+    await fra.data(small)
+    await cached(fra, small)
+    cache, reserve = fra.gateway.cache, fra.gateway.config.limits.disk_reserve_bytes
+
+    def free(_directory: Path) -> int:
+        return reserve + 200 - sum(cache.files().values())
+
+    monkeypatch.setattr(data_cache, "free_bytes", free)
+    monkeypatch.setattr(filesystem, "free_bytes", free)
+    assert await fra.status("GET", f"{large['self']}/file") == 503
+    assert is_cached(fra, small)
+    own = await fra.create(**FORMATS)
+    assert await fra.status("PUT", f"{own['self']}/file", data=b"x" * 300, headers=OCTETS) == 507
+    assert is_cached(fra, small)
+    assert await fra.data(fitting) == b"x" * 200
+    assert not is_cached(fra, small)
 
 
 async def test_a_fetch_that_failed_leaves_no_open_file(fra: Zone, ams: Zone) -> None:

@@ -4,8 +4,9 @@ A zone without [[stores]] has the store `default`: files below `data_dir`. If al
 gets no new data, but its data are still read and deleted. Staged data are always files of this gateway.
 """
 
+import asyncio
 import logging
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,9 +15,12 @@ from typing import Protocol
 from zonegw.config.gateway import Config
 from zonegw.config.stores import STAGING, FilesystemConfig
 from zonegw.errors import BadRequest, DataUnavailable, NotFound, Unavailable
+from zonegw.stores.disk import File
 from zonegw.stores.filesystem import FilesystemStore
-from zonegw.stores.interface import DEFAULT_STORE, DataStore
+from zonegw.stores.interface import DEFAULT_STORE, DataStore, Stored
 from zonegw.stores.opening import opened
+from zonegw.stores.part_memory import PartMemory
+from zonegw.stores.s3 import S3Store
 
 logger = logging.getLogger(__name__)
 
@@ -45,6 +49,7 @@ class OwnStores:
         self.default = next((entry.name for entry in entries if entry.default), self.offered[0])
         # Files first: they answer without a round trip.
         self._stores: dict[str, DataStore] = {self.local.name: self.local, **made}
+        self._part_memory = PartMemory(config.limits)
         self.shared: dict[str, list[DataStore]] = {}
         for entry in config.stores:
             if entry.zone is not None:
@@ -82,15 +87,26 @@ class OwnStores:
             raise BadRequest(f"zone {self.zone} has no store {name!r:.80}; there are: {', '.join(self.offered)}")
         return self._stores[name or self.default]
 
+    async def write(
+        self, store: DataStore, key: str, body: AsyncIterator[bytes], size: int | None, caller: str
+    ) -> Stored:
+        """Write to one of these stores. Only S3 holds large parts in memory: they count towards the share of `caller`,
+        a project or a zone. Raises what `DataStore.write` does."""
+        if not isinstance(store, S3Store):
+            return await store.write(key, body, size)
+        async with self._part_memory.reserved(caller, body, size) as fitting:
+            return await store.write(key, fitting, size)
+
     def file(self, store: str, key: str) -> Path | None:
         """The file with the data, if the store has files."""
         found = self._stores.get(store)
         return None if found is None else found.path(key)
 
-    async def find(self, key: str) -> Path | RemoteData | None:
+    async def find(self, key: str) -> File | RemoteData | None:
         """The data, from the first store that has them. Raises Unavailable if a store that may have them is down."""
         problem: Unavailable | None = None
-        for name in self._stores:
+        hanging = {store.name for store in self.files() if store.disk.problem}
+        for name in sorted(self._stores, key=lambda name: name in hanging):
             try:
                 if (found := await self.find_in(name, key)) is not None:
                     return found
@@ -100,7 +116,7 @@ class OwnStores:
             raise problem
         return None
 
-    async def find_in(self, name: str, key: str, size: int | None = None) -> Path | RemoteData | None:
+    async def find_in(self, name: str, key: str, size: int | None = None) -> File | RemoteData | None:
         """The data in this store. Data of another `size` than expected are damaged and treated as missing, because a
         client could take them for complete."""
         store = self.get(name)
@@ -109,7 +125,13 @@ class OwnStores:
             if there is not None:
                 logger.error("data %s in store %s are damaged: %d of %s bytes are left", key, name, there, size)
             return None
-        return store.path(key) or RemoteData(store, key, there)
+        return store.file(key) if isinstance(store, FilesystemStore) else RemoteData(store, key, there)
+
+    async def watch(self) -> None:
+        """Measure the free space of the stores that have files; never returns."""
+        async with asyncio.TaskGroup() as group:
+            for store in self.files():
+                group.create_task(store.watch())
 
     async def close(self) -> None:
         for store in (*self._stores.values(), *(store for stores in self.shared.values() for store in stores)):

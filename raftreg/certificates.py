@@ -146,13 +146,13 @@ def issue(authority: Authority, subject: Subject, directory: Path, hosts: Iterab
 
 
 def was_issued(authority: Authority, subject: Subject, certificate: Path) -> bool:
-    """Whether the file has a certificate of this authority for `subject`."""
+    """Whether the file has a certificate of this authority for `subject` that has not ended."""
     try:
         found = x509.load_pem_x509_certificate(certificate.read_bytes())
         found.verify_directly_issued_by(authority.certificate)
     except (OSError, ValueError, TypeError, InvalidSignature):
         return False
-    return found.subject == _x509_name(subject)
+    return found.subject == _x509_name(subject) and found.not_valid_after_utc > datetime.datetime.now(datetime.UTC)
 
 
 def _sign(

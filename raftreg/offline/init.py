@@ -252,7 +252,10 @@ def add_certificates(directory: Path, gateways: dict[str, str], clients: Sequenc
     missing = {place: subject for place, subject in wanted.items() if not place.exists()}
     for place, subject in wanted.items():
         if place not in missing and not certificates.was_issued(authority, subject, place / "tls" / "cert.pem"):
-            raise InitError(f"{place} exists already; choose another name, or move it away")
+            raise InitError(
+                f"{place} exists already, without a valid certificate for {subject.name}; move it away to get a new "
+                "one, or choose another name"
+            )
     for place, subject in missing.items():
         place.parent.mkdir(mode=0o700, exist_ok=True)
         with built(place) as unfinished:

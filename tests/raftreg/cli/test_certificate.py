@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import datetime
 from pathlib import Path
 
 import pytest
 
 from raftreg import certificates, config
-from raftreg.certificates import Subject
+from raftreg.certificates import Subject, certificate_pem
 from raftreg.client.client import Client
 from raftreg.config import TlsFiles
 from tests.harness.serving_peers import wait_until_ready
@@ -45,7 +46,11 @@ def test_nothing_is_made_if_one_certificate_can_not_be(directory: Path) -> None:
     before = made.read_bytes()
     assert "clients/backup/tls" in raftreg(*add, "--client", "backup")
     assert made.read_bytes() == before
-    for other in (b"", Path(certificates.__file__).read_bytes(), (directory / "ca.pem").read_bytes()):
+    ended = certificates.make(
+        certificates.load_authority(directory), Subject("backup", "client"), lifetime=datetime.timedelta(seconds=-1)
+    )
+    no_certificates = (b"", Path(certificates.__file__).read_bytes())
+    for other in (*no_certificates, (directory / "ca.pem").read_bytes(), certificate_pem(ended.certificate)):
         made.write_bytes(other)
         assert "exists already" in raftreg(*add, "--gateway", "fra-1=fra", "--client", "backup", status=1)
     assert "is made in any case" in raftreg(*add, "--gateway", "fra-1=fra", "--client", "operator", status=1)

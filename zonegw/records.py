@@ -537,9 +537,10 @@ class DataOwner(TypedDict):
 
 class GarbageRow(TypedDict):
     """Data of this zone to remove. Once all `keys` of a deleted image are gone, the registry is told its `number`.
-    `placed_by` is the zone that had put them here; of orphans that is not known."""
+    `placed_by` is the zone that had put them here; of orphans that is not known. This zone measured `sha512`."""
 
     placed_by: NotRequired[str]
+    sha512: NotRequired[str]
     is_orphan: NotRequired[bool]
     since_us: int
     store: NotRequired[str]

@@ -127,11 +127,11 @@ class GarbageRemoval:
                 return False
             if table == "far_garbage" and (image["zone"], image["placed_by"]) != (row["zone"], self._own.zone):
                 return False
-            txn.delete(table, key.encode())
             if table == "garbage":
                 owners.restore(txn, image["uuid"], key)
-                if row.get("number") != image["number"]:
-                    self._deletions.data_removed(txn, key, row)  # the deleted image has them no more
+            txn.delete(table, key.encode())
+            if table == "garbage" and row.get("number") != image["number"]:
+                self._deletions.data_removed(txn, key, row)  # the deleted image has them no more
         logger.warning("data %s stay: the registry says that image %s has them", key, image["uuid"])
         return True
 

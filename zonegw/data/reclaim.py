@@ -44,12 +44,12 @@ class Reclaim:
         deposit = txn.row("deposits", key)
         if deposit is not None and deposit["from"] == location.get("placed_by"):
             txn.delete("deposits", key)
-            owners.record(txn, image["uuid"], [location])
+            owners.claim(txn, image["uuid"], location)
 
     def _here(self, txn: Txn, image: Image, location: Location) -> None:
         if owners.had_before(txn, image["uuid"], location["key"]):
             return  # the registry was restored, and has an image again that was deleted and undeleted since
-        owners.record(txn, image["uuid"], [location])
+        owners.claim(txn, image["uuid"], location)
         staged = self._staged.get(image["uuid"])
         if staged is not None and staged["key"] == location["key"]:
             self._staged.take(txn, image["uuid"])

@@ -69,6 +69,8 @@ class Garbage:
         row: GarbageRow = listed or {"since_us": self._now_us(), "store": store}
         if placed_by is not None:
             row["placed_by"] = placed_by
+        if (sha512 := owners.measured(txn, key)) is not None:
+            row["sha512"] = sha512
         if keys is not None:
             row["number"], row["keys"] = number, keys
         txn.put_row("garbage", key.encode(), row)

@@ -3,12 +3,15 @@
 The registry's word is not enough to delete or to show data: who has a certificate can register an image with the key of
 another one's data. A row is written with the data and deleted when they are listed as garbage. Data without a row (the
 database was lost, and the data store was not) belong to the image that the registry names.
+
+The sha512 that the zone has measured stays with the data until they are removed, whoever owns them. What a location
+says never replaces it: another zone could put false data here, and register them with the sha512 of the true ones.
 """
 
 from collections.abc import Iterable
 
 from zonegw.database.store import Txn
-from zonegw.records import Image, Location, OwnerRow
+from zonegw.records import GarbageRow, Image, Location, OwnerRow
 
 TABLE = "owners"
 # Images that are remembered of those that had the same data, one after the other.
@@ -26,10 +29,21 @@ def record(txn: Txn, uuid: str, locations: Iterable[Location]) -> None:
         txn.put_row(TABLE, key, row)
 
 
+def claim(txn: Txn, uuid: str, location: Location) -> None:
+    """The same for a location that comes from the registry."""
+    record(txn, uuid, [{**location, "sha512": measured(txn, location["key"]) or location["sha512"]}])
+
+
 def restore(txn: Txn, uuid: str, key: str) -> None:
-    """The registry says that the image has the data with this key."""
-    row: OwnerRow = {"uuid": uuid, "sha512": None}
+    """The registry says that the image has the data with this key, which are listed as garbage."""
+    row: OwnerRow = {"uuid": uuid, "sha512": measured(txn, key)}
     txn.put_row(TABLE, key.encode(), row)
+
+
+def measured(txn: Txn, key: str) -> str | None:
+    """The sha512 of the data with this key, which may be garbage; None if the zone hasn't recorded it."""
+    row: OwnerRow | GarbageRow | None = txn.row(TABLE, key.encode()) or txn.row("garbage", key.encode())
+    return None if row is None else row.get("sha512")
 
 
 def pass_on(txn: Txn, uuid: str, heir: str, locations: Iterable[Location]) -> None:
@@ -59,5 +73,9 @@ def owns(txn: Txn, image: Image, location: Location) -> bool:
     """Whether the data at a location in this zone are the image's, and still those that the location describes."""
     if not location["key"]:  # an operator can register any key, and LMDB takes no empty one
         return False
-    row: OwnerRow | None = txn.row(TABLE, location["key"].encode())
-    return row is None or (row["uuid"] == image["uuid"] and row["sha512"] in (None, location["sha512"]))
+    key = location["key"]
+    row: OwnerRow | None = txn.row(TABLE, key.encode())
+    if row is not None:
+        return row["uuid"] == image["uuid"] and row["sha512"] in (None, location["sha512"])
+    is_arriving = txn.get("uploads", key.encode()) is not None
+    return not is_arriving and measured(txn, key) in (None, location["sha512"])

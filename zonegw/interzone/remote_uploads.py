@@ -94,12 +94,13 @@ class RemoteUploads:
         try:
             with self._placement.discarded_on_failure([key]):
                 stored = await self._own.write(into, key, self._bounded(zone, body, arrived), None, f"zone {zone}")
+                with self._store.transaction() as txn:  # also of withdrawn data: they are here for a while
+                    owners.record(txn, uuid, [location(self._own.zone, stored)])
                 with self._store.transaction() as txn:
                     if key in self._withdrawn:
                         raise Conflict("the sender has withdrawn these data")
                     txn.delete("uploads", key.encode())
                     txn.put_row("deposits", key.encode(), row | {"size": stored.size})
-                    owners.record(txn, uuid, [location(self._own.zone, stored)])
                 self._unowned[zone] += stored.size
                 self._uploads[zone] += 1
         finally:

@@ -13,6 +13,7 @@ from tests.harness.gateway import FORMATS, Zone, running, until
 from tests.harness.registry import Registry
 from tests.zonegw.imports.test_imports import files, imported, method, no_bytes
 from tests.zonegw.sync.test_drainer import hold
+from zonegw.database import owners
 from zonegw.stores.interface import mint_key
 
 
@@ -20,6 +21,10 @@ def location(zone: Zone, image: dict[str, Any]) -> dict[str, Any]:
     """The location of the data of an image, as its zone knows it."""
     (found,) = zone.known(image)["locations"]
     return dict(found)
+
+
+async def evil() -> AsyncIterator[bytes]:
+    yield b"EVIL"
 
 
 @pytest.mark.parametrize("how", ["delete", "remove"])
@@ -49,10 +54,6 @@ async def test_data_stay_if_another_image_that_names_their_key_goes(fra: Zone, c
 
 async def test_other_data_that_a_zone_put_under_an_image_are_not_shown(fra: Zone, ams: Zone, client: Client) -> None:
     """The sender registers them with the digest that the image has, not with their own."""
-
-    async def evil() -> AsyncIterator[bytes]:
-        yield b"EVIL"
-
     await fra.drained()
     image = await fra.create_active(b"good", name="n", **FORMATS)
     await fra.drained()
@@ -66,6 +67,45 @@ async def test_other_data_that_a_zone_put_under_an_image_are_not_shown(fra: Zone
         assert await answer.read() != b"EVIL"
     (shown,) = ams.gateway.image_data.by_reference(ams.known(image))
     assert shown["metadata"]["store"] == "fra"
+
+
+@pytest.mark.parametrize("meanwhile", ["nothing", "restart", "garbage"])
+async def test_other_data_that_a_gateway_registers_with_the_true_digest_are_not_shown(
+    cluster: Registry, fra: Zone, tmp_path: Path, meanwhile: str
+) -> None:
+    """The zone that has the data learns of that while it runs, when it starts, or when it is about to remove them."""
+    await fra.drained()
+    image = await fra.create_active(b"good", name="n", **FORMATS)
+    await fra.drained()
+    key = mint_key()
+
+    async def register() -> None:
+        async with cluster.client("fra-1") as gateway:
+            await gateway.update_image(image["id"], add_locations=[location(fra, image) | {"zone": "ams", "key": key}])
+
+    async def shows_the_true_data(ams: Zone) -> None:
+        await ams.seen(image, stores={"fra", "ams"})
+        await ams.gateway.zones.refresh()
+        assert await ams.data(image) == b"good"
+
+    async with running(tmp_path / "ams", registry=cluster, zone="ams") as ams:
+        await ams.drained()
+        await fra.gateway.zones.refresh()
+        await fra.gateway.interzone.write("ams", key, image["id"], evil())
+        if meanwhile != "restart":
+            await register()
+            await shows_the_true_data(ams)
+        if meanwhile == "garbage":
+            with ams.gateway.store.transaction() as txn:
+                ams.gateway.garbage.add(txn, key, "default", placed_by="fra")
+                assert not owners.owns(txn, ams.known(image), ams.known(image)["locations"][1])
+            await until(lambda: ams.gateway.store.read().count("garbage") == 0, "the registry's answer")
+            await ams.gateway.store.durable()
+            await shows_the_true_data(ams)
+    if meanwhile == "restart":
+        await register()
+        async with running(tmp_path / "ams", registry=cluster, zone="ams") as ams:
+            await shows_the_true_data(ams)
 
 
 async def test_a_copy_with_wrong_data_does_not_hide_a_good_one(fra: Zone, ams: Zone, client: Client) -> None:

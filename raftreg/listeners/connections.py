@@ -238,8 +238,11 @@ class Connections:
         if connection is not None:
             turns = self._requests if connection.is_known else self._of_strangers
             connection.turn = turns.queue(connection.owner)
-            if connection.turn is not None:
-                await connection.turn
+            try:
+                if connection.turn is not None:
+                    await connection.turn
+            finally:
+                connection.turn = None  # its error refers to the whole request, which would stay as a cycle
 
     def keep(self, protocol: asyncio.BaseProtocol) -> None:
         """The connection is in use until it ends."""

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import gc
 
-# Searches through younger objects before one through all, which takes tens of milliseconds with many clients. Python's
-# 10 is for programs that leave more cycles behind.
-_SEARCHES_BEFORE_ALL = 100
+# Growth in objects that starts a search. With Python's 700 or 2,000, every wave of connections and every large page
+# starts one, which takes up to 20 ms and finds nothing.
+_GROWTH_OBJECTS = 50_000
+# Searches through the youngest objects before one through older ones. All are searched after a growth of two million.
+_SEARCHES_BEFORE_OLDER = 3
 
 
 def spare_long_lived() -> None:
     """Call it when everything is loaded: these objects stay, and a search through them would take 0.1 s."""
     gc.freeze()
-    few, more, _ = gc.get_threshold()
-    gc.set_threshold(few, more, _SEARCHES_BEFORE_ALL)
+    gc.set_threshold(_GROWTH_OBJECTS, _SEARCHES_BEFORE_OLDER)

@@ -39,24 +39,34 @@ async def outgoing(
     transport: asyncio.BaseTransport | None, idle_max_s: float, bytes_per_s_min: int
 ) -> AsyncIterator[None]:
     """Send in this block. Raises TimeoutError if in `idle_max_s` the other end reads less than it must."""
-    loop = asyncio.get_running_loop()
-    acked = _acked(transport)
-    timer: asyncio.TimerHandle
-
-    def check() -> None:
-        nonlocal acked, timer
-        before, acked = acked, _acked(transport)
-        if acked - before < idle_max_s * bytes_per_s_min:
-            limit.reschedule(loop.time())
-        else:
-            timer = loop.call_later(idle_max_s, check)
-
     async with asyncio.timeout(None) as limit:
-        timer = loop.call_later(idle_max_s, check)
+        watch = _Watch(transport, limit, idle_max_s, idle_max_s * bytes_per_s_min)
         try:
             yield
         finally:
-            timer.cancel()
+            watch.timer.cancel()
+
+
+class _Watch:
+    """Lets `limit` expire after a period in which the other end has read less than `bytes_min`.
+
+    A closure that schedules itself would leave a reference cycle for every answer, and so cause garbage collections.
+    """
+
+    def __init__(
+        self, transport: asyncio.BaseTransport | None, limit: asyncio.Timeout, period_s: float, bytes_min: float
+    ) -> None:
+        self._transport, self._limit, self._period_s, self._bytes_min = transport, limit, period_s, bytes_min
+        self._acked = _acked(transport)
+        self.timer = asyncio.get_running_loop().call_later(period_s, self._check)
+
+    def _check(self) -> None:
+        loop = asyncio.get_running_loop()
+        before, self._acked = self._acked, _acked(self._transport)
+        if self._acked - before < self._bytes_min:
+            self._limit.reschedule(loop.time())
+        else:
+            self.timer = loop.call_later(self._period_s, self._check)
 
 
 def _acked(transport: asyncio.BaseTransport | None) -> int:

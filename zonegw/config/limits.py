@@ -183,7 +183,7 @@ class Limits(ListenerLimits):
     million rows, about ten seconds."""
     deleted_uuids_max: Count = 1_000_000
     """UUIDs of deleted images that are remembered and can't be created again; some tens of MiB."""
-    list_turn_max_s: Amount = 0.002
+    list_turn_max_s: Amount = 0.001
     """Time for which a list is read before other requests run. A small request takes as long."""
     lists_running_max: Count = 2
     """Lists of one project that are read at the same time. The others wait."""

@@ -1,9 +1,10 @@
 """Long reads give way to other requests.
 
-The event loop serves no other request while rows are read. So a list is read in turns of a few milliseconds, one turn
+The event loop serves no other request while rows are read. So a list is read in turns of a millisecond, one turn
 of a project after another. Only a few lists of one project are in memory at a time, until their answers are complete.
 After a turn the project rests while other requests have work, for a multiple of the turn: however many lists it asks
-for, others get most of the event loop. While they have no work, the next turn begins at once.
+for, others get most of the event loop. While they have no work, the next turn begins at once. A project that has been
+quiet may read for the time of one turn without a rest, so that its short lists never wait.
 """
 
 import asyncio
@@ -59,7 +60,10 @@ class Turn:
         """The project rests longer if other projects read lists too, so that all together leave as much."""
         if self._began is not None:
             now, began, self._began = self._clock(), self._began, None
-            self._project.rests_until = now + _REST * self._projects() * (now - began)
+            took_s, rest = now - began, _REST * self._projects()
+            # Rest that it has had beyond what it owed counts, up to that for one turn.
+            rested_s = min(max(0.0, began - self._project.rests_until), rest * self._turn_max_s)
+            self._project.rests_until = now + rest * took_s - rested_s
             self._project.turn.release()
 
     def is_over(self) -> bool:

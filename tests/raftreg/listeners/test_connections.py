@@ -269,18 +269,21 @@ def test_a_connection_that_is_cut_gives_its_descriptor_back_before_its_turn(
     run(test())
 
 
-def test_nobody_waits_for_the_turn_of_a_client_that_has_gone(run: Callable[[Awaitable[None]], None]) -> None:
+def test_a_client_that_has_gone_leaves_no_wait_for_its_turn_and_no_cycle(
+    run: Callable[[Awaitable[None]], None],
+) -> None:
     async def test() -> None:
         async with listening() as (connections, _, port):
             connections._of_strangers = Turns(1, every_s=WAIT_S)
             client = await connect(port, "hello")
-            (protocol,) = connections._by_protocol
+            ((protocol, connection),) = connections._by_protocol.items()
             await connections.turn(protocol)
             waiting = asyncio.create_task(connections.turn(protocol))
             await asyncio.sleep(0)
             client[1].close()
             with pytest.raises(ConnectionResetError):
                 await waiting
+            assert connection.turn is None
 
     run(test())
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -85,3 +86,18 @@ async def test_an_answer_to_a_client_that_has_gone_is_no_error_of_the_time_limit
         await writer.wait_closed()
     async with outgoing(writer.transport, IDLE_S, RATE):
         pass
+
+
+async def test_an_answer_leaves_no_reference_cycle() -> None:
+    gc.collect()
+    gc.disable()
+    try:
+        async with outgoing(None, IDLE_S, RATE):
+            pass
+        gc.set_debug(gc.DEBUG_SAVEALL)
+        gc.collect()
+        assert not [one for one in gc.garbage if isinstance(one, asyncio.Timeout)]
+    finally:
+        gc.set_debug(0)
+        gc.garbage.clear()
+        gc.enable()

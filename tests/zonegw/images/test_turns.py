@@ -64,6 +64,15 @@ async def test_lists_do_not_rest_while_no_other_request_has_work(turns: Turns, w
     assert work.now == pytest.approx(1000 * ITEM_S)
 
 
+async def test_a_project_that_was_quiet_reads_for_one_turn_without_a_rest(turns: Turns, work: Work) -> None:
+    work.do("others", 1.0)
+    owes_rest = []
+    for _ in range(3):
+        await read(turns, work, "p", 1)
+        owes_rest.append(turns._projects["p"].rests_until > work.now + ITEM_S / 100)
+    assert owes_rest == [False, False, True]
+
+
 async def test_a_short_list_does_not_wait_for_the_end_of_a_long_one(turns: Turns, work: Work) -> None:
     long = asyncio.create_task(read(turns, work, "p", 1000))
     await asyncio.sleep(0)

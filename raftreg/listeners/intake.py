@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from aiohttp import web
 
-from raftreg.listeners import malformed
+from raftreg.listeners import garbage, malformed
 from raftreg.listeners.turns import Turns
 
 # Parsed at once: first little, then more while that is quick. Of the smallest chunks a kilobyte takes a millisecond.
@@ -58,6 +58,7 @@ class Intake(asyncio.Protocol):
         self._protocol.connection_made(transport)
 
     def data_received(self, data: bytes) -> None:
+        garbage.note_taken(len(data))
         self._waiting += data
         if self._working is not None or self._turn is not None:
             self._pause()

@@ -30,6 +30,7 @@ from oslo_utils.imageutils.format_inspector import (
     VHDXInspector,
 )
 
+from raftreg.listeners import garbage
 from zonegw.config.inspection import InspectionRules
 from zonegw.errors import BadRequest, Conflict
 
@@ -147,6 +148,7 @@ class Inspection:
             if self.decided:
                 yield piece
                 continue
+            garbage.note_taken(len(piece))  # also of imports, which come from no listener
             head.append(piece)
             missing -= len(piece)
             if missing <= 0:

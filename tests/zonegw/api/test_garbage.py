@@ -1,0 +1,64 @@
+"""Cycles of objects that keep image data are freed after a bounded amount of data, however few objects they have."""
+
+import asyncio
+import gc
+import tracemalloc
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+
+import pytest
+
+from raftreg.listeners import garbage
+from tests.harness.gateway import FORMATS, running, until
+from zonegw.config.inspection import InspectionRules
+from zonegw.data.inspection import Inspection
+
+MIB = 1 << 20
+TAKEN_MAX_BYTES = 8 * MIB
+ROUNDS = 30
+# What was taken since the last search, the copies made of it, and what the last round still uses.
+KEPT_MAX_BYTES = 4 * TAKEN_MAX_BYTES
+
+
+@pytest.fixture(autouse=True)
+def no_search_by_python(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.setattr(garbage, "TAKEN_MAX_BYTES", TAKEN_MAX_BYTES)
+    gc.disable()
+    gc.freeze()  # what earlier tests have left would make each search slow
+    yield
+    tracemalloc.stop()
+    gc.unfreeze()
+    gc.enable()
+
+
+async def test_uploads_that_are_cut_off_keep_a_bounded_amount_of_memory(tmp_path: Path) -> None:
+    async with running(tmp_path) as zone:
+        image = await zone.create(name="n", **FORMATS)
+        async with zone.ask("GET", image["self"]) as answer:
+            url, token = answer.url, answer.request_info.headers["X-Auth-Token"]
+        head = (
+            f"PUT {image['self']}/file HTTP/1.1\r\nHost: x\r\nX-Auth-Token: {token}\r\n"
+            f"Content-Type: application/octet-stream\r\nContent-Length: {9 * MIB}\r\n\r\n"
+        )
+        transfer = zone.gateway.activity.transfer
+        tracemalloc.start()
+        for _ in range(ROUNDS):
+            _, writer = await asyncio.open_connection(url.host, url.port)
+            writer.write(head.encode() + bytes(4 * MIB))
+            await until(lambda: transfer(image["id"]) is not None, "the beginning of the upload")
+            writer.close()
+            await writer.wait_closed()
+            await until(lambda: transfer(image["id"]) is None, "the end of the upload")
+        assert tracemalloc.get_traced_memory()[0] < KEPT_MAX_BYTES
+
+
+async def test_inspections_keep_a_bounded_amount_of_memory() -> None:
+    async def data() -> AsyncIterator[bytes]:
+        for _ in range(4):
+            yield bytes(MIB)
+
+    tracemalloc.start()
+    for _ in range(10 * ROUNDS):
+        async for _ in Inspection(InspectionRules(), FORMATS).of(data()):
+            pass
+    assert tracemalloc.get_traced_memory()[0] < KEPT_MAX_BYTES

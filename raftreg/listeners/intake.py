@@ -129,4 +129,5 @@ class Intake(asyncio.Protocol):
         self._transport = None
         if self._turn is not None:
             self._turn.cancel()
+        malformed.drop_unbegun(self._protocol)
         self._protocol.connection_lost(error)

@@ -60,3 +60,9 @@ def forget_frames(protocol: web.RequestHandler) -> None:
     for message, _ in protocol._messages:
         if isinstance(message, _ErrInfo):
             message.exc.__traceback__ = None
+
+
+def drop_unbegun(protocol: web.RequestHandler) -> None:
+    """The client has gone. If a request has just come, aiohttp would begin it and log a TypeError."""
+    if protocol._waiter is not None and protocol._waiter.done() and protocol._task_handler is not None:
+        protocol._task_handler.cancel()

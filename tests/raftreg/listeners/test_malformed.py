@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
+import socket
 from collections.abc import AsyncIterator
 
 import pytest
@@ -13,6 +14,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from raftreg.listener_limits import ListenerLimits
 from raftreg.listeners.connections import Connections, Site
+from raftreg.listeners.intake import Intake, Parsing
 from tests.harness.registry import free_ports
 
 LINES = (
@@ -67,3 +69,25 @@ async def test_many_malformed_requests_are_one_line_without_a_traceback(caplog: 
     records = [record for record in caplog.records if record.name == "aiohttp.server"]
     assert len(records) <= 1
     assert all(record.exc_info is None for record in records)
+
+
+@pytest.mark.parametrize("line", [b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", LINES[-1]])
+async def test_a_client_that_goes_together_with_its_request_raises_no_exception(line: bytes) -> None:
+    """Under load, one iteration of the event loop brings both."""
+    runner = web.AppRunner(web.Application())
+    await runner.setup()
+    assert runner.server is not None
+    handler = runner.server()
+    intake = Intake(handler, Parsing(), lambda: "client")
+    ours, theirs = socket.socketpair()
+    with theirs:
+        transport, _ = await asyncio.get_running_loop().connect_accepted_socket(lambda: intake, ours)
+        serving = handler._task_handler
+        assert serving is not None
+        assert handler._waiter is not None
+        intake.data_received(line)
+        intake.connection_lost(None)
+        transport.close()
+        await asyncio.wait([serving])
+    await runner.cleanup()
+    assert serving.cancelled() or serving.exception() is None

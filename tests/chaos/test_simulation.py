@@ -30,7 +30,7 @@ MISSED_BY = {
     "dates-are-of-the-majority": (22, 3),
     "sessions-apply-once": (34, 3),
     "keys-outlive-clock-jumps": (22, 3),
-    "timeouts-grow-with-commits": (91, 5),
+    "timeouts-grow-with-commits": (110, 5),
     "grown-sets-elect-a-leader": (0, 5),
     "stuck-voters-name-the-way-out": (0, 3),
     "stores-appear-complete": (0, 3),

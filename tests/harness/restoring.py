@@ -105,4 +105,8 @@ def garbage(zone: Zone) -> int:
 def files(zones: Iterable[Zone]) -> dict[Path, bytes]:
     """Contents of all image data files of these zones."""
     below = [zone.gateway.config.data_dir / "data" for zone in zones]
-    return {path: path.read_bytes() for data in below for path in data.glob("??/*")}
+    found = {}
+    for path in (path for data in below for path in data.glob("??/*")):
+        with contextlib.suppress(FileNotFoundError):  # a thread of the gateway has just removed it
+            found[path] = path.read_bytes()
+    return found

@@ -31,6 +31,9 @@ READY_S = 60.0
 RESERVED_MAX = 200
 _RESERVED: deque[Reservation] = deque()
 GATEWAYS = {"ams-1": "ams", "ams-2": "ams", "fra-1": "fra"}
+# The peers share a process with the test. When a busy machine or a garbage collection stops it for a second, no link
+# may break and no leader change. Tests of failure detection use real processes or the simulator.
+STEADY = Timing(raft_min_timeout_s=5.0, raft_max_timeout_s=6.0, leader_fallback_s=5.0, link_silence_s=10.0)
 
 
 def free_ports(count: int) -> list[int]:
@@ -53,18 +56,19 @@ async def until(condition: Callable[[], Awaitable[bool]], timeout_s: float = REA
 class Registry:
     """The peers of one cluster; each can be stopped and started again."""
 
-    def __init__(self, directory: Path, names: str, limits: Limits, timing: Timing, api_tls: bool) -> None:
+    def __init__(self, directory: Path, names: str, limits: Limits, api_tls: bool) -> None:
         self.directory = directory
         ports = iter(free_ports(2 * len(names)))
         peers = [PlannedPeer(name, f"127.0.0.1:{next(ports)}", f"127.0.0.1:{next(ports)}") for name in names]
         self.cluster_id = cluster_init.initialise(directory, Plan(peers, GATEWAYS, ["app"]), offline=True)
-        self.configs = {name: self._settings(name, limits, timing, api_tls) for name in names}
+        self.configs = {name: self._settings(name, limits, api_tls) for name in names}
         self._stacks: dict[str, contextlib.AsyncExitStack] = {}
         self.peers: dict[str, Peer] = {}
 
-    def _settings(self, name: str, limits: Limits, timing: Timing, api_tls: bool) -> PeerConfig:
+    def _settings(self, name: str, limits: Limits, api_tls: bool) -> PeerConfig:
         made = config.load(self.directory / name)
         urls = made.api_peers if api_tls else {n: u.replace("https:", "http:") for n, u in made.api_peers.items()}
+        timing = STEADY if len(urls) > 1 else made.timing
         return dataclasses.replace(made, limits=limits, timing=timing, api_tls=api_tls, api_peers=urls)
 
     def url(self, name: str) -> str:
@@ -94,7 +98,14 @@ class Registry:
                 for name, peer in self.peers.items():
                     if peer.raft.is_leader and peer.reads.freshness()["staleness_s"] is not None:
                         return name
+                self._hasten_election()
                 await asyncio.sleep(0.01)
+
+    def _hasten_election(self) -> None:
+        """In a new cluster, let one peer stand without waiting for its long timeout."""
+        rafts = [peer.raft for peer in self.peers.values()]
+        if len(rafts) > 1 and not any(raft.term for raft in rafts):
+            rafts[0].core.set_election_deadline(0)
 
     def tls(self, who: str) -> TlsFiles:
         """Certificate files of a peer, gateway or client by name."""
@@ -168,11 +179,10 @@ async def registry(
     names: str = "a",
     *,
     limits: Limits = Limits(),  # noqa: B008 - frozen
-    timing: Timing = Timing(),  # noqa: B008 - frozen
     api_tls: bool = True,
 ) -> AsyncIterator[Registry]:
     """A running cluster with a leader. Each letter of `names` is a peer."""
-    cluster = Registry(directory / "cluster", names, limits, timing, api_tls)
+    cluster = Registry(directory / "cluster", names, limits, api_tls)
     try:
         for name in names:
             await cluster.start(name)

@@ -11,12 +11,9 @@ import aiohttp
 import pytest
 
 from raftreg import errors
-from raftreg.config import Limits, Timing
+from raftreg.config import Limits
 from raftreg.protocol import wire
 from tests.harness.registry import Http, Registry, registry, until
-
-# A busy machine may stop a process for as long as a default election timeout; here only the test transfers leadership.
-STEADY = Timing(raft_min_timeout_s=1.0, raft_max_timeout_s=1.5, leader_fallback_s=3.0, link_silence_s=3.0)
 
 
 async def roles(cluster: Registry) -> tuple[str, str, str]:
@@ -35,7 +32,7 @@ async def roles(cluster: Registry) -> tuple[str, str, str]:
 
 
 async def test_an_operator_transfers_leadership_through_any_peer(tmp_path: Path) -> None:
-    async with registry(tmp_path, "abc", timing=STEADY) as cluster:
+    async with registry(tmp_path, "abc") as cluster:
         leader, first, second = await roles(cluster)
         async with cluster.http(at=first) as http:
             moved = await http("POST", "leader/transfer", {"to": second})
@@ -63,7 +60,7 @@ async def test_a_single_peer_can_not_transfer_leadership(http: Http) -> None:
 async def test_a_write_to_a_former_leader_is_forwarded_to_its_successor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with registry(tmp_path, "abc", timing=STEADY) as cluster:
+    async with registry(tmp_path, "abc") as cluster:
         leader, first, second = await roles(cluster)
         proposer = cluster.peers[first].proposer
         asked: list[str] = []
@@ -81,7 +78,7 @@ async def test_a_write_to_a_former_leader_is_forwarded_to_its_successor(
 
 async def test_a_forwarded_answer_names_the_peer_that_was_asked(tmp_path: Path) -> None:
     """Clients would take its endpoint for the leader's, and no longer use it once that one is removed."""
-    async with registry(tmp_path, "abc", timing=STEADY) as cluster:
+    async with registry(tmp_path, "abc") as cluster:
         leader, first, _ = await roles(cluster)
         async with cluster.client("app", at=first) as client:
             answered: dict[str, str] = {}
@@ -92,7 +89,7 @@ async def test_a_forwarded_answer_names_the_peer_that_was_asked(tmp_path: Path) 
 
 async def test_a_write_waits_for_the_next_leader_if_the_known_one_is_down(tmp_path: Path) -> None:
     limits = dataclasses.replace(Limits(), leader_wait_s=10.0)
-    async with registry(tmp_path, "abc", limits=limits, timing=STEADY) as cluster:
+    async with registry(tmp_path, "abc", limits=limits) as cluster:
         leader, first, _ = await roles(cluster)
         async with cluster.http("app", at=first) as http:
             # As by SIGKILL: nothing is handed over, and connections to it are refused.
@@ -108,7 +105,7 @@ async def test_a_write_waits_for_the_next_leader_if_the_known_one_is_down(tmp_pa
 async def test_a_write_forwarded_to_a_silent_former_leader_fails_before_its_deadline(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with registry(tmp_path, "abc", timing=STEADY) as cluster:
+    async with registry(tmp_path, "abc") as cluster:
         leader, first, second = await roles(cluster)
         arrived = asyncio.Event()
 

@@ -26,7 +26,7 @@ from raftreg.certificates import subject_of
 from raftreg.listener_limits import ListenerLimits
 from raftreg.listeners import malformed
 from raftreg.listeners.intake import Intake, Parsing
-from raftreg.listeners.turns import Turns
+from raftreg.listeners.turns import Turns, spare_turns
 
 logger = logging.getLogger(__name__)
 
@@ -138,9 +138,10 @@ class Connections:
         self._owners: dict[str, _Group] = {}
         self._by_protocol: dict[asyncio.BaseProtocol, _Connection] = {}
         self._parsing = Parsing()
-        self._handshakes, self._repeated = Turns(_HANDSHAKES_AT_ONCE), Turns(1, _HANDSHAKE_AGAIN_S)
+        self._handshakes = Turns(_HANDSHAKES_AT_ONCE, short=True)
+        self._repeated = Turns(1, _HANDSHAKE_AGAIN_S, short=True)
         self._failing: set[str] = set()  # addresses whose last handshake failed, since the last sweep
-        self._requests, self._of_strangers = Turns(_REQUESTS_AT_ONCE), Turns(1, _STRANGER_EVERY_S)
+        self._requests, self._of_strangers = Turns(_REQUESTS_AT_ONCE), Turns(1, _STRANGER_EVERY_S, short=True)
         self.closed: Counter[str] = Counter()
         self._reported: Counter[str] = Counter()
         self._reported_at = -_REPORT_S
@@ -384,6 +385,7 @@ class Listener:
     def __init__(self, connections: Connections, factory: Factory, tls: ssl.SSLContext | None) -> None:
         self._connections, self._factory, self._tls = connections, factory, tls
         self._handshakes: set[asyncio.Task[None]] = set()
+        self._left_waiting_at: float | None = None  # the last iteration accepted as many as it may
         self.sockets: list[socket.socket] = []
 
     def bind(self, family: int, address: object) -> None:
@@ -403,7 +405,8 @@ class Listener:
             asyncio.get_running_loop().add_reader(own, self._accept, own)
 
     def _accept(self, own: socket.socket) -> None:
-        for _ in range(_ACCEPTS_MAX):
+        since, self._left_waiting_at = self._left_waiting_at, None
+        for _ in range(_ACCEPTS_MAX + (0 if since is None else spare_turns(since))):
             try:
                 accepted, address = own.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
@@ -417,6 +420,7 @@ class Listener:
             handshake = self._connections.accepted(accepted, address[0], self._factory, self._tls)
             self._handshakes.add(handshake)
             handshake.add_done_callback(self._handshakes.discard)
+        self._left_waiting_at = time.monotonic()
 
     def close(self) -> None:
         """Accept no more connections. Those that are open go on."""

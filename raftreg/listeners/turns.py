@@ -3,17 +3,31 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import deque
+
+# Of an iteration that took long, each such time allows one more piece of work of at most a millisecond.
+_SPARE_EVERY_S = 0.01
+
+
+def spare_turns(since: float) -> int:
+    """How many more short pieces of work may begin because none could since this `time.monotonic()`.
+
+    An iteration with a slow commit takes hundreds of milliseconds. With a fixed number in each, clients would give up
+    before their turn and queue again, and nobody new would get in. These take a tenth of the time at most.
+    """
+    return max(0, int((time.monotonic() - since) / _SPARE_EVERY_S))
 
 
 class Turns:
     """In each iteration of the event loop, every caller may begin `at_once` pieces of work. The rest waits in order.
 
-    With `every_s` it may begin so many in that time instead.
+    With `every_s` it may begin so many in that time instead. If the pieces are `short`, a millisecond at most, the
+    callers also share the `spare_turns`.
     """
 
-    def __init__(self, at_once: int, every_s: float = 0.0) -> None:
-        self._at_once, self._every_s = at_once, every_s
+    def __init__(self, at_once: int, every_s: float = 0.0, *, short: bool = False) -> None:
+        self._at_once, self._every_s, self._short = at_once, every_s, short
         self._begun: dict[str, int] = {}
         self._waiting: dict[str, deque[asyncio.Future[None]]] = {}
 
@@ -34,15 +48,15 @@ class Turns:
         self._waiting.setdefault(caller, deque()).append(turn)
         return turn
 
-    def _next(self, caller: str) -> None:
+    def _next(self, caller: str, since: float) -> None:
         """A new iteration, or the next `every_s`."""
         waiting = self._waiting.get(caller)
         if not waiting:
             self._waiting.pop(caller, None)
             del self._begun[caller]
             return
-        begun = 0
-        while waiting and begun < self._at_once:
+        begun, spare = 0, spare_turns(since + self._every_s) // len(self._begun) if self._short else 0
+        while waiting and begun < self._at_once + spare:
             turn = waiting.popleft()
             if not turn.done():  # its client has not gone
                 turn.set_result(None)
@@ -53,6 +67,6 @@ class Turns:
     def _go_on(self, caller: str) -> None:
         loop = asyncio.get_running_loop()
         if self._every_s:
-            loop.call_later(self._every_s, self._next, caller)
+            loop.call_later(self._every_s, self._next, caller, time.monotonic())
         else:
-            loop.call_soon(self._next, caller)
+            loop.call_soon(self._next, caller, time.monotonic())

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import socket
 import ssl
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 
@@ -251,6 +252,31 @@ def test_a_certificate_gets_in_beside_many_handshakes_without_one(
             client = await asyncio.open_connection(HOST, port, ssl=certificates.client_context(tls))
             assert await ask(client, "hello")
             await until(lambda: connections.open == len(silent) + 1)
+
+    run(test())
+
+
+@pytest.mark.parametrize("secured", [True, False], ids=["handshakes", "first requests"])
+def test_a_process_whose_commits_are_slow_lets_more_clients_in_after_each(
+    run: Callable[[Awaitable[None]], None], tls: TlsFiles, secured: bool
+) -> None:
+    """With a fixed number between two commits, clients give up before their turn, and queue again."""
+    clients, commit_s, commits = 100, 0.1, 0
+
+    def commit() -> None:
+        nonlocal commits
+        commits += 1
+        time.sleep(commit_s)
+        asyncio.get_running_loop().call_soon(commit)
+
+    async def test() -> None:
+        context = certificates.client_context(tls) if secured else None
+        async with listening(certificates.server_context(tls) if secured else None) as (connections, _, port):
+            commit()
+            opened = await asyncio.gather(*(asyncio.open_connection(HOST, port, ssl=context) for _ in range(clients)))
+            assert all(await asyncio.gather(*(ask(client, "hello") for client in opened)))
+            await asyncio.gather(*(connections.turn(protocol) for protocol in connections._by_protocol if not secured))
+            assert commits < clients / 2
 
     run(test())
 

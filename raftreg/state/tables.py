@@ -292,9 +292,13 @@ def number_sort_value(number: int | None) -> bytes:
 
 
 def scope_value(value: str) -> bytes:
-    """Encode the scope's value in an index key. UTF-8 never starts with 0xff, so hashed and plain values differ."""
+    """Encode the scope's value in an index key. UTF-8 never starts with 0xff, so hashed and plain values differ.
+
+    No encoded value is a prefix of another. So one with U+0000, which only a query can have, is hashed too.
+    """
     encoded = value.encode()
-    return encoded + b"\x00" if len(encoded) <= SCOPE_BYTES_MAX else b"\xff" + hash16(encoded)
+    is_plain = len(encoded) <= SCOPE_BYTES_MAX and "\x00" not in value
+    return encoded + b"\x00" if is_plain else b"\xff" + hash16(encoded)
 
 
 SORTS: dict[str, Callable[[Any], bytes]] = {

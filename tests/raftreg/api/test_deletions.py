@@ -57,6 +57,7 @@ async def test_an_image_is_found_by_its_data_while_it_exists(client: Client) -> 
     image = await client.create_image(locations=[place("ams")])
     name = {"number": image["number"], "uuid": image["uuid"], "zone": "ams", "placed_by": None}
     assert await client.images_with_data(["in ams", "in", "in ams 2"]) == [name, None, None]
+    assert await client.images_with_data(["in ams" + "\x00" * count for count in range(1, 10)]) == [None] * 9
     await client.delete_image(image["number"])
     assert await client.images_with_data(["in ams"]) == [None]
 

@@ -18,6 +18,12 @@ NAMES = st.text(st.characters(exclude_characters="\x00", codec="utf-8"), max_siz
 NUMBERS = st.integers(1, tables.NUMBER_MAX)
 
 
+@pytest.mark.parametrize("rest", ["\x00", "\x00\x00", "\x00\x01name"])
+def test_a_text_that_is_looked_up_never_reaches_into_the_rows_of_a_shorter_one(rest: str) -> None:
+    """Stored texts have no U+0000, but those of a query may."""
+    assert not tables.scope_value("a" + rest).startswith(tables.scope_value("a"))
+
+
 def test_a_scan_yields_rows_from_start_inclusive_to_end_exclusive_in_both_directions(tmp_path: Path) -> None:
     with a_state(tmp_path) as view:
         for key in (b"a", b"b", b"c", b"d"):

@@ -98,10 +98,14 @@ async def run(count: int = INPUTS) -> Outcome:
 
 
 async def _progress(findings: Findings, count: int) -> None:
-    began = time.monotonic()
+    """Say how far the run is, and name each new problem, so that a run that is interrupted doesn't lose it."""
+    began, named = time.monotonic(), 0
     while True:
         await asyncio.sleep(PROGRESS_S)
         done, problems = sum(findings.inputs.values()), len(findings.problems)
+        for problem in list(findings.problems.values())[named:]:
+            print(f"fuzz: {problem}", flush=True)
+        named = problems
         print(f"fuzz: {done} of {count} inputs, {problems} problems, {time.monotonic() - began:.0f} s", flush=True)
 
 

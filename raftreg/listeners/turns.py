@@ -14,7 +14,8 @@ def spare_turns(since: float) -> int:
     """How many more short pieces of work may begin because none could since this `time.monotonic()`.
 
     An iteration with a slow commit takes hundreds of milliseconds. With a fixed number in each, clients would give up
-    before their turn and queue again, and nobody new would get in. These take a tenth of the time at most.
+    before their turn and queue again, and nobody new would get in. For each queue that asks, they take a tenth of
+    that time at most.
     """
     return max(0, int((time.monotonic() - since) / _SPARE_EVERY_S))
 

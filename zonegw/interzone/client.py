@@ -1,21 +1,52 @@
 """Client of other zones' gateways: reads image data from their zones and uploads data to them.
 
-Both sides authenticate with a gateway certificate of the cluster's CA.
+Both sides authenticate with a gateway certificate of the cluster's CA. Another zone chooses its endpoints and its
+answers, and may be in an attacker's hands. So nothing is sent before the certificate shows a gateway of that zone,
+redirects are not followed, and answers are bounded in size and time and checked before they are used.
 """
 
 import asyncio
+import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from functools import partial
+from typing import Any, TypeVar
 
 import aiohttp
+import msgspec
+from aiohttp.connector import Connection
 
 from raftreg.causes import cause_of
+from raftreg.listeners.pace import incoming
 from zonegw.config.gateway import Tls
 from zonegw.config.limits import Limits
+from zonegw.config.stores import StoreName
 from zonegw.errors import BadRequest, DataUnavailable, StorageFull, ZoneAway, ZoneDown
 from zonegw.interzone import tls
 from zonegw.interzone.app import DATA_PATH, IMAGE_HEADER, READY_PATH, STORE_HEADER
 from zonegw.stores.interface import DEFAULT_STORE, Digests, Stored
+
+T = TypeVar("T")
+
+# Of an answer that is not image data.
+ANSWER_BYTES_MAX = 65_536
+# Of another zone's words in an error or the log.
+_TEXT_CHARS_MAX = 500
+# Stores of one zone that are listed to clients, in a header too. Further ones can still be chosen by name.
+STORE_NAMES_MAX = 32
+
+
+class _Ready(msgspec.Struct):
+    """Releases with a single store per zone don't name it, here and in `_Taken`."""
+
+    zone: str
+    stores: tuple[StoreName, ...] = (DEFAULT_STORE,)
+
+
+class _Taken(msgspec.Struct):
+    size: int
+    md5: str
+    sha512: str
+    store: StoreName = DEFAULT_STORE
 
 
 class InterzoneClient:
@@ -25,7 +56,10 @@ class InterzoneClient:
         self._endpoints = endpoints
         self._limits = limits
         self._ssl = tls.client_context(files) if files else None
-        self._session: aiohttp.ClientSession | None = None
+        # One for each zone, so that no zone can take the connections that the others need.
+        self._sessions: dict[str, aiohttp.ClientSession] = {}
+        # To connect, and then to answer.
+        self._answer_max_s = 2 * limits.fetch_idle_max_s
         # Store names by zone, from its last answer.
         self.store_names: dict[str, list[str]] = {}
 
@@ -33,11 +67,13 @@ class InterzoneClient:
         """The data of `key` from `offset` on, from the first gateway of the zone that has them. Raises DataUnavailable,
         and ZoneAway if the last gateway does not answer."""
         problem = DataUnavailable(f"zone {zone} has registered no endpoint for its data")
-        endpoints = self._endpoints(zone)
+        endpoints, limits = self._endpoints(zone), self._limits
         for endpoint in endpoints:
             try:
                 # If another gateway can be tried, do not wait long for this one.
-                async with asyncio.timeout(None if endpoint == endpoints[-1] else self._limits.store_probe_max_s):
+                async with asyncio.timeout(
+                    self._answer_max_s if endpoint == endpoints[-1] else limits.store_probe_max_s
+                ):
                     response = await self._get(endpoint, zone, key, offset)
             except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable) as error:
                 reached = DataUnavailable if isinstance(error, DataUnavailable) else ZoneDown
@@ -45,8 +81,9 @@ class InterzoneClient:
                 problem = kind(f"zone {zone} can't send the data now", cause=f"{endpoint}: {cause_of(error)}")
                 continue
             async with response:
+                read = partial(response.content.read, limits.data_chunk_bytes)
                 try:
-                    async for piece in response.content.iter_chunked(self._limits.data_chunk_bytes):
+                    async for piece in incoming(read, limits.fetch_idle_max_s, limits.transfer_bytes_per_s_min):
                         yield piece
                 except (TimeoutError, aiohttp.ClientError) as error:
                     raise DataUnavailable(f"zone {zone} interrupted the transfer", cause=error) from error
@@ -56,20 +93,11 @@ class InterzoneClient:
     async def _get(self, endpoint: str, zone: str, key: str, offset: int) -> aiohttp.ClientResponse:
         headers = {"Range": f"bytes={offset}-"} if offset else {}
         url = f"{endpoint.rstrip('/')}{DATA_PATH}/{key}"
-        response = await self._http().get(url, headers=headers, ssl=self._ssl or True)
+        response = await self._request(zone, "GET", url, headers=headers)
         if response.status not in (200, 206) or (offset and response.status != 206):
             response.release()
             raise DataUnavailable(f"zone {zone} has no such data", cause=f"{endpoint} answered {response.status}")
-        self._check_zone(response, endpoint, zone)
         return response
-
-    def _check_zone(self, response: aiohttp.ClientResponse, endpoint: str, zone: str) -> None:
-        transport = response.connection.transport if response.connection else None
-        if self._ssl and transport is not None and not tls.is_gateway(transport.get_extra_info("peercert"), zone):
-            response.close()
-            raise DataUnavailable(
-                f"zone {zone} can't be reached", cause=f"{endpoint} has no certificate of a gateway of the zone"
-            )
 
     # Uploads to other zones.
 
@@ -85,7 +113,7 @@ class InterzoneClient:
             async with asyncio.timeout(None) as watch:
                 url = f"{endpoint}{DATA_PATH}/{key}"
                 headers = {IMAGE_HEADER: uuid} | ({STORE_HEADER: store} if store else {})
-                found = await self._put(url, endpoint, zone, headers, self._watched(sent, watch))
+                found = await self._put(url, zone, headers, self._watched(sent, watch))
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             if sent.problem is not None:
                 raise sent.problem from None
@@ -94,23 +122,19 @@ class InterzoneClient:
             raise DataUnavailable(f"zone {zone} stored other data than were sent: they are discarded")
         return found
 
-    async def _put(
-        self, url: str, endpoint: str, zone: str, headers: dict[str, str], body: AsyncIterator[bytes]
-    ) -> Stored:
+    async def _put(self, url: str, zone: str, headers: dict[str, str], body: AsyncIterator[bytes]) -> Stored:
         wait = self._limits.interzone_put_wait_max_s
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=self._limits.fetch_idle_max_s, sock_read=wait)
         headers = headers | {"Content-Type": "application/octet-stream"}
-        async with self._http().put(url, data=body, headers=headers, ssl=self._ssl or True, timeout=timeout) as answer:
-            self._check_zone(answer, endpoint, zone)
-            if answer.status == StorageFull.http_status:
-                raise StorageFull(f"zone {zone} has no room for the data", cause=await answer.text())
-            if answer.status == BadRequest.http_status:
-                raise BadRequest(await answer.text())
-            if answer.status != 201:
-                raise self._refusal(zone, answer.status, await answer.text())
-            row = await answer.json()
-        # Releases with a single store per zone don't name it.
-        return Stored(url.rpartition("/")[2], row["size"], row["md5"], row["sha512"], row.get("store", DEFAULT_STORE))
+        status, answer = await self._ask(zone, "PUT", url, data=body, headers=headers, timeout=timeout)
+        if status == StorageFull.http_status:
+            raise StorageFull(f"zone {zone} has no room for the data", cause=_text(answer))
+        if status == BadRequest.http_status:
+            raise BadRequest(_text(answer))
+        if status != 201:
+            raise _refusal(zone, status, answer)
+        taken = _decoded(zone, answer, _Taken)
+        return Stored(url.rpartition("/")[2], taken.size, taken.md5, taken.sha512, taken.store)
 
     async def _watched(self, sent: "_Sent", watch: asyncio.Timeout) -> AsyncIterator[bytes]:
         """The body, with a deadline for each piece and one for the answer after the last piece."""
@@ -126,15 +150,12 @@ class InterzoneClient:
         """Withdraw uploaded data. It is no error if they are gone, or are not this zone's to withdraw any more."""
         endpoint = await self._first_ready(zone)
         try:
-            async with self._http().delete(f"{endpoint}{DATA_PATH}/{key}", ssl=self._ssl or True) as answer:
-                if answer.status not in (204, 403, 404, 409):
-                    raise self._refusal(zone, answer.status, await answer.text())
+            async with asyncio.timeout(self._answer_max_s):
+                status, answer = await self._ask(zone, "DELETE", f"{endpoint}{DATA_PATH}/{key}")
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             raise DataUnavailable(f"zone {zone} can't be reached", cause=error) from error
-
-    @staticmethod
-    def _refusal(zone: str, status: int, text: str) -> DataUnavailable:
-        return DataUnavailable(f"zone {zone} can't do this now", cause=f"it answered {status}: {text}")
+        if status not in (204, 403, 404, 409):
+            raise _refusal(zone, status, answer)
 
     async def reaches(self, zone: str) -> bool:
         """Whether a gateway of the zone answers within `store_probe_max_s`."""
@@ -149,33 +170,86 @@ class InterzoneClient:
         problem = DataUnavailable(f"zone {zone} has registered no endpoint for its data")
         for endpoint in self._endpoints(zone):
             try:
-                async with self._ready(endpoint.rstrip("/"), zone) as ready:
-                    return ready
+                return await self._ready(endpoint.rstrip("/"), zone)
             except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable) as error:
                 cause = f"{endpoint}: {cause_of(error)}"
                 problem = DataUnavailable(f"zone {zone} can't be reached", cause=cause)
         raise problem
 
-    @asynccontextmanager
-    async def _ready(self, endpoint: str, zone: str) -> AsyncIterator[str]:
-        async with self._http().get(endpoint + READY_PATH, ssl=self._ssl or True) as answer:
-            self._check_zone(answer, endpoint, zone)
-            found = await answer.json() if answer.status == 200 else {}
-            if found.get("zone") != zone:
-                raise DataUnavailable(f"zone {zone} is not ready", cause=endpoint)
-            self.store_names[zone] = found.get("stores", [DEFAULT_STORE])
-            yield endpoint
+    async def _ready(self, endpoint: str, zone: str) -> str:
+        async with asyncio.timeout(self._answer_max_s):
+            status, answer = await self._ask(zone, "GET", endpoint + READY_PATH)
+        if status != 200 or (found := _decoded(zone, answer, _Ready)).zone != zone:
+            raise DataUnavailable(f"zone {zone} is not ready", cause=endpoint)
+        self.store_names[zone] = list(found.stores[:STORE_NAMES_MAX])
+        return endpoint
 
-    def _http(self) -> aiohttp.ClientSession:
-        if self._session is None:
+    async def _ask(self, zone: str, method: str, url: str, **options: Any) -> tuple[int, bytes]:
+        """Status and body of a short answer."""
+        async with await self._request(zone, method, url, **options) as response:
+            body = bytearray()
+            async for piece in response.content.iter_any():
+                body += piece
+                if len(body) > ANSWER_BYTES_MAX:
+                    raise DataUnavailable(f"zone {zone} gave an invalid answer", cause="it is too long")
+            return response.status, bytes(body)
+
+    async def _request(self, zone: str, method: str, url: str, **options: Any) -> aiohttp.ClientResponse:
+        try:
+            return await self._session(zone).request(method, url, allow_redirects=False, **options)
+        except ValueError as error:
+            if isinstance(error, aiohttp.ClientError):
+                raise
+            raise aiohttp.InvalidURL(url, str(error)) from error  # a host or a user name that can't be encoded
+
+    def _session(self, zone: str) -> aiohttp.ClientSession:
+        if zone not in self._sessions:
             idle = self._limits.fetch_idle_max_s
-            timeout = aiohttp.ClientTimeout(total=None, sock_connect=idle, sock_read=idle)
-            self._session = aiohttp.ClientSession(timeout=timeout, auto_decompress=False)
-        return self._session
+            self._sessions[zone] = aiohttp.ClientSession(
+                connector=_Connector(zone, self._ssl) if self._ssl else None,
+                timeout=aiohttp.ClientTimeout(total=None, sock_connect=idle, sock_read=idle),
+                auto_decompress=False,
+                cookie_jar=aiohttp.DummyCookieJar(),
+            )
+        return self._sessions[zone]
 
     async def close(self) -> None:
-        if self._session is not None:
-            await self._session.close()
+        for session in list(self._sessions.values()):
+            await session.close()
+
+
+class _Connector(aiohttp.TCPConnector):
+    """Hands out only connections to gateways of one zone."""
+
+    def __init__(self, zone: str, context: ssl.SSLContext) -> None:
+        super().__init__(ssl=context)
+        self._zone = zone
+
+    async def connect(self, *arguments: Any, **options: Any) -> Connection:
+        connection = await super().connect(*arguments, **options)
+        transport = connection.transport
+        if transport is None or not tls.is_gateway(transport.get_extra_info("peercert"), self._zone):
+            connection.close()
+            raise DataUnavailable(
+                f"zone {self._zone} can't be reached", cause="its endpoint has no certificate of a gateway of the zone"
+            )
+        return connection
+
+
+def _decoded(zone: str, answer: bytes, form: type[T]) -> T:
+    try:
+        return msgspec.json.decode(answer, type=form)
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+        raise DataUnavailable(f"zone {zone} gave an invalid answer", cause=error) from None
+
+
+def _text(answer: bytes) -> str:
+    """An answer's words on one line."""
+    return "".join(char if char.isprintable() else " " for char in answer.decode(errors="replace")[:_TEXT_CHARS_MAX])
+
+
+def _refusal(zone: str, status: int, answer: bytes) -> DataUnavailable:
+    return DataUnavailable(f"zone {zone} can't do this now", cause=f"it answered {status}: {_text(answer)}")
 
 
 class _Sent:

@@ -16,9 +16,9 @@ OPERATOR, POLICY = "operator", "policy"
 
 @dataclass(slots=True)
 class CachedImage:
-    """`key` names the data while they are cached, `since_us`. `pinned` says who had them pinned, so that they stay.
-    `prefetched` images were fetched by policy before; that is repeated only if the policy says `again`. `asked`: an
-    operator wants the data, and they are not fetched yet."""
+    """`key` names the data while they are cached, `since_us`; they were found to have `sha512`. `pinned` says who had
+    them pinned, so that they stay. `prefetched` images were fetched by policy before; that is repeated only if the
+    policy says `again`. `asked`: an operator wants the data, and they are not fetched yet."""
 
     uuid: str
     size: int
@@ -27,6 +27,7 @@ class CachedImage:
     pinned: str | None = None
     prefetched: bool = False
     asked: bool = False
+    sha512: str | None = None
 
 
 class CachedImages:
@@ -68,11 +69,10 @@ class CachedImages:
         """Size of all pinned images, including those that are not fetched yet."""
         return sum(image.size for image in self._by_uuid.values() if image.pinned is not None)
 
-    def fetched(self, uuid: str, key: str, size: int) -> None:
+    def fetched(self, uuid: str, key: str, size: int, sha512: str) -> None:
+        """The image has no other cached data."""
         image = self._known(uuid, size)
-        if image.key is not None:
-            del self._by_key[image.key]
-        image.key, image.since_us = key, self._now_us()
+        image.key, image.sha512, image.since_us = key, sha512, self._now_us()
         self._by_key[key] = image
         self._save(image)
 

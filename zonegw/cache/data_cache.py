@@ -3,6 +3,9 @@
 One fetch serves any number of clients, which read while it runs. The last chunk is held back until the whole matches
 its sha512, so that no client takes wrong data for a complete image. `fetch` resumes interrupted connections. A file is
 in the cache under its key only after it was verified and fsynced; its mtime is the time of its last use.
+
+A key alone says nothing about the bytes: another zone can register it for false data first, and for a true image later.
+So a file or a running fetch serves only a location with its sha512.
 """
 
 import asyncio
@@ -33,6 +36,7 @@ class Fetch:
     def __init__(self, uuid: str, location: StoredLocation, path: Path, hold_back: int, pinned: bool) -> None:
         self.uuid = uuid
         self.size = location["size"]
+        self.sha512 = location["sha512"]
         self.pinned = pinned
         # Whether a client waits for the data.
         self.wanted = False
@@ -138,8 +142,8 @@ class DataCache:
         return dict(self._files)
 
     def last_used_us(self, key: str) -> int:
-        """When the file was last read; 0 if it was deleted by hand."""
-        with suppress(FileNotFoundError):
+        """When the file was last read; 0 if it was deleted by hand, or the disk fails."""
+        with suppress(OSError):
             return (self._directory / key).stat().st_mtime_ns // 1000
         return 0
 
@@ -153,14 +157,20 @@ class DataCache:
 
     def has(self, locations: Sequence[Location]) -> bool:
         """Whether the data of one of these locations are cached."""
-        return any(location["key"] in self._files for location in locations)
+        return any(self._holds(location) for location in locations)
+
+    def _holds(self, location: Location) -> bool:
+        known = self._images.of(location["key"])
+        return location["key"] in self._files and known is not None and known.sha512 == location["sha512"]
 
     async def open(self, uuid: str, locations: Sequence[Location], *, wanted: bool = True) -> Path | Fetch:
         """The complete file of one of an image's locations, or a running fetch to read from. `wanted`: a client waits
         for the data. Raises DataUnavailable."""
         readable = _readable(locations)
-        for key in (location["key"] for location in readable):
-            if (path := self._cached(key)) is not None:
+        for location in readable:
+            if not self._holds(location):
+                self.evict(location["key"])
+            elif (path := self.path(location["key"])) is not None:
                 return path
         fetch = self._under_way(readable)
         if fetch is None:
@@ -168,28 +178,36 @@ class DataCache:
             there = [location for location in readable if location.get("status", "active") == "active"]
             if not there:
                 raise DataUnavailable(f"zone {readable[0]['zone']} has lost the image's data")
-            fetch = self._start(uuid, self._receiver.reachable(there))
+            there = [location for location in there if location["key"] not in self._fetches]
+            if not there:
+                raise DataUnavailable("other data are being fetched under the key of the image's data")
+            try:
+                fetch = self._start(uuid, self._receiver.reachable(there))
+            except OSError as error:
+                raise DataUnavailable("the disk of the data cache failed; see the log", cause=error) from error
         fetch.wanted = fetch.wanted or wanted
         await (fetch.until_available(0) if fetch.size else fetch.until_verified())
         return fetch
 
     def path(self, key: str) -> Path | None:
         """The complete data with this key, if they are cached. Their zone may have lost them."""
-        return self._cached(key)
-
-    def _cached(self, key: str) -> Path | None:
-        if key in self._files and not (self._directory / key).is_file():
-            self.evict(key)  # an operator deleted the file
+        if key in self._files and not os.path.isfile(self._directory / key):
+            self.evict(key)  # an operator deleted the file, or the disk fails
         return self._use(key) if key in self._files else None
 
     def _under_way(self, locations: Sequence[Location]) -> Fetch | None:
-        return next((self._fetches[at["key"]] for at in locations if at["key"] in self._fetches), None)
+        for location in locations:
+            fetch = self._fetches.get(location["key"])
+            if fetch is not None and (fetch.size, fetch.sha512) == (location["size"], location["sha512"]):
+                return fetch
+        return None
 
     def _use(self, key: str) -> Path:
         self._files.move_to_end(key)
         self._hits[key] += 1
         path = self._directory / key
-        os.utime(path)
+        with suppress(OSError):  # a disk that has become read-only still serves
+            os.utime(path)
         return path
 
     def _start(self, uuid: str, locations: list[StoredLocation]) -> Fetch:
@@ -261,7 +279,7 @@ class DataCache:
     def evict(self, key: str) -> None:
         """Delete the file; clients that read it keep their open descriptor."""
         if self._files.pop(key, None) is not None:
-            (self._directory / key).unlink(missing_ok=True)
+            _remove(self._directory / key)
             self._images.evicted(key)
             del self._hits[key]
 
@@ -313,7 +331,7 @@ class DataCache:
             fetch.verified = True
         except BaseException as error:
             fetch.error = as_unavailable(error)
-            fetch.path.unlink(missing_ok=True)
+            _remove(fetch.path)
             fetch.file.close()  # the error refers to the fetch, so that its space would stay taken
             if not isinstance(error, Exception):
                 raise
@@ -327,15 +345,24 @@ class DataCache:
         Clients that read them keep their open descriptor."""
         if not self._images.has_data(fetch.uuid, key):
             return fetch.path.unlink()
+        if (known := self._images.get(fetch.uuid)) is not None and known.key is not None:
+            self.evict(known.key)
         fetch.path.rename(self._directory / key)
         self._files[key] = fetch.size
-        return self._images.fetched(fetch.uuid, key, fetch.size)
+        return self._images.fetched(fetch.uuid, key, fetch.size, fetch.sha512)
 
     async def close(self) -> None:
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self.disk.shared.end()
+
+
+def _remove(path: Path) -> None:
+    try:
+        path.unlink(missing_ok=True)
+    except OSError as error:
+        logger.error("%s can't be removed from the data cache: %s", path, error)
 
 
 def _readable(locations: Sequence[Location]) -> list[StoredLocation]:

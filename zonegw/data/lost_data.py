@@ -74,7 +74,7 @@ class LostData:
         self._untold = {FILES: False, REMOTE: False}  # what the registry does not know yet
         self._unmounted: str | None = None
         self._empty: str | None = None
-        self._silent: set[str] = set()  # stores whose file system hung during the last check
+        self._silent: set[str] = set()  # stores whose file system hung or failed during the last check
         for store in own.files():
             store.is_absent = not self._is_known(store, _identity(store))
         self._note_unmounted()
@@ -97,7 +97,8 @@ class LostData:
         for store in self._own.files():
             try:
                 await store.mounted(self._is_known(store, await store.disk.call(partial(_identity, store))))
-            except DiskHangs:
+            except (DiskHangs, OSError) as error:
+                logger.error("data store %s can't be compared with the catalogue now: %s", store.name, error)
                 self._silent.add(store.name)
         self._note_unmounted()
 
@@ -324,15 +325,20 @@ class LostData:
         store, sha512, size = self._own.get(location["store"]), location["sha512"], location["size"]
         if image is None or sha512 is None or size is None:
             return False
-        if await store.size(location["key"]) == size:  # they have come back since
-            return True
+        try:
+            if await store.size(location["key"]) == size:  # they have come back since
+                return True
+        except DataUnavailable as error:
+            logger.warning("lost data of image %s can't be put back now: %s", uuid, error)
+            return False
         copies = [(at["zone"], at["key"]) for at in image["locations"] if at["status"] == "active"]
         cached = [(zone, location["key"]) for zone in self._zones.with_endpoints()]
         for zone, key in [*copies, *cached]:
             if zone is None or zone == self._own.zone or not is_key(key):
                 continue
             try:
-                await self._own.write(store, location["key"], self._verified(zone, key, sha512), size, "lost data")
+                body = self._verified(zone, key, size, sha512)
+                await self._own.write(store, location["key"], body, size, "lost data")
             except GatewayError as error:
                 logger.info("lost data of image %s are not in zone %s: %s", uuid, zone, error)
                 continue
@@ -340,10 +346,12 @@ class LostData:
             return await self._is_still_wanted(uuid, location, store)
         return False
 
-    async def _verified(self, zone: str, key: str, sha512: str) -> AsyncIterator[bytes]:
+    async def _verified(self, zone: str, key: str, size: int, sha512: str) -> AsyncIterator[bytes]:
         digests = Digests()
         async with aclosing(self._others.read(zone, key, 0)) as body, aclosing(digests.passing(body)) as pieces:
             async for piece in pieces:
+                if digests.size > size:
+                    raise DataUnavailable(f"zone {zone} sent more bytes than the image has")
                 yield piece
         if digests.stored(key, "").sha512 != sha512:
             raise DataUnavailable(f"zone {zone} sent other data than the image has")

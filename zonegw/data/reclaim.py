@@ -42,7 +42,7 @@ class Reclaim:
         """Another zone has put the data here, and decides which image gets them."""
         key = location["key"].encode()
         deposit = txn.row("deposits", key)
-        if deposit is not None and deposit["from"] == location.get("placed_by"):
+        if deposit and deposit["from"] == location.get("placed_by") and owners.describes(txn, location, deposit):
             txn.delete("deposits", key)
             owners.claim(txn, image["uuid"], location)
 

@@ -140,11 +140,14 @@ class Catalogue:
         row = txn.row("overlay", key_of(uuid)) or overlay.empty()
         return sum(folding.updates_in(patch) for patch in row["patches"] if patch["state"] != "acked")
 
-    def data_keys(self, txn: Txn, uuid: str) -> set[str]:
-        """The keys of the data that belong to an image, or to a deleted one in the trash."""
+    def data_locations(self, txn: Txn, uuid: str) -> list[Location]:
+        """The locations of the data that belong to an image, or to a deleted one in the trash."""
         registered, trashed = self.registered(txn, uuid), txn.row("graves", key_of(uuid))
-        locations = [*(registered["locations"] if registered else ()), *(trashed["locations"] if trashed else ())]
-        return {location["key"] for location in locations}
+        return [*(registered["locations"] if registered else ()), *(trashed["locations"] if trashed else ())]
+
+    def data_keys(self, txn: Txn, uuid: str) -> set[str]:
+        """The keys of `data_locations`."""
+        return {location["key"] for location in self.data_locations(txn, uuid)}
 
     def all(self, txn: Txn) -> Iterator[Image]:
         """Every image that readers see. Don't change images meanwhile."""

@@ -8,7 +8,8 @@ The sha512 that the zone has measured stays with the data until they are removed
 says never replaces it: another zone could put false data here, and register them with the sha512 of the true ones.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 from zonegw.database.store import Txn
 from zonegw.records import GarbageRow, Image, Location, OwnerRow
@@ -44,6 +45,14 @@ def measured(txn: Txn, key: str) -> str | None:
     """The sha512 of the data with this key, which may be garbage; None if the zone hasn't recorded it."""
     row: OwnerRow | GarbageRow | None = txn.row(TABLE, key.encode()) or txn.row("garbage", key.encode())
     return None if row is None else row.get("sha512")
+
+
+def describes(txn: Txn, location: Location, deposit: Mapping[str, Any]) -> bool:
+    """Whether a location tells the truth about the data of a remote upload. If it doesn't, deleting its image would
+    not remove them. Of an upload that a crash interrupted, size and sha512 are not known."""
+    sha512 = measured(txn, location["key"])
+    has_store = deposit.get("store", location["store"]) == location["store"]
+    return has_store and sha512 in (None, location["sha512"]) and deposit.get("size", 0) in (0, location["size"])
 
 
 def pass_on(txn: Txn, uuid: str, heir: str, locations: Iterable[Location]) -> None:

@@ -44,6 +44,8 @@ logger = logging.getLogger(__name__)
 
 _ADD_UP_S = 1.0
 _HOUR_US = 3_600_000_000
+# The tables that know a key of any of the zone's stores, even while its data are missing.
+_KEYS_IN_USE = ("uploads", "deposits", owners.TABLE, "garbage")
 
 
 class Registry(Protocol):
@@ -117,7 +119,7 @@ class RemoteUploads:
         self._uploads.clear()
         for key, packed in read.scan("deposits"):
             row = unpack(packed)
-            if row.get("number") is None and not self._owned(read, row["uuid"], key.decode()):
+            if row.get("number") is None and not self._owned(read, row, key.decode()):
                 self._unowned[row["from"]] += int(row.get("size", 0))
                 self._uploads[row["from"]] += 1
         self._added_up_at = time.monotonic()
@@ -142,7 +144,7 @@ class RemoteUploads:
         self.settle()
         there = await into.size(key) is not None
         with self._store.transaction(grows=True) as txn:
-            if there or any(txn.get(table, key.encode()) is not None for table in ("uploads", "deposits")):
+            if there or any(txn.get(table, key.encode()) is not None for table in _KEYS_IN_USE):
                 raise Conflict("there are data under this key already")
             txn.put_row("uploads", key.encode(), row)
         await self._store.durable()
@@ -189,7 +191,7 @@ class RemoteUploads:
                 raise self._missing(txn, key)
             if row["from"] != zone:
                 raise Forbidden("another zone put these data here")
-            if self._owned(txn, row["uuid"], key) or owners.owner(txn, key) not in (None, row["uuid"]):
+            if self._owned(txn, row, key) or owners.owner(txn, key) not in (None, row["uuid"]):
                 raise Conflict("an image owns these data")
             self._garbage.add(txn, key, row.get("store", DEFAULT_STORE), placed_by=zone)
         self._garbage.note_withdrawn([key])  # the sender has asked the registry
@@ -210,13 +212,14 @@ class RemoteUploads:
         self._next = keys[-1] + b"\x00" if len(keys) == batch else b""
         for key in keys:
             with self._quarantine.row("deposits", key), self._store.transaction() as txn:
-                if self._owned(txn, txn.row("deposits", key)["uuid"], key.decode()):
+                if self._owned(txn, txn.row("deposits", key), key.decode()):
                     txn.delete("deposits", key)
 
-    def _owned(self, txn: Txn, uuid: str, key: str) -> bool:
-        image = self._catalogue.get(txn, uuid)
-        named = image is not None and any(location["key"] == key for location in image["locations"])
-        return named or key in self._catalogue.data_keys(txn, uuid)
+    def _owned(self, txn: Txn, deposit: dict[str, Any], key: str) -> bool:
+        image = self._catalogue.get(txn, deposit["uuid"])
+        locations = [*(image["locations"] if image else ()), *self._catalogue.data_locations(txn, deposit["uuid"])]
+        here = [at for at in locations if (at["zone"], at["key"]) == (self._own.zone, key)]
+        return any(owners.describes(txn, at, deposit) for at in here)
 
 
 def _is_uuid(text: str) -> bool:

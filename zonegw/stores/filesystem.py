@@ -104,11 +104,21 @@ class FilesystemStore:
         return File(self.path(key), self.disk)
 
     async def size(self, key: str) -> int | None:
-        return await self.disk.call(partial(self._size, key))
+        try:
+            return await self.disk.call(partial(self._size, key))
+        except OSError as error:
+            raise DataUnavailable(f"the disk of data store {self.name} failed; see the log", cause=error) from error
 
     async def sizes(self, keys: list[str]) -> list[int | None]:
-        """The `size` of each key. Raises DiskHangs."""
-        return await self.disk.call(lambda: [self._size(key) for key in keys], max_s=self._limits.file_sync_max_s)
+        """The `size` of each key; None too where the disk fails to tell it. Raises DiskHangs."""
+        return await self.disk.call(lambda: list(map(self._readable_size, keys)), max_s=self._limits.file_sync_max_s)
+
+    def _readable_size(self, key: str) -> int | None:
+        try:
+            return self._size(key)
+        except OSError as error:
+            logger.error("data %s in store %s can't be read: %s", key, self.name, error)
+            return None
 
     def _size(self, key: str) -> int | None:
         try:
@@ -217,7 +227,7 @@ class FilesystemStore:
         try:
             async with asyncio.timeout(self._limits.store_probe_max_s):
                 return await self.disk.call(self.directory.is_dir, lane=self._probes)
-        except (TimeoutError, DiskHangs):
+        except (OSError, DiskHangs):  # TimeoutError is one
             return False
 
     async def properties(self) -> dict[str, Any]:

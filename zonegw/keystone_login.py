@@ -3,8 +3,15 @@
 from typing import Any
 
 import aiohttp
+import msgspec
+
+from zonegw.remote_answers import TooLong, whole_body
 
 Document = dict[str, Any]
+
+
+class _Answer(msgspec.Struct):
+    token: Document
 
 
 def by_password(user: str, password: str, user_domain: str, project: str, project_domain: str) -> Document:
@@ -32,7 +39,7 @@ async def log_in(http: aiohttp.ClientSession, url: str, request: Document) -> tu
     Raises PermissionError for refused credentials, ConnectionError for other answers without a token, and errors of
     aiohttp.
     """
-    async with http.post(f"{url}/auth/tokens", json=request) as answer:
+    async with http.post(f"{url}/auth/tokens", json=request, allow_redirects=False) as answer:
         if answer.status in (401, 403):
             raise PermissionError(
                 f"Keystone refuses these credentials ({answer.status}): a name or secret is wrong, or the user has no "
@@ -43,5 +50,7 @@ async def log_in(http: aiohttp.ClientSession, url: str, request: Document) -> tu
             raise ConnectionError("Keystone answered a login with 404: its URL must end in /v3")
         if answer.status != 201 or token is None:
             raise ConnectionError(f"Keystone answered a login with {answer.status}")
-        document: Document = await answer.json()
-    return token, document["token"]
+        try:
+            return token, msgspec.json.decode(await whole_body(answer), type=_Answer).token
+        except (TooLong, ValueError, RecursionError) as error:
+            raise ConnectionError(f"Keystone's answer to a login can't be read: {error}") from None

@@ -22,13 +22,18 @@ from zonegw.config.keystone import KeystoneAuth
 from zonegw.errors import DataUnavailable, Forbidden, Unavailable
 from zonegw.identity.static_tokens import NAME_CHARS_MAX, ROLES_MAX
 from zonegw.records import AccessRule, SeenToken
+from zonegw.remote_answers import TooLong, whole_body
 from zonegw.stores.secret import secret
 
 logger = logging.getLogger(__name__)
 
 Name = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_CHARS_MAX)]
 # All limits of 30,000 projects.
-_ANSWER_BYTES_MAX = 32 << 20
+_LIMITS_MAX_BYTES = 32 << 20
+# Access rules of one token for this service. They are kept with the token and matched at each of its requests, and
+# any user can write thousands.
+_RULES_MAX = 64
+_RULES_MAX_CHARS = 4096
 # No client waits for requests with a token of the whole system.
 _SYSTEM_WAIT_S = 60
 _LOGIN_RETRY_MAX_S = 30
@@ -37,10 +42,6 @@ T = TypeVar("T")
 
 class KeystoneAway(Exception):
     """Keystone can't be asked now; the message has the reason, for operators."""
-
-
-class _TooLong(ConnectionError):
-    """An answer that is longer than any about a token or the limits."""
 
 
 class _Thing(msgspec.Struct):
@@ -133,7 +134,7 @@ class Keystone:
             own = await self._logged_in()
             try:
                 found = await self._about(token, own, params)
-            except (_TooLong, msgspec.DecodeError) as error:
+            except (TooLong, msgspec.DecodeError) as error:
                 await self._check_itself(own)
                 raise Forbidden(f"what Keystone says about the token can't be read: {cause_of(error)}") from error
             if not isinstance(found, int):
@@ -152,10 +153,11 @@ class Keystone:
     async def _about(self, token: str, own: str, params: Mapping[str, str]) -> SeenToken | int:
         """What Keystone says about a token, or the status of its refusal."""
         headers = {"X-Auth-Token": own, "X-Subject-Token": token, "OpenStack-Identity-Access-Rules": "1.0"}
-        async with self._http().get(f"{self._config.url}/auth/tokens", headers=headers, params=params) as answer:
+        url = f"{self._config.url}/auth/tokens"
+        async with self._http().get(url, headers=headers, params=params, allow_redirects=False) as answer:
             if answer.status == 200:
-                return self._read(await _body(answer))
-            if answer.status == 403 and _RULE in await _body(answer):
+                return self._read(await whole_body(answer))
+            if answer.status == 403 and _RULE in await whole_body(answer):
                 raise ConnectionError(
                     f"it answered 403: the account of [auth.keystone] needs the right {_RULE.decode()}"
                 )
@@ -179,10 +181,11 @@ class Keystone:
             raise KeystoneAway(cause_of(error)) from error
 
     async def _got(self, path: str, token: str) -> bytes:
-        async with self._http().get(f"{self._config.url}/{path}", headers={"X-Auth-Token": token}) as answer:
+        headers = {"X-Auth-Token": token}
+        async with self._http().get(f"{self._config.url}/{path}", headers=headers, allow_redirects=False) as answer:
             if answer.status != 200:
                 raise ConnectionError(f"it answered {answer.status} to GET {path}")
-            return await _body(answer)
+            return await whole_body(answer, _LIMITS_MAX_BYTES)
 
     def _read(self, body: bytes) -> SeenToken:
         token = msgspec.json.decode(body, type=_Answer).token
@@ -190,13 +193,25 @@ class Keystone:
             raise Forbidden(
                 f"the token has {len(token.roles)} roles, and a gateway accepts {ROLES_MAX}: use one with fewer"
             )
-        credential = token.application_credential
+        rules = token.application_credential.access_rules if token.application_credential else None
         return {
             "user": token.user.id, "project": token.project.id if token.project else None,
             "roles": sorted({role.name.lower() for role in token.roles}),
             "expires_at": round(token.expires_at.timestamp() * 1_000_000), "confirmed_at": self._now_us(),
-            "access_rules": credential.access_rules if credential else None,
+            "access_rules": None if rules is None else self._for_this_service(rules),
         }  # fmt: skip
+
+    def _for_this_service(self, rules: list[AccessRule]) -> list[AccessRule]:
+        """The rules that can permit a request here. Raises Forbidden if they are too many or too long."""
+        service = self._config.service_type
+        rules = [rule for rule in rules if rule["service"] == service]
+        chars = sum(len(rule["method"]) + len(rule["path"]) for rule in rules)
+        if len(rules) > _RULES_MAX or chars > _RULES_MAX_CHARS:
+            raise Forbidden(
+                f"the application credential has {len(rules)} access rules with {chars} characters for the service "
+                f"{service}, and a gateway accepts {_RULES_MAX} with {_RULES_MAX_CHARS}: combine them with * and **"
+            )
+        return rules
 
     async def _logged_in(self) -> str:
         async with self._logging_in:
@@ -223,13 +238,3 @@ class Keystone:
     async def close(self) -> None:
         if self._session is not None:
             await self._session.close()
-
-
-async def _body(answer: aiohttp.ClientResponse) -> bytes:
-    """The whole body. Raises _TooLong if it is too long."""
-    body = bytearray()
-    async for piece in answer.content.iter_any():
-        body += piece
-        if len(body) > _ANSWER_BYTES_MAX:
-            raise _TooLong(f"its answer has more than {_ANSWER_BYTES_MAX} bytes")
-    return bytes(body)

@@ -17,6 +17,8 @@ async def resumed(
         try:
             async with aclosing(read(at)) as pieces:
                 async for piece in pieces:
+                    if len(piece) > end - at:
+                        raise DataUnavailable(f"store {store} sent more bytes than were requested")
                     at += len(piece)
                     yield piece
             if at < end:

@@ -17,6 +17,7 @@ from yarl import URL
 from zonegw.config.limits import Limits
 from zonegw.config.stores import S3Config
 from zonegw.errors import DataUnavailable
+from zonegw.remote_answers import whole_body
 from zonegw.stores.secret import secret
 
 NOTHING = hashlib.sha256(b"").hexdigest()
@@ -57,8 +58,8 @@ class UnfinishedUploads:
         headers = signed(method, base.netloc, path, text, self._config, datetime.now(UTC))
         url = URL(f"{base.scheme}://{base.netloc}{path}?{text}", encoded=True)
         try:
-            async with self._http().request(method, url, headers=headers) as answer:
-                body = await answer.read()  # short: it is about one key
+            async with self._http().request(method, url, headers=headers, allow_redirects=False) as answer:
+                body = await whole_body(answer)
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             raise DataUnavailable(f"store {config.name} can't be reached", cause=error) from error
         if answer.status in NONE_THERE:

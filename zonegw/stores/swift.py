@@ -7,9 +7,9 @@ before the upload began.
 """
 
 import json
+import re
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
-from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +18,7 @@ import aiohttp
 from zonegw.config.limits import Limits
 from zonegw.config.stores import SwiftConfig
 from zonegw.errors import BadRequest, BodyTooLarge, DataUnavailable
+from zonegw.remote_answers import whole_body
 from zonegw.stores.interface import Digests, Stored, gather
 from zonegw.stores.resuming import resumed
 from zonegw.stores.swift_connection import Body, SwiftConnection
@@ -109,6 +110,8 @@ class SwiftStore:
         async with self._swift.ask("GET", f"{self._container}/{key}", headers=headers, also=(416,)) as answer:
             if answer.status != 206:
                 raise DataUnavailable(f"store {self.name} has no data from byte {start} on ({answer.status})")
+            if not answer.headers.get("Content-Range", "").startswith(f"bytes {start}-"):
+                raise DataUnavailable(f"store {self.name} returned another range than the one from byte {start} on")
             try:
                 async for piece in answer.content.iter_chunked(self._limits.data_chunk_bytes):
                     yield piece
@@ -124,9 +127,8 @@ class SwiftStore:
         for name in listed:
             await self._gone(f"{self._segments}/{name}")
         # Swift's listings lag: try the following segments until one does not exist.
-        following = (f"{self._segments}/{_segment(key, index)}" for index in count(len(listed)))
-        for path in following:
-            if not await self._gone(path):
+        for index in range(len(listed), self._limits.swift_segments_max):
+            if not await self._gone(f"{self._segments}/{_segment(key, index)}"):
                 return
 
     async def _gone(self, path: str) -> bool:
@@ -135,9 +137,11 @@ class SwiftStore:
             return answer.status != 404
 
     async def _listed(self, key: str) -> list[str]:
+        """The segments of a key. Other names are left out, or a wrong list would get other images' data deleted."""
         params = {"prefix": f"{key}/", "format": "json"}
         async with self._swift.ask("GET", self._segments, params=params, also=(404,)) as answer:
-            return [row["name"] for row in await answer.json()] if answer.status == 200 else []
+            rows = json.loads(await whole_body(answer)) if answer.status == 200 else []
+            return [row["name"] for row in rows if re.fullmatch(rf"{re.escape(key)}/[0-9]+", row["name"])]
 
     # State.
 

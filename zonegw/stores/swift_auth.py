@@ -57,7 +57,7 @@ class V1:
     async def __call__(self, http: aiohttp.ClientSession) -> Access:
         config = self._config
         headers = {"X-Auth-User": config.user, "X-Auth-Key": secret(config.password_file)}
-        async with http.get(config.auth_url, headers=headers) as answer:
+        async with http.get(config.auth_url, headers=headers, allow_redirects=False) as answer:
             _check(answer, "the login")
             url, token = answer.headers.get("X-Storage-Url"), answer.headers.get("X-Auth-Token")
             if url is None or token is None:

@@ -93,6 +93,8 @@ class SwiftConnection:
         """The response to a request for `path` below the account. A status that is neither a success nor in `also`
         raises NotFound, StorageFull or DataUnavailable."""
         options: dict[str, Any] = {"headers": dict(headers or {}), "params": params, "data": data}
+        # A redirect would take the token elsewhere, and the page there would count as Swift's confirmation.
+        options["allow_redirects"] = False
         try:
             answer = await self._tried(method, path, options, body, attempts or self._limits.store_attempts_max)
             async with answer:
@@ -109,7 +111,7 @@ class SwiftConnection:
         """A server that is no Swift or Keystone may answer anything."""
         try:
             yield
-        except (ValueError, LookupError, TypeError) as error:
+        except (ValueError, LookupError, TypeError, RecursionError) as error:
             raise DataUnavailable(
                 f"store {self._name} returned an invalid response", cause=f"{error!r:.200}"
             ) from error

@@ -161,3 +161,70 @@ async def test_a_second_token_adds_its_roles_only_if_it_is_that_of_a_service(tmp
     async with serving(tmp_path, keystone, VENDORS) as zone:
         for second, wanted in (("vendor", 403), ("nova", 201)):
             assert await status(zone, "member", second, method="POST", json={"vendor_x": "1"}) == wanted
+
+
+@pytest.mark.parametrize("body", ["{", "[]", "{}", '{"token": 1}', "deep", "long"])
+async def test_known_tokens_stay_good_while_logins_get_an_unreadable_answer(tmp_path: Path, body: str) -> None:
+    body = {"deep": '{"token": {"a": ' + "[" * 200_000, "long": '{"token": {}}' + " " * (9 << 20)}.get(body, body)
+
+    class Broken(Keystone):
+        is_broken = False
+
+        async def log_in(self, request: web.Request) -> web.Response:
+            if not self.is_broken:
+                return await super().log_in(request)
+            headers = {"X-Subject-Token": "own"}
+            return web.Response(status=201, text=body, content_type="application/json", headers=headers)
+
+    keystone = Broken()
+    keystone.tokens["known"] = ["reader"]
+    async with serving(tmp_path, keystone, "token_cache_max_s = 0.001") as zone:
+        assert await status(zone, "known") == 200
+        keystone.is_broken, keystone.tokens = True, dict.fromkeys(("known", "new"), (401, ""))
+        assert [await status(zone, token) for token in ("new", "known")] == [503, 200]
+        assert "login" in (zone.gateway.authenticator.problem or "")
+
+
+@pytest.mark.parametrize("moved", ["POST", "GET"])
+async def test_passwords_and_tokens_do_not_follow_a_redirect(tmp_path: Path, moved: str) -> None:
+    followed: list[str] = []
+
+    def redirect(request: web.Request) -> None:
+        if "elsewhere" in request.query:
+            followed.append(request.method)
+        elif request.method == moved:
+            raise web.HTTPTemporaryRedirect("/v3/auth/tokens?elsewhere=1")
+
+    class Moved(Keystone):
+        async def log_in(self, request: web.Request) -> web.Response:
+            redirect(request)
+            return await super().log_in(request)
+
+        async def validate(self, request: web.Request) -> web.Response:
+            redirect(request)
+            return await super().validate(request)
+
+    async with serving(tmp_path, Moved()) as zone:
+        assert await status(zone, "own") == 503
+    assert not followed
+
+
+@pytest.mark.parametrize(
+    ("service", "rules", "chars", "expected"),
+    [("image", 63, 40, 200), ("image", 64, 1, 403), ("image", 20, 225, 403), ("compute", 400, 225, 200)],
+)
+async def test_the_access_rules_that_are_kept_and_matched_for_a_token_are_bounded(
+    tmp_path: Path, service: str, rules: int, chars: int, expected: int
+) -> None:
+    """Any user can write thousands, and get any number of tokens with them."""
+    rows = [{"service": service, "method": "GET", "path": "x" * chars}] * rules
+    rows.append({"service": "image", "method": "GET", "path": "/v2/images"})
+    token = {
+        "user": {"id": "u"}, "project": {"id": "p"}, "expires_at": EXPIRES, "roles": [{"name": "reader"}],
+        "application_credential": {"access_rules": rows},
+    }  # fmt: skip
+    keystone = Keystone()
+    keystone.tokens["ruled"] = (200, json.dumps({"token": token}))
+    async with serving(tmp_path, keystone) as zone:
+        assert await status(zone, "ruled") == expected
+        assert await status(zone, "ruled", method="POST", json={}) == (401 if expected == 200 else 403)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import re
-from collections.abc import AsyncIterator, Awaitable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -28,13 +28,15 @@ LIMITS = Limits(
 )  # fmt: skip
 TAKEN: dict[str, Any] = {}
 PAGE = {"status": 200, "text": "<html>Welcome to nginx!</html>", "content_type": "text/html"}
+# S3's answer to the POST request with which obstore deletes an object.
+DELETED = "<DeleteResult><Deleted><Key>k</Key></Deleted></DeleteResult>"
 
 
 class Server:
     """A server that answers all requests with `answer`, except logins if these should work."""
 
     def __init__(self) -> None:
-        self.answer: dict[str, Any] | None = PAGE
+        self.answer: dict[str, Any] | Callable[[web.Request], Awaitable[web.StreamResponse]] | None = PAGE
         self.asked: list[str] = []
         self.logins = 0
         self.url = ""
@@ -44,6 +46,8 @@ class Server:
             self.logins += 1
             return web.Response(headers={"X-Storage-Url": f"{self.url}/v1/A", "X-Auth-Token": f"t{self.logins}"})
         self.asked.append(f"{request.method} {request.path}")
+        if callable(self.answer):
+            return await self.answer(request)
         if self.answer is None:
             await asyncio.sleep(60)
         if self.answer is TAKEN:
@@ -192,3 +196,83 @@ def test_a_signature_is_the_one_that_amazon_publishes(tmp_path: Path) -> None:
     headers = signed("GET", "examplebucket.s3.amazonaws.com", "/", query, config, at)
     wanted = "34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7"
     assert headers["Authorization"].endswith(f"Signature={wanted}")
+
+
+@pytest.mark.parametrize("kind", ["swift", "s3"])
+@pytest.mark.parametrize("status", [302, 303, 307])
+async def test_a_redirect_is_not_followed(server: Server, store: DataStore, status: int) -> None:
+    """The token would go to the other place, and the page there would count as the store's confirmation."""
+
+    async def moved(request: web.Request) -> web.StreamResponse:
+        if request.method == "POST":
+            return web.Response(text=DELETED)
+        if request.path == "/elsewhere":
+            return web.Response(status=404)
+        return web.Response(status=status, headers={"Location": "/elsewhere"})
+
+    server.answer = moved
+    with pytest.raises(DataUnavailable, match=str(status)):
+        await store.delete(mint_key())
+    assert not [asked for asked in server.asked if "elsewhere" in asked]
+
+
+async def test_the_key_of_a_login_does_not_follow_a_redirect(server: Server, tmp_path: Path) -> None:
+    server.answer = {"status": 307, "headers": {"Location": "/auth"}}
+    (file := tmp_path / "secret").write_text("s")
+    config = SwiftConfig(name="s", container="c", auth="v1", auth_url=f"{server.url}/old", user="u", password_file=file)
+    store = opened(config, LIMITS)
+    assert not await store.reachable()
+    await store.close()
+    assert server.logins == 0
+
+
+@pytest.mark.parametrize("kind", ["swift", "s3"])
+async def test_a_list_is_read_up_to_a_bound(server: Server, store: DataStore) -> None:
+    async def padded(request: web.Request) -> web.StreamResponse:
+        if request.method != "GET":
+            return web.Response(status=404 if store.kind == "swift" else 200, text=DELETED)
+        body = (b"[]" if store.kind == "swift" else b"<List/>") + b" " * (9 << 20)
+        return web.Response(body=body, content_type="application/json")
+
+    server.answer = padded
+    with pytest.raises(DataUnavailable, match="more than"):
+        await store.delete(mint_key())
+
+
+@pytest.mark.parametrize("name", ["{other}/00000000", "{key}/../../c/{other}"])
+async def test_a_list_with_segments_of_another_image_does_not_get_them_deleted(
+    server: Server, store: DataStore, name: str
+) -> None:
+    """For example from a proxy that drops the query."""
+    key, other = mint_key(), mint_key()
+
+    async def everything(request: web.Request) -> web.StreamResponse:
+        rows = [{"name": name.format(key=key, other=other)}]
+        return web.json_response(rows) if request.method == "GET" else web.Response(status=404)
+
+    server.answer = everything
+    await store.delete(key)
+    assert not [asked for asked in server.asked if other in asked]
+
+
+async def test_a_deletion_ends_although_the_server_confirms_that_of_any_segment(server: Server, tmp_path: Path) -> None:
+    async def confirming(request: web.Request) -> web.StreamResponse:
+        return web.Response(status=204 if len(server.asked) < 50 else 404)
+
+    server.answer = confirming
+    (file := tmp_path / "secret").write_text("s")
+    url = f"{server.url}/auth"
+    config = SwiftConfig(name="s", container="c", auth="v1", auth_url=url, user="u", password_file=file)
+    store = opened(config, Limits(swift_segments_max=5))
+    await store.delete(mint_key())
+    await store.close()
+    assert len(server.asked) == 2 + 5
+
+
+@pytest.mark.parametrize(("span", "size"), [("bytes 5-14/20", 10), (None, 10), ("bytes 0-9/20", 20)])
+async def test_other_bytes_than_were_asked_for_are_not_passed_on(
+    server: Server, store: DataStore, span: str | None, size: int
+) -> None:
+    server.answer = {"status": 206, "body": bytes(size), "headers": {"Content-Range": span} if span else {}}
+    with pytest.raises(DataUnavailable, match="store s"):
+        await anext(store.read(mint_key(), 0, 10))

@@ -187,16 +187,19 @@ class File:
     disk: Disk
 
     async def read(self, start: int, end: int | None, chunk_bytes: int) -> AsyncGenerator[bytes]:
-        """The bytes from `start` up to `end`, or up to where the file ends. Raises NotFound, DiskHangs."""
+        """The bytes from `start` up to `end`, or up to where the file ends. Raises NotFound, DataUnavailable."""
         with closing(OpenFile(self)) as file:
             try:
                 size = await file.open()
+                end = size if end is None else end
+                while start < end and (piece := await file.read(start, min(chunk_bytes, end - start))):
+                    start += len(piece)
+                    yield piece
             except FileNotFoundError:
                 raise NotFound("the image's data are gone") from None
-            end = size if end is None else end
-            while start < end and (piece := await file.read(start, min(chunk_bytes, end - start))):
-                start += len(piece)
-                yield piece
+            except OSError as error:
+                cause = f"{self.path}: {error.strerror}"
+                raise DataUnavailable("the image data can't be read now; try again", cause=cause) from error
 
 
 class OpenFile:

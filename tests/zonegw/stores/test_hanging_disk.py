@@ -19,7 +19,9 @@ import pytest
 from tests.harness.gateway import FORMATS, WAIT_S, plain_tokens, running, settings, until
 from tests.harness.registry import Registry
 from tests.zonegw.stores.test_several_stores import entry, files, put
+from zonegw.config.limits import Limits
 from zonegw.errors import DataUnavailable
+from zonegw.stores.disk import Disk, File
 from zonegw.stores.filesystem import FilesystemStore
 
 BLOB = os.urandom(100_000)
@@ -145,3 +147,12 @@ async def test_a_gateway_whose_store_hangs_ends_at_sigterm(tmp_path: Path) -> No
         if process.returncode is None:
             process.kill()
             await process.wait()
+
+
+@pytest.mark.parametrize("name", ["directory", "file/below"], ids=["at a read", "at the opening"])
+async def test_a_file_that_can_not_be_read_is_unavailable_and_its_path_is_not_shown(tmp_path: Path, name: str) -> None:
+    (tmp_path / "directory").mkdir()
+    (tmp_path / "file").touch()
+    with pytest.raises(DataUnavailable) as raised:
+        await anext(File(tmp_path / name, Disk("store s", Limits())).read(0, 10, 10))
+    assert str(tmp_path) not in raised.value.message

@@ -64,23 +64,27 @@ class WebDownload:
         try:
             # A signed URL is valid only as it was given.
             url = URL(uri, encoded=uri.isascii() and uri.isprintable() and " " not in uri)
-            port = url.port
-        except ValueError:
+            host, port = url.host, url.port
+        except (ValueError, IndexError):  # yarl raises the latter for some brackets
             raise BadRequest(f"{uri!r:.200} is no URL") from None
         if not uri.isprintable():  # it gets into the log
             raise BadRequest("a URL has no control characters")
         if len(uri) > self._limits.web_uri_max_chars:
             raise BadRequest(f"a URL has at most {self._limits.web_uri_max_chars} characters")
-        if not url.host or url.scheme not in DEFAULT_PORTS:
+        if not host or url.scheme not in DEFAULT_PORTS:
             raise BadRequest("web-download takes an absolute http or https URL")
         if url.user is not None or url.password is not None:
             raise BadRequest("web-download takes no user or password in the URL: they would be stored and shown")
-        self._check_lists(url.scheme, url.host.lower().rstrip("."), port or DEFAULT_PORTS[url.scheme])
-        self._check_literal(url.host)
+        self._check_lists(url.scheme, (host, url.raw_host or host), port or DEFAULT_PORTS[url.scheme])
+        self._check_literal(host)
         return url
 
-    def _check_lists(self, scheme: str, host: str, port: int) -> None:
+    def _check_lists(self, scheme: str, spellings: tuple[str, str], port: int) -> None:
+        """The lists may have an international host name in either of its `spellings`, Unicode and ASCII."""
         rules = self._rules
+        names = [name.lower().rstrip(".") for name in spellings]
+        host = next((name for name in names if name in rules.disallowed_hosts), None)
+        host = host or next((name for name in names if name in rules.allowed_hosts), names[0])
         for what, value, allowed, disallowed in (
             ("scheme", scheme, rules.allowed_schemes, rules.disallowed_schemes),
             ("host", host, rules.allowed_hosts, rules.disallowed_hosts),
@@ -208,7 +212,7 @@ async def _looked_up(host: str, port: int, family: socket.AddressFamily) -> list
 def _joined(url: URL, target: str) -> str:
     try:
         return str(url.join(URL(target, encoded=target.isascii() and target.isprintable())))
-    except ValueError:
+    except (ValueError, IndexError):
         raise DataUnavailable(f"{url} redirects to an invalid URL") from None
 
 

@@ -47,7 +47,7 @@ def test_a_public_address_is_not_internal(address: str) -> None:
         "http://user@example.org/", "http://user:secret@example.org/", "http://:secret@example.org/",
         "http://example.org:8080/", "http://example.org:99999/", "https://example.org:22/",
         "http://127.0.0.1/", "http://[::1]/", "http://[::ffff:10.0.0.1]/", "http://169.254.169.254/latest",
-        "http://example.org/" + "x" * 3000,
+        "http://example.org/" + "x" * 3000, "http://xn--a/", "http://xn-- ", "http://]\u3002[@",
     ],
 )  # fmt: skip
 def test_a_url_that_is_not_allowed_is_refused(uri: str) -> None:
@@ -113,6 +113,9 @@ def test_a_signed_url_is_asked_for_as_it_was_given(uri: str) -> None:
     [
         ({"allowed_hosts": ["Images.example.org."]}, "http://images.EXAMPLE.org./x", "http://example.org/x"),
         ({"disallowed_hosts": ["example.org"]}, "http://images.example.org/x", "http://EXAMPLE.org/x"),
+        ({"disallowed_hosts": ["xn--bcher-kva.example"]}, "http://example.org/", "http://xn--bcher-kva.example/"),
+        ({"disallowed_hosts": ["bücher.example"]}, "http://example.org/", "http://XN--BCHER-KVA.example./"),
+        ({"allowed_hosts": ["xn--bcher-kva.example"]}, "http://bücher.example/", "http://example.org/"),
         ({"allowed_ports": [8080]}, "http://example.org:8080/", "http://example.org/"),
         ({"allowed_ports": [], "disallowed_ports": [22]}, "http://example.org:9/", "http://example.org:22/"),
         ({"allowed_schemes": ["https"]}, "https://example.org/", "http://example.org/"),

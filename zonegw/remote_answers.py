@@ -1,4 +1,4 @@
-"""Answers of Keystone and of data stores that are read as a whole. A server may send any amount."""
+"""Answers of Keystone, of data stores and of other zones that are read as a whole. A server may send any amount."""
 
 import aiohttp
 

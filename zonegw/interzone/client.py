@@ -23,6 +23,7 @@ from zonegw.config.stores import StoreName
 from zonegw.errors import BadRequest, DataUnavailable, StorageFull, ZoneAway, ZoneDown
 from zonegw.interzone import tls
 from zonegw.interzone.app import DATA_PATH, IMAGE_HEADER, READY_PATH, STORE_HEADER
+from zonegw.remote_answers import whole_body
 from zonegw.stores.interface import DEFAULT_STORE, Digests, Stored
 
 T = TypeVar("T")
@@ -187,12 +188,7 @@ class InterzoneClient:
     async def _ask(self, zone: str, method: str, url: str, **options: Any) -> tuple[int, bytes]:
         """Status and body of a short answer."""
         async with await self._request(zone, method, url, **options) as response:
-            body = bytearray()
-            async for piece in response.content.iter_any():
-                body += piece
-                if len(body) > ANSWER_BYTES_MAX:
-                    raise DataUnavailable(f"zone {zone} gave an invalid answer", cause="it is too long")
-            return response.status, bytes(body)
+            return response.status, await whole_body(response, ANSWER_BYTES_MAX)
 
     async def _request(self, zone: str, method: str, url: str, **options: Any) -> aiohttp.ClientResponse:
         try:

@@ -9,9 +9,11 @@ import asyncio
 import contextlib
 import http.client
 import json
+import shlex
 import shutil
 import signal
 import ssl
+import sys
 import uuid
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -311,12 +313,20 @@ class Cluster:
             "registry": self.registry_urls,
             "zones": {name: {"url": zone.url, "token": zone.token} for name, zone in self.zones.items()},
             "operator": {name: str(getattr(tls, name)) for name in ("ca", "cert", "key")},
+            "commands": self._commands(),
             "gateways": dict(self.wiring.gateways),
             "links": links.addresses() if links else {},
             "proxy": {"control": links.control, "run": links.run} if links else None,
             "processes": [describe(process) for process in self.processes.values() if process.identity],
         }
         write_private(self.state_file, json.dumps(state, indent=2))
+
+    def _commands(self) -> list[str]:
+        """How an operator asks the registry and each gateway for its status."""
+        configs = [("raftreg", self.wiring.registry)]
+        configs += [("zonegw", self.wiring.gateway_dir(gateway) / "zonegw.toml") for gateway in self.wiring.gateways]
+        programs = Path(sys.executable).parent
+        return [shlex.join([str(programs / name), "status", "--config", str(config)]) for name, config in configs]
 
     def _add_peer(self, peer: str) -> None:
         path = self.wiring.peer_dir(peer)

@@ -89,9 +89,8 @@ def cluster_lock(lock_file: Path) -> Iterator[None]:
 
 
 def show(state: Mapping[str, Any]) -> str:
-    """The URLs and credentials of a cluster, as lines of text."""
+    """The URLs and credentials of a cluster, and commands to try on it, as lines of text."""
     lines = [f"registry   {' '.join(state['registry'])}"]
     lines += [f"zone {name:<5} {zone['url']}   token {zone['token']}" for name, zone in state["zones"].items()]
-    if operator := state.get("operator"):
-        lines.append(f"operator   --ca {operator['ca']} --cert {operator['cert']} --key {operator['key']}")
+    lines += [f"{'commands':<10} {command}" for command in state.get("commands", ())]
     return "\n".join(lines)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -50,6 +51,10 @@ Address = Annotated[
 # The registry accepts no longer project IDs.
 Project = Annotated[str, Meta(min_length=1, max_length=255, description="a project ID of 1 to 255 characters")]
 Endpoint = Annotated[str, Meta(pattern="://", description='a URL, for example "https://HOST:PORT"')]
+_HOST = r"(?:[\w-]{1,63}\.)*[\w-]{1,63}\.?|\[[0-9A-Fa-f:.]+\]"
+INTERZONE_URL = re.compile(rf"https://(?:{_HOST})(?::\d{{1,5}})?/?", re.ASCII)
+"""Where a gateway may be reached by other zones. With another scheme, a user, a path or a query, one zone could have
+the gateways of all others send requests of its choice, also without TLS."""
 
 
 def _policy(value: Any, _key: str, base: Path) -> Policy:
@@ -167,6 +172,8 @@ class Config:
              "https endpoints and interzone.listen need [tls] with ca, cert and key"),
             (self.interzone_listen is None or bool(self.advertise),
              'interzone.advertise is missing: write the URL at which other zones reach it, "https://HOST:PORT"'),
+            (not self.advertise or INTERZONE_URL.fullmatch(self.advertise) is not None,
+             f'interzone.advertise must be "https://HOST:PORT", not {self.advertise!r}: other zones use no other URL'),
             (self.interzone_listen is not None or not self.advertise,
              'interzone.listen is missing: write the local address for interzone.advertise, "HOST:PORT"'),
             (all(store.zone != self.zone for store in self.stores),

@@ -3,12 +3,16 @@ registry."""
 
 import asyncio
 import contextlib
+import logging
 from typing import Any, Protocol
 
+from zonegw.config.gateway import INTERZONE_URL
 from zonegw.config.limits import Limits
 from zonegw.database.quarantine import skipped
 from zonegw.database.store import Store
 from zonegw.errors import RegistryAway, RegistryRefused
+
+logger = logging.getLogger(__name__)
 
 _KEY = b"zones"
 
@@ -71,6 +75,11 @@ class Zones:
 
 
 def _endpoints(zone: dict[str, Any]) -> list[str]:
-    gateways = zone.get("gateways") or {}
-    found = [gateway.get("endpoint") for gateway in gateways.values()]
-    return list(dict.fromkeys(str(endpoint) for endpoint in found if endpoint))  # a gateway may have had other names
+    found = []
+    for name, gateway in (zone.get("gateways") or {}).items():
+        endpoint = gateway.get("endpoint")
+        if endpoint and INTERZONE_URL.fullmatch(endpoint):
+            found.append(endpoint)
+        elif endpoint:
+            logger.warning("the endpoint %r of gateway %s is not used: it must be https://HOST:PORT", endpoint, name)
+    return list(dict.fromkeys(found))  # a gateway may have had other names

@@ -53,6 +53,7 @@ def test_a_time_may_have_a_fraction_although_its_default_has_none(tmp_path: Path
         ("[limits]", "[limits]\nsession_window = 256", "at most 255"),
         ("[limits]", '[tls]\nca = "x"\ncert = "x"\nkey = "x"\n[limits]', "there is no file"),
         ("[limits]", '[interzone]\nlisten = "127.0.0.1:1"\n[limits]', r"need \[tls\]"),
+        ("[limits]", '[interzone]\nadvertise = "http://ams:9293"\n[limits]', "interzone.advertise must be"),
         ("[auth]", "[auth", "not TOML"),
     ],
 )

@@ -254,3 +254,23 @@ async def test_a_zone_of_another_form_hides_no_other_zone(feed: Feed) -> None:
     zones = Zones(feed.store, Source(), feed.core.config.limits)
     await zones.refresh()
     assert zones.with_endpoints() == ["ams"]
+
+
+@pytest.mark.parametrize(
+    "endpoint",
+    [
+        "http://169.254.169.254", "https://ams/registry/v1/zones?", "https://ams#", "https://ams\n", "https://a..b",
+        f"https://{'a' * 64}", "https://user:€@ams", "https://a%3Ab:c@ams", "ams:9293",
+    ],
+)  # fmt: skip
+async def test_of_another_zone_only_endpoints_with_tls_host_and_port_are_used(feed: Feed, endpoint: str) -> None:
+    """Any gateway can register any string. It must not choose what others request, or what their HTTP client raises."""
+    good = ["https://ams-1.example:9293", "https://192.0.2.1:9293/", "https://[2001:db8::1]:9293"]
+
+    class Source:
+        async def zones(self) -> Any:
+            return {"ams": {"gateways": {f"ams-{n}": {"endpoint": url} for n, url in enumerate([endpoint, *good])}}}
+
+    zones = Zones(feed.store, Source(), feed.core.config.limits)
+    await zones.refresh()
+    assert zones.endpoints("ams") == good

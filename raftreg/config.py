@@ -98,7 +98,7 @@ class Limits(ListenerLimits):
 
     # Proposals. Two entries of at most 1 MiB under way keep a link with a long round trip busy, and memory bounded.
     propose_queue_max: Count = 8192
-    """Commands that wait for a place in an entry."""
+    """Commands that wait for a place in an entry. One client gets about half."""
     entry_bytes_max: Count = 1 * MIB
     """Size of one log entry."""
     entry_commands_max: Count = 1024

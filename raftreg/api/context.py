@@ -9,6 +9,7 @@ import asyncio
 import functools
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Literal, Protocol, TypeVar
@@ -25,6 +26,7 @@ from raftreg.links.addresses import Addresses
 from raftreg.listeners.decoding import Decoding
 from raftreg.listeners.shares import Shares
 from raftreg.peer.leases import LeaseKeeper
+from raftreg.peer.proposer import weight_of
 from raftreg.protocol import wire
 from raftreg.state import commands, queries
 from raftreg.state.schema import Actor, Command, Image, Ok, Result
@@ -129,9 +131,11 @@ class Context:
     stopping: bool = field(default=False)
     decoding: Decoding = field(default_factory=Decoding)
     _bodies: Shares = field(init=False)
+    _proposals: Shares = field(init=False)
 
     def __post_init__(self) -> None:
         self._bodies = Shares(self.limits.bodies_max_bytes)
+        self._proposals = Shares(self.limits.propose_queue_max)
 
     @property
     def limits(self) -> Limits:
@@ -257,7 +261,7 @@ class Context:
         if not 0 < len(key.encode("utf-8", "replace")) <= self.limits.idempotency_key_bytes_max:
             raise errors.BadRequest(f"{wire.HEADER_KEY} must have 1 to {self.limits.idempotency_key_bytes_max} bytes")
         self.check_age(key)
-        return key
+        return _utf8(key, wire.HEADER_KEY)
 
     def check_age(self, key: str) -> None:
         """Raise Conflict if the time in an idempotency key is so old that its result isn't stored any more."""
@@ -288,27 +292,35 @@ class Context:
     async def propose_all(self, request: web.Request, unchecked: Sequence[Unchecked]) -> list[Result]:
         """Replicate commands in this order, with no other command in between; return one result for each.
 
-        Raises Forbidden for commands that the caller has no right to, and BadRequest.
+        Raises BadRequest, Forbidden for commands that the caller has no right to, and Overloaded.
         """
-        for command in unchecked:
-            rights.check_command(self.caller(request).subject, command)
+        subject = self.caller(request).subject
         try:
             proposed = [commands.validate(command) for command in unchecked]
         except commands.Invalid as invalid:
             raise errors.BadRequest(str(invalid)) from None
         for command in unchecked:
+            rights.check_command(subject, command)
             if isinstance(key := command.get("key"), str):
                 self.check_age(key)
         counter = self.metrics.proposals
         try:
-            results = await self.proposer.propose(
-                proposed, deadline_s=self.deadline_s(request), patience=PATIENCE.get()
-            )
+            with self._places_in_queue(str(subject), proposed):
+                results = await self.proposer.propose(
+                    proposed, deadline_s=self.deadline_s(request), patience=PATIENCE.get()
+                )
         except errors.RegistryError as error:
             counter.labels(error.code).inc(len(proposed))
             raise
         counter.labels("answered").inc(len(proposed))
         return results
+
+    def _places_in_queue(self, caller: str, proposed: Sequence[Command]) -> AbstractContextManager[None]:
+        """Count commands towards the caller's share of the queue of proposals. Raises Overloaded."""
+        places = min(sum(map(weight_of, proposed)), self._proposals.total)
+        if not self._proposals.free_for(caller, places):
+            raise errors.Overloaded("too many commands wait already (limits.propose_queue_max); try again later")
+        return self._proposals.taken(caller, places)
 
     # -- reads ----------------------------------------------------------------------------------------------------
 
@@ -399,6 +411,15 @@ def wants_msgpack(request: web.Request) -> bool:
 def _short(value: str, header: str) -> str:
     if len(value) > _ACTOR_BYTES_MAX:
         raise errors.BadRequest(f"{header} has more than {_ACTOR_BYTES_MAX} characters")
+    return _utf8(value, header)
+
+
+def _utf8(value: str, header: str) -> str:
+    """aiohttp passes other bytes of a header on as surrogates, which can't be encoded."""
+    try:
+        value.encode()
+    except UnicodeEncodeError:
+        raise errors.BadRequest(f"{header} is not UTF-8") from None
     return value
 
 

@@ -34,7 +34,8 @@ _SHRINKING = frozenset({
 })  # fmt: skip
 
 
-def _weight(command: Command) -> int:
+def weight_of(command: Command) -> int:
+    """Return how many commands this one counts as."""
     return max(1, *(len(command.get(name) or ()) for name in _LISTS))  # type: ignore[arg-type]
 
 
@@ -143,7 +144,7 @@ class Proposer:
         self._admit(commands)
         packed = [msgpack.packb(command) for command in commands]
         size = sum(map(len, packed)) + _HEADER_BYTES
-        weight = sum(map(_weight, commands))
+        weight = sum(map(weight_of, commands))
         if size > self._limits.entry_bytes_max or weight > self._limits.entry_commands_max:
             raise errors.TooLarge(
                 f"{weight} commands of {size} bytes; one request holds at most "

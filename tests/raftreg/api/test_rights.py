@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -14,9 +15,10 @@ from raftreg import certificates, errors
 from raftreg.api import openapi, rights
 from raftreg.certificates import Subject
 from raftreg.client.client import Client
+from raftreg.config import Limits
 from raftreg.protocol import wire
 from raftreg.state.commands import OPS
-from tests.harness.registry import Http, Registry, registry
+from tests.harness.registry import Http, Registry, registry, until
 
 ROLES = {
     "operator": Subject("operator", "operator"), "peer": Subject("a", "peer"), "observer": Subject("o", "observer"),
@@ -173,3 +175,50 @@ async def test_a_follower_redirects_operators_to_the_leader(tmp_path: Path) -> N
             for name in ("one", "two"):
                 assert (await client.create_image(attributes={"name": name}))["version"] == 1
             assert [endpoint.name for endpoint in client.endpoints] in ([None], [follower])
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+async def test_one_certificate_can_not_fill_the_queue_of_proposals(tmp_path: Path, atomic: bool) -> None:
+    batch = {"operations": [{"op": "allocate_ids", "count": 1}] * 2, "atomic": atomic}
+    async with (
+        registry(tmp_path, limits=Limits(propose_queue_max=8)) as cluster,
+        cluster.http("app") as client,
+        cluster.http("ams-1") as gateway,
+    ):
+        proposer = cluster.peers["a"].proposer
+        proposer._may_date = lambda: False  # proposals wait
+        flood = [asyncio.create_task(client("POST", "batch", batch)) for _ in range(4)]
+        writes = [*flood]
+
+        async def all_have_arrived() -> bool:
+            return len(proposer._waiting) + sum(write.done() for write in writes) == len(writes)
+
+        await until(all_have_arrived)
+        writes.append(asyncio.create_task(gateway("PUT", "zones/ams", {})))
+        await until(all_have_arrived)
+        proposer._may_date = lambda: True
+        assert (await writes[-1]).status == 200
+        assert sorted(answer.status for answer in await asyncio.gather(*flood)) == [200, 200, 503, 503]
+        assert (await client("POST", "batch", batch)).status == 200
+
+
+@pytest.mark.parametrize("field", ["zone", "home_zone", "gateway", "operations"])
+async def test_a_deeply_nested_value_where_rights_are_checked_is_a_bad_request(
+    cluster: Registry, tmp_path: Path, field: str
+) -> None:
+    data = b'{"operations": [{"op": "create_image", "%s": [{"op": %s}]}]}' % (field.encode(), b"[" * 1010 + b"]" * 1010)
+    async with http(cluster, tmp_path, "gateway") as ask:
+        assert (await ask("POST", "batch", data=data)).status == 400
+
+
+@pytest.mark.parametrize("header", [wire.HEADER_KEY, wire.HEADER_USER, wire.HEADER_PROJECT])
+async def test_a_caller_or_key_that_is_not_utf8_is_a_bad_request(
+    cluster: Registry, tmp_path: Path, header: str
+) -> None:
+    host, port = cluster.url("a").removeprefix("https://").split(":")
+    fields = {"Host": host, "Content-Length": "2", wire.HEADER_KEY: "key", header: "\xff"}
+    lines = [f"POST {wire.PREFIX}/images HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items()), "", "{}"]
+    reader, writer = await asyncio.open_connection(host, port, ssl=context(cluster, tmp_path, ROLES["client"]))
+    with contextlib.closing(writer):
+        writer.write("\r\n".join(lines).encode("latin-1"))
+        assert (await reader.readline()).split()[1] == b"400"

@@ -24,7 +24,7 @@ class Usage:
 
 def of(txn: Txn, project: str | None) -> Usage:
     row = None if project is None else txn.row("usage", _key(project))
-    return Usage() if row is None else Usage(*row)
+    return Usage() if row is None else Usage(row[0], int(row[1]))
 
 
 def has_most(txn: Txn, project: str) -> bool:
@@ -61,7 +61,9 @@ def _add(txn: Txn, project: str | None, images: int, size_bytes: int, *, sign: i
     if project is None:
         return
     used = of(txn, project)
-    row = [used.images + sign * images, used.size_bytes + sign * size_bytes]
+    total = used.size_bytes + sign * size_bytes
+    # Sizes that a gateway has made up can sum to more than a packed integer holds.
+    row = [used.images + sign * images, total if total < 1 << 64 else str(total)]
     if row[0]:
         txn.put_row("usage", _key(project), row)
     else:

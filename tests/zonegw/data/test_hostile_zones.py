@@ -13,10 +13,12 @@ import pytest
 from aiohttp import web
 
 from raftreg.client.client import Client
+from raftreg.state.commands import LOCATIONS_MAX
 from tests.harness.gateway import FORMATS, OCTETS, Zone
 from tests.harness.registry import Registry
 from tests.zonegw.data.test_owners import evil, location
 from tests.zonegw.imports.test_imports import files
+from zonegw.database import usage
 from zonegw.errors import DataUnavailable, StorageFull
 from zonegw.interzone import tls
 from zonegw.interzone.client import ANSWER_BYTES_MAX, STORE_NAMES_MAX
@@ -220,3 +222,22 @@ async def test_data_that_are_registered_falsely_still_count_as_the_senders(
     with pytest.raises(StorageFull):
         await ams.gateway.interzone.write("fra", mint_key(), image["id"], evil())
     assert fra.gateway.store.read().row("deposits", key.encode())["size"] == 4
+
+
+# -- sums ---------------------------------------------------------------------------------------------------------
+
+
+async def test_a_usage_beyond_64_bits_is_counted_and_taken_back(fra: Zone, attacker: Attacker) -> None:
+    """The registry bounds the sum of active copies only, and a gateway counts the missing ones too."""
+    size = (1 << 53) - 1
+    place, each = described("far", "", b"") | {"size": size, "status": "pending"}, size * LOCATIONS_MAX
+    count = (1 << 64) // each + 1
+    for _ in range(count):
+        places = [place | {"key": mint_key()} for _ in range(LOCATIONS_MAX)]
+        made = await attacker.registry.create_image(attributes={"owner": "demo", "size": size}, locations=places)
+    await fra.seen({"id": made["uuid"]})
+    assert usage.of(fra.gateway.store.read(), "demo") == usage.Usage(count, count * each)
+    assert await fra.status("GET", "/v2/info/usage") == 200
+    await attacker.registry.delete_image(made["number"])
+    await fra.gone({"id": made["uuid"]})
+    assert usage.of(fra.gateway.store.read(), "demo") == usage.Usage(count - 1, (count - 1) * each)

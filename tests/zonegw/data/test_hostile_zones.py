@@ -141,10 +141,12 @@ async def test_requests_reach_gateways_of_the_zone_only(fra: Zone, attacker: Att
         raise web.HTTPSeeOther(plain)
 
     plain = await attacker.serve(inner, None)
-    odd = ["https://a..b", "https://\u4e00:x@127.0.0.1:1", "https://127.0.0.1:99999", "https://[", "file:///etc", "x"]
-    for endpoint in [plain, await attacker.serve(inner, fra), *odd, None]:
+    # A zone without an endpoint of the right form has no store that a client could choose.
+    unused = [plain, "https://a..b", "https://\u4e00:x@127.0.0.1:1", "https://[", "file:///etc", "x"]
+    tried = [await attacker.serve(inner, fra), "https://127.0.0.1:99999", "https://[:]", None]
+    for endpoint in [*unused, *tried]:
         await (attacker.advertise(endpoint) if endpoint else attacker.answer(redirect))
-        assert await upload_to_ams(fra) == 503
+        assert await upload_to_ams(fra) == (400 if endpoint in unused else 503), endpoint
         with pytest.raises(DataUnavailable):
             await anext(fra.gateway.interzone.read("ams", mint_key(), 0))
     assert asked == []

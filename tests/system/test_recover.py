@@ -54,6 +54,9 @@ async def old_cursor_is_gone(directory: Path, cursor: str) -> None:
 async def test_a_survivor_begins_a_new_epoch_with_all_that_it_holds_and_grows_again(directory: Path) -> None:
     with ran_before(directory, "abc"):
         assert await create(directory, UUIDS[0]) == 1
+        # An image whose commit the survivor hasn't heard of gets a new number.
+        commit = max(answer["commit"] for answer in wait_until_ready(directory, "abc").values())
+        assert wait_until(lambda: wait_until_ready(directory, "a")["a"]["commit"] >= commit, READY_S)
     for name in "bc":
         shutil.rmtree(directory / name / "store")
     output = raftreg("recover", "--from-survivor", directory / "a", status=1)

@@ -11,8 +11,9 @@ import shutil
 import tempfile
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ProcessPoolExecutor, as_completed
+from concurrent.futures import CancelledError, ProcessPoolExecutor
 from dataclasses import dataclass, field
+from multiprocessing.synchronize import Event
 from pathlib import Path
 
 from chaos.simulation import ablations
@@ -26,8 +27,6 @@ from raftreg.config import TlsFiles
 from raftreg.peer import peer
 from raftreg.storage import durable
 
-# Seeds for one task of a worker: enough to make its overhead small, few enough to finish together.
-BATCH = 4
 # Objects between two searches for unreachable cycles.
 GARBAGE_MAX = 100_000
 
@@ -104,33 +103,39 @@ class Bench:
         shutil.rmtree(self.directory, ignore_errors=True)
 
 
-_bench: Bench | None = None
+_bench: Bench
+_stopped: Event
 
 
-def _prepare(directory: Path) -> None:
-    global _bench
+def _prepare(directory: Path, stopped: Event) -> None:
+    global _bench, _stopped
     logging.disable(logging.CRITICAL)
-    _bench = Bench(directory)
+    _bench, _stopped = Bench(directory), stopped
     # Loaded modules stay, and a schedule leaves little garbage. Searching for cycles would take 5 % of the time.
     gc.freeze()
     gc.set_threshold(GARBAGE_MAX)
 
 
-def _run_batch(jobs: Sequence[Job]) -> list[tuple[Job, Outcome]]:
-    assert _bench is not None
-    return [(job, _bench.run(job)) for job in jobs]
+def _run(job: Job) -> Outcome:
+    # The pool can't cancel jobs that it has already queued for its workers.
+    if _stopped.is_set():
+        raise CancelledError
+    return _bench.run(job)
 
 
 def run_all(jobs: Sequence[Job], directory: Path, workers: int | None = None) -> Iterator[tuple[Job, Outcome]]:
-    """The results in the order of completion, from one process per core. Closing the iterator stops the run."""
-    batches = [jobs[at : at + BATCH] for at in range(0, len(jobs), BATCH)]
-    count = min(workers or os.cpu_count() or 1, len(batches))
+    """The results in the order of the jobs, from one process per core.
+
+    Closing the iterator stops the run: it waits only for the schedules that have begun.
+    """
+    count = min(workers or os.cpu_count() or 1, len(jobs))
     place = Path(tempfile.mkdtemp(prefix="sims-", dir=directory))
     context = multiprocessing.get_context("spawn")
-    pool = ProcessPoolExecutor(count, mp_context=context, initializer=_prepare, initargs=(place,))
+    stopped = context.Event()
+    pool = ProcessPoolExecutor(count, mp_context=context, initializer=_prepare, initargs=(place, stopped))
     try:
-        for done in as_completed([pool.submit(_run_batch, batch) for batch in batches]):
-            yield from done.result()
+        yield from zip(jobs, pool.map(_run, jobs), strict=True)
     finally:
+        stopped.set()
         pool.shutdown(wait=True, cancel_futures=True)
         shutil.rmtree(place, ignore_errors=True)

@@ -22,7 +22,7 @@ SEARCHED = 150
 # Rule -> a seed and number of voters from which on a violation was soon found without the rule.
 MISSED_BY = {
     "reads-have-a-barrier": (0, 3),
-    "restart-resumes": (2, 3),
+    "restart-resumes": (4, 3),
     "older-snapshots-are-refused": (59, 3),
     "reads-return-the-state": (0, 3),
     "keys-are-remembered": (0, 3),
@@ -120,6 +120,16 @@ def test_without_a_rule_a_schedule_ends_in_a_violation(tmp_path: Path, rule: str
     found = re.search(r"make sim SEEDS=1 BASE=(\d+)", done.stdout)
     assert found is not None
     assert simulate(tmp_path, "--seeds", 1, "--base", found[1], *cluster).returncode == 0
+
+
+@pytest.mark.slow
+def test_a_search_names_the_first_seed_that_fails_although_a_later_one_ends_sooner(tmp_path: Path) -> None:
+    """Without this rule some schedules end after a few events, and others are stuck only at the bound of events."""
+    search = ("--seeds", SEARCHED, "--base", 2, "--peers", 3, "--without", "restart-resumes")
+    alone, together = (simulate(tmp_path, *search, "--jobs", jobs) for jobs in (1, 3))
+    assert alone.returncode == 0, alone.stdout + alone.stderr
+    found = re.compile(r"^(?:seed \d+|sim: .*)", re.MULTILINE)
+    assert found.findall(together.stdout) == found.findall(alone.stdout) != []
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ import contextlib
 import logging
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Annotated, TypeVar
 
 import aiohttp
@@ -197,7 +197,7 @@ class Keystone:
         return {
             "user": token.user.id, "project": token.project.id if token.project else None,
             "roles": sorted({role.name.lower() for role in token.roles}),
-            "expires_at": round(token.expires_at.timestamp() * 1_000_000), "confirmed_at": self._now_us(),
+            "expires_at": _microseconds(token.expires_at), "confirmed_at": self._now_us(),
             "access_rules": None if rules is None else self._for_this_service(rules),
         }  # fmt: skip
 
@@ -238,3 +238,8 @@ class Keystone:
     async def close(self) -> None:
         if self._session is not None:
             await self._session.close()
+
+
+def _microseconds(time: datetime) -> int:
+    """Since 1970, and 0 for earlier times. Without an offset the time is UTC, as all of Keystone's are."""
+    return max(0, round(time.replace(tzinfo=time.tzinfo or UTC).timestamp() * 1_000_000))

@@ -31,7 +31,7 @@ class SeenTokens:
                 txn.put_row("tokens", key, seen)
                 txn.put("tokens_due", u64(seen["expires_at"]) + key, b"")
                 surplus = txn.count("tokens") - self._tokens_max
-                due = u64(ended_before)
+                due = u64(max(0, ended_before))
                 for row, _ in list(zip(txn.scan("tokens_due"), range(_DROPPED_MAX), strict=False)):
                     if row[0] < due or surplus > 0:
                         self._drop(txn, row[0][8:])

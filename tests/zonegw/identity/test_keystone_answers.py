@@ -120,6 +120,27 @@ async def test_a_strange_answer_about_one_token_concerns_no_other(
         assert [await status(zone, token) for token in ("revoked", "new")] == [401, 200]
 
 
+@pytest.mark.parametrize(
+    "end", ["1969-12-31T23:59:59Z", "0001-01-01T00:00:00", "0001-01-01T00:00:00+23:00", "9999-12-31T23:59:59-23:00"]
+)
+async def test_keystone_decides_whether_a_token_is_valid_whatever_its_end(tmp_path: Path, end: str) -> None:
+    keystone = Keystone()
+    token = {"user": {"id": "u"}, "project": {"id": "p"}, "expires_at": end, "roles": [{"name": "reader"}]}
+    keystone.tokens["odd"] = (200, json.dumps({"token": token}))
+    async with serving(tmp_path, keystone, "token_cache_max_s = 0.001") as zone:
+        assert [await status(zone, "odd") for _ in range(2)] == [200, 200]
+
+
+async def test_a_gateway_whose_clock_has_started_at_1970_accepts_tokens(tmp_path: Path) -> None:
+    keystone = Keystone()
+    keystone.tokens["new"] = ["reader"]
+    async with serving(tmp_path, keystone) as zone:
+        tokens = zone.gateway.keystone_tokens
+        assert tokens is not None
+        tokens._now_us = lambda: 60_000_000
+        assert await status(zone, "new") == 200
+
+
 @pytest.mark.parametrize("answer", [(403, "not authorized: identity:validate_token"), (500, ""), (200, "<html>")])
 async def test_known_tokens_stay_good_while_keystone_has_such_an_answer_for_all(
     tmp_path: Path, answer: tuple[int, str]

@@ -37,7 +37,8 @@ from raftreg.protocol import feed_filter, wire
 from raftreg.state import commands, definitions, listing, tables
 from tests.harness.openapi_document import Document
 from tests.harness.registry import Answer, Http, registry
-from tests.raftreg.api.test_app import BAD, SESSION, UUID, image, session
+from tests.raftreg.api.test_app import SESSION, UUID, image, session
+from tests.raftreg.api.test_bad_input import BAD
 
 OPENAPI = Document(openapi.document())
 DOCUMENT = OPENAPI.raw

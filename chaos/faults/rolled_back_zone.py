@@ -23,8 +23,7 @@ class RolledBackZone(Fault):
     """Copy the store; later, when all newer writes have drained, put the copy in its place.
 
     Clients can't connect while the gateway drains, nor until it has caught up: it can't know writes that only its lost
-    disk
-    contained.
+    disk contained.
     """
 
     name = "rolled-back-zone"
@@ -40,6 +39,9 @@ class RolledBackZone(Fault):
         cluster.kill(self._victim)
         shutil.copytree(store, _copy_of(store))
         cluster.restart(self._victim)
+        # The copy ages only while the gateway serves, and its start can take as long as a fault lasts.
+        if not wait_until(lambda: cluster.is_ready(self._victim), config.RECOVERY_MAX_S):
+            raise ProcessError(f"{self._victim} is not online {config.RECOVERY_MAX_S:.0f} s after its start")
 
     def heal(self, cluster: ClusterUnderTest) -> None:
         store = cluster.store_of(self._victim)

@@ -19,6 +19,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 
 from aiohttp import web
 
@@ -32,8 +33,8 @@ logger = logging.getLogger(__name__)
 
 _BACKLOG = 1024
 # Accepted in one loop iteration, so that a flood of connections leaves time for requests. Each brings up to a
-# millisecond of work: its first request, or its handshake.
-_ACCEPTS_MAX = 2
+# millisecond of work: its first request, or its handshake. A create waits for that in each of its iterations.
+_ACCEPTS_MAX = 1
 # Begun in one loop iteration for one address: a handshake takes up to a millisecond.
 _HANDSHAKES_AT_ONCE = 1
 # Time between two for an address whose last one failed: the others of its processor's time are for known callers.
@@ -453,7 +454,8 @@ class Site(web.BaseSite):
         server = self._runner.server
         if server is None:
             raise RuntimeError("the runner has no server: call its setup() first")
-        listener = await self._connections.listen(server, *self._address, self._ssl_context)
+        factory = partial(malformed.RefusingInTurns, server, self._connections.turn)
+        listener = await self._connections.listen(factory, *self._address, self._ssl_context)
         self._server = listener  # type: ignore[assignment]  # it has what aiohttp uses: sockets and close()
 
 

@@ -1,12 +1,15 @@
 """What remains of requests that can't be parsed, and of clients that have gone.
 
 aiohttp logs a traceback for each, so that any client could fill the disk with them, and keeps the frames of the parser.
+It also refuses them before any middleware, so without the turns that other refusals take.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import time
+from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
@@ -14,6 +17,27 @@ from aiohttp.web_protocol import _ErrInfo
 
 _REPORT_S = 60.0
 _SHOWN_CHARS_MAX = 120
+
+_Answering = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
+
+
+class RefusingInTurns(web.RequestHandler):
+    """The protocol that `server` would make, but it awaits `turn` before it refuses what it can't parse."""
+
+    __slots__ = ("_turn",)
+
+    def __init__(self, server: web.Server, turn: Callable[[asyncio.BaseProtocol], Awaitable[None]]) -> None:
+        super().__init__(server, loop=server._loop, **server._kwargs)
+        self._turn = turn
+
+    def _make_error_handler(self, err_info: _ErrInfo) -> _Answering:
+        refuse = super()._make_error_handler(err_info)
+
+        async def refuse_in_turn(request: web.BaseRequest) -> web.StreamResponse:
+            await self._turn(self)
+            return await refuse(request)
+
+        return refuse_in_turn
 
 
 class MalformedRequests(logging.Filter):

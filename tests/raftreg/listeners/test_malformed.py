@@ -1,4 +1,4 @@
-"""Requests that can't be parsed fill neither the log nor the memory."""
+"""Requests that can't be parsed fill neither the log nor the memory, and leave the processor to others."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ async def listening() -> AsyncIterator[int]:
         connections.close()
 
 
-async def refused(port: int, line: bytes) -> None:
-    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+async def refused(port: int, line: bytes, source: str = "127.0.0.1") -> None:
+    reader, writer = await asyncio.open_connection("127.0.0.1", port, local_addr=(source, 0))
     writer.write(line)
     assert b" 400 " in await reader.readline()
     await reader.read()
@@ -60,6 +60,20 @@ async def test_the_error_of_a_malformed_request_is_freed_without_a_search_for_ga
             assert not [error for error in errors() if id(error) not in older]
         finally:
             gc.enable()
+
+
+@pytest.mark.parametrize("line", [*LINES, b"\x16\x03\x01\x02\x00\x01"], ids=range(len(LINES) + 1))
+async def test_the_refusals_of_one_address_wait_for_each_other(monkeypatch: pytest.MonkeyPatch, line: bytes) -> None:
+    """Otherwise a client that connects again after each one takes all of the processor."""
+    monkeypatch.setattr("raftreg.listeners.connections._STRANGER_EVERY_S", 3600.0)
+    async with listening() as port:
+        await refused(port, line)
+        with socket.create_connection(("127.0.0.1", port)) as second:
+            second.sendall(line)
+            await refused(port, line, "127.0.0.2")
+            await refused(port, line, "127.0.0.3")
+            with pytest.raises(BlockingIOError):
+                second.recv(1, socket.MSG_DONTWAIT)
 
 
 async def test_many_malformed_requests_are_one_line_without_a_traceback(caplog: pytest.LogCaptureFixture) -> None:

@@ -18,7 +18,7 @@ from raftreg.client.endpoints import MEASURED_S, NEARER_S, UNHEALTHY_S, Endpoint
 from raftreg.protocol import wire
 from tests.harness.registry import until
 
-# Far above what a busy machine adds to a request on loopback, so that the order of the distances is sure.
+# Far above what a request on loopback usually takes.
 STEP_S = 0.15
 IMAGE = {"number": 1, "uuid": "0b1c2d3e-0000-4000-8000-00000000000a"}
 
@@ -86,12 +86,20 @@ async def places(*served: Place) -> AsyncIterator[None]:
         yield
 
 
-async def measured(client: Client) -> None:
-    """Let the client measure its endpoints."""
+async def measured(client: Client, *exactly: Place) -> None:
+    """Let the client measure its endpoints, and these again as long as a busy machine distorts their distances."""
+    delays_s = {place.url: place.delay_s for place in exactly}
     client.nearest()
 
     async def is_measured() -> bool:
-        return client._measuring is None
+        if client._measuring is not None:
+            return False
+        for one in client.endpoints:
+            if one.url in delays_s and (one.rtt_s is None or abs(one.rtt_s - delays_s[one.url]) > STEP_S / 3):
+                one.rtt_s, one.measure_at = None, 0.0
+                client.nearest()
+                return False
+        return True
 
     await until(is_measured)
 
@@ -116,7 +124,7 @@ async def near_and_far() -> AsyncIterator[Places]:
 async def client(near_and_far: Places) -> AsyncIterator[Client]:
     """It has measured the three."""
     async with Client([place.url for place in reversed(near_and_far)]) as client:
-        await measured(client)
+        await measured(client, *near_and_far)
         yield client
 
 

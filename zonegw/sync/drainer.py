@@ -162,11 +162,13 @@ class Drainer:
         while True:
             self._wake.clear()
             try:
-                if await self._step():
-                    backoff.reset()
-                    continue
+                has_sent = await self._step()
+                # After every step: the queue of a busy zone may never be empty.
                 self.last_error = None
                 self._check_caught_up()
+                if has_sent:
+                    backoff.reset()
+                    continue
                 await self._idle()
             except SessionLost as lost:
                 self._lose_session(str(lost))
@@ -210,8 +212,8 @@ class Drainer:
         if self._catalogue.epoch(self._store.read()) not in (0, session.epoch):
             return False
         batch = await self._next_batch(session)
+        self._prune()
         if not batch:
-            self._prune()
             return False
         await self._send(session, batch)
         return True

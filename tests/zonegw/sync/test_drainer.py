@@ -12,6 +12,7 @@ from raftreg import errors
 from raftreg.client.client import Client
 from tests.harness.gateway import Zone, running, until
 from tests.harness.registry import Registry, registry
+from zonegw.database.write_queue import PRUNED
 from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.records import OperationResult, SessionOperation
 
@@ -66,6 +67,22 @@ class MuteLink(LossyLink):
         return []
 
 
+class BusyLink(LossyLink):
+    """The uplink, but a client creates an image during each round trip, so that the queue is never empty."""
+
+    def __init__(self, zone: Zone) -> None:
+        super().__init__(zone.gateway.uplink, lambda operations: False)
+        self._zone = zone
+
+    async def session_operations(self, session: str, operations: list[SessionOperation]) -> list[OperationResult]:
+        await self._zone.create(name="meanwhile")
+        return await super().session_operations(session, operations)
+
+    async def end(self) -> None:
+        self._zone.gateway.drainer._link = self._uplink
+        await self._zone.drained()
+
+
 def lose(zone: Zone, loses: Callable[[list[SessionOperation]], bool]) -> LossyLink:
     """Put a lossy link between the drainer and the registry."""
     drainer = zone.gateway.drainer
@@ -88,6 +105,25 @@ async def fence(client: Client, gateway: str = "fra-1") -> str:
         gateway=gateway, zone=gateway[:3], session=session, highest_sequence=0, acked_sequence=0, acked_hash=bytes(16)
     )
     return session
+
+
+async def test_a_zone_whose_queue_is_never_empty_gets_online(cluster: Registry, tmp_path: Path) -> None:
+    async with running(tmp_path / "fra") as zone:
+        await zone.create(name="pending")
+    async with running(tmp_path / "fra", registry=cluster) as zone:
+        link = zone.gateway.drainer._link = BusyLink(zone)
+        zone.gateway.drainer.last_error = "an earlier attempt failed"
+        await until(lambda: zone.gateway.status.state == "online", "the state online")
+        assert "drain" not in zone.gateway.status.document()["errors"]
+        await link.end()
+
+
+async def test_a_zone_whose_queue_is_never_empty_deletes_old_drained_writes(cluster: Registry, tmp_path: Path) -> None:
+    async with running(tmp_path / "fra", registry=cluster, queue_retain_h=1e-6) as zone:
+        link = zone.gateway.drainer._link = BusyLink(zone)
+        await zone.create(name="first")
+        await until(lambda: zone.gateway.store.read().row("meta", PRUNED) is not None, "a drained write to be deleted")
+        await link.end()
 
 
 async def test_deletes_reach_a_registry_that_has_no_room_also_after_a_restart(

@@ -37,11 +37,12 @@ class RolledBackZone(Fault):
     def inject(self, cluster: ClusterUnderTest) -> None:
         store = cluster.store_of(self._victim)
         cluster.kill(self._victim)
+        shutil.rmtree(_copy_of(store), ignore_errors=True)  # left if the last healing failed
         shutil.copytree(store, _copy_of(store))
         cluster.restart(self._victim)
         # The copy ages only while the gateway serves, and its start can take as long as a fault lasts.
-        if not wait_until(lambda: cluster.is_ready(self._victim), config.RECOVERY_MAX_S):
-            raise ProcessError(f"{self._victim} is not online {config.RECOVERY_MAX_S:.0f} s after its start")
+        if not wait_until(lambda: cluster.gateway_status(self._victim) is not None, config.RECOVERY_MAX_S):
+            raise ProcessError(f"{self._victim} does not answer {config.RECOVERY_MAX_S:.0f} s after its start")
 
     def heal(self, cluster: ClusterUnderTest) -> None:
         store = cluster.store_of(self._victim)

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 from collections.abc import Iterator
 from pathlib import Path
@@ -26,6 +27,13 @@ environment.raise_open_files_limit()
 # No deadline holds on a busy machine. A failing example prints how to repeat it.
 hypothesis.settings.register_profile("raftreg", deadline=None, print_blob=True, derandomize=False)
 hypothesis.settings.load_profile("raftreg")
+
+
+@pytest.fixture(scope="module", autouse=True)
+def short_garbage_collections() -> None:
+    """Hide what pytest and earlier modules keep. A search through all that can outlast the timeouts of a test."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture

@@ -212,11 +212,10 @@ class Drainer:
         if self._catalogue.epoch(self._store.read()) not in (0, session.epoch):
             return False
         batch = await self._next_batch(session)
-        self._prune()
-        if not batch:
-            return False
-        await self._send(session, batch)
-        return True
+        if batch:
+            await self._send(session, batch)
+        self._prune()  # last, so that it shares the commit of the results, and its failure keeps no write back
+        return bool(batch)
 
     async def _park(self) -> None:
         """Continue with writes that are still to be parked, and answer clients that wait for them."""

@@ -126,6 +126,17 @@ async def test_a_zone_whose_queue_is_never_empty_deletes_old_drained_writes(clus
         await link.end()
 
 
+async def test_a_drained_write_that_can_not_be_read_keeps_no_new_one_back(fra: Zone) -> None:
+    await fra.create(name="old")
+    await fra.drained()
+    store = fra.gateway.store
+    with store.transaction() as txn:
+        key, _ = next(txn.scan("retained"))
+        txn.put("retained", key, b"\xc1")
+    await fra.create(name="new")
+    await until(lambda: fra.gateway.queue.depth(store.read()) == 0, "an empty queue")
+
+
 async def test_deletes_reach_a_registry_that_has_no_room_also_after_a_restart(
     cluster: Registry, client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -124,7 +124,7 @@ class Registry:
         """Plain HTTP to one peer, for requests that the client library does not send."""
         tls = api_client_context(self.tls(who)) if self.configs[at].api_tls else False
         connector = aiohttp.TCPConnector(ssl=tls, limit=0)
-        async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(20)) as session:
+        async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(READY_S)) as session:
             yield Http(session, self.url(at))
 
 

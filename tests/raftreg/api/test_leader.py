@@ -13,7 +13,7 @@ import pytest
 from raftreg import errors
 from raftreg.config import Limits
 from raftreg.protocol import wire
-from tests.harness.registry import Http, Registry, registry, until
+from tests.harness.registry import READY_S, Http, Registry, registry, until
 
 
 async def roles(cluster: Registry) -> tuple[str, str, str]:
@@ -88,7 +88,8 @@ async def test_a_forwarded_answer_names_the_peer_that_was_asked(tmp_path: Path) 
 
 
 async def test_a_write_waits_for_the_next_leader_if_the_known_one_is_down(tmp_path: Path) -> None:
-    limits = dataclasses.replace(Limits(), leader_wait_s=10.0)
+    # Long enough for many elections: after a split vote the next one comes a whole timeout later.
+    limits = dataclasses.replace(Limits(), leader_wait_s=READY_S)
     async with registry(tmp_path, "abc", limits=limits) as cluster:
         leader, first, _ = await roles(cluster)
         async with cluster.http("app", at=first) as http:

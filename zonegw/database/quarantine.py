@@ -191,6 +191,11 @@ class Quarantine:
         )
 
 
+def count_of(txn: Txn, source: str) -> int:
+    """How many records of one source are set aside."""
+    return sum(1 for _ in txn.scan("quarantine", source.encode() + b"\x00", source.encode() + b"\x01"))
+
+
 def _place(source: str, key: bytes) -> bytes:
     """A prefix must not make a key too long for LMDB."""
     return source.encode() + b"\x00" + (key if len(key) <= 64 else blake2b(key, digest_size=32).digest())

@@ -16,16 +16,21 @@
 
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from hashlib import blake2b
+from typing import Any
 from uuid import UUID
+
+import msgspec
 
 from raftreg.listeners.shares import has_share
 from zonegw.config.limits import Limits
 from zonegw.database import queue_shares
+from zonegw.database.quarantine import concerns_record
 from zonegw.database.store import Txn, pack, u64, unpack
 from zonegw.errors import StorageFull
-from zonegw.records import Ack, Command, ParkedRow, PendingWriteRow, Refusal, RetainedRow
+from zonegw.records import Ack, Command, ParkedRow, PendingWriteRow, Refusal, RetainedOperation, RetainedRow
 
 INITIAL_HASH = bytes(16)
 PRUNED = b"retained.pruned"
@@ -325,8 +330,10 @@ class WriteQueue:
 
     def number_given(self, txn: Txn, position: int | None) -> int | None:
         """The number that the registry gave to the image of the create at `position`, while that is retained."""
-        row: RetainedRow | None = None if position is None else txn.row("retained", u64(position))
-        return None if row is None or row["result"] is None else row["result"]["number"]
+        if position is None or (data := txn.get("retained", u64(position))) is None:
+            return None
+        result = read_retained(u64(position), data)["result"]
+        return None if result is None else result["number"]
 
     def chain(self, txn: Txn, head: ParkedRow) -> Iterator[ParkedRow]:
         """The parked write `head` and the later ones of its chain, in order."""
@@ -367,10 +374,15 @@ class WriteQueue:
         """The clock by which retained writes age. It continues from the newest of them while the process runs, so that
         a step of the wall clock can't expire writes that a restored registry would lack."""
         if self._age is None:
-            newest = next(txn.scan("retained", reverse=True), None)
-            self._age = self._now_us() if newest is None else unpack(newest[1])["acked_us"], self._clock()
+            self._age = self._newest_acked_us(txn), self._clock()
         began_us, began = self._age
         return began_us + int((self._clock() - began) * 1e6)
+
+    def _newest_acked_us(self, txn: Txn) -> int:
+        for key, data in txn.scan("retained", reverse=True):
+            with suppress(RetainedUnreadable):
+                return read_retained(key, data)["acked_us"]
+        return self._now_us()
 
     def prunable(self, txn: Txn, *, under_pressure: bool = False) -> list[bytes]:
         """Keys of retained writes that are too old or too many, or of any `under_pressure`; at most
@@ -379,7 +391,7 @@ class WriteQueue:
         surplus = txn.count("retained") - self._limits.queue_retain_max_writes
         doomed: list[bytes] = []
         for key, data in txn.scan("retained"):
-            due = under_pressure or surplus > len(doomed) or unpack(data)["acked_us"] < oldest_us
+            due = under_pressure or surplus > len(doomed) or read_retained(key, data)["acked_us"] < oldest_us
             if not due or len(doomed) >= self._limits.prune_batch_max:
                 break
             doomed.append(key)
@@ -389,11 +401,47 @@ class WriteQueue:
         """Delete what is `prunable`; returns how many writes that were."""
         doomed = self.prunable(txn, under_pressure=under_pressure)
         if doomed:
-            last = txn.row("retained", doomed[-1])
-            txn.put_row("meta", PRUNED, {name: last[name] for name in ("session", "ordinal", "sequence")})
+            last = read_retained(doomed[-1], txn.get("retained", doomed[-1]) or b"")
+            txn.put_row("meta", PRUNED, msgspec.convert(last, RetainedOperation))
         for key in doomed:
             txn.delete("retained", key)
         return len(doomed)
+
+
+class RetainedUnreadable(Exception):
+    """The retained write under `key` is damaged. The drainer moves it to the quarantine."""
+
+    def __init__(self, key: bytes, cause: Exception) -> None:
+        super().__init__(f"this drained write could not be sent again after a restore: {cause!r}")
+        self.key = key
+
+
+class _RetainedForm(RetainedOperation):
+    """A `RetainedRow` as far as it is checked at every reading."""
+
+    hash: bytes
+    acked_us: int
+    result: Ack | None
+    write: dict[str, Any] | None
+
+
+def read_retained(key: bytes, data: bytes) -> RetainedRow:
+    """Decode a row of the table `retained`. Raises RetainedUnreadable."""
+    with retained_row(key):
+        row: RetainedRow = unpack(data)
+        msgspec.convert(row, _RetainedForm)
+    return row
+
+
+@contextmanager
+def retained_row(key: bytes) -> Iterator[None]:
+    """Work on the retained write under `key`. Raises RetainedUnreadable if that fails because of the row."""
+    try:
+        yield
+    except Exception as error:
+        if not concerns_record(error):
+            raise
+        raise RetainedUnreadable(key, error) from error
 
 
 def _put_row(txn: Txn, table: str, write: PendingWrite, row: PendingWriteRow | ParkedRow) -> None:

@@ -15,10 +15,10 @@ import time
 from typing import TypedDict
 
 from zonegw.config.limits import Limits
-from zonegw.database import overlay
+from zonegw.database import overlay, quarantine
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store, Txn, unpack
-from zonegw.database.write_queue import PRUNED, PendingWrite, Session, WriteQueue
+from zonegw.database.write_queue import PRUNED, PendingWrite, Session, WriteQueue, read_retained, retained_row
 from zonegw.records import (
     Ack,
     EarlierSession,
@@ -40,7 +40,7 @@ _STATE, _REOFFERS = b"rewind", b"reoffers"
 class RewindState(TypedDict):
     """A rewind under way. The registry has the operations of `session` up to `last`, and those of the sessions before
     `known_from`; `follows` is the session before this one. `writes` counts those that were put back, `missing` those
-    that are no longer retained."""
+    that are no longer retained or can't be read."""
 
     epoch: int
     session: str
@@ -80,7 +80,7 @@ class Rewind:
         }  # fmt: skip
         state["missing"] = self._missing(txn, state)
         newest = next(txn.scan("retained", reverse=True), None)
-        if last >= session.acked_sequence and (newest is None or not _lacks(state, unpack(newest[1]))):
+        if last >= session.acked_sequence and (newest is None or not _lacks(state, read_retained(*newest))):
             return
         self._queue.go_back(txn, session, last, answer["last_hash"])
         txn.put_row("meta", _STATE, state)
@@ -101,7 +101,8 @@ class Rewind:
         return pruned["sequence"] - _known_up_to(state, pruned)
 
     def step(self) -> bool:
-        """Move some writes back; returns whether there may be more. Raises Contradiction, which ends the rewind."""
+        """Move some writes back; returns whether there may be more. Raises Contradiction, which ends the rewind, and
+        RetainedUnreadable, which changes nothing."""
         read = self._store.read()
         state: RewindState | None = read.row("meta", _STATE)
         if state is None:
@@ -109,7 +110,7 @@ class Rewind:
         lacking: list[tuple[bytes, RetainedRow]] = []
         previous: RetainedRow | None = None
         for key, data in read.scan("retained", reverse=True):
-            row: RetainedRow = unpack(data)
+            row = read_retained(key, data)
             if not _lacks(state, row):
                 previous = row
                 break
@@ -117,13 +118,13 @@ class Rewind:
             if len(lacking) == self._limits.rewind_batch_max:
                 break
         more = len(lacking) == self._limits.rewind_batch_max
-        known = not more and previous is not None and previous["session"] == state["session"]
-        contradicts = known and previous is not None and previous["hash"] != state["last_hash"]
+        contradicts = previous is not None and _contradicts(state, previous)
         with self._store.transaction() as txn:
             for key, row in lacking:
                 txn.delete("retained", key)
                 if row["write"] is not None and row["result"] is not None:
-                    self._put_back(txn, row["write"], row["result"])
+                    with retained_row(key):
+                        self._put_back(txn, row["write"], row["result"])
                     state["writes"] += 1
             if more:
                 txn.put_row("meta", _STATE, state)
@@ -155,6 +156,7 @@ class Rewind:
         txn.delete("meta", _STATE)
         if not report:
             return
+        state["missing"] += quarantine.count_of(txn, "retained")
         reoffer: Reoffer = {
             "epoch": state["epoch"], "session": state["session"], "writes": state["writes"],
             "missing": state["missing"], "at_us": time.time_ns() // 1000,
@@ -165,7 +167,7 @@ class Rewind:
         if state["missing"]:
             logger.error(
                 "epoch %(epoch)d lacks up to %(missing)d more operations, which are no longer retained "
-                "(limits.queue_retain_h): compare the registry's images with this zone's data", state,
+                "(limits.queue_retain_h) or in quarantine: compare the registry's images with this zone's data", state,
             )  # fmt: skip
 
     @staticmethod
@@ -177,6 +179,11 @@ class Rewind:
 def _lacks(state: RewindState, row: RetainedOperation) -> bool:
     """Whether the registry lacks the operation of a retained row."""
     return row["ordinal"] >= state["known_from"] and row["sequence"] > _known_up_to(state, row)
+
+
+def _contradicts(state: RewindState, row: RetainedRow) -> bool:
+    """Whether a retained row is the registry's last operation of the session, with another hash."""
+    return (row["session"], row["sequence"]) == (state["session"], state["last"]) and row["hash"] != state["last_hash"]
 
 
 def _known_up_to(state: RewindState, row: RetainedOperation) -> int:

@@ -10,8 +10,9 @@ import pytest
 
 from zonegw.config.limits import Limits
 from zonegw.database.catalogue import Catalogue
-from zonegw.database.store import Store
-from zonegw.database.write_queue import Session, WriteQueue
+from zonegw.database.quarantine import Quarantine
+from zonegw.database.store import Store, pack, u64
+from zonegw.database.write_queue import RetainedUnreadable, Session, WriteQueue
 from zonegw.images.attributes import DEFAULTS
 from zonegw.records import HandshakeAnswer
 from zonegw.sync.rewind import Contradiction, Rewind
@@ -28,8 +29,8 @@ def answered(epoch: int, last_sequence: int, last_hash: bytes) -> HandshakeAnswe
     }  # fmt: skip
 
 
-class PowerCut(Exception):
-    pass
+class PowerCut(BaseException):
+    """No `Exception`: the code can't handle a power cut."""
 
 
 class Side:
@@ -181,6 +182,31 @@ def test_a_different_operation_in_the_registry_ends_the_rewind_with_a_contradict
     read = side.store.read()
     assert not side.rewind.is_under_way(read)
     assert side.rewind.reoffers(read) == []
+
+
+@pytest.mark.parametrize("position", range(KNOWN, WRITES + 1))
+@pytest.mark.parametrize("damage", ["row", "write"])
+def test_a_damaged_write_is_named_and_the_others_are_rewound_without_it(side: Side, position: int, damage: str) -> None:
+    quarantine = Quarantine(side.store, LIMITS, lambda: 0)
+    with side.store.transaction() as txn:
+        row = txn.row("retained", u64(position))
+        txn.put("retained", u64(position), b"\xc1" if damage == "row" else pack(row | {"write": {"uuid": 1}}))
+    try:
+        side.begin()
+        side.rewind_all()
+    except RetainedUnreadable as error:
+        with side.store.transaction() as txn:
+            quarantine.move(txn, "retained", error.key, error)
+    if not side.rewind.reoffers(side.store.read()):
+        if not side.rewind.is_under_way(side.store.read()):
+            side.begin()
+        side.rewind_all()
+    read = side.store.read()
+    others = [n for n in range(KNOWN + 1, WRITES + 1) if n != position]
+    assert [write.position for write in side.queue.pending(read)] == others
+    (reoffer,) = side.rewind.reoffers(read)
+    assert reoffer["writes"] == len(others)
+    assert reoffer["missing"] >= WRITES - KNOWN - len(others)
 
 
 def test_a_second_epoch_during_a_rewind_rewinds_everything_that_it_lacks(side: Side) -> None:

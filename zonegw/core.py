@@ -35,7 +35,7 @@ from zonegw.database.garbage import Garbage
 from zonegw.database.id_pool import IdPool
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.running_clock import RunningClock
-from zonegw.database.store import Store, Txn
+from zonegw.database.store import DamagedRow, Store, Txn
 from zonegw.database.write_queue import WriteQueue
 from zonegw.identity.authenticator import Authenticator, KeystoneTokens
 from zonegw.identity.unified_limits import UnifiedLimits
@@ -49,6 +49,7 @@ from zonegw.interzone.remote_uploads import RemoteUploads
 from zonegw.metrics import GatewayMetrics
 from zonegw.status import Status
 from zonegw.stores.own import Origins, OwnStores
+from zonegw.sync.damaged_rows import DamagedRows
 from zonegw.sync.drainer import Drainer
 from zonegw.sync.feed_consumer import FeedConsumer
 from zonegw.sync.history import History
@@ -187,8 +188,17 @@ class Core:
 
         if not self.queue.is_parked_indexed(self.store.read()):
             self.quarantine.sweep("parked", self.retries.check)
-        with self.store.transaction() as txn:
-            self._recover(txn)
+        damaged = DamagedRows(self.store, self.catalogue, self.queue, self.quarantine, self.feed.resync_soon)
+        self._recover_despite(damaged)
+
+    def _recover_despite(self, damaged: DamagedRows) -> None:
+        while True:
+            try:
+                with self.store.transaction() as txn:
+                    return self._recover(txn)
+            except DamagedRow as row:
+                if not damaged.set_aside(row):
+                    raise
 
     def _recover(self, txn: Txn) -> None:
         """Bring what earlier processes left behind into order, before the first request."""

@@ -21,6 +21,7 @@ from raftreg.printing import PlainTable
 from zonegw.cli import cache, data, id, parked, quarantine, queue, token
 from zonegw.cli.connection import ExampleParser, add_config, add_verb, configured, show
 from zonegw.config import gateway as config
+from zonegw.database.store import DamagedRow
 from zonegw.errors import ConfigError
 from zonegw.main import serve
 
@@ -78,7 +79,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except RuntimeError as error:
         print(f"zonegw: {error}", file=sys.stderr)
         return EXIT_FAILED
-    except lmdb.Error as error:
+    except (lmdb.Error, DamagedRow) as error:
         print(f"zonegw: {error}. {_DAMAGED}", file=sys.stderr)
         return EXIT_FAILED
 

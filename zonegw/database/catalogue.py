@@ -11,7 +11,7 @@ from itertools import islice
 from uuid import UUID
 
 from zonegw.database import folding, listing, overlay, usage
-from zonegw.database.store import Txn, u64, unpack
+from zonegw.database.store import Txn, u64
 from zonegw.records import Access, CreatePatch, Image, ImageChange, Location, OverlayRow, Patch, Position
 
 _POSITION = b"feed.position"
@@ -282,6 +282,15 @@ class Catalogue:
         txn.delete("catalogue", key)
         txn.delete("overlay", key)
 
+    def drop_damaged(self, txn: Txn, table: str, key: bytes) -> None:
+        """Drop the registry's version of an image, and its row of `table`. Since it is not known what readers saw, this
+        reads the whole index, and the image goes on counting for its project."""
+        txn.delete("catalogue", key)
+        txn.delete(table, key)
+        for entry in [entry for entry, _ in txn.scan("listing") if entry.endswith(key)]:
+            txn.delete("listing", entry)
+        listing.reindex(txn, None, self.get(txn, str(UUID(bytes=key))))
+
     def leave_tenant_set(self, txn: Txn, uuid: str, revision: int) -> list[Image]:
         """The image is outside the tenant set since `revision`: drop it, and return it as it was last known.
 
@@ -369,7 +378,7 @@ class Catalogue:
         txn.put_row("meta", _EPOCH_PASS, self._pass(txn))
         found = list(islice(txn.scan("overlay", after), rows))
         for key, data in found:
-            row = unpack(data)
+            row = txn.decode("overlay", key, data)
             before = overlay.effective(self._registered(txn, key), row)
             overlay.forget_acks(row)
             self._save(txn, key, row, before)
@@ -392,7 +401,7 @@ class Catalogue:
         for n, (key, data) in enumerate(txn.scan("catalogue", after)):
             if n == rows:
                 return doomed, last
-            if unpack(data)[0] != present:
+            if txn.decode("catalogue", key, data)[0] != present:
                 doomed.append(key)
             last = key + b"\x00"
         return doomed, None
@@ -413,7 +422,7 @@ class Catalogue:
         """Images among the next `rows` of the overlay that are known from acks and missing in the catalogue, and where
         to continue."""
         found = list(islice(txn.scan("overlay", after), rows))
-        bases = [(key, unpack(data)["base"]) for key, data in found]
+        bases = [(key, txn.decode("overlay", key, data)["base"]) for key, data in found]
         images = [base for key, base in bases if base is not None and txn.get("catalogue", key) is None]
         return images, found[-1][0] + b"\x00" if len(found) == rows else None
 
@@ -422,7 +431,7 @@ class Catalogue:
         Returns where to continue."""
         found = list(islice(txn.scan("overlay", after), rows))
         for key, data in found:
-            row = unpack(data)
+            row = txn.decode("overlay", key, data)
             registered = self._registered(txn, key)
             if registered is None and not row["acked"]:
                 continue  # only pending writes, as in most rows after a long outage

@@ -28,7 +28,7 @@ _DROPPED = b"quarantine.dropped"
 
 
 class QuarantineRow(TypedDict):
-    """`data` is the packed record, None if there was no room for it."""
+    """`data` is the packed record, None if there was no room for it or it is lost."""
 
     source: str
     key: bytes
@@ -74,21 +74,24 @@ class Quarantine:
 
     # Setting aside.
 
-    def put(self, txn: Txn, source: str, key: bytes, data: bytes, error: BaseException) -> bool:
-        """Set a record aside. False if the quarantine is full: of an image then only the fact is counted."""
+    def put(self, txn: Txn, source: str, key: bytes, data: bytes | None, error: BaseException) -> bool:
+        """Set a record aside. False if the quarantine is full: of an image then only the fact is counted. An image
+        without `data` must come from the registry again."""
         self.resolve(txn, source, key)
         reason = f"{type(error).__name__}: {error}"[: self._limits.quarantine_reason_max_chars]
         logger.error("%s record %s is set aside (zonegw quarantine list): %s", source, key.hex(), reason)
         if txn.count("quarantine") >= self._limits.quarantine_records_max:
-            txn.put_row("meta", _DROPPED, self.dropped(txn) + 1)
+            if source == REGISTRY:
+                txn.put_row("meta", _DROPPED, self.dropped(txn) + 1)
             return False
         used = int(txn.row("meta", _BYTES) or 0)
-        fits = used + len(data) <= self._limits.quarantine_max_bytes
+        size = len(data or b"")
+        fits = used + size <= self._limits.quarantine_max_bytes
         row: QuarantineRow = {
             "source": source, "key": key, "data": data if fits else None, "reason": reason, "since_us": self._now_us(),
         }  # fmt: skip
         txn.put_row("quarantine", _place(source, key), row)
-        txn.put_row("meta", _BYTES, used + (len(data) if fits else 0))
+        txn.put_row("meta", _BYTES, used + (size if fits else 0))
         return fits
 
     @contextmanager
@@ -137,8 +140,9 @@ class Quarantine:
     def resolve(self, txn: Txn, source: str, key: bytes) -> None:
         """The record, if it is here, can be processed by now, or was replaced."""
         place = _place(source, key)
-        row: QuarantineRow | None = txn.row("quarantine", place) if txn.count("quarantine") else None
-        if row is not None:
+        data = txn.get("quarantine", place) if txn.count("quarantine") else None
+        if data is not None:
+            row = _read(place, data)
             txn.delete("quarantine", place)
             txn.put_row("meta", _BYTES, int(txn.row("meta", _BYTES) or 0) - len(row["data"] or b""))
 
@@ -147,7 +151,8 @@ class Quarantine:
         rows = [row for row in self.listed(self._store.read()) if row["source"] != REGISTRY and row["data"] is not None]
         with self._store.transaction() as txn:
             for row in rows:
-                txn.put(row["source"], row["key"], row["data"] or b"")
+                if txn.get(row["source"], row["key"]) is None:  # else it was replaced meanwhile
+                    txn.put(row["source"], row["key"], row["data"] or b"")
                 self.resolve(txn, row["source"], row["key"])
         return len(rows)
 
@@ -170,7 +175,7 @@ class Quarantine:
     # Queries.
 
     def listed(self, txn: Txn, rows_max: int | None = None) -> list[QuarantineRow]:
-        return [unpack(data) for _, data in islice(txn.scan("quarantine"), rows_max)]
+        return [_read(place, data) for place, data in islice(txn.scan("quarantine"), rows_max)]
 
     def count(self, txn: Txn) -> int:
         """Records that are set aside, including images of which nothing is kept."""
@@ -179,6 +184,10 @@ class Quarantine:
     def dropped(self, txn: Txn) -> int:
         """Images that can't be processed and of which nothing is kept: only a resync brings them again."""
         return int(txn.row("meta", _DROPPED) or 0)
+
+    def needs_resync(self, txn: Txn) -> bool:
+        """Whether nothing is kept of some image."""
+        return self.dropped(txn) > 0 or any(row["source"] == REGISTRY and not row["data"] for row in self.listed(txn))
 
     def problem(self, txn: Txn) -> str | None:
         """What the status says."""
@@ -194,6 +203,16 @@ class Quarantine:
 def count_of(txn: Txn, source: str) -> int:
     """How many records of one source are set aside."""
     return sum(1 for _ in txn.scan("quarantine", source.encode() + b"\x00", source.encode() + b"\x01"))
+
+
+def _read(place: bytes, data: bytes) -> QuarantineRow:
+    """A row of the quarantine itself. Of a damaged one, its place still says what it was about."""
+    try:
+        return msgspec.convert(unpack(data), QuarantineRow)
+    except (ValueError, TypeError, msgspec.ValidationError):
+        source, _, key = place.partition(b"\x00")
+        reason = "its row in the quarantine is damaged"
+        return {"source": source.decode(errors="replace"), "key": key, "data": None, "reason": reason, "since_us": 0}
 
 
 def _place(source: str, key: bytes) -> bytes:

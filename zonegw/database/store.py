@@ -29,7 +29,7 @@ from raftreg.process_end import end_process
 from zonegw.config.limits import Limits
 from zonegw.database.ballast import Ballast
 from zonegw.database.ballast import free_bytes as free_bytes
-from zonegw.errors import ConfigError, StorageFull
+from zonegw.errors import ConfigError, StorageFull, Unavailable
 
 logger = logging.getLogger(__name__)
 
@@ -58,12 +58,32 @@ def u64(number: int) -> bytes:
     return number.to_bytes(8, "big")
 
 
+# Tables whose rows many use cases and tasks read, with the type of a row. See `DamagedRow`.
+SHARED_TABLES = {"meta": object, "catalogue": list, "overlay": dict, "usage": list, "retained": dict}
+
+
+class DamagedRow(Unavailable):
+    """A row of a shared table can't be decoded. The record that was being processed is not at fault, and can be tried
+    again when `zonegw.sync.damaged_rows` has dealt with the row. Clients see the text, so it names no image."""
+
+    definite = False  # the row may be read for the answer to a write
+
+    def __init__(self, table: str, key: bytes, data: bytes) -> None:
+        which = f"the row {key.decode(errors='replace')}" if table == "meta" else "a row"
+        super().__init__(f"{which} of the table {table} in this gateway's store is damaged", retry_after_s=1)
+        self.table, self.key, self.data = table, key, data
+
+
 class Txn:
     """Reads and writes of one use case on named tables. Valid until its `with` ends, and never across an await."""
 
-    __slots__ = ("_callbacks", "_dbs", "_txn")
+    __slots__ = ("_callbacks", "_dbs", "_on_damage", "_txn")
 
-    def __init__(self, txn: Any, dbs: dict[str, Any], callbacks: dict[Callable[[], None], None] | None = None) -> None:
+    def __init__(
+        self, txn: Any, dbs: dict[str, Any], on_damage: Callable[[DamagedRow], None],
+        callbacks: dict[Callable[[], None], None] | None = None,
+    ) -> None:  # fmt: skip
+        self._on_damage = on_damage
         self._txn = txn
         self._dbs = dbs
         self._callbacks = callbacks
@@ -92,9 +112,27 @@ class Txn:
         return bool(self._txn.delete(key, db=self._dbs[table]))
 
     def row(self, table: str, key: bytes) -> Any:
-        """The decoded row, or None."""
+        """The decoded row, or None. Raises as `decode` does."""
         data = self.get(table, key)
-        return None if data is None else unpack(data)
+        return None if data is None else self.decode(table, key, data)
+
+    def decode(self, table: str, key: bytes, data: bytes) -> Any:
+        """A row that `scan` has found. Raises DamagedRow for a shared table, ValueError for another."""
+        try:
+            row = unpack(data)
+        except (ValueError, TypeError):
+            if table not in SHARED_TABLES:
+                raise
+            raise self.damaged(table, key, data) from None
+        if not isinstance(row, SHARED_TABLES.get(table, object)):
+            raise self.damaged(table, key, data)
+        return row
+
+    def damaged(self, table: str, key: bytes, data: bytes) -> DamagedRow:
+        """Report a row of a shared table to `Store.on_damage`; returns the error to raise."""
+        error = DamagedRow(table, key, data)
+        self._on_damage(error)
+        return error
 
     def put_row(self, table: str, key: bytes, row: Any) -> None:
         self.put(table, key, pack(row))
@@ -138,6 +176,7 @@ class Store:
         self.directory = directory
         self.limits = limits
         self.on_commit = on_commit
+        self._damage_listeners: list[Callable[[DamagedRow], None]] = []
         directory.mkdir(parents=True, exist_ok=True)
         # Whether so little room is left that projects with many images must leave it to others.
         self.is_scarce = False
@@ -180,15 +219,23 @@ class Store:
                 "run that release"
             )
 
+    def on_damage(self, listener: Callable[[DamagedRow], None]) -> None:
+        """Call `listener` with each damaged row that a reader finds. The reader may be in a transaction."""
+        self._damage_listeners.append(listener)
+
+    def _report(self, row: DamagedRow) -> None:
+        for listener in self._damage_listeners:
+            listener(row)
+
     def read(self) -> Txn:
         """A view of everything written so far, committed or not, for use cases that write. Valid until the next
         await."""
-        return Txn(self._txn, self._dbs)
+        return Txn(self._txn, self._dbs, self._report)
 
     def committed(self) -> Txn:
         """A view of what is on the disk, for clients. Valid until the next await; it never waits for a commit."""
         if self._committed is None:
-            self._committed = Txn(self.env.begin(), self._dbs)
+            self._committed = Txn(self.env.begin(), self._dbs, self._report)
         return self._committed
 
     @contextmanager
@@ -203,7 +250,7 @@ class Store:
         child = self.env.begin(parent=self._txn, write=True)
         callbacks: dict[Callable[[], None], None] = {}
         try:
-            yield Txn(child, self._dbs, callbacks)
+            yield Txn(child, self._dbs, self._report, callbacks)
         except lmdb.MapFullError as error:
             child.abort()
             raise StorageFull("the metadata store is full; delete images to make room") from error

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from hashlib import blake2b
 
-from zonegw.database.store import Txn, unpack
+from zonegw.database.store import Txn
 from zonegw.records import Image
 
 # Set once all images are counted.
@@ -29,7 +29,7 @@ def of(txn: Txn, project: str | None) -> Usage:
 
 def has_most(txn: Txn, project: str) -> bool:
     """Whether a project has more than half of all images, by number or by size. Reads a row for each project."""
-    own, rows = of(txn, project), [unpack(row) for _, row in txn.scan("usage")]
+    own, rows = of(txn, project), [txn.decode("usage", key, data) for key, data in txn.scan("usage")]
     images, size_bytes = sum(int(row[0]) for row in rows), sum(int(row[1]) for row in rows)
     return 2 * own.images > images or 2 * own.size_bytes > size_bytes
 
@@ -43,11 +43,18 @@ def update(txn: Txn, before: Image | None, after: Image | None) -> None:
 
 
 def begin(txn: Txn, images: Iterable[Image]) -> None:
-    """Count all `images` of a store in which that was not done yet."""
+    """Count all `images` of a store in which that was not done yet, or must be done again."""
     if txn.get("meta", _COUNTED) is None:
+        for key, _ in list(txn.scan("usage")):
+            txn.delete("usage", key)
         for image in images:
             _add(txn, *_share(image), sign=1)
         txn.put("meta", _COUNTED, b"")
+
+
+def doubt(txn: Txn) -> None:
+    """The sums may be wrong: have the next `begin` count again."""
+    txn.delete("meta", _COUNTED)
 
 
 def _share(image: Image | None) -> tuple[str | None, int, int]:

@@ -16,7 +16,7 @@
 
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from hashlib import blake2b
 from typing import Any
@@ -27,8 +27,7 @@ import msgspec
 from raftreg.listeners.shares import has_share
 from zonegw.config.limits import Limits
 from zonegw.database import queue_shares
-from zonegw.database.quarantine import concerns_record
-from zonegw.database.store import Txn, pack, u64, unpack
+from zonegw.database.store import DamagedRow, Txn, pack, u64, unpack
 from zonegw.errors import StorageFull
 from zonegw.records import Ack, Command, ParkedRow, PendingWriteRow, Refusal, RetainedOperation, RetainedRow
 
@@ -332,7 +331,7 @@ class WriteQueue:
         """The number that the registry gave to the image of the create at `position`, while that is retained."""
         if position is None or (data := txn.get("retained", u64(position))) is None:
             return None
-        result = read_retained(u64(position), data)["result"]
+        result = read_retained(txn, u64(position), data)["result"]
         return None if result is None else result["number"]
 
     def chain(self, txn: Txn, head: ParkedRow) -> Iterator[ParkedRow]:
@@ -380,8 +379,8 @@ class WriteQueue:
 
     def _newest_acked_us(self, txn: Txn) -> int:
         for key, data in txn.scan("retained", reverse=True):
-            with suppress(RetainedUnreadable):
-                return read_retained(key, data)["acked_us"]
+            with suppress(DamagedRow):
+                return read_retained(txn, key, data)["acked_us"]
         return self._now_us()
 
     def prunable(self, txn: Txn, *, under_pressure: bool = False) -> list[bytes]:
@@ -391,7 +390,7 @@ class WriteQueue:
         surplus = txn.count("retained") - self._limits.queue_retain_max_writes
         doomed: list[bytes] = []
         for key, data in txn.scan("retained"):
-            due = under_pressure or surplus > len(doomed) or read_retained(key, data)["acked_us"] < oldest_us
+            due = under_pressure or surplus > len(doomed) or read_retained(txn, key, data)["acked_us"] < oldest_us
             if not due or len(doomed) >= self._limits.prune_batch_max:
                 break
             doomed.append(key)
@@ -401,19 +400,11 @@ class WriteQueue:
         """Delete what is `prunable`; returns how many writes that were."""
         doomed = self.prunable(txn, under_pressure=under_pressure)
         if doomed:
-            last = read_retained(doomed[-1], txn.get("retained", doomed[-1]) or b"")
+            last = read_retained(txn, doomed[-1], txn.get("retained", doomed[-1]) or b"")
             txn.put_row("meta", PRUNED, msgspec.convert(last, RetainedOperation))
         for key in doomed:
             txn.delete("retained", key)
         return len(doomed)
-
-
-class RetainedUnreadable(Exception):
-    """The retained write under `key` is damaged. The drainer moves it to the quarantine."""
-
-    def __init__(self, key: bytes, cause: Exception) -> None:
-        super().__init__(f"this drained write could not be sent again after a restore: {cause!r}")
-        self.key = key
 
 
 class _RetainedForm(RetainedOperation):
@@ -425,23 +416,14 @@ class _RetainedForm(RetainedOperation):
     write: dict[str, Any] | None
 
 
-def read_retained(key: bytes, data: bytes) -> RetainedRow:
-    """Decode a row of the table `retained`. Raises RetainedUnreadable."""
-    with retained_row(key):
-        row: RetainedRow = unpack(data)
-        msgspec.convert(row, _RetainedForm)
-    return row
-
-
-@contextmanager
-def retained_row(key: bytes) -> Iterator[None]:
-    """Work on the retained write under `key`. Raises RetainedUnreadable if that fails because of the row."""
+def read_retained(txn: Txn, key: bytes, data: bytes) -> RetainedRow:
+    """Decode a row of the table `retained`. Raises DamagedRow."""
+    row: RetainedRow = txn.decode("retained", key, data)
     try:
-        yield
-    except Exception as error:
-        if not concerns_record(error):
-            raise
-        raise RetainedUnreadable(key, error) from error
+        msgspec.convert(row, _RetainedForm)
+    except msgspec.ValidationError:
+        raise txn.damaged("retained", key, data) from None
+    return row
 
 
 def _put_row(txn: Txn, table: str, write: PendingWrite, row: PendingWriteRow | ParkedRow) -> None:

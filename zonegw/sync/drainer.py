@@ -20,7 +20,7 @@ from zonegw.database.catalogue import Catalogue
 from zonegw.database.id_pool import IdPool
 from zonegw.database.quarantine import Quarantine, concerns_record
 from zonegw.database.store import Store, Txn, pack
-from zonegw.database.write_queue import PendingWrite, RetainedUnreadable, Session, WriteQueue
+from zonegw.database.write_queue import PendingWrite, Session, WriteQueue
 from zonegw.errors import (
     AnswerUnreadable,
     Conflict,
@@ -178,12 +178,6 @@ class Drainer:
                 self.last_error = str(error)
                 self._sessions.reopen()
                 await asyncio.sleep(backoff.next_s())
-            except RetainedUnreadable as error:
-                with self._store.transaction() as txn:
-                    is_moved = self._quarantine.move(txn, "retained", error.key, error)
-                if not is_moved:
-                    raise
-                await self._store.durable()
             except Exception as error:
                 if not concerns_record(error) or not self._quarantine.sweep("queue", self._check_sendable):
                     raise

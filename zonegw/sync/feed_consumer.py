@@ -145,8 +145,12 @@ class FeedConsumer:
     def retry_set_aside(self) -> None:
         """Process images again that were set aside; have the registry send those of which nothing was kept."""
         self._intake.retry()
-        if self._intake.quarantine.dropped(self._store.read()):
-            self._resync = True
+        if self._intake.quarantine.needs_resync(self._store.read()):
+            self.resync_soon()
+
+    def resync_soon(self) -> None:
+        """Have the registry send all images again."""
+        self._resync = True
 
     async def run(self) -> None:
         """Follow the changefeed; never returns."""
@@ -167,8 +171,12 @@ class FeedConsumer:
         await self._history.settle()
         read = self._store.read()
         if self._resync or self._catalogue.position(read) is None or self._tenants.needs_bootstrap(read):
-            await self._bootstrap()
-            self._resync = False
+            self._resync = False  # before, since the bootstrap may have passed an image that is asked for meanwhile
+            try:
+                await self._bootstrap()
+            except BaseException:
+                self._resync = True
+                raise
             self._zones.changed()  # the feed will not contain changes from before the bootstrap
         if not metadefs.are_complete(self._store.read()):
             found = await self._source.metadefs()

@@ -18,7 +18,7 @@ from zonegw.config.limits import Limits
 from zonegw.database import overlay, quarantine
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store, Txn, unpack
-from zonegw.database.write_queue import PRUNED, PendingWrite, Session, WriteQueue, read_retained, retained_row
+from zonegw.database.write_queue import PRUNED, PendingWrite, Session, WriteQueue, read_retained
 from zonegw.records import (
     Ack,
     EarlierSession,
@@ -80,7 +80,7 @@ class Rewind:
         }  # fmt: skip
         state["missing"] = self._missing(txn, state)
         newest = next(txn.scan("retained", reverse=True), None)
-        if last >= session.acked_sequence and (newest is None or not _lacks(state, read_retained(*newest))):
+        if last >= session.acked_sequence and (newest is None or not _lacks(state, read_retained(txn, *newest))):
             return
         self._queue.go_back(txn, session, last, answer["last_hash"])
         txn.put_row("meta", _STATE, state)
@@ -102,7 +102,7 @@ class Rewind:
 
     def step(self) -> bool:
         """Move some writes back; returns whether there may be more. Raises Contradiction, which ends the rewind, and
-        RetainedUnreadable, which changes nothing."""
+        DamagedRow, which changes nothing."""
         read = self._store.read()
         state: RewindState | None = read.row("meta", _STATE)
         if state is None:
@@ -110,7 +110,7 @@ class Rewind:
         lacking: list[tuple[bytes, RetainedRow]] = []
         previous: RetainedRow | None = None
         for key, data in read.scan("retained", reverse=True):
-            row = read_retained(key, data)
+            row = read_retained(read, key, data)
             if not _lacks(state, row):
                 previous = row
                 break
@@ -121,11 +121,15 @@ class Rewind:
         contradicts = previous is not None and _contradicts(state, previous)
         with self._store.transaction() as txn:
             for key, row in lacking:
-                txn.delete("retained", key)
                 if row["write"] is not None and row["result"] is not None:
-                    with retained_row(key):
+                    try:
                         self._put_back(txn, row["write"], row["result"])
+                    except Exception as error:
+                        if quarantine.concerns_record(error):
+                            raise txn.damaged("retained", key, txn.get("retained", key) or b"") from error
+                        raise
                     state["writes"] += 1
+                txn.delete("retained", key)
             if more:
                 txn.put_row("meta", _STATE, state)
             else:

@@ -12,7 +12,6 @@ from raftreg import errors
 from raftreg.client.client import Client
 from tests.harness.gateway import Zone, running, until
 from tests.harness.registry import Registry, registry
-from zonegw.database.store import pack
 from zonegw.database.write_queue import PRUNED
 from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.records import OperationResult, SessionOperation
@@ -125,27 +124,6 @@ async def test_a_zone_whose_queue_is_never_empty_deletes_old_drained_writes(clus
         await zone.create(name="first")
         await until(lambda: zone.gateway.store.read().row("meta", PRUNED) is not None, "a drained write to be deleted")
         await link.end()
-
-
-@pytest.mark.parametrize("damaged", [b"\xc1", b"", pack(7), pack({"acked_us": 0}), pack({"acked_us": "never"})])
-@pytest.mark.parametrize("retained_max", [1, 1000])
-async def test_a_drained_write_that_can_not_be_read_is_set_aside(
-    cluster: Registry, tmp_path: Path, damaged: bytes, retained_max: int
-) -> None:
-    async with running(tmp_path / "fra", registry=cluster) as zone:
-        await zone.create(name="old")
-        await zone.drained()
-        with zone.gateway.store.transaction() as txn:
-            key, _ = next(txn.scan("retained"))
-            txn.put("retained", key, damaged)
-    async with running(tmp_path / "fra", registry=cluster, queue_retain_max_writes=retained_max) as zone:
-        store, quarantine = zone.gateway.store, zone.gateway.quarantine
-        await zone.create(name="new")
-        await zone.drained()
-        await until(lambda: quarantine.count(store.read()) == 1, "a row in quarantine")
-        (row,) = quarantine.listed(store.read())
-        assert (row["source"], row["key"], row["data"]) == ("retained", key, damaged)
-        await until(lambda: zone.gateway.drainer.caught_up, "the drainer to catch up")
 
 
 async def test_deletes_reach_a_registry_that_has_no_room_also_after_a_restart(

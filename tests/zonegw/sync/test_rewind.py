@@ -11,8 +11,8 @@ import pytest
 from zonegw.config.limits import Limits
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.quarantine import Quarantine
-from zonegw.database.store import Store, pack, u64
-from zonegw.database.write_queue import RetainedUnreadable, Session, WriteQueue
+from zonegw.database.store import DamagedRow, Store, pack, u64
+from zonegw.database.write_queue import Session, WriteQueue
 from zonegw.images.attributes import DEFAULTS
 from zonegw.records import HandshakeAnswer
 from zonegw.sync.rewind import Contradiction, Rewind
@@ -194,7 +194,7 @@ def test_a_damaged_write_is_named_and_the_others_are_rewound_without_it(side: Si
     try:
         side.begin()
         side.rewind_all()
-    except RetainedUnreadable as error:
+    except DamagedRow as error:
         with side.store.transaction() as txn:
             quarantine.move(txn, "retained", error.key, error)
     if not side.rewind.reoffers(side.store.read()):

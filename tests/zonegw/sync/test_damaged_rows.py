@@ -1,0 +1,176 @@
+"""A damaged row of a table that all tasks share is set aside, and no intact record in its place."""
+
+import asyncio
+from pathlib import Path
+from typing import Any
+from uuid import UUID, uuid4
+
+import pytest
+
+from raftreg.client.client import Client
+from tests.harness.gateway import FORMATS, Zone, running, settings, until
+from tests.harness.registry import Registry
+from zonegw.cli.main import main
+from zonegw.database import usage
+from zonegw.database.store import Store, pack
+from zonegw.sync.drainer import Drainer
+from zonegw.sync.feed_consumer import FeedConsumer
+
+NO_MSGPACK = b"\xc1"
+QUICK: dict[str, Any] = {"task_restart_min_s": 0.01, "task_restart_max_s": 0.1, "retry_delay_max_s": 0.1}
+
+
+def spoil(directory: Path, table: str, key: bytes | None, data: bytes = NO_MSGPACK) -> bytes:
+    """Overwrite a row of a stopped gateway, by default the first of the table; returns its key."""
+    chosen = settings(directory)
+    store = Store(chosen.data_dir / "store", chosen.limits)
+    with store.transaction() as txn:
+        key = key or next(txn.scan(table))[0]
+        txn.put(table, key, data)
+    store.close()
+    return key
+
+
+def set_aside(zone: Zone) -> list[tuple[str, bytes]]:
+    return [(row["source"], row["key"]) for row in zone.gateway.quarantine.listed(zone.gateway.store.read())]
+
+
+@pytest.mark.parametrize(("data", "retained_max"), [(NO_MSGPACK, 1000), (pack(7), 1), (pack({"acked_us": 0}), 1000)])
+async def test_a_damaged_drained_write_keeps_no_new_one_back(
+    cluster: Registry, tmp_path: Path, data: bytes, retained_max: int
+) -> None:
+    async with running(tmp_path / "fra", registry=cluster) as zone:
+        await zone.create(name="old")
+        await zone.drained()
+    key = spoil(tmp_path / "fra", "retained", None, data)
+    async with running(tmp_path / "fra", registry=cluster, queue_retain_max_writes=retained_max, **QUICK) as zone:
+        await zone.create(name="new")
+        await zone.drained()
+        await until(lambda: zone.gateway.drainer.caught_up, "the drainer to catch up")
+        assert set_aside(zone) == [("retained", key)]
+
+
+@pytest.mark.parametrize("table", ["catalogue", "overlay"])
+@pytest.mark.parametrize("data", [NO_MSGPACK, pack("text")])
+async def test_a_damaged_image_comes_again_with_its_data_and_its_pending_write(
+    cluster: Registry, client: Client, tmp_path: Path, table: str, data: bytes
+) -> None:
+    async with running(tmp_path / "fra", registry=cluster) as zone:
+        image = await zone.create_active(b"bytes", name="old", **FORMATS)
+        await zone.drained()
+    async with running(tmp_path / "fra") as zone:
+        assert await zone.rename(image, "new") == 200
+    spoil(tmp_path / "fra", table, UUID(image["id"]).bytes, data)
+    async with running(tmp_path / "fra", registry=cluster, **QUICK) as zone:
+        await until(lambda: zone.gateway.store.read().get(table, UUID(image["id"]).bytes) != data, "the row to go")
+        await zone.drained()
+        await zone.seen(image, name="new")
+        await until(lambda: not set_aside(zone), "an empty quarantine")
+        assert (await client.get_image(image["id"]))["name"] == "new"
+        assert await zone.data(image) == b"bytes"
+        assert await zone.names() == await zone.names("?sort_key=updated_at") == ["new"]
+    async with running(tmp_path / "fra") as zone:
+        assert usage.of(zone.gateway.store.read(), image["owner"]).images == 1
+
+
+@pytest.mark.parametrize("table", ["catalogue", "overlay"])
+async def test_a_damaged_image_fails_one_list_of_a_zone_that_is_cut_off(
+    cluster: Registry, tmp_path: Path, table: str
+) -> None:
+    async with running(tmp_path / "fra", registry=cluster) as zone:
+        image, _ = await zone.create(name="damaged"), await zone.create(name="intact")
+        await zone.drained()
+    key = spoil(tmp_path / "fra", table, UUID(image["id"]).bytes)
+    async with running(tmp_path / "fra") as zone:
+        assert await zone.status("GET", "/v2/images") in (200, 503)  # a task may have found it first
+        assert await zone.names() == ["intact"]
+        assert set_aside(zone) == [("registry", key)]
+    async with running(tmp_path / "fra", registry=cluster) as zone:
+        await zone.seen(image, name="damaged")
+
+
+@pytest.mark.parametrize("table", ["catalogue", "overlay"])
+async def test_a_pending_write_that_made_a_damaged_image_private_still_holds(
+    cluster: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, table: str
+) -> None:
+    async with running(tmp_path / "fra", registry=cluster) as zone:
+        image = await zone.create(name="image", visibility="community")
+        await zone.drained()
+    async with running(tmp_path / "fra") as zone:
+        assert await zone.patch(image, {"op": "replace", "path": "/visibility", "value": "private"}) == 200
+    key = spoil(tmp_path / "fra", table, UUID(image["id"]).bytes)
+
+    async def stalled(*_: Any) -> None:
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(Drainer, "_next_batch", stalled)
+    async with running(tmp_path / "fra", registry=cluster, **QUICK) as zone:
+        await zone.status("GET", image["self"])
+        store = zone.gateway.store
+        await until(lambda: store.read().get(table, key) != NO_MSGPACK and not set_aside(zone), "the resync")
+        assert (await zone.get(image["self"]))["visibility"] == "private"
+        assert await zone.status("GET", image["self"], user="bob") == 404
+
+
+async def test_a_resync_that_is_asked_for_during_another_follows_it(
+    cluster: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bootstrap, done = FeedConsumer._bootstrap, list[FeedConsumer]()
+
+    async def asked_again(feed: FeedConsumer) -> None:
+        if not done:
+            feed.resync_soon()
+        await bootstrap(feed)
+        done.append(feed)
+
+    monkeypatch.setattr(FeedConsumer, "_bootstrap", asked_again)
+    async with running(tmp_path / "fra", registry=cluster, **QUICK):
+        await until(lambda: len(done) == 2, "a second bootstrap")
+
+
+@pytest.mark.parametrize("table", ["catalogue", "overlay", "quarantine"])
+async def test_a_resync_passes_a_damaged_row_of_no_image(cluster: Registry, tmp_path: Path, table: str) -> None:
+    async with running(tmp_path / "fra", registry=cluster) as zone:
+        await zone.drained()
+    key = spoil(tmp_path / "fra", table, (b"registry\x00" if table == "quarantine" else b"") + uuid4().bytes)
+    async with running(tmp_path / "fra", registry=cluster, **QUICK) as zone:
+        zone.gateway.feed.resync_soon()
+        await zone.create(name="new")
+        await until(lambda: zone.gateway.store.read().get(table, key) is None, "the row to go")
+        await zone.drained()
+        await until(lambda: not set_aside(zone), "an empty quarantine")
+        assert await zone.status("GET", "/zonegw/v1/status") == 200
+
+
+async def test_damaged_sums_are_counted_again_even_over_a_damaged_image(cluster: Registry, tmp_path: Path) -> None:
+    async with running(tmp_path / "fra", registry=cluster) as zone:
+        image, _ = await zone.create(name="one"), await zone.create(name="two")
+        await zone.drained()
+    spoil(tmp_path / "fra", "usage", None)
+    async with running(tmp_path / "fra") as zone:
+        assert [await zone.status("POST", "/v2/images", json={}) for _ in range(2)] == [503, 201]
+    spoil(tmp_path / "fra", "catalogue", UUID(image["id"]).bytes)
+    async with running(tmp_path / "fra") as zone:
+        assert usage.of(zone.gateway.store.read(), image["owner"]).images == 2
+
+
+async def test_a_damaged_session_is_named_and_the_queue_stays(cluster: Registry, tmp_path: Path) -> None:
+    async with running(tmp_path / "fra") as zone:
+        await zone.create(name="pending")
+    spoil(tmp_path / "fra", "meta", b"session")
+    async with running(tmp_path / "fra", registry=cluster) as zone:
+        background = zone.gateway.background
+        await until(lambda: "the row session of the table meta" in background.failures().get("drainer", ""), "its name")
+        assert zone.gateway.queue.depth(zone.gateway.store.read()) == 1
+        assert not set_aside(zone)
+
+
+def test_a_damaged_row_that_prevents_the_start_is_named_with_the_way_out(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("zonegw.cli.main.logs.set_up", lambda level: None)
+    spoil(tmp_path, "meta", b"identity")
+    assert main(["serve", "--config", str(tmp_path / "zonegw.toml")]) == 1
+    said = capsys.readouterr().err
+    assert "the row identity of the table meta" in said
+    assert "move it away" in said

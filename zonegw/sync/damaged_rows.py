@@ -1,0 +1,74 @@
+"""Damaged rows of the tables that all tasks share: whoever finds one fails once, and the row is out of the way after.
+
+- `catalogue`, `overlay`: the registry's version of the image is dropped, and the quarantine names it until a resync,
+  which begins at once, brings it again. Its queued writes stay, and so do its data: as orphans, if another zone has
+  deleted it meanwhile. It counts twice for its project until the next start.
+- `usage`: the sums of the project begin at 0, and are counted again at the next start.
+- `retained`: the row goes to the quarantine.
+- `meta`: the row stays, and what needs it goes on failing with its name. A guess at the session or the ID blocks could
+  apply a write twice or issue a number again.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from uuid import UUID
+
+from zonegw.database import overlay, usage
+from zonegw.database.catalogue import Catalogue
+from zonegw.database.quarantine import REGISTRY, Quarantine
+from zonegw.database.store import DamagedRow, Store, Txn
+from zonegw.database.write_queue import PendingWrite, WriteQueue
+
+logger = logging.getLogger(__name__)
+
+
+class DamagedRows:
+    """Gets the store's reports. `resync` has the registry send the images in quarantine again."""
+
+    def __init__(
+        self, store: Store, catalogue: Catalogue, queue: WriteQueue, quarantine: Quarantine, resync: Callable[[], None]
+    ) -> None:
+        self._catalogue = catalogue
+        self._queue = queue
+        self._store = store
+        self._quarantine = quarantine
+        self._resync = resync
+        store.on_damage(self._found)
+
+    def _found(self, row: DamagedRow) -> None:
+        with suppress(RuntimeError):  # no event loop
+            asyncio.get_running_loop().call_soon(self.set_aside, row)  # after the reader's transaction
+
+    def set_aside(self, row: DamagedRow) -> bool:
+        """Take the row out of its table; returns whether it is gone. Call it outside a transaction."""
+        if row.table == "meta":
+            return False
+        if self._store.read().get(row.table, row.key) != row.data:
+            return True
+        is_of_image = row.table in ("catalogue", "overlay")
+        with self._store.transaction() as txn:
+            if is_of_image:
+                self._catalogue.drop_damaged(txn, row.table, row.key)
+                if row.table == "overlay":
+                    self._show_own_writes(txn, str(UUID(bytes=row.key)))
+                self._quarantine.put(txn, REGISTRY, row.key, None, row)
+            elif row.table == "usage":
+                logger.error("%s: quotas are not exact before the next start", row)
+                txn.delete("usage", row.key)
+            else:
+                return self._quarantine.move(txn, row.table, row.key, row)
+            usage.doubt(txn)
+        if is_of_image:
+            self._resync()
+        return True
+
+    def _show_own_writes(self, txn: Txn, uuid: str) -> None:
+        """Build the image's overlay again: one of these writes may have deleted it or made it private."""
+        parked = [PendingWrite(**row["write"]) for row in self._queue.parked_of(txn, uuid)]
+        pending = [write for write in self._queue.pending(txn) if write.uuid == uuid]
+        for write in sorted(parked + pending, key=lambda write: write.position):
+            self._catalogue.add_patch(txn, uuid, overlay.patch_of(write.position, write.enqueued_us, write.command))
+            if self._queue.is_parked(txn, write.position):
+                self._catalogue.park(txn, uuid, write.position)

@@ -48,6 +48,7 @@ class ClusterUnderTest(Cluster):
         self.guest_tokens: dict[str, str] = {}
         self.disturbances = Disturbances(base / "disturbances")
         self.small_disks = SmallDisks(base / "disks")
+        self._parked_on_lost_disks: set[str] = set()
 
     @property
     def proxy(self) -> str:
@@ -214,11 +215,18 @@ class ClusterUnderTest(Cluster):
         self.raftreg("backup", "create", str(self.backup_file(peer)), "--config", str(configuration))
 
     def parked(self) -> list[str]:
-        """UUIDs of images with writes in a zone's dead-letter queue."""
-        found: set[str] = set()
-        for gateway in self.gateways:
-            configuration = self.wiring.gateway_dir(gateway) / "zonegw.toml"
-            arguments = ("parked", "list", "--limit", sys.maxsize, "--json", "--config", configuration)
-            rows = run_module("zonegw.cli.main", *arguments, timeout_s=config.COMMAND_TIMEOUT_S)
-            found |= {row["write"]["uuid"] for row in json.loads(rows)}
-        return sorted(found)
+        """UUIDs of images with writes in a zone's dead-letter queue, or in one that a fault has destroyed."""
+        return sorted(self._parked_on_lost_disks.union(*map(self._parked_at, self.gateways)))
+
+    def replace_store(self, gateway: str, older: Path) -> None:
+        """Put the directory `older` in the place of a stopped gateway's store. What was parked since is destroyed."""
+        before = self._parked_at(gateway)
+        shutil.rmtree(self.store_of(gateway))
+        older.rename(self.store_of(gateway))
+        self._parked_on_lost_disks |= before - self._parked_at(gateway)
+
+    def _parked_at(self, gateway: str) -> set[str]:
+        configuration = self.wiring.gateway_dir(gateway) / "zonegw.toml"
+        arguments = ("parked", "list", "--limit", sys.maxsize, "--json", "--config", configuration)
+        rows = run_module("zonegw.cli.main", *arguments, timeout_s=config.COMMAND_TIMEOUT_S)
+        return {row["write"]["uuid"] for row in json.loads(rows)}

@@ -23,7 +23,7 @@ class RolledBackZone(Fault):
     """Copy the store; later, when all newer writes have drained, put the copy in its place.
 
     Clients can't connect while the gateway drains, nor until it has caught up: it can't know writes that only its lost
-    disk contained.
+    disk contained. Writes that were parked since the copy are lost with that disk; the checker is told which.
     """
 
     name = "rolled-back-zone"
@@ -50,8 +50,7 @@ class RolledBackZone(Fault):
         if _copy_of(store).exists():
             with _kept_from_clients(cluster, self._victim) as address:
                 _catch_up(cluster, self._victim, address)
-                shutil.rmtree(store)
-                _copy_of(store).rename(store)
+                cluster.replace_store(self._victim, _copy_of(store))
                 _catch_up(cluster, self._victim, address)
         cluster.restart(self._victim)
 

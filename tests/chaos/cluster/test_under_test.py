@@ -1,5 +1,6 @@
 """What the cluster of the suite tells the checker."""
 
+import shutil
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -14,18 +15,37 @@ from zonegw.database.store import Store
 from zonegw.database.write_queue import WriteQueue
 
 
-def test_all_parked_images_are_known_however_many(tmp_path: Path) -> None:
-    """An hour of conflicts parks more writes than `zonegw parked list` shows on one page."""
-    cluster = ClusterUnderTest(tmp_path, Shape(zones=("ams",)))
+def park(cluster: ClusterUnderTest, images: list[str]) -> None:
+    """Park a write of each image in the store of ams-1."""
     chosen = settings(cluster.wiring.gateway_dir("ams-1"), zone="ams")
     store, queue = Store(chosen.data_dir / "store", chosen.limits), WriteQueue(chosen.limits)
-    images = [str(UUID(int=number)) for number in range(1, ROWS_DEFAULT + 2)]
     with store.transaction() as txn:
         for image in images:
             command: Any = {"op": "delete_image", "image": {"uuid": image}}
             queue.park_new(txn, image, command, behind=1)
     store.close()
+
+
+def test_all_parked_images_are_known_however_many(tmp_path: Path) -> None:
+    """An hour of conflicts parks more writes than `zonegw parked list` shows on one page."""
+    cluster = ClusterUnderTest(tmp_path, Shape(zones=("ams",)))
+    images = [str(UUID(int=number)) for number in range(1, ROWS_DEFAULT + 2)]
+    park(cluster, images)
     assert cluster.parked() == images
+
+
+def test_writes_stay_known_as_parked_when_a_fault_puts_an_older_store_back(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = ClusterUnderTest(tmp_path, Shape(zones=("ams",)))
+    store = settings(cluster.wiring.gateway_dir("ams-1"), zone="ams").data_dir / "store"
+    monkeypatch.setattr(cluster, "store_of", lambda _name: store)  # the cluster has no processes yet
+    earlier, later = str(UUID(int=1)), str(UUID(int=2))
+    park(cluster, [earlier])
+    shutil.copytree(store, tmp_path / "older")
+    park(cluster, [later])
+    cluster.replace_store("ams-1", tmp_path / "older")
+    assert cluster.parked() == [earlier, later]
 
 
 def test_a_rejoin_is_repeated_while_the_other_peers_are_too_busy(

@@ -11,7 +11,7 @@ from itertools import islice
 from uuid import UUID
 
 from zonegw.database import folding, listing, overlay, usage
-from zonegw.database.store import Txn, u64
+from zonegw.database.store import DamagedRow, Txn, u64
 from zonegw.records import Access, CreatePatch, Image, ImageChange, Location, OverlayRow, Patch, Position
 
 _POSITION = b"feed.position"
@@ -281,6 +281,13 @@ class Catalogue:
         """Drop the rows of an image that can't be processed. Index rows that remain lead readers to nothing."""
         txn.delete("catalogue", key)
         txn.delete("overlay", key)
+
+    def intact_copy(self, txn: Txn, key: bytes) -> Image | None:
+        """The image as the feed brought it; None also if its row is damaged."""
+        try:
+            return self._registered(txn, key)
+        except DamagedRow:
+            return None
 
     def drop_damaged(self, txn: Txn, table: str, key: bytes) -> None:
         """Drop the registry's version of an image, and its row of `table`. Since it is not known what readers saw, this

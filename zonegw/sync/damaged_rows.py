@@ -20,6 +20,7 @@ from zonegw.database.catalogue import Catalogue
 from zonegw.database.quarantine import REGISTRY, Quarantine
 from zonegw.database.store import DamagedRow, Store, Txn
 from zonegw.database.write_queue import PendingWrite, WriteQueue
+from zonegw.records import Image
 
 logger = logging.getLogger(__name__)
 
@@ -50,9 +51,10 @@ class DamagedRows:
         is_of_image = row.table in ("catalogue", "overlay")
         with self._store.transaction() as txn:
             if is_of_image:
+                registered = self._catalogue.intact_copy(txn, row.key)
                 self._catalogue.drop_damaged(txn, row.table, row.key)
                 if row.table == "overlay":
-                    self._show_own_writes(txn, str(UUID(bytes=row.key)))
+                    self._show_own_writes(txn, str(UUID(bytes=row.key)), registered)
                 self._quarantine.put(txn, REGISTRY, row.key, None, row)
             elif row.table == "usage":
                 logger.error("%s: quotas are not exact before the next start", row)
@@ -64,11 +66,16 @@ class DamagedRows:
             self._resync()
         return True
 
-    def _show_own_writes(self, txn: Txn, uuid: str) -> None:
+    def _show_own_writes(self, txn: Txn, uuid: str, registered: Image | None) -> None:
         """Build the image's overlay again: one of these writes may have deleted it or made it private."""
         parked = [PendingWrite(**row["write"]) for row in self._queue.parked_of(txn, uuid)]
         pending = [write for write in self._queue.pending(txn) if write.uuid == uuid]
         for write in sorted(parked + pending, key=lambda write: write.position):
-            self._catalogue.add_patch(txn, uuid, overlay.patch_of(write.position, write.enqueued_us, write.command))
-            if self._queue.is_parked(txn, write.position):
+            patch = overlay.patch_of(write.position, write.enqueued_us, write.command)
+            is_parked = self._queue.is_parked(txn, write.position)
+            is_registered = patch["kind"] == "create" and registered and overlay.same_create(patch["image"], registered)
+            if is_parked and is_registered:
+                continue  # without it, the writes that are parked behind it are not shown either
+            self._catalogue.add_patch(txn, uuid, patch)
+            if is_parked:
                 self._catalogue.park(txn, uuid, write.position)

@@ -1,6 +1,7 @@
 """A damaged row of a table that all tasks share is set aside, and no intact record in its place."""
 
 import asyncio
+import shutil
 from pathlib import Path
 from typing import Any
 from uuid import UUID, uuid4
@@ -15,6 +16,7 @@ from zonegw.database import usage
 from zonegw.database.store import Store, pack
 from zonegw.sync.drainer import Drainer
 from zonegw.sync.feed_consumer import FeedConsumer
+from zonegw.sync.parking import Parking
 
 NO_MSGPACK = b"\xc1"
 QUICK: dict[str, Any] = {"task_restart_min_s": 0.01, "task_restart_max_s": 0.1, "retry_delay_max_s": 0.1}
@@ -110,6 +112,34 @@ async def test_a_pending_write_that_made_a_damaged_image_private_still_holds(
         await until(lambda: store.read().get(table, key) != NO_MSGPACK and not set_aside(zone), "the resync")
         assert (await zone.get(image["self"]))["visibility"] == "private"
         assert await zone.status("GET", image["self"], user="bob") == 404
+
+
+async def test_a_damaged_overlay_shows_no_parked_write_of_an_image_that_the_registry_has(
+    cluster: Registry, tmp_path: Path
+) -> None:
+    """The registry took the create, but the gateway has an older store and lost its session."""
+    directory = tmp_path / "fra"
+    async with running(directory) as zone:
+        image = await zone.create(name="registered")
+    shutil.copytree(directory, tmp_path / "older", ignore=shutil.ignore_patterns("*.sock"))
+    async with running(directory, registry=cluster) as zone:
+        await zone.drained()
+    shutil.rmtree(directory)
+    (tmp_path / "older").rename(directory)
+    async with running(directory) as zone:
+        assert await zone.rename(image, "parked") == 200
+        gateway = zone.gateway
+        parking = Parking(gateway.store, gateway.queue, gateway.catalogue, settings(directory).limits)
+        with gateway.store.transaction() as txn:
+            parking.lose(txn, {"code": "session_lost", "message": "lost", "session": "lost"})
+        await until(lambda: parking.step() is None, "both writes to be parked")
+    async with running(directory, registry=cluster) as zone:
+        await zone.seen(image, name="registered")
+    spoil(directory, "overlay", UUID(image["id"]).bytes)
+    async with running(directory) as zone:
+        await zone.status("GET", image["self"])
+        await until(lambda: bool(set_aside(zone)), "the row to be set aside")
+        assert await zone.names() == []
 
 
 async def test_a_resync_that_is_asked_for_during_another_follows_it(

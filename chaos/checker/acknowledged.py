@@ -20,6 +20,7 @@ from chaos.checker.history import Operation
 from chaos.checker.image_histories import ImageHistory, number_of, uuid_of
 from chaos.checker.image_histories import histories as histories_of
 from chaos.checker.image_histories import rows as rows_of
+from chaos.checker.parked import ParkedWrite, images_with, with_unknown_outcomes
 from chaos.checker.results import Image, Result
 from chaos.checker.validators.contents import check_data, check_updates
 from chaos.checker.validators.numbers import check_number, check_number_order, check_uniqueness
@@ -31,42 +32,45 @@ def check_acknowledged(
     zones: Mapping[str, Sequence[Image]] | None = None,
     *,
     known: Iterable[str] = (),
-    parked: Iterable[str] = (),
+    parked: Sequence[ParkedWrite] = (),
 ) -> Result:
     """Check a history against the registry and the zones, read after every queue has drained.
 
     `registry` contains its images without the deleted ones. `known` are UUIDs that existed before the history. `parked`
-    are UUIDs of images with writes in a dead-letter queue: they are not lost, and their content is not checked.
+    are the writes in dead-letter queues, which are not lost.
     """
     all_operations = list(operations)
-    result, histories = Result(), histories_of(all_operations)
-    rows, kept = rows_of(registry), set(parked)
-    result.parked = len(kept)
-    _check_presence(result, histories, rows, kept)
+    result, histories = Result(), histories_of(with_unknown_outcomes(all_operations, parked))
+    rows, parked_creates = rows_of(registry), images_with(parked, "create_image")
+    result.parked = len({write["uuid"] for write in parked})
+    _check_presence(result, histories, rows, parked_creates, images_with(parked, "delete_image"))
     _check_phantoms(result, histories, rows, set(known))
     check_uniqueness(result, all_operations, registry)
     for history in histories.values():
         row = rows.get(history.uuid)
         check_number(result, history, row)
-        if history.uuid not in kept:
-            check_updates(result, history, row)
-            check_data(result, history, row)
+        check_updates(result, history, row)
+        check_data(result, history, row)
     check_number_order(result, all_operations)
     for zone, listing in (zones or {}).items():
-        _check_zone(result, zone, histories, rows, listing, kept)
+        _check_zone(result, zone, histories, rows, listing, parked_creates)
     return result
 
 
 def _check_presence(
-    result: Result, histories: Mapping[str, ImageHistory], rows: Mapping[str, Image], parked: Collection[str]
+    result: Result,
+    histories: Mapping[str, ImageHistory],
+    rows: Mapping[str, Image],
+    parked_creates: Collection[str],
+    parked_deletes: Collection[str],
 ) -> None:
     for history in histories.values():
         result.acknowledged += history.created
         result.unknown += bool(history.possible("create")) and not history.created
         result.in_registry += history.created and history.uuid in rows
-        if history.surely_there and history.uuid not in rows and history.uuid not in parked:
+        if history.surely_there and history.uuid not in rows and history.uuid not in parked_creates:
             result.reject("lost", f"lost: image {history.uuid} was acknowledged, but the registry does not have it")
-        if history.acknowledged("delete") and history.uuid in rows and history.uuid not in parked:
+        if history.acknowledged("delete") and history.uuid in rows and history.uuid not in parked_deletes:
             result.reject("other", f"not deleted: image {history.uuid} exists after its acknowledged deletion")
 
 
@@ -86,7 +90,7 @@ def _check_zone(
     histories: Mapping[str, ImageHistory],
     rows: Mapping[str, Image],
     listing: Sequence[Image],
-    parked: Collection[str],
+    parked_creates: Collection[str],
 ) -> None:
     """A zone lists every image that must exist, once, and with the registry's number.
 
@@ -99,7 +103,8 @@ def _check_zone(
         if uuid not in rows and not (uuid in histories and histories[uuid].possible("create")):
             result.reject("phantoms", f"phantom: image {uuid} is listed in {zone}, but no client created it")
     for history in histories.values():
-        if history.surely_there and history.uuid not in listed and (history.uuid in rows or history.uuid not in parked):
+        is_global = history.uuid in rows or history.uuid not in parked_creates
+        if history.surely_there and is_global and history.uuid not in listed:
             result.reject("missing_in_zones", f"image {history.uuid} was acknowledged, but {zone} does not list it")
         elif (
             history.uuid in listed

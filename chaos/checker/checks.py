@@ -18,6 +18,7 @@ from chaos.checker.changes import ImageChange
 from chaos.checker.history import BadHistory, Operation, read
 from chaos.checker.image_histories import histories as histories_of
 from chaos.checker.linearizability import UNKNOWN, VIOLATION, Linearizability
+from chaos.checker.parked import ParkedWrite, with_unknown_outcomes
 from chaos.checker.results import FAIL, Check, Image, Result, Violation, overall
 from chaos.checker.validators.feeds import check_feeds
 from chaos.checker.validators.offline import check_cut_off
@@ -36,14 +37,14 @@ class Evidence:
 
     `changes`: all image changes of the feed, or nothing if the feed was not read.
     `digests`: process -> applied index -> digest. `processes`: those that must have a digest.
-    `parked`: UUIDs of images with writes in a dead-letter queue.
+    `parked`: the writes in dead-letter queues.
     `troubles`: a sentence for each process that did not recover, and for other failures of the run.
     """
 
     registry: list[Image] = field(default_factory=list)
     zones: dict[str, list[Image]] = field(default_factory=dict)
     known: list[str] = field(default_factory=list)
-    parked: list[str] = field(default_factory=list)
+    parked: list[ParkedWrite] = field(default_factory=list)
     changes: list[ImageChange] = field(default_factory=list)
     digests: dict[str, dict[str, str]] = field(default_factory=dict)
     processes: list[str] = field(default_factory=list)
@@ -70,7 +71,7 @@ def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check
         _linearizable("IDs are allocated in order", once, models.IdAllocation(), allocation, promise="P3"),
         *_final(final),
         check_retries(operations),
-        check_own_writes(histories, evidence.parked),
+        check_own_writes(histories_of(with_unknown_outcomes(once, evidence.parked))),
         check_monotonic(operations),
         check_privacy(histories),
         check_cut_off(operations),

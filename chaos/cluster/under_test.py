@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from chaos import config
+from chaos.checker.parked import ParkedWrite
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.disturbances import Disturbances
 from chaos.cluster.processes import ProcessError, run_module, wait_until
@@ -48,7 +49,7 @@ class ClusterUnderTest(Cluster):
         self.guest_tokens: dict[str, str] = {}
         self.disturbances = Disturbances(base / "disturbances")
         self.small_disks = SmallDisks(base / "disks")
-        self._parked_on_lost_disks: set[str] = set()
+        self._parked_on_lost_disks: list[ParkedWrite] = []
 
     @property
     def proxy(self) -> str:
@@ -214,19 +215,21 @@ class ClusterUnderTest(Cluster):
         configuration = self.wiring.peer_dir(peer) / "raftreg.toml"
         self.raftreg("backup", "create", str(self.backup_file(peer)), "--config", str(configuration))
 
-    def parked(self) -> list[str]:
-        """UUIDs of images with writes in a zone's dead-letter queue, or in one that a fault has destroyed."""
-        return sorted(self._parked_on_lost_disks.union(*map(self._parked_at, self.gateways)))
+    def parked(self) -> list[ParkedWrite]:
+        """The writes in the zones' dead-letter queues, and those that a fault has destroyed there."""
+        return [write for gateway in self.gateways for write in self._parked_at(gateway)] + self._parked_on_lost_disks
 
     def replace_store(self, gateway: str, older: Path) -> None:
         """Put the directory `older` in the place of a stopped gateway's store. What was parked since is destroyed."""
         before = self._parked_at(gateway)
         shutil.rmtree(self.store_of(gateway))
         older.rename(self.store_of(gateway))
-        self._parked_on_lost_disks |= before - self._parked_at(gateway)
+        left = self._parked_at(gateway)
+        self._parked_on_lost_disks += [write for write in before if write not in left]
 
-    def _parked_at(self, gateway: str) -> set[str]:
+    def _parked_at(self, gateway: str) -> list[ParkedWrite]:
         configuration = self.wiring.gateway_dir(gateway) / "zonegw.toml"
         arguments = ("parked", "list", "--limit", sys.maxsize, "--json", "--config", configuration)
         rows = run_module("zonegw.cli.main", *arguments, timeout_s=config.COMMAND_TIMEOUT_S)
-        return {row["write"]["uuid"] for row in json.loads(rows)}
+        writes = [(row["write"]["uuid"], row["write"]["command"]) for row in json.loads(rows)]
+        return [{"uuid": uuid, "op": command["op"], "set": command.get("set", {})} for uuid, command in writes]

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from chaos.checker import checks as run_checks
+from chaos.checker.acknowledged import check_acknowledged
 from chaos.checker.changes import ImageChange
 from chaos.checker.checks import Evidence, check_run
 from chaos.checker.history import FAIL, INFO, History
@@ -230,14 +231,37 @@ def test_a_parked_write_is_neither_lost_nor_unexplained(change_of: str) -> None:
     at_gateway(history, "update", change_of, uuid="taken", at=62.0, set={"name": "x"})
     found.zones["ams"] = [*found.zones["ams"], {"uuid": "taken", "number": 8}]
     assert "no acknowledged write is lost" in failing(check_run(history.operations, found))
-    found.parked = ["taken"]
+    found.parked = [{"uuid": "taken", "op": "update_image", "set": {"name": "x"}}]
+    assert "no acknowledged write is lost" in failing(check_run(history.operations, found))
+    found.parked.append({"uuid": "taken", "op": "create_image", "set": {}})
     assert failing(check_run(history.operations, found)) == {}
+
+
+@pytest.mark.parametrize(
+    ("kind", "asked", "write"),
+    [
+        ("update", {"set": {"name": "x"}}, {"uuid": "new", "op": "update_image", "set": {"name": "x"}}),
+        ("upload", {"sha512": "ab"}, {"uuid": "new", "op": "update_image", "set": {"os_hash_value": "ab", "size": 1}}),
+        ("delete", {}, {"uuid": "new", "op": "delete_image", "set": {}}),
+    ],
+)
+def test_a_parked_write_excuses_no_other_write_of_its_image(kind: str, asked: dict[str, Any], write: Any) -> None:
+    history, _ = good()
+    at_gateway(history, "create", uuid="new", at=60.0, answered={"number": 8})
+    at_gateway(history, kind, uuid="new", at=62.0, **asked)
+    operations = [operation for operation in history.operations if operation.value("uuid") == "new"]
+    registry = [{"uuid": "new", "number": 8, "name": "first", "status": "queued"}]
+    others: Any = [{"uuid": "new", "op": op, "set": {"name": "y"}} for op in ("create_image", "update_image")]
+    assert not check_acknowledged(operations, registry, parked=others).ok
+    assert check_acknowledged(operations, registry, parked=[write]).ok
 
 
 def test_an_own_write_that_was_parked_may_be_unseen_but_its_image_may_not() -> None:
     history, found = good()
     at_gateway(history, "get", uuid="img", answered={"found": True, "attributes": {"name": "older"}})
-    found.parked = ["img"]
+    found.parked = [{"uuid": "img", "op": "update_image", "set": {"name": "another"}}]
+    assert OWN in failing(check_run(history.operations, found))
+    found.parked = [{"uuid": "img", "op": "update_image", "set": {"name": "c"}}]
     assert failing(check_run(history.operations, found)) == {}
     at_gateway(history, "get", uuid="img", answered={"found": False})
     assert OWN in failing(check_run(history.operations, found))

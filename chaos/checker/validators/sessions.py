@@ -6,7 +6,7 @@ Operations contain their `gateway`, and answers its `revision` as in the respons
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from chaos.checker.history import Operation
@@ -64,18 +64,14 @@ def rising(check: Check, operations: list[Operation], value: Callable[[Operation
             )
 
 
-def check_own_writes(histories: Mapping[str, ImageHistory], parked: Collection[str] = ()) -> Check:
-    """A read through a gateway returns the last acknowledged write through it, unless another write came between.
-
-    The attributes of images with `parked` writes are not checked.
-    """
+def check_own_writes(histories: Mapping[str, ImageHistory]) -> Check:
+    """A read through a gateway returns the last acknowledged write through it, unless another write came between."""
     check = Check("clients read their own writes", "P7")
     for history in histories.values():
         for read in history.acknowledged("get"):
             if read.value("gateway") is not None:
                 _check_found(check, history, read)
-                if history.uuid not in parked:
-                    _check_attributes(check, history, read)
+                _check_attributes(check, history, read)
     return check
 
 

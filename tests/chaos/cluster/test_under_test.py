@@ -31,7 +31,7 @@ def test_all_parked_images_are_known_however_many(tmp_path: Path) -> None:
     cluster = ClusterUnderTest(tmp_path, Shape(zones=("ams",)))
     images = [str(UUID(int=number)) for number in range(1, ROWS_DEFAULT + 2)]
     park(cluster, images)
-    assert cluster.parked() == images
+    assert cluster.parked() == [{"uuid": image, "op": "delete_image", "set": {}} for image in images]
 
 
 def test_writes_stay_known_as_parked_when_a_fault_puts_an_older_store_back(
@@ -45,7 +45,7 @@ def test_writes_stay_known_as_parked_when_a_fault_puts_an_older_store_back(
     shutil.copytree(store, tmp_path / "older")
     park(cluster, [later])
     cluster.replace_store("ams-1", tmp_path / "older")
-    assert cluster.parked() == [earlier, later]
+    assert [write["uuid"] for write in cluster.parked()] == [earlier, later]
 
 
 def test_a_rejoin_is_repeated_while_the_other_peers_are_too_busy(

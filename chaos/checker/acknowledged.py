@@ -20,7 +20,7 @@ from chaos.checker.history import Operation
 from chaos.checker.image_histories import ImageHistory, number_of, uuid_of
 from chaos.checker.image_histories import histories as histories_of
 from chaos.checker.image_histories import rows as rows_of
-from chaos.checker.parked import ParkedWrite, images_with, with_unknown_outcomes
+from chaos.checker.parked import ParkedWrite, as_the_registry_saw, images_with
 from chaos.checker.results import Image, Result
 from chaos.checker.validators.contents import check_data, check_updates
 from chaos.checker.validators.numbers import check_number, check_number_order, check_uniqueness
@@ -40,8 +40,9 @@ def check_acknowledged(
     are the writes in dead-letter queues, which are not lost.
     """
     all_operations = list(operations)
-    result, histories = Result(), histories_of(with_unknown_outcomes(all_operations, parked))
-    rows, parked_creates = rows_of(registry), images_with(parked, "create_image")
+    result, histories = Result(), histories_of(as_the_registry_saw(all_operations, parked))
+    rows = rows_of(registry)
+    parked_creates = {uuid for uuid in images_with(parked, "create_image") if not _was_global(histories.get(uuid))}
     result.parked = len({write["uuid"] for write in parked})
     _check_presence(result, histories, rows, parked_creates, images_with(parked, "delete_image"))
     _check_phantoms(result, histories, rows, set(known))
@@ -55,6 +56,14 @@ def check_acknowledged(
     for zone, listing in (zones or {}).items():
         _check_zone(result, zone, histories, rows, listing, parked_creates)
     return result
+
+
+def _was_global(history: ImageHistory | None) -> bool:
+    """Whether the image was updated through another gateway than its own, which only the registry can have told."""
+    if history is None:
+        return False
+    homes = {create.value("gateway") for create in history.possible("create")}
+    return any(update.value("gateway") not in homes for update in history.acknowledged("update"))
 
 
 def _check_presence(

@@ -18,7 +18,7 @@ from chaos.checker.changes import ImageChange
 from chaos.checker.history import BadHistory, Operation, read
 from chaos.checker.image_histories import histories as histories_of
 from chaos.checker.linearizability import UNKNOWN, VIOLATION, Linearizability
-from chaos.checker.parked import ParkedWrite, with_unknown_outcomes
+from chaos.checker.parked import ParkedWrite, as_readers_saw
 from chaos.checker.results import FAIL, Check, Image, Result, Violation, overall
 from chaos.checker.validators.feeds import check_feeds
 from chaos.checker.validators.offline import check_cut_off
@@ -71,7 +71,7 @@ def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check
         _linearizable("IDs are allocated in order", once, models.IdAllocation(), allocation, promise="P3"),
         *_final(final),
         check_retries(operations),
-        check_own_writes(histories_of(with_unknown_outcomes(once, evidence.parked))),
+        check_own_writes(histories_of(as_readers_saw(once, evidence.parked))),
         check_monotonic(operations),
         check_privacy(histories),
         check_cut_off(operations),

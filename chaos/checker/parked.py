@@ -6,19 +6,34 @@ Such a write is not lost. It excuses the operation that made it, and no other op
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any, TypedDict
 
-from chaos.checker.history import INFO, Operation
+from chaos.checker.history import FAIL, INFO, Operation
 
 
 class ParkedWrite(TypedDict):
-    """`op` is create_image, update_image or delete_image; `set` has the values that an update gives to attributes."""
+    """`op` is create_image, update_image or delete_image. `set` has the values that an update gives to attributes,
+    `data` the SHA-512 of the data that it adds. `reason` is the code with which it was parked."""
 
     uuid: str
     op: str
     set: dict[str, Any]
+    data: list[str]
+    reason: str
+
+
+def parked_write(row: Mapping[str, Any]) -> ParkedWrite:
+    """From a row of `zonegw parked list --json`."""
+    command = row["write"]["command"]
+    return {
+        "uuid": row["write"]["uuid"],
+        "op": command["op"],
+        "set": command.get("set", {}),
+        "data": [location["sha512"] for location in command.get("add_locations", ())],
+        "reason": row["reason"]["code"],
+    }
 
 
 def images_with(parked: Iterable[ParkedWrite], op: str) -> set[str]:
@@ -26,24 +41,33 @@ def images_with(parked: Iterable[ParkedWrite], op: str) -> set[str]:
     return {write["uuid"] for write in parked if write["op"] == op}
 
 
-def with_unknown_outcomes(operations: Iterable[Operation], parked: Iterable[ParkedWrite]) -> list[Operation]:
-    """The operations, with an unknown outcome for each parked update and upload: the registry may have applied a write
-    whose session was lost."""
-    values: dict[str, list[dict[str, Any]]] = defaultdict(list)
+def as_the_registry_saw(operations: Iterable[Operation], parked: Iterable[ParkedWrite]) -> list[Operation]:
+    """The operations without the acknowledgements of parked updates and uploads. One in conflict has failed; any other
+    may have been applied before its session was lost."""
+    return _with_outcomes(operations, parked, in_conflict=FAIL)
+
+
+def as_readers_saw(operations: Iterable[Operation], parked: Iterable[ParkedWrite]) -> list[Operation]:
+    """The same for readers at a gateway, who see even a write in conflict until it is parked."""
+    return _with_outcomes(operations, parked, in_conflict=INFO)
+
+
+def _with_outcomes(operations: Iterable[Operation], parked: Iterable[ParkedWrite], in_conflict: str) -> list[Operation]:
+    writes: dict[str, list[ParkedWrite]] = defaultdict(list)
     for write in parked:
-        values[write["uuid"]].append(write["set"])
-    return [
-        replace(operation, outcome=INFO, completed=float("inf"))
-        if operation.acknowledged and any(_sets(operation, one) for one in values.get(operation.value("uuid"), ()))
-        else operation
-        for operation in operations
-    ]
+        writes[write["uuid"]].append(write)
+    found = []
+    for operation in operations:
+        reasons = {write["reason"] for write in writes.get(operation.value("uuid"), ()) if _made(operation, write)}
+        outcome = in_conflict if reasons == {"conflict"} and operation.kind == "update" else INFO
+        is_excused = reasons and operation.acknowledged
+        found.append(replace(operation, outcome=outcome, completed=float("inf")) if is_excused else operation)
+    return found
 
 
-def _sets(operation: Operation, values: dict[str, Any]) -> bool:
-    if operation.value("gateway") is None:
-        return False
+def _made(operation: Operation, write: ParkedWrite) -> bool:
     if operation.kind == "upload":
-        return "os_hash_value" in values and values["os_hash_value"] == operation.value("sha512")
-    asked = operation.asked.get("set") or {}
-    return operation.kind == "update" and bool(values) and values.items() <= asked.items()
+        return operation.value("sha512") in write["data"]
+    if operation.kind != "update" or operation.value("gateway") is None:
+        return False
+    return bool(write["set"]) and write["set"].items() <= operation.asked.get("set", {}).items()

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from chaos import config
-from chaos.checker.parked import ParkedWrite
+from chaos.checker.parked import ParkedWrite, parked_write
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.disturbances import Disturbances
 from chaos.cluster.processes import ProcessError, run_module, wait_until
@@ -231,5 +231,4 @@ class ClusterUnderTest(Cluster):
         configuration = self.wiring.gateway_dir(gateway) / "zonegw.toml"
         arguments = ("parked", "list", "--limit", sys.maxsize, "--json", "--config", configuration)
         rows = run_module("zonegw.cli.main", *arguments, timeout_s=config.COMMAND_TIMEOUT_S)
-        writes = [(row["write"]["uuid"], row["write"]["command"]) for row in json.loads(rows)]
-        return [{"uuid": uuid, "op": command["op"], "set": command.get("set", {})} for uuid, command in writes]
+        return [parked_write(row) for row in json.loads(rows)]

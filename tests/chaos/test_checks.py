@@ -13,6 +13,7 @@ from chaos.checker.acknowledged import check_acknowledged
 from chaos.checker.changes import ImageChange
 from chaos.checker.checks import Evidence, check_run
 from chaos.checker.history import FAIL, INFO, History
+from chaos.checker.parked import ParkedWrite
 from chaos.checker.results import NOTHING, PASS, Check, overall
 from tests.chaos.history_builder import HistoryBuilder
 
@@ -224,6 +225,10 @@ def test_each_known_bad_run_is_rejected_for_what_is_bad(what: str) -> None:
     assert check.shown or check.unknown
 
 
+def parked(uuid: str, op: str = "update_image", **values: Any) -> ParkedWrite:
+    return {"uuid": uuid, "op": op, "set": values, "data": [], "reason": "session_lost"}
+
+
 @pytest.mark.parametrize("change_of", [FAIL, INFO])
 def test_a_parked_write_is_neither_lost_nor_unexplained(change_of: str) -> None:
     history, found = good()
@@ -231,37 +236,54 @@ def test_a_parked_write_is_neither_lost_nor_unexplained(change_of: str) -> None:
     at_gateway(history, "update", change_of, uuid="taken", at=62.0, set={"name": "x"})
     found.zones["ams"] = [*found.zones["ams"], {"uuid": "taken", "number": 8}]
     assert "no acknowledged write is lost" in failing(check_run(history.operations, found))
-    found.parked = [{"uuid": "taken", "op": "update_image", "set": {"name": "x"}}]
+    found.parked = [parked("taken", name="x")]
     assert "no acknowledged write is lost" in failing(check_run(history.operations, found))
-    found.parked.append({"uuid": "taken", "op": "create_image", "set": {}})
+    found.parked.append(parked("taken", "create_image"))
     assert failing(check_run(history.operations, found)) == {}
+
+
+def lost_besides(writes: list[ParkedWrite], kind: str, name: str | None, **asked: Any) -> bool:
+    """Whether an acknowledged write is missed. The registry has its image with `name`, or lacks it."""
+    history, _ = good()
+    at_gateway(history, "create", uuid="new", at=60.0, answered={"number": 8})
+    history.add(kind, uuid="new", at=62.0, **asked)
+    operations = [operation for operation in history.operations if operation.value("uuid") == "new"]
+    registry = [{"uuid": "new", "number": 8, "name": name, "status": "queued"}] if name else []
+    return not check_acknowledged(operations, registry, parked=writes).ok
 
 
 @pytest.mark.parametrize(
     ("kind", "asked", "write"),
     [
-        ("update", {"set": {"name": "x"}}, {"uuid": "new", "op": "update_image", "set": {"name": "x"}}),
-        ("upload", {"sha512": "ab"}, {"uuid": "new", "op": "update_image", "set": {"os_hash_value": "ab", "size": 1}}),
-        ("delete", {}, {"uuid": "new", "op": "delete_image", "set": {}}),
+        ("update", {"set": {"name": "x"}, "gateway": "ams-1"}, parked("new", name="x")),
+        ("upload", {"sha512": "ab"}, parked("new") | {"data": ["ab"]}),
+        ("delete", {"gateway": "ams-1"}, parked("new", "delete_image")),
     ],
 )
-def test_a_parked_write_excuses_no_other_write_of_its_image(kind: str, asked: dict[str, Any], write: Any) -> None:
-    history, _ = good()
-    at_gateway(history, "create", uuid="new", at=60.0, answered={"number": 8})
-    at_gateway(history, kind, uuid="new", at=62.0, **asked)
-    operations = [operation for operation in history.operations if operation.value("uuid") == "new"]
-    registry = [{"uuid": "new", "number": 8, "name": "first", "status": "queued"}]
-    others: Any = [{"uuid": "new", "op": op, "set": {"name": "y"}} for op in ("create_image", "update_image")]
-    assert not check_acknowledged(operations, registry, parked=others).ok
-    assert check_acknowledged(operations, registry, parked=[write]).ok
+def test_a_parked_write_excuses_no_other_write_of_its_image(kind: str, asked: Any, write: ParkedWrite) -> None:
+    assert lost_besides([parked("new", "create_image"), parked("new", name="y")], kind, "first", **asked)
+    assert not lost_besides([write], kind, "first", **asked)
+
+
+def test_a_parked_create_excuses_no_image_that_another_zone_has_changed() -> None:
+    assert lost_besides([parked("new", "create_image")], "update", None, set={"name": "x"}, gateway="elsewhere")
+
+
+@pytest.mark.parametrize(("reason", "may_be_applied"), [("session_lost", True), ("conflict", False)])
+def test_a_write_that_was_parked_as_a_conflict_is_not_in_the_registry(reason: str, may_be_applied: bool) -> None:
+    history, found = good()
+    at_gateway(history, "update", uuid="img", at=60.0, set={"name": "x"})
+    found.registry = [{**image, "name": "x"} if image["uuid"] == "img" else image for image in found.registry]
+    found.parked = [parked("img", name="x") | {"reason": reason}]
+    assert (failing(check_run(history.operations, found)) == {}) == may_be_applied
 
 
 def test_an_own_write_that_was_parked_may_be_unseen_but_its_image_may_not() -> None:
     history, found = good()
     at_gateway(history, "get", uuid="img", answered={"found": True, "attributes": {"name": "older"}})
-    found.parked = [{"uuid": "img", "op": "update_image", "set": {"name": "another"}}]
+    found.parked = [parked("img", name="another")]
     assert OWN in failing(check_run(history.operations, found))
-    found.parked = [{"uuid": "img", "op": "update_image", "set": {"name": "c"}}]
+    found.parked = [parked("img", name="c")]
     assert failing(check_run(history.operations, found)) == {}
     at_gateway(history, "get", uuid="img", answered={"found": False})
     assert OWN in failing(check_run(history.operations, found))

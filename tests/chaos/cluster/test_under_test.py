@@ -1,18 +1,20 @@
 """What the cluster of the suite tells the checker."""
 
 import shutil
+from hashlib import sha512
 from pathlib import Path
 from typing import Any
 from uuid import UUID
 
 import pytest
 
+from chaos.checker.parked import parked_write
 from chaos.cluster.processes import ProcessError
 from chaos.cluster.under_test import ClusterUnderTest, Shape
-from tests.harness.gateway import settings
+from tests.harness.gateway import FORMATS, running, settings
 from zonegw.cli.queue import ROWS_DEFAULT
 from zonegw.database.store import Store
-from zonegw.database.write_queue import WriteQueue
+from zonegw.database.write_queue import PARKED_BEHIND, WriteQueue
 
 
 def park(cluster: ClusterUnderTest, images: list[str]) -> None:
@@ -31,7 +33,15 @@ def test_all_parked_images_are_known_however_many(tmp_path: Path) -> None:
     cluster = ClusterUnderTest(tmp_path, Shape(zones=("ams",)))
     images = [str(UUID(int=number)) for number in range(1, ROWS_DEFAULT + 2)]
     park(cluster, images)
-    assert cluster.parked() == [{"uuid": image, "op": "delete_image", "set": {}} for image in images]
+    assert [write["uuid"] for write in cluster.parked()] == images
+
+
+async def test_the_checker_finds_the_digest_of_an_upload_in_its_write(tmp_path: Path) -> None:
+    async with running(tmp_path) as zone:
+        await zone.create_active(b"bytes", **FORMATS)
+        writes = zone.gateway.queue.pending(zone.gateway.store.read())
+        parked = [parked_write({"write": write.row(), "reason": PARKED_BEHIND}) for write in writes]
+    assert [digest for write in parked for digest in write["data"]] == [sha512(b"bytes").hexdigest()]
 
 
 def test_writes_stay_known_as_parked_when_a_fault_puts_an_older_store_back(

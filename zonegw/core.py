@@ -12,9 +12,6 @@ from uuid import UUID, uuid4
 
 from raftreg.age_clock import age_now
 from zonegw.background import Background
-from zonegw.cache.bandwidth import Bandwidth
-from zonegw.cache.cached_images import CachedImages
-from zonegw.cache.data_cache import DataCache
 from zonegw.cache.management import CacheManagement
 from zonegw.cache.prefetch import Prefetch
 from zonegw.config.gateway import Config
@@ -29,7 +26,7 @@ from zonegw.data.reclaim import Reclaim
 from zonegw.data.store_names import StoreNames
 from zonegw.data.trash import Trash
 from zonegw.data.undelete import Undelete
-from zonegw.database import store_identity, usage
+from zonegw.database import usage
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.garbage import Garbage
 from zonegw.database.id_pool import IdPool
@@ -37,18 +34,15 @@ from zonegw.database.quarantine import Quarantine
 from zonegw.database.running_clock import RunningClock
 from zonegw.database.store import DamagedRow, Store, Txn
 from zonegw.database.write_queue import WriteQueue
-from zonegw.identity.authenticator import Authenticator, KeystoneTokens
 from zonegw.identity.unified_limits import UnifiedLimits
 from zonegw.images.activity import Activity
 from zonegw.images.images import Images
 from zonegw.images.metadefs import Metadefs
 from zonegw.images.quotas import Quotas
 from zonegw.imports.imports import Imports
-from zonegw.interzone.client import InterzoneClient
 from zonegw.interzone.remote_uploads import RemoteUploads
-from zonegw.metrics import GatewayMetrics
+from zonegw.machine import Machine, wall_clock_us
 from zonegw.status import Status
-from zonegw.stores.own import Origins, OwnStores
 from zonegw.sync.damaged_rows import DamagedRows
 from zonegw.sync.drainer import Drainer
 from zonegw.sync.feed_consumer import FeedConsumer
@@ -63,26 +57,26 @@ from zonegw.sync.zones import Zones
 logger = logging.getLogger(__name__)
 
 
-def wall_clock_us() -> int:
-    return time.time_ns() // 1000
-
-
 class Core:
-    """One gateway without listeners. The keyword arguments are for simulations: time, randomness, and `sync=False`,
-    which leaves it to the operating system when commits reach the disk."""
+    """One gateway without listeners, on the zone's database `store`; by default that is the machine's own. The keyword
+    arguments are for simulations: time and randomness."""
 
     def __init__(
-        self, config: Config, uplink: Uplink, *, now_us: Callable[[], int] = wall_clock_us,
-        clock: Callable[[], float] = time.monotonic, new_uuid: Callable[[], UUID] = uuid4, sync: bool = True,
+        self, config: Config, uplink: Uplink, machine: Machine, store: Store | None = None, *,
+        now_us: Callable[[], int] = wall_clock_us, clock: Callable[[], float] = time.monotonic,
+        new_uuid: Callable[[], UUID] = uuid4,
     ) -> None:  # fmt: skip
         self.config = config
         self.uplink = uplink
+        self.machine = machine
         limits, zone = config.limits, config.zone
-        self.metrics = GatewayMetrics()
+        self.metrics = machine.metrics
         self.background = Background(limits)
 
-        # Database. The store comes first: it locks the data directory against a second process.
-        self.store = Store(config.data_dir / "store", limits, on_commit=self.metrics.commits.observe, sync=sync)
+        # Database.
+        self.store = store or machine.store
+        self.store.on_commit(self.metrics.commits.observe)
+        self.store.on_lack(machine.cache.give_way)
         self.catalogue = Catalogue(shows=uplink.shows, now_us=now_us)
         self.quarantine = Quarantine(self.store, limits, now_us)
         self.queue = WriteQueue(limits, now_us=now_us)
@@ -90,32 +84,20 @@ class Core:
         self.garbage = Garbage(zone, now_us, lambda: self.feed.has_caught_up)
 
         # Clients.
-        keystone = config.auth.keystone
-        self.keystone_tokens = (
-            KeystoneTokens(keystone, self.store, limits, now_us=now_us, clock=clock) if keystone else None
-        )
-        self.authenticator = Authenticator(config.auth, self.keystone_tokens)
+        keystone, self.keystone_tokens = config.auth.keystone, machine.keystone_tokens
         self.unified_limits = UnifiedLimits(
             config.quotas, self.keystone_tokens.keystone if self.keystone_tokens else None,
             keystone.service_type if keystone else "", self.store,
         )  # fmt: skip
 
         # Image data: this zone's data stores, those of other zones, and the cache of their data.
-        self.own_stores = OwnStores(config)
+        self.own_stores, self.interzone = machine.own_stores, machine.interzone
+        self.cache, self.cached = machine.cache, machine.cached
         self.zones = Zones(self.store, uplink, limits)
-        self.interzone = InterzoneClient(self.zones.endpoints, config.tls, limits)
         self.stores = StoreNames(self.own_stores, self.zones.with_endpoints, self.interzone, limits)
         self.placement = Placement(
             self.store, self.own_stores, self.interzone, self.stores.target, self.garbage, self.quarantine, limits
         )  # fmt: skip
-        self.cached = CachedImages(self.store, self.catalogue, self.quarantine, now_us)
-        self.cache = DataCache(
-            config.data_dir / "cache", Origins(self.own_stores.shared, self.interzone), self.cached,
-            Bandwidth(config.cache.bandwidth_max_bytes_per_s), limits,
-        )  # fmt: skip
-        self.store.on_lack(self.cache.give_way)
-        for files in self.own_stores.files():
-            files.on_lack(self.cache.give_way_to_upload)
         self.prefetch = Prefetch(self.store, self.catalogue, self.cache, self.cached, config)
 
         # What happens to image data when their metadata change.
@@ -168,7 +150,7 @@ class Core:
             config.inspection,
         )  # fmt: skip
         self.imports = Imports(
-            self.images, self.activity, self.image_data, self.own_stores.local, self.placement, self.stores,
+            self.images, self.activity, self.image_data, self.own_stores, self.placement, self.stores,
             self.garbage, config.imports, limits,
         )  # fmt: skip
         self.remote_uploads = RemoteUploads(
@@ -178,11 +160,11 @@ class Core:
         self.undelete = Undelete(self.images, self.trash, self.deletions, self.own_stores, self.garbage)
         self.orphans = Orphans(self.store, self.catalogue, self.own_stores.files(), self.garbage, limits)
         self.lost_data = LostData(
-            self.images, self.own_stores, self.interzone, self.zones, limits, lambda: self.feed.current
+            self.images, self.own_stores, machine.mounts, self.interzone, self.zones, limits, lambda: self.feed.current
         )
         self.status = Status(
             config, self.store, self.queue, self.ids, self.catalogue, self.feed, uplink, self.sessions,
-            self.drainer, self.own_stores.local, self.cache, self.authenticator, self.quarantine, self.background,
+            self.drainer, self.own_stores.local, self.cache, machine.authenticator, self.quarantine, self.background,
             self.lost_data, self.unified_limits,
         )  # fmt: skip
 
@@ -202,10 +184,9 @@ class Core:
 
     def _recover(self, txn: Txn) -> None:
         """Bring what earlier processes left behind into order, before the first request."""
-        if not store_identity.unchanged(txn, self.store.directory):
+        if self.store.was_copied(txn):
             # The original of a copied or restored data directory may still issue numbers of the same blocks.
             lost = self.ids.seal(txn, "store identity changed")
-            store_identity.record(txn, self.store.directory)
             logger.error("the ID blocks were granted to another disk than this one: %d IDs sealed", lost)
         self.queue.index_parked(txn)
         self.placement.recover(txn)
@@ -232,13 +213,3 @@ class Core:
             "lost data": self.lost_data.run,
             "lost data in remote stores": self.lost_data.run_remote,
         }
-
-    async def close(self) -> None:
-        """Close links and stores, the database last. All background tasks must have ended."""
-        await self.cache.close()
-        await self.interzone.close()
-        await self.own_stores.close()
-        if self.keystone_tokens is not None:
-            await self.keystone_tokens.close()
-        await self.uplink.close()
-        self.store.close()

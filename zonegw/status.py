@@ -81,6 +81,10 @@ class Status:
                 f"this gateway has not reached revision {cursor} yet, it is at {self.cursor()}", retry_after_s=1
             ) from None
 
+    async def check_health(self) -> None:
+        """Healthy means that the metadata store commits; the registry is not needed for that."""
+        await self.store.durable()
+
     # Documents.
 
     def document(self) -> dict[str, Any]:

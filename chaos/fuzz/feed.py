@@ -22,6 +22,7 @@ from zonegw.config.gateway import Auth, Config
 from zonegw.config.limits import Limits
 from zonegw.core import Core
 from zonegw.database.catalogue import key_of
+from zonegw.machine import Machine, open_store
 from zonegw.sync.uplink import Uplink
 
 _ENDPOINT = "http://registry:1"
@@ -53,7 +54,8 @@ async def _check(directory: Path, chance: Random, count: int, findings: Findings
         for task in (consumer, sent):
             task.cancel()
         await asyncio.gather(consumer, sent, return_exceptions=True)
-        await gateway.core.close()
+        await gateway.core.uplink.close()
+        await gateway.core.machine.close()
 
 
 class _Registry(Client):
@@ -82,7 +84,8 @@ class _Gateway:
             zone="fra", gateway="fra-1", data_dir=directory / "gateway", listen=("127.0.0.1", 0),
             endpoints=(_ENDPOINT,), auth=Auth(("none",)), limits=_LIMITS,
         )  # fmt: skip
-        self.core = Core(config, Uplink(config, _Registry(self._changes)), sync=False)
+        machine = Machine(config, open_store(config, sync=False))
+        self.core = Core(config, Uplink(config, _Registry(self._changes)), machine)
         with self.core.store.transaction() as txn:
             self.core.catalogue.advance(txn, (1, 0))
 

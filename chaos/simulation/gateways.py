@@ -27,6 +27,7 @@ from zonegw.core import Core
 from zonegw.errors import GatewayError
 from zonegw.identity.static_tokens import with_implied
 from zonegw.images.images import Changes, Request
+from zonegw.machine import Machine, open_store
 from zonegw.sync.uplink import Uplink
 
 if TYPE_CHECKING:
@@ -114,9 +115,10 @@ class GatewayProcess(Caller):
     def start(self) -> None:
         self.begin()
         with self.world.inside(self), self.loop.running():
+            machine = Machine(self.config, open_store(self.config, sync=False), now_us=self.now_us, clock=self.clock)
             self.core = Core(
-                self.config, Uplink(self.config, _RegistryClient(self)), now_us=self.now_us, clock=self.clock,
-                new_uuid=_new_uuid, sync=False,
+                self.config, Uplink(self.config, _RegistryClient(self)), machine, now_us=self.now_us,
+                clock=self.clock, new_uuid=_new_uuid,
             )  # fmt: skip
             background = self.core.tasks()
             for run in (background["uplink"], background["drainer"], self._work):
@@ -125,7 +127,7 @@ class GatewayProcess(Caller):
     def crash(self) -> None:
         """Simulate SIGKILL: everything that is not committed is lost."""
         self.end()
-        self.core.store.close(commit=False)
+        self.core.machine.store.close(commit=False)
 
     def copy_disk(self) -> None:
         """Copy the committed state of the disk."""

@@ -66,9 +66,9 @@ def overlay_dropped_at_ack() -> None:
 
 def queue_not_synced() -> None:
     """A gateway acknowledges a write before it commits it, so a crash loses acknowledged writes."""
-    from zonegw.database.store import Store
+    from zonegw.database.local_store import LocalStore
 
-    genuine = Store._schedule
+    genuine = LocalStore._schedule
     waiting: set[int] = set()
 
     def schedule(self: Any) -> None:
@@ -90,7 +90,7 @@ def queue_not_synced() -> None:
         done.set_result(None)
         return done
 
-    Store._schedule, Store.durable = schedule, durable  # type: ignore[method-assign]
+    LocalStore._schedule, LocalStore.durable = schedule, durable  # type: ignore[method-assign]
 
 
 def blocks_not_fenced() -> None:

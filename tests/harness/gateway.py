@@ -19,7 +19,8 @@ from tests.harness.registry import free_ports
 from zonegw.config import gateway as config
 from zonegw.database import store_identity
 from zonegw.database.id_pool import IdPool
-from zonegw.database.store import Store, Txn
+from zonegw.database.local_store import LocalStore
+from zonegw.database.store import Txn
 from zonegw.database.write_queue import WriteQueue
 from zonegw.identity.static_tokens import create_token
 from zonegw.main import Gateway
@@ -167,7 +168,7 @@ class Zone:
 
     async def close(self) -> None:
         """Stop listening, as if the gateway were gone for clients and other zones."""
-        for runner in self.gateway._runners:
+        for runner in self.gateway.listeners.runners:
             await runner.cleanup()
 
     async def cut_off(self) -> None:
@@ -262,7 +263,7 @@ def seed_block(directory: Path, first: int, last: int, **options: Any) -> None:
 
 def seed(chosen: config.Config, more: Callable[[Txn], object] = lambda txn: None) -> None:
     """Make the store of a gateway that had reached the registry, which had no images, before the link was lost."""
-    store = Store(chosen.data_dir / "store", chosen.limits)
+    store = LocalStore(chosen.data_dir / "store", chosen.limits)
     with store.transaction() as txn:
         store_identity.unchanged(txn, store.directory)
         if txn.row("meta", b"feed.position") is None:

@@ -12,13 +12,13 @@ from raftreg.client.client import Client
 from tests.harness.gateway import Zone, running
 from tests.harness.registry import Registry, registry
 from zonegw.config.limits import Limits
-from zonegw.database.store import Store
+from zonegw.database.local_store import LocalStore
 
 
 @pytest.fixture
-def store(tmp_path: Path) -> Iterator[Store]:
+def store(tmp_path: Path) -> Iterator[LocalStore]:
     """An empty gateway database."""
-    store = Store(tmp_path / "store", Limits())
+    store = LocalStore(tmp_path / "store", Limits())
     yield store
     store.close()
 

@@ -13,7 +13,8 @@ from tests.harness.gateway import FORMATS, Zone, running, settings, until
 from zonegw.background import Background
 from zonegw.cli.main import main
 from zonegw.config.limits import Limits
-from zonegw.database.store import Store, pack, u64
+from zonegw.database.local_store import LocalStore
+from zonegw.database.store import pack, u64
 
 # What a defect or a damaged disk may leave in a table; the first is no msgpack.
 BAD = [
@@ -22,7 +23,7 @@ BAD = [
 ]
 
 
-def spoil(store: Store) -> int:
+def spoil(store: LocalStore) -> int:
     """Add bad rows to every table that a background task works on; returns how many."""
     with store.transaction() as txn:
         for number, bad in enumerate(BAD, 1_000_000):
@@ -50,12 +51,12 @@ async def garbage_goes(zone: Zone) -> None:
 
 async def test_bad_rows_stop_neither_the_start_nor_any_task(tmp_path: Path) -> None:
     chosen = settings(tmp_path)
-    store = Store(chosen.data_dir / "store", chosen.limits)
+    store = LocalStore(chosen.data_dir / "store", chosen.limits)
     spoil(store)
     store.close()
     async with running(tmp_path) as zone:
         await garbage_goes(zone)
-        spoil(zone.gateway.store)
+        spoil(zone.gateway.machine.store)
         zone.gateway.deletions.ask()
         zone.gateway.drainer.caught_up = False
         zone.gateway.drainer.wake()

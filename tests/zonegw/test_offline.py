@@ -70,7 +70,7 @@ async def test_concurrent_creates_share_commits_and_get_different_numbers(tmp_pa
             nonlocal commits
             commits += 1
 
-        zone.gateway.store.on_commit = count
+        zone.gateway.store.on_commit(count)
         images = await asyncio.gather(*(zone.create(name="same") for _ in range(60)))
         assert {image["os_glance_v1_id"] for image in images} == set(range(1, 61))
         assert commits < 60

@@ -97,7 +97,7 @@ async def test_only_gateways_read_data_between_zones(cluster: Registry, tmp_path
         await ams.drained()
         image = await ams.create_active(b"x")
         key = ams.known(image)["locations"][0]["key"]
-        host, port = ams.gateway.interzone_address or ("", 0)
+        host, port = ams.gateway.listeners.interzone_address or ("", 0)
         url = f"https://{host}:{port}/zonegw/v1/data/{key}"
         for who, status in (("fra-1", 200), ("operator", 403), ("a", 403)):
             files = cluster.tls(who)
@@ -203,7 +203,7 @@ async def test_clients_are_shown_and_told_only_what_is_on_the_disk(client: Clien
     """A change of the feed is seen, and counted in position and staleness, from its commit on."""
     image = await fra.create(name="before")
     await fra.drained()
-    store, feed, status = fra.gateway.store, fra.gateway.feed, fra.gateway.status
+    store, feed, status = fra.gateway.machine.store, fra.gateway.feed, fra.gateway.status
     await feed.confirmed()
     held = _Held(store.commit)
     with pytest.MonkeyPatch.context() as patch:

@@ -36,7 +36,6 @@ from zonegw.config.gateway import Config
 from zonegw.config.limits import Limits
 from zonegw.data.image_data import ImageData
 from zonegw.data.store_names import StoreNames
-from zonegw.database.store import Store
 from zonegw.errors import (
     BadRequest,
     BodyTooLarge,
@@ -82,17 +81,37 @@ class Status(Protocol):
 
     async def reached(self, cursor: str) -> None: ...
 
+    async def check_health(self) -> None: ...
+
     def document(self) -> dict[str, Any]: ...
 
     def gauges(self) -> dict[str, Any]: ...
 
 
+def images_routes(
+    config: Config, metrics: GatewayMetrics, downloads: Downloads, *, images: Images, data: ImageData,
+    metadefs: Metadefs, imports: Imports, stores: StoreNames, cache: CacheV2,
+) -> list[web.RouteDef]:  # fmt: skip
+    """The routes that work on the zone's database."""
+    limits, links = config.limits, Links(config.public_url, config.trusted_proxies)
+    importing = ImportV2(images, data, imports, stores, limits)
+    members = Members(images, shared_only=False)
+    return [
+        *ImagesV2(images, data, limits, links, downloads, importing.headers, config.show_locations).routes(),
+        *importing.routes(),
+        *cache.routes(),
+        *TasksV2(images, imports).routes(),
+        *SharingV2(images, Members(images, shared_only=True)).routes(),
+        *(ImagesV1(images, data, members, limits, stores, downloads, metrics).routes() if config.v1 else ()),
+        *MetadefsV2(metadefs, limits).routes(),
+    ]
+
+
 def build_images_app(
-    config: Config, status: Status, metrics: GatewayMetrics, *, images: Images, data: ImageData, metadefs: Metadefs,
-    imports: Imports, stores: StoreNames, authenticator: Authenticator, connections: Connections, answers: Answers,
-    cache: CacheV2,
+    config: Config, status: Status, metrics: GatewayMetrics, routes: list[web.RouteDef], *,
+    authenticator: Authenticator, connections: Connections, answers: Answers,
 ) -> web.Application:  # fmt: skip
-    """The application of one gateway."""
+    """The application of one gateway, with the `images_routes`."""
     limits = config.limits
     cors = Cors(config.cors)
     answer, stamp = _answering(status, metrics, limits, connections, answers)
@@ -108,27 +127,16 @@ def build_images_app(
     )
     app[DECODING] = Decoding()
     app.on_response_prepare.extend([stamp, cors.stamp])
-    downloads = Downloads(limits)
-    importing = ImportV2(images, data, imports, stores, limits)
-    app.add_routes(ImagesV2(images, data, limits, links, downloads, importing.headers, config.show_locations).routes())
-    app.add_routes(importing.routes())
-    app.add_routes(cache.routes())
-    app.add_routes(TasksV2(images, imports).routes())
-    app.add_routes(SharingV2(images, Members(images, shared_only=True)).routes())
-    if config.v1:
-        members = Members(images, shared_only=False)
-        app.add_routes(ImagesV1(images, data, members, limits, stores, downloads, metrics).routes())
-    app.add_routes(MetadefsV2(metadefs, limits).routes())
+    app.add_routes(routes)
     app.add_routes(Discovery(links, v1.VERSIONS if config.v1 else ()).routes())
-    app.add_routes(_Monitoring(status, metrics, images.store).routes())
+    app.add_routes(_Monitoring(status, metrics).routes())
     return app
 
 
 class _Monitoring:
-    def __init__(self, status: Status, metrics: GatewayMetrics, store: Store) -> None:
+    def __init__(self, status: Status, metrics: GatewayMetrics) -> None:
         self._status = status
         self._metrics = metrics
-        self._store = store
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -138,8 +146,7 @@ class _Monitoring:
         ]
 
     async def healthcheck(self, request: web.Request) -> web.Response:
-        """Healthy means that the metadata store commits; the registry is not needed for that."""
-        await self._store.durable()
+        await self._status.check_health()
         return web.Response(text="OK")
 
     async def metrics(self, request: web.Request) -> web.Response:

@@ -65,7 +65,7 @@ class CacheV2:
         if image["status"] != "active":
             raise BadRequest("Only images with status active can be targeted for queueing")
         self.management.fetch(image["uuid"])
-        await self.images.store.durable()
+        await self.cached.durable()
         return web.Response(status=202)
 
     async def delete(self, request: web.Request) -> web.Response:
@@ -74,7 +74,7 @@ class CacheV2:
         self.cached.ask_no_longer(uuid)
         with suppress(NotFound):
             self.management.evict(uuid)
-        await self.images.store.durable()
+        await self.cached.durable()
         return web.Response(status=204)
 
     async def clear(self, request: web.Request) -> web.Response:
@@ -88,7 +88,7 @@ class CacheV2:
                 self.cached.ask_no_longer(uuid)
         if target != "queue":
             self.management.evict_all()
-        await self.images.store.durable()
+        await self.cached.durable()
         return web.Response(status=204)
 
     async def clean(self, request: web.Request) -> web.Response:

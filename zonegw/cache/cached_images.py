@@ -7,9 +7,9 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from uuid import UUID
 
-from zonegw.database.catalogue import Catalogue
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store
+from zonegw.records import Image
 
 OPERATOR, POLICY = "operator", "policy"
 
@@ -31,11 +31,13 @@ class CachedImage:
 
 
 class CachedImages:
-    """`cache` by UUID."""
+    """`cache` by UUID, in this machine's own store. `find` returns the catalogue's image with a UUID."""
 
-    def __init__(self, store: Store, catalogue: Catalogue, quarantine: Quarantine, now_us: Callable[[], int]) -> None:
+    def __init__(
+        self, store: Store, find: Callable[[str], Image | None], quarantine: Quarantine, now_us: Callable[[], int]
+    ) -> None:
         self._store = store
-        self._catalogue = catalogue
+        self._find = find
         self._now_us = now_us
         self._by_uuid = {image.uuid: image for _, image in quarantine.readable("cache", CachedImage)}
         self._by_key = {image.key: image for image in self._by_uuid.values() if image.key is not None}
@@ -44,6 +46,10 @@ class CachedImages:
         """At start: `keys` are the files that exist."""
         for key in [key for key in self._by_key if key not in keys]:
             self.evicted(key)
+
+    async def durable(self) -> None:
+        """Wait until all changes are on the disk."""
+        await self._store.durable()
 
     def get(self, uuid: str) -> CachedImage | None:
         return self._by_uuid.get(uuid)
@@ -54,7 +60,7 @@ class CachedImages:
 
     def has_data(self, uuid: str, key: str) -> bool:
         """Whether the image exists and the data with this key are its own."""
-        image = self._catalogue.get(self._store.read(), uuid)
+        image = self._find(uuid)
         return image is not None and any(location["key"] == key for location in image["locations"])
 
     def all(self) -> list[CachedImage]:

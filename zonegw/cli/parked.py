@@ -12,7 +12,8 @@ from raftreg import mapped_file
 from raftreg.printing import PlainTable
 from zonegw.cli.connection import Commands, add_noun, add_verb, ask, configured, moment, show
 from zonegw.cli.queue import add_page
-from zonegw.database.store import refuse_empty, u64, unpack
+from zonegw.database.local_store import refuse_empty
+from zonegw.database.store import u64, unpack
 from zonegw.errors import ConfigError
 from zonegw.records import ParkedRow
 

@@ -147,7 +147,7 @@ class GarbageRemoval:
             return
         try:
             if is_key(key):
-                await self._own.get(name).delete(key)
+                await self._own.delete(name, key)
             else:  # such a row must not stop the gateway
                 logger.error("%r is listed as garbage but is not a data key: no store holds data under it", key)
         except (OSError, GatewayError) as error:

@@ -4,8 +4,7 @@ The registry is told by the status of the location: `pending` while the data are
 lost ones (`raftreg image lost`) unless another zone has a copy. The data are then fetched back, under their key, from a
 copy or from another zone's cache.
 
-A file system that is not mounted looks like an empty one. So each directory of data has a file that names it, and while
-that differs from what this gateway knows, nothing counts as lost and nothing is written there.
+Nothing counts as lost in a file system that is not mounted (`mounts`).
 
 Stores without files are asked about one image after the other, slowly. If one has no data at all, it may be the wrong
 container, and nothing counts as lost there.
@@ -13,30 +12,26 @@ container, and nothing counts as lost there.
 
 import asyncio
 import logging
-import os
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection
 from contextlib import aclosing
-from functools import partial
 from itertools import islice
 from typing import Literal, Protocol
-from uuid import uuid4
 
 from raftreg.backoff import Backoff
 from zonegw.access.identity import Identity
 from zonegw.config.limits import Limits
+from zonegw.data.mounts import Mounts
 from zonegw.database import listing, owners
 from zonegw.database.quarantine import skipped
 from zonegw.errors import DataUnavailable, GatewayError
 from zonegw.images.images import Changes, Images, Request
 from zonegw.records import Location
-from zonegw.stores.disk import DiskHangs
-from zonegw.stores.filesystem import FilesystemStore, fsync_directory
+from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import DataStore, Digests, is_key
 from zonegw.stores.own import OwnStores
 
 logger = logging.getLogger(__name__)
 
-IDENTITY_FILE = "store.id"
 FILES, REMOTE = "files", "remote"  # kinds of stores
 Copy = tuple[str, Location]
 """An image's UUID and a location of its data in this zone."""
@@ -60,11 +55,12 @@ class LostData:
     """Two background tasks, `run` and `run_remote`. `is_current()` tells whether the catalogue follows the registry."""
 
     def __init__(
-        self, images: Images, own: OwnStores, others: OtherZones, zones: Zones, limits: Limits,
+        self, images: Images, own: OwnStores, mounts: Mounts, others: OtherZones, zones: Zones, limits: Limits,
         is_current: Callable[[], bool],
     ) -> None:  # fmt: skip
         self._images = images
         self._own = own
+        self._mounts = mounts
         self._others = others
         self._zones = zones
         self._limits = limits
@@ -72,12 +68,8 @@ class LostData:
         self._was_current = False
         self._lost = {FILES: 0, REMOTE: 0}
         self._untold = {FILES: False, REMOTE: False}  # what the registry does not know yet
-        self._unmounted: str | None = None
         self._empty: str | None = None
         self._silent: set[str] = set()  # stores whose file system hung or failed during the last check
-        for store in own.files():
-            store.is_absent = not self._is_known(store, _identity(store))
-        self._note_unmounted()
 
     @property
     def count(self) -> int:
@@ -88,52 +80,10 @@ class LostData:
     def problem(self) -> str | None:
         """Names a store whose file system hangs or may not be mounted, or that may be the wrong container."""
         hangs = next(filter(None, (store.disk.problem for store in self._own.files())), None)
-        return hangs or self._unmounted or self._empty
-
-    # Directories of data.
-
-    async def _identify(self) -> None:
-        """Find out which directories are those that this gateway has used before."""
-        for store in self._own.files():
-            try:
-                await store.mounted(self._is_known(store, await store.disk.call(partial(_identity, store))))
-            except (DiskHangs, OSError) as error:
-                logger.error("data store %s can't be compared with the catalogue now: %s", store.name, error)
-                self._silent.add(store.name)
-        self._note_unmounted()
+        return hangs or self._mounts.unmounted or self._empty
 
     def _usable(self) -> dict[str, FilesystemStore]:
         return {store.name: store for store in self._own.files() if not (store.is_absent or store.name in self._silent)}
-
-    def _note_unmounted(self) -> None:
-        before, self._unmounted = self._unmounted, None
-        for store in self._own.files():
-            if store.is_absent:
-                self._unmounted = (
-                    f"{store.directory} is not the directory that data store {store.name} has used before: mount its "
-                    f"file system; if its disk is new, write {self._recorded(store)} to {IDENTITY_FILE} there"
-                )
-        if self._unmounted not in (None, before):
-            logger.error("%s", self._unmounted)
-
-    def _recorded(self, store: FilesystemStore) -> str | None:
-        found: str | None = self._images.store.read().row("meta", f"data_store.{store.name}".encode())
-        return found
-
-    def _is_known(self, store: FilesystemStore, found: str | None) -> bool:
-        file, recorded = store.directory / IDENTITY_FILE, self._recorded(store)
-        if recorded is not None:
-            return found == recorded
-        if found is None:
-            found = str(uuid4())
-            with file.open("w") as out:  # durable before the row
-                out.write(f"{found}\n")
-                out.flush()
-                os.fsync(out.fileno())
-            fsync_directory(file.parent)
-        with self._images.store.transaction() as txn:
-            txn.put_row("meta", f"data_store.{store.name}".encode(), found)
-        return True
 
     # Background.
 
@@ -161,9 +111,9 @@ class LostData:
             await asyncio.sleep(min(left_s, self._limits.lost_data_retry_s))
             if self._is_current() and not self._was_current:
                 return
-            if self._unmounted is not None:
-                await self._identify()
-                if self._unmounted is None:
+            if self._mounts.unmounted is not None:
+                self._silent |= await self._mounts.identify()
+                if self._mounts.unmounted is None:
                     return
 
     async def run_remote(self) -> None:
@@ -178,8 +128,7 @@ class LostData:
 
     async def check(self) -> None:
         """Compare catalogue and files."""
-        self._silent.clear()
-        await self._identify()
+        self._silent = await self._mounts.identify()
         if len(self._zones.endpoints(self._own.zone)) > 1:
             return  # what is missing here may be in files of the zone's other gateway
         await self._settle(FILES, *await self._compare())
@@ -213,8 +162,8 @@ class LostData:
             for store in files.values():
                 here = [(uuid, at) for _, uuid, locations in copies for at in locations if at["store"] == store.name]
                 try:
-                    sizes = await store.sizes([location["key"] for _, location in here])
-                except DiskHangs:
+                    sizes = await self._own.sizes(store, [location["key"] for _, location in here])
+                except DataUnavailable:
                     self._silent.add(store.name)
                     continue
                 for (uuid, location), size in zip(here, sizes, strict=True):
@@ -223,7 +172,7 @@ class LostData:
                     elif location["status"] == "pending":
                         found.append((uuid, location))
         if lost:  # an operator may have unmounted a file system meanwhile, because it hung
-            await self._identify()
+            self._silent |= await self._mounts.identify()
         usable = self._usable()
         return [copy for copy in lost if copy[1]["store"] in usable], found
 
@@ -326,7 +275,7 @@ class LostData:
         if image is None or sha512 is None or size is None:
             return False
         try:
-            if await store.size(location["key"]) == size:  # they have come back since
+            if await self._own.find_in(store.name, location["key"], size) is not None:  # they have come back since
                 return True
         except DataUnavailable as error:
             logger.warning("lost data of image %s can't be put back now: %s", uuid, error)
@@ -361,11 +310,5 @@ class LostData:
         image = self._images.catalogue.get(self._images.store.read(), uuid)
         if image is not None and any(at["key"] == location["key"] for at in image["locations"]):
             return True
-        await store.delete(location["key"])
+        await self._own.delete(store.name, location["key"])
         return False
-
-
-def _identity(store: FilesystemStore) -> str | None:
-    """What the store's directory calls itself."""
-    file = store.directory / IDENTITY_FILE
-    return (file.read_text().strip() or None) if file.exists() else None

@@ -66,5 +66,5 @@ def unchanged(txn: Txn, directory: Path) -> bool:
 
 
 def record(txn: Txn, directory: Path) -> None:
-    """Record the present identity, once the registry has granted a block of numbers to it."""
+    """Record the present identity, once the numbers that were granted to another one are given up."""
     txn.put_row("meta", b"identity", current(directory))

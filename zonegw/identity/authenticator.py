@@ -12,11 +12,10 @@ from zonegw.access.identity import Identity
 from zonegw.config.gateway import Auth
 from zonegw.config.keystone import KeystoneAuth
 from zonegw.config.limits import Limits
-from zonegw.database.store import Store
 from zonegw.errors import Forbidden, Unauthenticated, Unavailable
 from zonegw.identity.access_rules import matches
 from zonegw.identity.keystone import Keystone, KeystoneAway
-from zonegw.identity.seen_tokens import SeenTokens
+from zonegw.identity.seen_tokens import Seen
 from zonegw.identity.static_tokens import TokenFile, with_implied
 from zonegw.records import AccessRule, SeenToken
 
@@ -99,12 +98,12 @@ class KeystoneTokens:
     """
 
     def __init__(
-        self, config: KeystoneAuth, store: Store, limits: Limits, *, now_us: Callable[[], int],
+        self, config: KeystoneAuth, seen: Seen, limits: Limits, *, now_us: Callable[[], int],
         clock: Callable[[], float] = time.monotonic,
     ) -> None:  # fmt: skip
         self._config, self._now_us, self._clock = config, now_us, clock
         self.keystone = Keystone(config, limits.keystone_requests_max, now_us=now_us, clock=clock)
-        self._seen = SeenTokens(store, limits.tokens_max)
+        self._seen = seen
         self._known: OrderedDict[str, _Known] = OrderedDict()
         self._known_max = limits.tokens_cached_max
         self._service_roles = {role.lower() for role in config.service_token_roles}

@@ -4,12 +4,24 @@ tokens      SHA-256 of the token          -> SeenToken
 tokens_due  end in microseconds, SHA-256  -> nothing
 """
 
+from typing import Protocol
+
 from zonegw.database.store import Store, Txn, u64
 from zonegw.errors import StorageFull
 from zonegw.records import SeenToken
 
 # Dropped with each new one, so that the table shrinks faster than it grows.
 _DROPPED_MAX = 2
+
+
+class Seen(Protocol):
+    """Where a zone keeps them; see `SeenTokens`."""
+
+    def get(self, key: bytes) -> SeenToken | None: ...
+
+    def put(self, key: bytes, seen: SeenToken, ended_before: int) -> None: ...
+
+    def drop(self, key: bytes) -> None: ...
 
 
 class SeenTokens:

@@ -33,7 +33,8 @@ from zonegw.images.sizes import check_locations
 from zonegw.imports.staging import Staging
 from zonegw.imports.web_download import WebDownload
 from zonegw.records import Attributes, Image, StoredLocation
-from zonegw.stores.filesystem import FilesystemStore
+from zonegw.stores.disk import File
+from zonegw.stores.own import OwnStores
 
 logger = logging.getLogger(__name__)
 
@@ -60,14 +61,14 @@ class Imports:
     """Import jobs of one gateway."""
 
     def __init__(
-        self, images: Images, activity: Activity, image_data: ImageData, data: FilesystemStore, placement: Placement,
+        self, images: Images, activity: Activity, image_data: ImageData, own: OwnStores, placement: Placement,
         stores: StoreNames, garbage: Garbage, rules: ImportRules, limits: Limits,
     ) -> None:  # fmt: skip
         self._images = images
         self._staged, self._jobs = activity.staged, activity.jobs
         self._garbage = garbage
         self._image_data = image_data
-        self._data = data
+        self._own = own
         self._placement = placement
         self._stores = stores
         self._limits = limits
@@ -282,13 +283,20 @@ class Imports:
             return
         if job.sha512 not in (None, staged["sha512"]):
             raise BadRequest(f"the data have the sha512 {staged['sha512']}, not the one in validation_data")
-        inspection = self._image_data.inspection(self._image(job))
-        async with aclosing(self._data.file(staged["key"]).read(0, None, self._limits.data_chunk_bytes)) as pieces:
+        image = self._image(job)
+        inspection = self._image_data.inspection(image)
+        async with aclosing(_pieces(await self._open_staged(image, staged), self._limits.data_chunk_bytes)) as pieces:
             async for _ in inspection.of(self._while_wanted(job, pieces)):
                 if inspection.decided:
                     break
         job.virtual_size = inspection.virtual_size(staged["size"])
         job.disk_format, job.container_format = inspection.formats
+
+    async def _open_staged(self, image: Image, staged: StoredLocation) -> Source:
+        found = await self._own.find_in(self._own.local.name, staged["key"], staged["size"])
+        if found is None:
+            raise NotFound("the image's data are gone")
+        return Source(image, file=found) if isinstance(found, File) else Source(image, fetch=found)
 
     async def _while_wanted(self, job: Job, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         async for piece in body:
@@ -309,7 +317,7 @@ class Imports:
 
     async def _copy(self, job: Job, staged: StoredLocation | None, store: str) -> StoredLocation:
         image = self._image(job)
-        source = Source(image, file=self._data.file(staged["key"])) if staged else await self._image_data.open(image)
+        source = await self._open_staged(image, staged) if staged else await self._image_data.open(image)
         body = self._while_wanted(job, _pieces(source, self._limits.data_chunk_bytes))
         size = staged["size"] if staged else image["size"]
         placed = await self._placement.place(job.uuid, store, body, size, project=image["owner"])

@@ -34,11 +34,8 @@ STORE_HEADER = "X-Zonegw-Store"
 CALLER = web.RequestKey("caller", str)
 
 
-def build_interzone_app(
-    own: OwnStores, cache: DataCache, uploads: RemoteUploads, limits: Limits, connections: Connections,
-    answers: Answers,
-) -> web.Application:  # fmt: skip
-    """The listener's application."""
+def build_interzone_app(routes: list[web.RouteDef], connections: Connections, answers: Answers) -> web.Application:
+    """The listener's application, with the routes of `InterzoneHandlers`."""
 
     @web.middleware
     async def answer(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -49,7 +46,7 @@ def build_interzone_app(
         return response
 
     app = web.Application(middlewares=[answer, _gateways_only])
-    app.add_routes(_Handlers(own, cache, uploads, limits).routes())
+    app.add_routes(routes)
     return app
 
 
@@ -68,7 +65,9 @@ async def _gateways_only(request: web.Request, handler: Handler) -> web.StreamRe
         return web.Response(status=error.http_status, text=str(error), headers=headers)
 
 
-class _Handlers:
+class InterzoneHandlers:
+    """What other zones can ask for."""
+
     def __init__(self, own: OwnStores, cache: DataCache, uploads: RemoteUploads, limits: Limits) -> None:
         self._own = own
         self._cache = cache

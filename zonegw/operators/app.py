@@ -24,11 +24,10 @@ class Handlers(Protocol):
     def routes(self) -> list[web.RouteDef]: ...
 
 
-def build_operators_app(nouns: Iterable[Handlers], limits: Limits) -> web.Application:
-    """The application with the routes of all `nouns`."""
+def build_operators_app(routes: Iterable[web.RouteDef], limits: Limits) -> web.Application:
+    """The application with the routes of all nouns."""
     app = web.Application(middlewares=[_answering], client_max_size=limits.json_body_max_bytes)
-    for noun in nouns:
-        app.add_routes(noun.routes())
+    app.add_routes(routes)
     return app
 
 

@@ -61,7 +61,7 @@ class CacheHandlers:
         image, size = self._management.remote(self._uuid(request))
         self._cache.pin(image["uuid"], size, OPERATOR)
         self._management.fetch(image["uuid"])
-        await self._images.store.durable()
+        await self._cached.durable()
         return json_response(self._row(image["uuid"], None))
 
     async def unpin(self, request: web.Request) -> web.Response:
@@ -69,21 +69,21 @@ class CacheHandlers:
         if not self._cached.is_pinned(uuid):
             raise NotFound(f"image {uuid} is not pinned here")
         self._cache.unpin(uuid)
-        await self._images.store.durable()
+        await self._cached.durable()
         return json_response({"image": uuid, "pinned": None})
 
     async def evict(self, request: web.Request) -> web.Response:
         """Remove the data from the cache. A client or the prefetch policy can fetch them again."""
         uuid = self._uuid(request)
         size = self._management.evict(uuid)
-        await self._images.store.durable()
+        await self._cached.durable()
         return json_response({"image": uuid, "bytes": size})
 
     async def prefetch(self, request: web.Request) -> web.Response:
         """Fetch the data in the background, after those that clients wait for."""
         uuid = self._uuid(request)
         self._management.fetch(uuid)
-        await self._images.store.durable()
+        await self._cached.durable()
         return json_response(self._row(uuid, None))
 
     def _uuid(self, request: web.Request) -> str:

@@ -25,11 +25,17 @@ from zonegw.stores.s3 import S3Store
 logger = logging.getLogger(__name__)
 
 
+class Readable(Protocol):
+    """The part of a `DataStore` that reads."""
+
+    def read(self, key: str, start: int, end: int) -> AsyncGenerator[bytes]: ...
+
+
 @dataclass(frozen=True, slots=True)
 class RemoteData:
-    """Data in a store without files."""
+    """Data that are in no file of this machine."""
 
-    store: DataStore
+    store: Readable
     key: str
     size: int
 
@@ -96,6 +102,14 @@ class OwnStores:
             return await store.write(key, body, size)
         async with self._part_memory.reserved(caller, body, size) as fitting:
             return await store.write(key, fitting, size)
+
+    async def delete(self, name: str, key: str) -> None:
+        """Delete data from the store with this name; it is no error if there are none. Raises DataUnavailable."""
+        await self.get(name).delete(key)
+
+    async def sizes(self, store: FilesystemStore, keys: list[str]) -> list[int | None]:
+        """The size of the data under each key; None where there are none. Raises DataUnavailable."""
+        return await store.sizes(keys)
 
     def file(self, store: str, key: str) -> Path | None:
         """The file with the data, if the store has files."""

@@ -15,7 +15,6 @@ from typing import Any, Protocol, cast
 from uuid import UUID, uuid4
 
 from zonegw.config.gateway import Config
-from zonegw.database import store_identity
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.id_pool import IdPool
 from zonegw.database.store import Store
@@ -179,7 +178,6 @@ class Sessions:
         )
         with self._store.transaction() as txn:
             self._ids.add(txn, grant["first"], grant["last"], grant["token"])
-            store_identity.record(txn, self._store.directory)
 
     def lose(self, reason: str) -> None:
         """Seal the IDs, have all pending writes parked, and begin a new session, in one transaction whose size does not

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 from zonegw.config.gateway import INTERZONE_URL
 from zonegw.config.limits import Limits
 from zonegw.database.quarantine import skipped
-from zonegw.database.store import Store
+from zonegw.database.store import Store, Txn
 from zonegw.errors import RegistryAway, RegistryRefused
 
 logger = logging.getLogger(__name__)
@@ -23,6 +23,11 @@ class Source(Protocol):
     async def zones(self) -> dict[str, Any]: ...
 
 
+def known_zones(txn: Txn) -> dict[str, list[str]]:
+    """The URLs of the gateways, by zone."""
+    return txn.row("meta", _KEY) or {}
+
+
 class Zones:
     """The zones known here."""
 
@@ -34,14 +39,11 @@ class Zones:
 
     def endpoints(self, zone: str) -> list[str]:
         """URLs of the gateways of `zone`."""
-        return self._known().get(zone, [])
+        return known_zones(self._store.read()).get(zone, [])
 
     def with_endpoints(self) -> list[str]:
         """Zones with at least one gateway that serves image data."""
-        return sorted(zone for zone, endpoints in self._known().items() if endpoints)
-
-    def _known(self) -> dict[str, list[str]]:
-        return self._store.read().row("meta", _KEY) or {}
+        return sorted(zone for zone, endpoints in known_zones(self._store.read()).items() if endpoints)
 
     async def refresh(self) -> None:
         """Read the zones from the registry."""

@@ -28,7 +28,7 @@ from raftreg.state.commands import DEFAULTS
 from zonegw.config import gateway as config
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.listing import SORT_CODES
-from zonegw.database.store import Store
+from zonegw.database.local_store import LocalStore
 from zonegw.identity.static_tokens import create_token
 from zonegw.records import Image
 
@@ -139,7 +139,7 @@ def _make(base: Path, count: int) -> None:
 
 def _fill(base: Path, count: int) -> None:
     chosen = config.load(base / servers.CONFIG)
-    store, catalogue = Store(chosen.data_dir / "store", chosen.limits), Catalogue()
+    store, catalogue = LocalStore(chosen.data_dir / "store", chosen.limits), Catalogue()
     began = time.monotonic()
     try:
         with store.transaction() as txn:

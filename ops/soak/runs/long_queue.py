@@ -28,6 +28,7 @@ from zonegw.config.limits import Limits
 from zonegw.core import Core
 from zonegw.identity.static_tokens import with_implied
 from zonegw.images.images import Images, Request
+from zonegw.machine import Machine, open_store
 from zonegw.records import Attributes
 from zonegw.sync.uplink import Uplink
 
@@ -123,8 +124,8 @@ def _fill(base: Path, writes: int, limits: Limits) -> None:
         zone=ZONE, gateway=GATEWAY, data_dir=base, listen=("127.0.0.1", 0), endpoints=("http://127.0.0.1:1",),
         auth=Auth(("none",)), limits=limits,
     )  # fmt: skip
-    core = Core(config, Uplink(config))
-    store, images = core.store, core.images
+    core = Core(config, Uplink(config), Machine(config, open_store(config)))
+    store, images = core.machine.store, core.images
     request = Request(Identity(USER, PROJECT, with_implied(["member"])))
     began = time.monotonic()
     try:

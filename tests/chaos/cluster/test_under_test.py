@@ -13,14 +13,14 @@ from chaos.cluster.processes import ProcessError
 from chaos.cluster.under_test import ClusterUnderTest, Shape
 from tests.harness.gateway import FORMATS, running, settings
 from zonegw.cli.queue import ROWS_DEFAULT
-from zonegw.database.store import Store
+from zonegw.database.local_store import LocalStore
 from zonegw.database.write_queue import PARKED_BEHIND, WriteQueue
 
 
 def park(cluster: ClusterUnderTest, images: list[str]) -> None:
     """Park a write of each image in the store of ams-1."""
     chosen = settings(cluster.wiring.gateway_dir("ams-1"), zone="ams")
-    store, queue = Store(chosen.data_dir / "store", chosen.limits), WriteQueue(chosen.limits)
+    store, queue = LocalStore(chosen.data_dir / "store", chosen.limits), WriteQueue(chosen.limits)
     with store.transaction() as txn:
         for image in images:
             command: Any = {"op": "delete_image", "image": {"uuid": image}}

@@ -74,7 +74,9 @@ async def test_no_route_lets_a_tenant_change_the_namespace_of_another(zone: Zone
     before = await zone.get(f"{NAMESPACES}/n")
     body: dict[str, Any] = {"namespace": "n", "name": "t", "tags": []}
     patterns = [
-        (one.method, one.resource.canonical) for one in zone.gateway._images_app().router.routes() if one.resource
+        (one.method, one.resource.canonical)
+        for one in zone.gateway.listeners.runners[0].app.router.routes()
+        if one.resource
     ]
     writes = [(method, pattern) for method, pattern in patterns if method != "GET" and "{namespace}" in pattern]
     assert writes

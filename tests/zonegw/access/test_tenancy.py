@@ -28,7 +28,7 @@ NAMED = {"member": "other", "tag": "old", "store": "fra"}
 
 def routes_of_images(zone: Zone) -> list[str]:
     """METHOD PATTERN of every route that names an image."""
-    app = zone.gateway._images_app()
+    app = zone.gateway.listeners.runners[0].app
     found = []
     for route in app.router.routes():
         pattern = route.resource.canonical if route.resource else ""

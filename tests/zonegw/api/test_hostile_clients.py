@@ -45,9 +45,9 @@ async def test_other_zones_are_served_beside_silent_connections(cluster: Registr
     async with running(tmp_path / "fra", registry=cluster, **limits) as fra, contextlib.AsyncExitStack() as opened:
         await fra.drained()
         image = await fra.create_active(b"bytes")
-        assert fra.gateway.interzone_address
+        assert fra.gateway.listeners.interzone_address
         for _ in range(50):
-            _, writer = await asyncio.open_connection(*fra.gateway.interzone_address)
+            _, writer = await asyncio.open_connection(*fra.gateway.listeners.interzone_address)
             opened.callback(writer.close)
         async with running(tmp_path / "ams", registry=cluster, zone="ams") as ams:
             await ams.seen(image, status="active")

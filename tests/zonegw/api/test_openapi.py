@@ -78,7 +78,7 @@ def test_every_answer_says_how_current_it_is_and_every_refusal_comes_as_html_or_
 
 
 async def test_every_route_is_documented_and_nothing_else(zone: Zone) -> None:
-    app = zone.gateway._images_app()
+    app = zone.gateway.listeners.runners[0].app
     routes = {(route.method, route.resource.canonical) for route in app.router.routes() if route.resource}
     assert routes == {*operations(), OTHER_PATHS}
 

@@ -226,9 +226,8 @@ async def reader_of_two(tmp_path: Path, *, more: str = "", **limits: Any) -> Asy
         await fra.drained()
         for zone in (fra, ams):
             await zone.gateway.zones.refresh()
-        endpoints = reader.gateway.zones._known()
         sibling = f"https://{ams.gateway.config.interzone_listen[0]}:{ams.gateway.config.interzone_listen[1]}"  # type: ignore[index]
-        tell(reader, fra=endpoints.get("fra") or fra.gateway.zones._known()["fra"], ams=[sibling])
+        tell(reader, fra=fra.gateway.zones.endpoints("fra"), ams=[sibling])
         yield fra, ams, reader
 
 
@@ -318,7 +317,7 @@ async def test_a_download_breaks_when_its_only_source_dies_and_works_when_that_i
 
 async def _cut(zone: Zone) -> None:
     """Break all connections between zones; the listener stays."""
-    runner = zone.gateway._runners[1]
+    runner = zone.gateway.listeners.runners[1]
     assert runner.server is not None
     for connection in list(runner.server.connections):
         assert connection.transport is not None

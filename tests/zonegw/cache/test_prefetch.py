@@ -72,8 +72,8 @@ def _never(reached: asyncio.Event) -> Any:
 async def test_a_prefetch_from_an_unreachable_zone_is_retried(cluster: Registry, tmp_path: Path) -> None:
     async with fra_of(tmp_path, cluster) as fra:
         async with ams_of(tmp_path, cluster) as ams:
-            ams.gateway.interzone_address = None
-            for runner in ams.gateway._runners[1:]:
+            ams.gateway.listeners.interzone_address = None
+            for runner in ams.gateway.listeners.runners[1:]:
                 await runner.cleanup()
             images = [await ams.create_active(b"x", name=f"{n}", **PUBLIC) for n in range(3)]
             await until(lambda: fra.gateway.prefetch.failed >= 3, "all of them to be tried")

@@ -216,7 +216,7 @@ class Way:
 @asynccontextmanager
 async def way_to(zone: Zone) -> AsyncIterator[tuple[Way, str]]:
     """Add the URL of the proxy."""
-    way = Way(zone.gateway.interzone_address or ("", 0))
+    way = Way(zone.gateway.listeners.interzone_address or ("", 0))
     server = await asyncio.start_server(way.connected, "127.0.0.1", 0)
     async with server:
         yield way, f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"

@@ -37,16 +37,16 @@ async def test_data_are_removed_only_after_their_delete_is_durable(zone: Zone, m
     with monkeypatch.context() as held:
 
         def committed(seconds: float) -> None:
-            store.on_commit = None
+            store._commit_listeners.remove(committed)
             held.setattr(store, "commit", lambda: None)
             discard(late)
 
         discard(early)
-        store.on_commit = committed
+        store.on_commit(committed)
         gateway.garbage.listed.set()
         await until(lambda: not gateway.own_stores.local.exists(early["key"]), "the bytes to go")
         assert gateway.own_stores.local.exists(late["key"]), "removed before anything on the disk says so"
-    store.commit()
+    gateway.machine.store.commit()
     gateway.garbage.listed.set()
     await until(lambda: not gateway.own_stores.local.exists(late["key"]), "the bytes to go")
 

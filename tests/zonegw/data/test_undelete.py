@@ -14,8 +14,8 @@ from tests.zonegw.cache.test_cache import operator
 from tests.zonegw.data.test_deletions import confirmed, holders
 from tests.zonegw.imports.test_imports import files, no_bytes
 from zonegw.config.limits import Limits
+from zonegw.database.local_store import LocalStore
 from zonegw.database.running_clock import RunningClock
-from zonegw.database.store import Store
 
 HOUR_S = 3600
 
@@ -148,7 +148,7 @@ async def test_an_image_that_is_not_in_the_trash_can_not_be_undeleted(
 
 def test_the_running_clock_continues_from_its_last_saved_value(tmp_path: Path) -> None:
     now = 100.0
-    store = Store(tmp_path, Limits())
+    store = LocalStore(tmp_path, Limits())
     clock = RunningClock(store, clock=lambda: now)
     now += 10
     with store.transaction() as txn:

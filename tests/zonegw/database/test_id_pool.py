@@ -7,27 +7,27 @@ import pytest
 from zonegw.config.limits import Limits
 from zonegw.database import store_identity
 from zonegw.database.id_pool import NUMBER_MAX, IdPool
-from zonegw.database.store import Store
+from zonegw.database.local_store import LocalStore
 
 
-def add(pool: IdPool, store: Store, first: int, last: int) -> None:
+def add(pool: IdPool, store: LocalStore, first: int, last: int) -> None:
     with store.transaction() as txn:
         pool.add(txn, first, last, 1)
 
 
-def take(pool: IdPool, store: Store, count: int = 1) -> list[int | None]:
+def take(pool: IdPool, store: LocalStore, count: int = 1) -> list[int | None]:
     with store.transaction() as txn:
         return [pool.take(txn) for _ in range(count)]
 
 
-def test_numbers_rise_through_the_blocks_and_end(store: Store) -> None:
+def test_numbers_rise_through_the_blocks_and_end(store: LocalStore) -> None:
     pool = IdPool(Limits())
     add(pool, store, 10, 12)
     add(pool, store, 20, 21)
     assert take(pool, store, 6) == [10, 11, 12, 20, 21, None]
 
 
-def test_a_failed_create_uses_no_number(store: Store) -> None:
+def test_a_failed_create_uses_no_number(store: LocalStore) -> None:
     pool = IdPool(Limits())
     add(pool, store, 1, 9)
 
@@ -42,16 +42,16 @@ def test_a_failed_create_uses_no_number(store: Store) -> None:
 
 
 def test_numbers_are_not_taken_again_after_a_restart(tmp_path: Path) -> None:
-    store = Store(tmp_path / "store", Limits())
+    store = LocalStore(tmp_path / "store", Limits())
     add(IdPool(Limits()), store, 1, 9)
     assert take(IdPool(Limits()), store, 3) == [1, 2, 3]
     store.close()
-    store = Store(tmp_path / "store", Limits())
+    store = LocalStore(tmp_path / "store", Limits())
     assert take(IdPool(Limits()), store) == [4]
     store.close()
 
 
-def test_sealed_numbers_are_never_taken_not_even_if_granted_again(store: Store) -> None:
+def test_sealed_numbers_are_never_taken_not_even_if_granted_again(store: LocalStore) -> None:
     pool = IdPool(Limits())
     add(pool, store, 1, 9)
     take(pool, store, 2)
@@ -66,12 +66,12 @@ def test_sealed_numbers_are_never_taken_not_even_if_granted_again(store: Store) 
 
 
 @pytest.mark.parametrize(("first", "last"), [(0, 5), (5, 4), (1, NUMBER_MAX + 1), (-3, -1)])
-def test_impossible_blocks_are_refused(store: Store, first: int, last: int) -> None:
+def test_impossible_blocks_are_refused(store: LocalStore, first: int, last: int) -> None:
     with pytest.raises(ValueError, match="impossible"):
         add(IdPool(Limits()), store, first, last)
 
 
-def test_the_wanted_block_follows_the_rate_so_that_the_runway_holds(store: Store) -> None:
+def test_the_wanted_block_follows_the_rate_so_that_the_runway_holds(store: LocalStore) -> None:
     now = [0.0]
     limits = Limits(runway_h=24, id_block_min=100, id_block_max=1_000_000, id_rate_window_s=3600)
     pool = IdPool(limits, clock=lambda: now[0])
@@ -92,19 +92,19 @@ def test_the_wanted_block_follows_the_rate_so_that_the_runway_holds(store: Store
     assert pool.wanted(store.read()) == 100
 
 
-def test_one_block_covers_all_creates_that_wait_for_a_number(store: Store) -> None:
+def test_one_block_covers_all_creates_that_wait_for_a_number(store: LocalStore) -> None:
     pool = IdPool(Limits(id_block_min=100, id_block_max=50_000))
     assert [pool.wanted(store.read(), waiting=count) for count in (3, 7000, 10**6)] == [100, 7000, 50_000]
 
 
 def test_a_copied_store_is_detected_and_a_clock_step_is_not_mistaken_for_one(tmp_path: Path) -> None:
-    original = Store(tmp_path / "original", Limits())
+    original = LocalStore(tmp_path / "original", Limits())
     with original.transaction() as txn:
         assert store_identity.unchanged(txn, original.directory)
     original.close()
     (tmp_path / "copy").mkdir()
     (tmp_path / "copy" / "data.mdb").write_bytes((tmp_path / "original" / "data.mdb").read_bytes())
-    original, copy = Store(tmp_path / "original", Limits()), Store(tmp_path / "copy", Limits())
+    original, copy = LocalStore(tmp_path / "original", Limits()), LocalStore(tmp_path / "copy", Limits())
     with original.transaction() as txn:
         assert store_identity.unchanged(txn, original.directory)
     with copy.transaction() as txn:

@@ -9,13 +9,14 @@ import pytest
 
 from zonegw.config.limits import Limits
 from zonegw.database import ballast
-from zonegw.database.store import EXIT_STORAGE, FORMAT, Store, u64
+from zonegw.database.local_store import EXIT_STORAGE, FORMAT, LocalStore
+from zonegw.database.store import u64
 from zonegw.errors import ConfigError, StorageFull
 
 KIB = 1024
 
 
-def test_a_use_case_that_raises_leaves_nothing(store: Store) -> None:
+def test_a_use_case_that_raises_leaves_nothing(store: LocalStore) -> None:
     def fail() -> None:
         with store.transaction() as txn:
             txn.put("queue", b"k", b"v")
@@ -26,9 +27,9 @@ def test_a_use_case_that_raises_leaves_nothing(store: Store) -> None:
     assert store.read().get("queue", b"k") is None
 
 
-async def test_writes_of_one_loop_iteration_share_one_commit(store: Store) -> None:
+async def test_writes_of_one_loop_iteration_share_one_commit(store: LocalStore) -> None:
     commits: list[float] = []
-    store.on_commit = commits.append
+    store.on_commit(commits.append)
 
     async def write(n: int) -> None:
         with store.transaction() as txn:
@@ -41,7 +42,7 @@ async def test_writes_of_one_loop_iteration_share_one_commit(store: Store) -> No
         assert committed.stat(store.env.open_db(b"queue", txn=committed, create=False))["entries"] == 50
 
 
-async def test_clients_see_what_is_written_once_it_is_durable(store: Store) -> None:
+async def test_clients_see_what_is_written_once_it_is_durable(store: LocalStore) -> None:
     committed_rows: list[bytes | None] = []
     assert store.committed().get("queue", b"k") is None
     with store.transaction() as txn:
@@ -57,7 +58,7 @@ async def test_clients_see_what_is_written_once_it_is_durable(store: Store) -> N
     assert store.durable().done()
 
 
-async def test_callbacks_run_once_per_commit_and_may_write(store: Store) -> None:
+async def test_callbacks_run_once_per_commit_and_may_write(store: LocalStore) -> None:
     calls: list[str] = []
 
     def writing() -> None:
@@ -77,7 +78,7 @@ async def test_callbacks_run_once_per_commit_and_may_write(store: Store) -> None
     assert store.committed().get("queue", b"later") == b"v"
 
 
-async def test_a_failing_callback_does_not_stop_the_others(store: Store, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_failing_callback_does_not_stop_the_others(store: LocalStore, caplog: pytest.LogCaptureFixture) -> None:
     calls: list[int] = []
     with store.transaction() as txn:
         txn.after_commit(lambda: calls.append(1 // 0))
@@ -87,7 +88,7 @@ async def test_a_failing_callback_does_not_stop_the_others(store: Store, caplog:
     assert "failed after a commit" in caplog.text
 
 
-async def test_a_transaction_that_fails_calls_nothing_back(store: Store) -> None:
+async def test_a_transaction_that_fails_calls_nothing_back(store: LocalStore) -> None:
     calls: list[int] = []
 
     def fail() -> None:
@@ -108,16 +109,16 @@ async def test_what_callbacks_write_at_the_end_is_committed_too(tmp_path: Path) 
         with first.transaction() as txn:
             txn.put("queue", b"k", b"v")
 
-    first = Store(tmp_path / "store", Limits())
+    first = LocalStore(tmp_path / "store", Limits())
     with first.transaction() as txn:
         txn.after_commit(writing)
     first.close()
-    second = Store(tmp_path / "store", Limits())
+    second = LocalStore(tmp_path / "store", Limits())
     assert second.read().get("queue", b"k") == b"v"
     second.close()
 
 
-async def test_views_that_callers_keep_occupy_no_reader_slots(store: Store) -> None:
+async def test_views_that_callers_keep_occupy_no_reader_slots(store: LocalStore) -> None:
     """Requests that pause in the middle of a list keep theirs, and there may be more of them than LMDB has places."""
     kept = []
     for number in range(100):
@@ -134,9 +135,9 @@ async def test_views_that_callers_keep_occupy_no_reader_slots(store: Store) -> N
 class LongWork:
     """Writes rows one by one, with a turn of the loop after each."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: LocalStore) -> None:
         self.store, self.written, self.commits = store, 0, list[int]()
-        store.on_commit = lambda seconds: self.commits.append(self.written)
+        store.on_commit(lambda seconds: self.commits.append(self.written))
 
     async def write(self, rows: int) -> None:
         for _ in range(rows):
@@ -147,7 +148,7 @@ class LongWork:
 
 
 async def test_long_work_is_committed_in_the_end_and_every_so_often(tmp_path: Path) -> None:
-    store = Store(tmp_path / "store", Limits(commit_postponed_turns_max=5))
+    store = LocalStore(tmp_path / "store", Limits(commit_postponed_turns_max=5))
     work = LongWork(store)
     await work.write(40)
     assert 2 <= len(work.commits) <= 8
@@ -156,7 +157,7 @@ async def test_long_work_is_committed_in_the_end_and_every_so_often(tmp_path: Pa
     store.close()
 
 
-async def test_work_that_ends_with_a_pause_is_committed_by_itself(store: Store) -> None:
+async def test_work_that_ends_with_a_pause_is_committed_by_itself(store: LocalStore) -> None:
     work = LongWork(store)
     await work.write(3)
     async with asyncio.timeout(20):
@@ -165,7 +166,7 @@ async def test_work_that_ends_with_a_pause_is_committed_by_itself(store: Store) 
     assert work.commits == [3]
 
 
-async def test_a_waiting_write_is_committed_in_the_middle_of_long_work(store: Store) -> None:
+async def test_a_waiting_write_is_committed_in_the_middle_of_long_work(store: LocalStore) -> None:
     work = LongWork(store)
     rows = store.limits.commit_postponed_turns_max
     working = asyncio.create_task(work.write(rows))
@@ -178,7 +179,7 @@ async def test_a_waiting_write_is_committed_in_the_middle_of_long_work(store: St
 
 
 def test_growth_is_refused_above_the_quota_and_shrinking_makes_room(tmp_path: Path) -> None:
-    store = Store(tmp_path / "store", Limits(store_soft_limit_bytes=256 * KIB))
+    store = LocalStore(tmp_path / "store", Limits(store_soft_limit_bytes=256 * KIB))
     n = 0
 
     def fill() -> None:
@@ -199,7 +200,7 @@ def test_growth_is_refused_above_the_quota_and_shrinking_makes_room(tmp_path: Pa
 
 
 def test_a_full_map_refuses_one_use_case_and_harms_no_other(tmp_path: Path) -> None:
-    store = Store(tmp_path / "store", Limits(store_map_size_bytes=512 * KIB))
+    store = LocalStore(tmp_path / "store", Limits(store_map_size_bytes=512 * KIB))
     with store.transaction() as txn:
         txn.put("queue", b"kept", b"v")
 
@@ -218,22 +219,22 @@ def test_a_full_map_refuses_one_use_case_and_harms_no_other(tmp_path: Path) -> N
 
 
 def test_writes_are_refused_while_the_disk_is_nearly_full(tmp_path: Path) -> None:
-    store = Store(tmp_path / "store", Limits(disk_reserve_bytes=1 << 60))
+    store = LocalStore(tmp_path / "store", Limits(disk_reserve_bytes=1 << 60))
     with pytest.raises(StorageFull, match="disk"), store.transaction(grows=True):
         raise AssertionError("not reached")
     store.close()
 
 
 def test_a_store_of_a_newer_release_is_refused(tmp_path: Path) -> None:
-    store = Store(tmp_path / "store", Limits())
+    store = LocalStore(tmp_path / "store", Limits())
     with store.transaction() as txn:
         txn.put_row("meta", b"format", FORMAT + 1)
     store.close()
     with pytest.raises(ConfigError, match="newer release"):
-        Store(tmp_path / "store", Limits())
+        LocalStore(tmp_path / "store", Limits())
 
 
-def test_scans_go_both_ways_within_their_bounds(store: Store) -> None:
+def test_scans_go_both_ways_within_their_bounds(store: LocalStore) -> None:
     with store.transaction() as txn:
         for n in range(10):
             txn.put("queue", u64(n), b"")
@@ -255,8 +256,8 @@ import resource, signal, sys
 from pathlib import Path
 from zonegw.config.limits import Limits
 from zonegw.database import ballast
-from zonegw.database.store import Store
-store = Store(Path(sys.argv[1]), Limits())
+from zonegw.database.local_store import LocalStore
+store = LocalStore(Path(sys.argv[1]), Limits())
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
 resource.setrlimit(resource.RLIMIT_FSIZE, (4096, 4096))
 with store.transaction() as txn:
@@ -273,7 +274,7 @@ def test_a_failed_write_stops_the_process_at_once(tmp_path: Path) -> None:
     )
     assert done.returncode == EXIT_STORAGE, done.stderr
     assert b"survived" not in done.stdout
-    store = Store(tmp_path / "store", Limits())
+    store = LocalStore(tmp_path / "store", Limits())
     assert store.read().count("queue") == 0
     store.close()
 
@@ -281,7 +282,7 @@ def test_a_failed_write_stops_the_process_at_once(tmp_path: Path) -> None:
 def test_the_ballast_is_given_up_on_a_full_disk_and_made_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     free = [1 << 30]
     monkeypatch.setattr(ballast, "free_bytes", lambda path: free[-1])
-    store = Store(tmp_path / "store", Limits(disk_ballast_bytes=1 << 20))
+    store = LocalStore(tmp_path / "store", Limits(disk_ballast_bytes=1 << 20))
     file = tmp_path / "store" / "ballast"
     assert file.stat().st_blocks * 512 >= 1 << 20
     for size, is_held in ((1000, False), (2 << 20, False), (1 << 30, True)):
@@ -291,5 +292,5 @@ def test_the_ballast_is_given_up_on_a_full_disk_and_made_again(tmp_path: Path, m
         assert file.exists() == is_held
     store.close()
     free.append(0)
-    Store(tmp_path / "store", Limits(disk_ballast_bytes=1 << 20)).close()  # a start needs room too
+    LocalStore(tmp_path / "store", Limits(disk_ballast_bytes=1 << 20)).close()  # a start needs room too
     assert not file.exists()

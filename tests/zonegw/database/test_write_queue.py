@@ -12,8 +12,9 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from raftreg.protocol import wire
 from zonegw.config.limits import Limits
 from zonegw.database.catalogue import Catalogue
+from zonegw.database.local_store import LocalStore
 from zonegw.database.quarantine import Quarantine
-from zonegw.database.store import Store, unpack
+from zonegw.database.store import unpack
 from zonegw.database.write_queue import INITIAL_HASH, PendingWrite, Session, WriteQueue, chain_hash
 from zonegw.errors import StorageFull
 from zonegw.records import Ack, EarlierSession, HandshakeAnswer, Refusal, UpdateImage
@@ -28,7 +29,7 @@ A, B = "00000000-0000-4000-8000-00000000000a", "00000000-0000-4000-8000-00000000
 ACK: Ack = {"number": 7, "version": 1, "revision": 1}
 
 
-def send(queue: WriteQueue, store: Store, session: Session, count: int = 1) -> list[PendingWrite]:
+def send(queue: WriteQueue, store: LocalStore, session: Session, count: int = 1) -> list[PendingWrite]:
     with store.transaction() as txn:
         fresh = [w for w in queue.pending(txn) if w.sequence is None][:count]
         for write in fresh:
@@ -37,7 +38,7 @@ def send(queue: WriteQueue, store: Store, session: Session, count: int = 1) -> l
     return fresh
 
 
-def append(queue: WriteQueue, store: Store, uuid: str = A, **command: Any) -> int:
+def append(queue: WriteQueue, store: LocalStore, uuid: str = A, **command: Any) -> int:
     with store.transaction() as txn:
         return queue.append(txn, uuid, cast("UpdateImage", {"op": "update_image", **command}))
 
@@ -48,21 +49,21 @@ def test_the_hash_chain_is_the_registrys() -> None:
 
 def test_positions_rise_across_restarts_of_an_emptied_queue(tmp_path: Path) -> None:
     queue, session = WriteQueue(Limits()), Session("s", 1)
-    store = Store(tmp_path / "store", Limits())
+    store = LocalStore(tmp_path / "store", Limits())
     for _ in range(3):
         append(queue, store)
     for write in send(queue, store, session, 3):
         with store.transaction() as txn:
             queue.ack(txn, session, write, ACK)
     store.close()
-    store = Store(tmp_path / "store", Limits())
+    store = LocalStore(tmp_path / "store", Limits())
     assert queue.depth(store.read()) == 0
     assert append(queue, store) == 4
     assert queue.session(store.read()) == session
     store.close()
 
 
-def test_a_sent_write_never_changes(store: Store) -> None:
+def test_a_sent_write_never_changes(store: LocalStore) -> None:
     queue, session = WriteQueue(Limits()), Session("s", 1)
     append(queue, store, n=1)
     append(queue, store, n=2)
@@ -74,7 +75,7 @@ def test_a_sent_write_never_changes(store: Store) -> None:
     assert (first.sequence, second.sequence) == (1, 2)
 
 
-def test_an_answer_out_of_order_raises_and_changes_nothing(store: Store) -> None:
+def test_an_answer_out_of_order_raises_and_changes_nothing(store: LocalStore) -> None:
     queue, session = WriteQueue(Limits()), Session("s", 1)
     append(queue, store)
     append(queue, store)
@@ -84,7 +85,7 @@ def test_an_answer_out_of_order_raises_and_changes_nothing(store: Store) -> None
     assert queue.depth(store.read()) == 2
 
 
-def test_unsent_writes_are_parked_behind_the_refused_one(store: Store) -> None:
+def test_unsent_writes_are_parked_behind_the_refused_one(store: LocalStore) -> None:
     queue, session = WriteQueue(Limits()), Session("s", 1)
     for uuid in (A, B, A, B, A):
         append(queue, store, uuid)
@@ -106,7 +107,7 @@ def test_unsent_writes_are_parked_behind_the_refused_one(store: Store) -> None:
     assert send(queue, store, session)[0].sequence == 3
 
 
-def test_the_sequence_of_a_retracted_write_is_used_by_the_next(store: Store) -> None:
+def test_the_sequence_of_a_retracted_write_is_used_by_the_next(store: LocalStore) -> None:
     queue, session = WriteQueue(Limits()), Session("s", 1)
     append(queue, store, A)
     append(queue, store, B)
@@ -117,7 +118,7 @@ def test_the_sequence_of_a_retracted_write_is_used_by_the_next(store: Store) -> 
     assert (resent.position, resent.sequence, resent.previous_hash) == (second.position, 1, INITIAL_HASH)
 
 
-def test_a_full_queue_refuses_and_keeps_what_it_has(store: Store) -> None:
+def test_a_full_queue_refuses_and_keeps_what_it_has(store: LocalStore) -> None:
     queue = WriteQueue(Limits(queue_depth_max=2))
     append(queue, store)
     append(queue, store)
@@ -127,7 +128,7 @@ def test_a_full_queue_refuses_and_keeps_what_it_has(store: Store) -> None:
     assert queue.highest_position(store.read()) == 2
 
 
-def test_drained_writes_are_retained_by_age_and_number(store: Store) -> None:
+def test_drained_writes_are_retained_by_age_and_number(store: LocalStore) -> None:
     now = [0.0]
     queue = WriteQueue(Limits(queue_retain_h=1, queue_retain_max_writes=3), clock=lambda: now[0])
     session = Session("s", 1)
@@ -149,7 +150,7 @@ def test_a_step_of_the_wall_clock_prunes_no_retained_write(tmp_path: Path) -> No
     wall, year_us = [10**15], 365 * 86400 * 10**6
     for step in (0, year_us, -year_us):
         wall[0] += step
-        store = Store(tmp_path / "store", Limits())
+        store = LocalStore(tmp_path / "store", Limits())
         queue = WriteQueue(Limits(queue_retain_h=1), now_us=lambda: wall[0])
         session = queue.session(store.read()) or Session("s", 1)
         append(queue, store)
@@ -170,7 +171,7 @@ class QueueLife(RuleBasedStateMachine):
     def open(self) -> None:
         self.directory = tempfile.TemporaryDirectory()
         self.queue = WriteQueue(Limits())
-        self.store = Store(Path(self.directory.name), Limits())
+        self.store = LocalStore(Path(self.directory.name), Limits())
         self.session = Session("s1", 1)
         self.acked: dict[int, tuple[int, int]] = {}  # (ordinal of the session, sequence) by position
         self.hashes = {(1, 0): INITIAL_HASH}
@@ -255,7 +256,7 @@ class QueueLife(RuleBasedStateMachine):
     @rule()
     def restart(self) -> None:
         self.store.close()
-        self.store = Store(Path(self.directory.name), Limits())
+        self.store = LocalStore(Path(self.directory.name), Limits())
         self.session = self.queue.session(self.store.read()) or self.session
 
     @invariant()

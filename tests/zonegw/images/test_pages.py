@@ -25,6 +25,7 @@ from zonegw.images import pages
 from zonegw.images.attributes import DEFAULTS
 from zonegw.images.images import Images
 from zonegw.images.query import parse_query
+from zonegw.machine import Machine, open_store
 from zonegw.sync.uplink import Uplink
 
 Image = dict[str, Any]
@@ -167,9 +168,9 @@ def images(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Images]:
         zone="fra", gateway="fra-1", data_dir=tmp_path_factory.mktemp("lists"), listen=("127.0.0.1", 0),
         endpoints=("http://127.0.0.1:1",), auth=Auth(("none",)), limits=LIMITS,
     )  # fmt: skip
-    core = Core(config, Uplink(config), sync=False)
+    core = Core(config, Uplink(config), Machine(config, open_store(config, sync=False)))
     yield core.images
-    core.store.close()
+    core.machine.store.close()
 
 
 def test_a_community_image_of_others_is_found_by_its_number_only_among_community_images(images: Images) -> None:

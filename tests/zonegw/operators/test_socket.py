@@ -52,7 +52,7 @@ async def said(directory: Path, method: str, path: str, **body: object) -> objec
 async def directory(request: pytest.FixtureRequest, tmp_path: Path):  # type: ignore[no-untyped-def]
     directory = tmp_path / request.param
     directory.mkdir()
-    runner = web.AppRunner(build_operators_app([Greeting()], Limits()))
+    runner = web.AppRunner(build_operators_app(Greeting().routes(), Limits()))
     await runner.setup()
     await web.SockSite(runner, listen(directory)).start()
     yield directory

@@ -20,7 +20,7 @@ from tests.harness.registry import Registry
 from tests.zonegw.imports.test_imports import imported, method, staged
 from tests.zonegw.stores.swift_server import ACCOUNT, READER, USER, Swift
 from tests.zonegw.stores.test_contract import pieces
-from zonegw.database.store import Store
+from zonegw.database.local_store import LocalStore
 from zonegw.stores.interface import mint_key
 from zonegw.stores.swift import SwiftStore
 
@@ -173,7 +173,7 @@ async def test_remains_of_an_upload_that_a_crash_interrupted_are_removed_at_the_
         writing.cancel()
         await asyncio.gather(writing, return_exceptions=True)
         chosen = zone.gateway.config
-    store = Store(chosen.data_dir / "store", chosen.limits)
+    store = LocalStore(chosen.data_dir / "store", chosen.limits)
     with store.transaction() as txn:
         txn.put_row("uploads", key.encode(), {"uuid": "0" * 32, "store": "far"})
     store.close()

@@ -8,7 +8,7 @@ from typing import Any
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
 from tests.harness.registry import Registry
 from tests.zonegw.imports.test_imports import BLOB, imported, method, staged
-from zonegw.data.lost_data import IDENTITY_FILE
+from zonegw.data.mounts import IDENTITY_FILE
 
 
 def entry(name: str, *, default: bool = False) -> str:

@@ -13,7 +13,8 @@ from tests.harness.gateway import FORMATS, Zone, running, settings, until
 from tests.harness.registry import Registry
 from zonegw.cli.main import main
 from zonegw.database import usage
-from zonegw.database.store import Store, pack
+from zonegw.database.local_store import LocalStore
+from zonegw.database.store import pack
 from zonegw.sync.drainer import Drainer
 from zonegw.sync.feed_consumer import FeedConsumer
 from zonegw.sync.parking import Parking
@@ -25,7 +26,7 @@ QUICK: dict[str, Any] = {"task_restart_min_s": 0.01, "task_restart_max_s": 0.1, 
 def spoil(directory: Path, table: str, key: bytes | None, data: bytes = NO_MSGPACK) -> bytes:
     """Overwrite a row of a stopped gateway, by default the first of the table; returns its key."""
     chosen = settings(directory)
-    store = Store(chosen.data_dir / "store", chosen.limits)
+    store = LocalStore(chosen.data_dir / "store", chosen.limits)
     with store.transaction() as txn:
         key = key or next(txn.scan(table))[0]
         txn.put(table, key, data)

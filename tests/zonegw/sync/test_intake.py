@@ -19,6 +19,7 @@ from zonegw.access.visibility import may_see
 from zonegw.api.schema import present
 from zonegw.config.gateway import Config
 from zonegw.core import Core
+from zonegw.machine import Machine, open_store
 from zonegw.records import Image
 from zonegw.sync import registry_images
 from zonegw.sync.uplink import Uplink
@@ -104,9 +105,10 @@ def config(directory: Path) -> Config:
 @pytest.fixture
 async def feed(tmp_path: Path) -> AsyncIterator[Feed]:
     chosen = config(tmp_path)
-    core = Core(chosen, Uplink(chosen), sync=False)
+    core = Core(chosen, Uplink(chosen), Machine(chosen, open_store(chosen, sync=False)))
     yield Feed(core)
-    await core.close()
+    await core.uplink.close()
+    await core.machine.close()
 
 
 async def test_no_record_stops_the_feed_or_shows_an_image_to_more_projects(feed: Feed) -> None:

@@ -10,8 +10,9 @@ import pytest
 
 from zonegw.config.limits import Limits
 from zonegw.database.catalogue import Catalogue
+from zonegw.database.local_store import LocalStore
 from zonegw.database.quarantine import Quarantine
-from zonegw.database.store import DamagedRow, Store, pack, u64
+from zonegw.database.store import DamagedRow, pack, u64
 from zonegw.database.write_queue import Session, WriteQueue
 from zonegw.images.attributes import DEFAULTS
 from zonegw.records import HandshakeAnswer
@@ -46,7 +47,7 @@ class Side:
         self.store.commit()
 
     def open(self) -> None:
-        self.store = Store(self.directory, LIMITS)
+        self.store = LocalStore(self.directory, LIMITS)
         self.queue, self.catalogue = WriteQueue(LIMITS), Catalogue()
         self.rewind = Rewind(self.store, self.queue, self.catalogue, LIMITS)
         self.session = self.queue.session(self.store.read()) or self.session

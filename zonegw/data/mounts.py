@@ -1,0 +1,87 @@
+"""Mounts: whether the directories of this machine's data stores are those that it has used before.
+
+A file system that is not mounted looks like an empty one. So each directory of data has a file that names it, and while
+that differs from what this gateway knows, nothing counts as lost and nothing is written there.
+"""
+
+import asyncio
+import logging
+import os
+from functools import partial
+from uuid import uuid4
+
+from zonegw.config.limits import Limits
+from zonegw.database.store import Store
+from zonegw.stores.disk import DiskHangs
+from zonegw.stores.filesystem import FilesystemStore, fsync_directory
+
+logger = logging.getLogger(__name__)
+
+IDENTITY_FILE = "store.id"
+
+
+class Mounts:
+    """Sets `is_absent` of the data stores. `unmounted` names one that is. `store` is this machine's own."""
+
+    def __init__(self, store: Store, files: list[FilesystemStore], limits: Limits) -> None:
+        self._store = store
+        self._files = files
+        self._limits = limits
+        self.unmounted: str | None = None
+        for one in files:
+            one.is_absent = not self._is_known(one, _identity(one))
+        self._note_unmounted()
+
+    async def identify(self) -> set[str]:
+        """Look at the directories again; returns the names of the stores whose file system hangs or fails."""
+        silent = set()
+        for store in self._files:
+            try:
+                await store.mounted(self._is_known(store, await store.disk.call(partial(_identity, store))))
+            except (DiskHangs, OSError) as error:
+                logger.error("data store %s can't be compared with the catalogue now: %s", store.name, error)
+                silent.add(store.name)
+        self._note_unmounted()
+        return silent
+
+    async def watch(self) -> None:
+        """Look again every `lost_data_retry_s`; never returns."""
+        while True:
+            await asyncio.sleep(self._limits.lost_data_retry_s)
+            await self.identify()
+
+    def _note_unmounted(self) -> None:
+        before, self.unmounted = self.unmounted, None
+        for store in self._files:
+            if store.is_absent:
+                self.unmounted = (
+                    f"{store.directory} is not the directory that data store {store.name} has used before: mount its "
+                    f"file system; if its disk is new, write {self._recorded(store)} to {IDENTITY_FILE} there"
+                )
+        if self.unmounted not in (None, before):
+            logger.error("%s", self.unmounted)
+
+    def _recorded(self, store: FilesystemStore) -> str | None:
+        found: str | None = self._store.read().row("meta", f"data_store.{store.name}".encode())
+        return found
+
+    def _is_known(self, store: FilesystemStore, found: str | None) -> bool:
+        file, recorded = store.directory / IDENTITY_FILE, self._recorded(store)
+        if recorded is not None:
+            return found == recorded
+        if found is None:
+            found = str(uuid4())
+            with file.open("w") as out:  # durable before the row
+                out.write(f"{found}\n")
+                out.flush()
+                os.fsync(out.fileno())
+            fsync_directory(file.parent)
+        with self._store.transaction() as txn:
+            txn.put_row("meta", f"data_store.{store.name}".encode(), found)
+        return True
+
+
+def _identity(store: FilesystemStore) -> str | None:
+    """What the store's directory calls itself."""
+    file = store.directory / IDENTITY_FILE
+    return (file.read_text().strip() or None) if file.exists() else None

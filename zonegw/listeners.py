@@ -1,0 +1,109 @@
+"""The listeners of a gateway, and the routes that the parts of a `Core` answer there."""
+
+from ssl import SSLContext
+
+from aiohttp import web
+
+from raftreg.listeners.answers import Answers
+from raftreg.listeners.connections import Connections, Site
+from raftreg.listeners.metrics import ConnectionMetrics
+from zonegw.api.app import Status, build_images_app, images_routes
+from zonegw.api.data_transfer import Downloads
+from zonegw.api.v2_cache import CacheV2
+from zonegw.config.gateway import Config
+from zonegw.core import Core
+from zonegw.interzone import tls
+from zonegw.interzone.app import InterzoneHandlers, build_interzone_app
+from zonegw.machine import Machine
+from zonegw.operators.app import Handlers, build_operators_app
+from zonegw.operators.cache import CacheHandlers
+from zonegw.operators.data import DataHandlers
+from zonegw.operators.parked import ParkedHandlers
+from zonegw.operators.parked_writes import ParkedWrites
+from zonegw.operators.quarantine import QuarantineHandlers
+from zonegw.operators.queue import QueueHandlers
+from zonegw.operators.socket import listen
+
+# One header of a request: Keystone's tokens can have several KB.
+HEADER_MAX_BYTES = 16 * 1024
+
+Address = tuple[str, int]
+Routes = list[web.RouteDef]
+
+
+class Listeners:
+    """`address` is where the Images API listens, `interzone_address` where gateways of other zones connect."""
+
+    def __init__(self, config: Config, machine: Machine, connections: Connections) -> None:
+        self._config = config
+        self._machine = machine
+        self._downloads = Downloads(config.limits)
+        self.address: Address = config.listen
+        self.interzone_address: Address | None = config.interzone_listen
+        self.connections = connections
+        self.answers = Answers(connections, config.limits)
+        self.runners: list[web.AppRunner] = []
+        machine.metrics.registry.register(ConnectionMetrics("zonegw", connections))
+
+    # Routes.
+
+    def images_routes(self, core: Core) -> Routes:
+        cache = CacheV2(core.images, core.cache, core.cached, core.cache_management)
+        return images_routes(
+            self._config, core.metrics, self._downloads, images=core.images, data=core.image_data,
+            metadefs=core.metadefs, imports=core.imports, stores=core.stores, cache=cache,
+        )  # fmt: skip
+
+    def interzone_routes(self, core: Core) -> Routes:
+        return InterzoneHandlers(core.own_stores, core.cache, core.remote_uploads, self._config.limits).routes()
+
+    def operator_routes(self, core: Core) -> Routes:
+        parked = ParkedWrites(core.images, core.retries, core.activity, core.garbage, core.feed.confirmed)
+        wake = [core.garbage.listed.set, core.garbage.far_listed.set, core.deletions.ask, core.drainer.wake]
+        nouns: list[Handlers] = [
+            ParkedHandlers(parked), QuarantineHandlers(core.store, core.quarantine, core.feed, wake),
+            QueueHandlers(core.store, core.queue, core.ids, core.retries),
+            CacheHandlers(core.images, core.cache, core.cached, core.cache_management),
+            DataHandlers(core.images, core.orphans, core.trash, core.undelete),
+        ]  # fmt: skip
+        return [route for noun in nouns for route in noun.routes()]
+
+    def images_app(self, status: Status, routes: Routes) -> web.Application:
+        machine = self._machine
+        return build_images_app(
+            self._config, status, machine.metrics, routes, authenticator=machine.authenticator,
+            connections=self.connections, answers=self.answers,
+        )  # fmt: skip
+
+    # Start and stop.
+
+    async def start(self, status: Status, *, images: Routes, interzone: Routes, operators: Routes) -> None:
+        """Listen to clients, to other zones if that is configured, and to operators on a Unix socket in the data
+        directory. Raises OSError."""
+        config = self._config
+        self.address = await self.listen(self.images_app(status, images), config.listen, None)
+        if config.interzone_listen and config.tls:
+            app = build_interzone_app(interzone, self.connections, self.answers)
+            self.interzone_address = await self.listen(app, config.interzone_listen, tls.server_context(config.tls))
+        runner = web.AppRunner(build_operators_app(operators, config.limits), access_log=None)
+        await runner.setup()
+        self.runners.append(runner)
+        await web.SockSite(runner, listen(config.data_dir)).start()
+
+    async def listen(self, app: web.Application, address: Address, context: SSLContext | None) -> Address:
+        """Serve one more application; returns its address. Raises OSError."""
+        limits = self._config.limits
+        runner = web.AppRunner(
+            app, access_log=None, shutdown_timeout=limits.shutdown_grace_s, read_bufsize=limits.read_buffer_bytes,
+            lingering_time=limits.refused_body_max_s, auto_decompress=False, max_field_size=HEADER_MAX_BYTES,
+        )  # fmt: skip
+        await runner.setup()
+        self.runners.append(runner)
+        await Site(runner, self.connections, address, context).start()
+        host, port = runner.addresses[0][:2]
+        return host, port
+
+    async def stop(self) -> None:
+        """Requests under way get `shutdown_grace_s` at each listener."""
+        for runner in self.runners:
+            await runner.cleanup()

@@ -1,0 +1,81 @@
+"""The parts of a gateway that belong to its machine and last as long as its process: files, cache, logins, metrics.
+
+The parts that work on the zone's database are in `zonegw.core`. In a group of gateways those are made anew whenever the
+role of the gateway changes.
+"""
+
+import time
+from collections.abc import Callable
+
+from zonegw.cache.bandwidth import Bandwidth
+from zonegw.cache.cached_images import CachedImages
+from zonegw.cache.data_cache import DataCache
+from zonegw.cache.fetch import Origin
+from zonegw.config.gateway import Config
+from zonegw.data.mounts import Mounts
+from zonegw.database.catalogue import Catalogue
+from zonegw.database.local_store import LocalStore
+from zonegw.database.quarantine import Quarantine
+from zonegw.database.store import Txn
+from zonegw.identity.authenticator import Authenticator, KeystoneTokens
+from zonegw.identity.seen_tokens import Seen, SeenTokens
+from zonegw.interzone.client import InterzoneClient
+from zonegw.metrics import GatewayMetrics
+from zonegw.stores.own import Origins, OwnStores
+from zonegw.sync.zones import known_zones
+
+
+def wall_clock_us() -> int:
+    return time.time_ns() // 1000
+
+
+def open_store(config: Config, *, sync: bool = True) -> LocalStore:
+    """This machine's own store. It comes before all other parts: it locks the data directory against a second
+    process."""
+    return LocalStore(config.data_dir / "store", config.limits, sync=sync)
+
+
+class Machine:
+    """The defaults are those of a single gateway, whose own `store` is also the zone's database.
+
+    A group gives a view of its `zone_rows`, data stores that keep copies, its `seen` tokens, and where to look for data
+    of other zones before those are asked (`nearer`).
+    """
+
+    def __init__(
+        self, config: Config, store: LocalStore, *, now_us: Callable[[], int] = wall_clock_us,
+        clock: Callable[[], float] = time.monotonic, zone_rows: Callable[[], Txn] | None = None,
+        own_stores: OwnStores | None = None, seen: Seen | None = None,
+        nearer: Callable[[Origin], Origin] = lambda origin: origin,
+    ) -> None:  # fmt: skip
+        limits, rows, catalogue = config.limits, zone_rows or store.read, Catalogue(now_us=now_us)
+        self.store = store
+        self.metrics = GatewayMetrics()
+
+        # Clients.
+        keystone, seen = config.auth.keystone, seen or SeenTokens(store, limits.tokens_max)
+        self.keystone_tokens = KeystoneTokens(keystone, seen, limits, now_us=now_us, clock=clock) if keystone else None
+        self.authenticator = Authenticator(config.auth, self.keystone_tokens)
+
+        # Image data: this zone's data stores, those of other zones, and the cache of their data.
+        self.own_stores = own_stores or OwnStores(config)
+        self.mounts = Mounts(store, self.own_stores.files(), limits)
+        self.interzone = InterzoneClient(lambda zone: known_zones(rows()).get(zone, []), config.tls, limits)
+        self.cached = CachedImages(
+            store, lambda uuid: catalogue.get(rows(), uuid), Quarantine(store, limits, now_us), now_us
+        )
+        self.cache = DataCache(
+            config.data_dir / "cache", nearer(Origins(self.own_stores.shared, self.interzone)), self.cached,
+            Bandwidth(config.cache.bandwidth_max_bytes_per_s), limits,
+        )  # fmt: skip
+        for files in self.own_stores.files():
+            files.on_lack(self.cache.give_way_to_upload)
+
+    async def close(self) -> None:
+        """Close links and stores, the database last. All background tasks must have ended."""
+        await self.cache.close()
+        await self.interzone.close()
+        await self.own_stores.close()
+        if self.keystone_tokens is not None:
+            await self.keystone_tokens.close()
+        self.store.close()

@@ -46,8 +46,15 @@ class Background:
             self._tasks.append(task)
 
     async def stop(self) -> None:
+        self.cancel()
+        await self.ended()
+
+    def cancel(self) -> None:
         for task in self._tasks:
             task.cancel()
+
+    async def ended(self) -> None:
+        """Wait for the end of the cancelled tasks."""
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def keep(self, name: str, run: Run) -> None:
@@ -60,6 +67,8 @@ class Background:
             except Exception as raised:
                 if is_fatal(raised):
                     raise
+                if (task := asyncio.current_task()) is not None and task.cancelling():
+                    raise asyncio.CancelledError from raised  # its cleaning up failed
                 error = raised
             if self.failure(name) is None:
                 backoff.reset()

@@ -7,6 +7,7 @@ listeners and starts `background`, and the simulator of `chaos` starts the tasks
 import logging
 import time
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Any
 from uuid import UUID, uuid4
 
@@ -27,13 +28,14 @@ from zonegw.data.store_names import StoreNames
 from zonegw.data.trash import Trash
 from zonegw.data.undelete import Undelete
 from zonegw.database import usage
-from zonegw.database.catalogue import Catalogue
+from zonegw.database.catalogue import POSITION_ROW, Catalogue
 from zonegw.database.garbage import Garbage
 from zonegw.database.id_pool import IdPool
-from zonegw.database.quarantine import Quarantine
+from zonegw.database.quarantine import Quarantine, skipped
 from zonegw.database.running_clock import RunningClock
 from zonegw.database.store import DamagedRow, Store, Txn
 from zonegw.database.write_queue import WriteQueue
+from zonegw.errors import GatewayError
 from zonegw.identity.unified_limits import UnifiedLimits
 from zonegw.images.activity import Activity
 from zonegw.images.images import Images
@@ -60,6 +62,9 @@ logger = logging.getLogger(__name__)
 class Core:
     """One gateway without listeners, on the zone's database `store`; by default that is the machine's own. The keyword
     arguments are for simulations: time and randomness."""
+
+    # The tables of which parts keep something in memory. A follower of a group reports their changes (`row_changed`).
+    FOLLOWED = ("staged", "imports", "uploads", "catalogue", "overlay", "meta")
 
     def __init__(
         self, config: Config, uplink: Uplink, machine: Machine, store: Store | None = None, *,
@@ -168,6 +173,13 @@ class Core:
             self.lost_data, self.unified_limits,
         )  # fmt: skip
 
+        if self.store.is_writable:
+            self._begin()
+        else:
+            for key, _ in self.store.read().scan("uploads"):
+                self.row_changed("uploads", key)
+
+    def _begin(self) -> None:
         if not self.queue.is_parked_indexed(self.store.read()):
             self.quarantine.sweep("parked", self.retries.check)
         damaged = DamagedRows(self.store, self.catalogue, self.queue, self.quarantine, self.feed.resync_soon)
@@ -192,11 +204,26 @@ class Core:
         self.placement.recover(txn)
         usage.begin(txn, self.catalogue.all(txn))
 
+    def row_changed(self, table: str, key: bytes) -> None:
+        """The leader of the group has changed a row of a table in FOLLOWED."""
+        with suppress(GatewayError), skipped(f"a changed row of {table}"):
+            if table == "meta":
+                if key == POSITION_ROW:
+                    self.feed.position_moved()
+            elif table in ("catalogue", "overlay"):
+                self.prefetch.follow(str(UUID(bytes=key)))
+            else:
+                self.activity.follow(self.store.read(), table, key)
+
     def tasks(self) -> dict[str, Callable[[], Coroutine[Any, Any, None]]]:
         """The gateway's background tasks by name; none of them ever returns."""
-        tasks = {"unified limits": self.unified_limits.run} if self.config.quotas.keystone else {}
+        tasks = {"data stores": self.own_stores.watch, "prefetch": self.prefetch.run}
         if self.keystone_tokens is not None:
             tasks["keystone"] = self.keystone_tokens.keystone.keep_logged_in
+        if not self.store.is_writable:
+            return tasks | {"mounts": self.machine.mounts.watch}
+        if self.config.quotas.keystone:
+            tasks["unified limits"] = self.unified_limits.run
         return tasks | {
             "uplink": self.uplink.probe,
             "feed": self.feed.run,
@@ -207,8 +234,6 @@ class Core:
             "far garbage": self.garbage_removal.withdraw,
             "imports": self.imports.run,
             "deletions": self.deletions.run,
-            "data stores": self.own_stores.watch,
-            "prefetch": self.prefetch.run,
             "retries": self.retries.run,
             "lost data": self.lost_data.run,
             "lost data in remote stores": self.lost_data.run_remote,

@@ -4,6 +4,7 @@ GatewayError
  +- BadRequest 400 · Unauthenticated 401 · Forbidden 403 · NotFound 404 · Conflict 409
  +- BodyTooLarge, QuotaExceeded 413 · UnsupportedMediaType 415 · RangeUnsatisfiable 416
  +- Unavailable 503 (Retry-After) +- Degraded: needs the registry, which can't be reached
+ |                                +- NotLeader, NoQuorum: the group of gateways has another leader, or none
  |                                +- DataUnavailable: a store or another zone can't be reached
  |                                    +- ZoneDown: no gateway of the zone can be reached
  |                                        +- ZoneAway: the zone does not answer
@@ -127,6 +128,18 @@ class Degraded(Unavailable):
     code = "degraded"
 
 
+class NotLeader(Unavailable):
+    """This gateway does not lead its group, so it can't write."""
+
+    code = "not_leader"
+
+
+class NoQuorum(Unavailable):
+    """This gateway has found no leader of its group in time."""
+
+    code = "no_quorum"
+
+
 class DataUnavailable(Unavailable):
     """The image data are in another zone or in a store that can't be reached."""
 
@@ -149,7 +162,7 @@ class StorageFull(GatewayError):
 
 
 class OutcomeUnknown(GatewayError):
-    """The write is queued, but the registry did not answer in time."""
+    """The write is queued, but the registry did not answer in time; or the leader of a group changed during it."""
 
     code = "outcome_unknown"
     http_status = 504

@@ -11,12 +11,13 @@ from zonegw.cache.bandwidth import Bandwidth
 from zonegw.cache.cached_images import CachedImages
 from zonegw.cache.data_cache import DataCache
 from zonegw.cache.fetch import Origin
-from zonegw.config.gateway import Config
+from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.data.mounts import Mounts
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.local_store import LocalStore
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Txn
+from zonegw.errors import ConfigError
 from zonegw.identity.authenticator import Authenticator, KeystoneTokens
 from zonegw.identity.seen_tokens import Seen, SeenTokens
 from zonegw.interzone.client import InterzoneClient
@@ -24,15 +25,25 @@ from zonegw.metrics import GatewayMetrics
 from zonegw.stores.own import Origins, OwnStores
 from zonegw.sync.zones import known_zones
 
+# In the table `meta` of a machine's own store: the zone's database is that of a group.
+GROUP_ROW = b"group"
+
 
 def wall_clock_us() -> int:
     return time.time_ns() // 1000
 
 
-def open_store(config: Config, *, sync: bool = True) -> LocalStore:
+def open_store(config: Config | WitnessConfig, *, sync: bool = True) -> LocalStore:
     """This machine's own store. It comes before all other parts: it locks the data directory against a second
-    process."""
-    return LocalStore(config.data_dir / "store", config.limits, sync=sync)
+    process. Raises ConfigError."""
+    store = LocalStore(config.data_dir / "store", config.limits, sync=sync)
+    if config.group is None and store.read().get("meta", GROUP_ROW) is not None:
+        store.close()
+        raise ConfigError(
+            f"{config.data_dir} belongs to a group of gateways, and the configuration has no [group]: put that table "
+            "back. On its own this gateway would end the group's session with the registry"
+        )
+    return store
 
 
 class Machine:

@@ -7,8 +7,10 @@ from typing import Any
 
 from raftreg.listeners import garbage
 from raftreg.listeners.connections import Connections, raise_open_files_limit
-from zonegw.config.gateway import Config
+from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.core import Core
+from zonegw.group.gateway import GroupGateway, Witness
+from zonegw.group.wording import reword_log
 from zonegw.listeners import Address, Listeners
 from zonegw.machine import Machine, open_store
 from zonegw.sync.uplink import Uplink
@@ -57,21 +59,37 @@ class Gateway(Core):
             self.failed.set_exception(error or RuntimeError("a background task ended"))
 
 
-async def serve(config: Config) -> None:
-    """Run until SIGTERM or SIGINT, or until a part fails."""
+async def serve(config: Config | WitnessConfig) -> None:
+    """Run until SIGTERM or SIGINT, until a part fails, or until this peer is removed from its group."""
     os.umask(PRIVATE)
     raise_open_files_limit()
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     for name in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(name, stop.set)
-    async with Gateway(config) as gateway:
-        host, port = gateway.address
-        print(f"zonegw {config.gateway} of zone {config.zone} listens on http://{host}:{port}", flush=True)
+    if config.group is not None:
+        reword_log()
+    running = _made(config)
+    async with running:
+        print(_announcement(running), flush=True)
         garbage.spare_long_lived()
         stopping = asyncio.create_task(stop.wait())
-        waiting: set[asyncio.Future[Any]] = {stopping, gateway.failed}
+        waiting: set[asyncio.Future[Any]] = {stopping, running.failed}
         await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
         stopping.cancel()
-        if gateway.failed.done():
-            gateway.failed.result()
+        if running.failed.done():
+            running.failed.result()
+
+
+def _made(config: Config | WitnessConfig) -> Gateway | GroupGateway | Witness:
+    if isinstance(config, WitnessConfig):
+        return Witness(config)
+    return Gateway(config) if config.group is None else GroupGateway(config, config.group)
+
+
+def _announcement(running: Gateway | GroupGateway | Witness) -> str:
+    if isinstance(running, Witness):
+        return f"zonegw {running.replica.name} is a witness of zone {running.replica.record.zone}"
+    name = running.config.gateway if isinstance(running, Gateway) else running.replica.name
+    host, port = running.address
+    return f"zonegw {name} of zone {running.config.zone} listens on http://{host}:{port}"

@@ -35,6 +35,14 @@ _GAUGES = {
     "sessions_lost": "Sessions that the registry fenced or found diverged",
     "reoffered": "Drained writes that a new epoch of the registry lacked and that were sent again",
     "reoffers_missing": "Upper bound of the operations that a new epoch lacked and that were no longer retained",
+    # These are -1 at a single gateway.
+    "group_leads": "1 while this gateway leads its group",
+    "group_has_leader": "1 while this gateway knows a leader of its group",
+    "group_term": "Raft term of the group",
+    "group_applied_index": "Index of the group's log that this gateway has applied",
+    "group_voters": "Gateways and witnesses that vote",
+    "group_voters_connected": "Voters that this gateway is connected with, itself included",
+    "copies_missing": "Files of image data that are on fewer gateways than group.copies",
 }
 
 

@@ -135,9 +135,9 @@ class Status:
         oldest = self.queue.oldest_us(self.store.read())
         return None if oldest is None else max(0.0, time.time() - oldest / 1e6)
 
-    def gauges(self) -> dict[str, Any]:
-        """Values of the gauges in `zonegw.metrics`."""
-        document = self.document()
+    def gauges(self, document: dict[str, Any] | None = None) -> dict[str, Any]:
+        """Values of the gauges in `zonegw.metrics`, by default for the present `document`."""
+        document = document or self.document()
         position = self.catalogue.position(self.store.read())
         return document | {
             "online": int(document["state"] == ONLINE), "staleness_seconds": document["staleness_s"],

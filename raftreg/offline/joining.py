@@ -16,6 +16,7 @@ import ssl
 import tempfile
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TypeVar
 
 import msgpack
 import msgspec
@@ -30,6 +31,8 @@ from raftreg.config import PeerConfig, TlsFiles
 from raftreg.offline.init import InitError
 from raftreg.storage.durable import built
 from raftreg.storage.identity import initialise
+
+T = TypeVar("T")
 
 VALID_S = 3600
 """How long a token and its invitation are good for."""
@@ -86,13 +89,17 @@ class Token:
             raise InitError("the token has expired: run `raftreg peer add` again, with the same name and addresses")
         return token
 
-    def seal(self, invitation: Invitation) -> bytes:
+    def seal(self, invitation: msgspec.Struct) -> bytes:
         return self._fernet().encrypt(msgspec.msgpack.encode(invitation))
 
     def open(self, sealed: bytes) -> Invitation:
         """Raises InitError."""
+        return self.open_as(sealed, Invitation)
+
+    def open_as(self, sealed: bytes, form: type[T]) -> T:
+        """The same for an invitation of another form."""
         try:
-            return msgspec.msgpack.decode(self._fernet().decrypt(sealed), type=Invitation)
+            return msgspec.msgpack.decode(self._fernet().decrypt(sealed), type=form)
         except (InvalidToken, msgspec.ValidationError):
             raise InitError(
                 "the invitation was changed on its way, or is of another release: add the peer again"

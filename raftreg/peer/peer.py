@@ -90,7 +90,7 @@ class Peer:
         admit: Callable[[View, Sequence[Command]], None] = lambda _view, _commands: None,
     ) -> None:
         limits, timing = config.limits, config.timing
-        self.config = config
+        self.config, self.limits = config, limits
         self._tick_listeners: list[Callable[[float], None]] = []
         self._apply_listeners: list[Callable[[], None]] = []
         self._removed_listeners: list[Callable[[], None]] = []

@@ -6,13 +6,15 @@ Why single changes are safe: `raftreg.raft.membership`.
 from __future__ import annotations
 
 import asyncio
-from typing import TypedDict
+from typing import Protocol, TypedDict
 
 from raftreg import certificates, errors
-from raftreg.config import split_address
+from raftreg.config import Limits, split_address
+from raftreg.links.addresses import Addresses
 from raftreg.links.voters import PeerLinks
-from raftreg.peer.peer import Peer
+from raftreg.peer.leadership import Leadership
 from raftreg.raft.membership import Member, Membership
+from raftreg.raft.node import RaftNode
 
 CAUGHT_UP_ENTRIES = 64
 """A peer has caught up when it lacks at most this many log entries: it has them a moment later."""
@@ -28,10 +30,25 @@ class MemberStatus(TypedDict):
     behind: int | None
 
 
-class VoterChanges:
-    """Every change is safe to repeat: what is done already succeeds again."""
+class Peer(Protocol):
+    """A running peer of the registry, or of a group of gateways."""
 
-    def __init__(self, peer: Peer) -> None:
+    raft: RaftNode
+    addresses: Addresses
+    leadership: Leadership
+    limits: Limits
+
+    @property
+    def links(self) -> object: ...
+
+    def wake(self) -> None: ...
+
+
+class VoterChanges:
+    """Every change is safe to repeat: what is done already succeeds again. With `witnesses`, a peer may have no API."""
+
+    def __init__(self, peer: Peer, *, witnesses: bool = False) -> None:
+        self._witnesses = witnesses
         self._peer, self._raft = peer, peer.raft
         self._waiting: set[asyncio.Future[str | None]] = set()
         self._raft.on_leadership(self._leadership_changed)
@@ -95,7 +112,7 @@ class VoterChanges:
         Raises BadRequest, Conflict, and what `_change` raises.
         """
         members = self._of_leader()
-        _check_addresses(raft, api)
+        _check_addresses(raft, None if self._witnesses and not api else api)
         known = self.members().get(name)
         if known is not None and (known["raft"], known["api"]) == (raft, api):
             return
@@ -163,7 +180,7 @@ class VoterChanges:
         """Change the addresses of a voter or learner. Raises NotFound, BadRequest."""
         members = self._of_leader()
         member = self._member(name)
-        _check_addresses(raft, api)
+        _check_addresses(raft, None if self._witnesses and not api else api)
         self._check_free(name, raft, api)
         if (member.raft, member.api) != (raft, api):
             if member.votes:
@@ -226,7 +243,7 @@ class VoterChanges:
         self._raft.membership_changes.request(wanted, settle)
         self._peer.wake()
         try:
-            async with asyncio.timeout(self._peer.config.limits.propose_deadline_s):
+            async with asyncio.timeout(self._peer.limits.propose_deadline_s):
                 refusal = await done
         except TimeoutError:
             raise errors.OutcomeUnknown(
@@ -245,13 +262,15 @@ class VoterChanges:
 
 def _listeners(raft: str, api: str) -> set[str]:
     """The two addresses of a peer, both as HOST:PORT."""
-    return {raft, api.partition("://")[2]}
+    return {raft, api.partition("://")[2]} - {""}
 
 
-def _check_addresses(raft: str, api: str) -> None:
-    scheme, _, address = api.partition("://")
+def _check_addresses(raft: str, api: str | None) -> None:
+    scheme, _, address = (api or "").partition("://")
     try:
         split_address(raft)
+        if api is None:
+            return
         split_address(address)
     except ValueError as error:
         raise errors.BadRequest(f"raft must be HOST:PORT and api https://HOST:PORT: {error}") from None

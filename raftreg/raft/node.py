@@ -77,7 +77,7 @@ class RaftNode:
     """A voter, or a learner that becomes one. All methods are called from one thread; listeners must only enqueue.
 
     `apply` is called once per committed entry, in order. `fatal(reason)` ends the process. `wall_us` is this machine's
-    clock, in microseconds since 1970.
+    clock, in microseconds since 1970. `copy_module` is that of `StateChecks`, for a state without checks.
     """
 
     sends: ClassVar[frozenset[str] | None] = None
@@ -95,6 +95,7 @@ class RaftNode:
         fatal: Fatal,
         threaded_snapshots: bool = True,
         checks: StateChecks | None = None,
+        copy_module: str | None = None,
         wall_us: Callable[[], int] = lambda: time.time_ns() // 1000,
     ) -> None:
         engine.assert_engine()
@@ -123,7 +124,7 @@ class RaftNode:
             fatal=self._fatal,
             threaded=threaded_snapshots,
             checked_rows=checks.checked_rows if checks is not None else unchecked_rows,
-            copy_module=checks.copy_module if checks is not None else None,
+            copy_module=checks.copy_module if checks is not None else copy_module,
         )
         identity = store.identity
         self.members = Members(store, self.journal)

@@ -35,7 +35,7 @@ BYTES_MAX = 200_000
 HOURS_OF_A_CENTURY = 100 * 365 * 24
 # The indexes among them this release makes itself where they are not there. Quarantine has rows after a fault only, the
 # tokens are a cache.
-UNUSED_TABLES = {"folded", "parked_images", "renumbered", "quarantine", "tokens", "tokens_due"}
+UNUSED_TABLES = {"folded", "parked_images", "renumbered", "quarantine", "tokens", "tokens_due", "garbage_copies"}
 
 
 @pytest.fixture(params=RELEASES, ids=lambda release: release.name)

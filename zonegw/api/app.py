@@ -133,6 +133,19 @@ def build_images_app(
     return app
 
 
+def build_forwarded_images_app(routes: list[web.RouteDef], limits: Limits) -> web.Application:
+    """For requests that another gateway of the group has admitted, and whose answers it passes on."""
+
+    @web.middleware
+    async def answer(request: web.Request, handler: Handler) -> web.StreamResponse:
+        return await _answered(request, handler, limits)
+
+    app = web.Application(middlewares=[answer])
+    app[DECODING] = Decoding()
+    app.add_routes(routes)
+    return app
+
+
 class _Monitoring:
     def __init__(self, status: Status, metrics: GatewayMetrics) -> None:
         self._status = status
@@ -185,39 +198,12 @@ def _answering(
     @web.middleware
     async def answer(request: web.Request, handler: Handler) -> web.StreamResponse:
         with connections.serving(request.protocol):
-            response = await answered(request, handler)
+            response = await _answered(request, handler, limits)
             if not answers.has_room(request, response):
                 error = Unavailable("too many answers that were not read (limits.answers_max_bytes)", retry_after_s=1)
                 response = _refusal(request, error)
             metrics.requests.labels(_route(request), str(response.status)).inc()
             await answers.send(request, response)
-        return response
-
-    async def answered(request: web.Request, handler: Handler) -> web.StreamResponse:
-        request[REQUEST_ID] = f"req-{uuid4()}"
-        try:
-            if not all(request.headers.get(name, "").isascii() for name in _OF_ADDRESS):
-                raise BadRequest("the header Host must be ASCII")
-            if (wait_s := _registry_wait_s(request, limits)) is not None:
-                request[WAIT_S] = wait_s
-            response = await handler(request)
-        except web.HTTPException as error:
-            response = _from_aiohttp(request, error)
-        except TimeoutError:
-            response = _refusal(request, Unavailable("the request took too long"))
-        except GatewayError as error:
-            response = _refusal(request, error)
-        except web.RequestPayloadError:
-            text = "the body can't be decoded: check its Transfer-Encoding"
-            response = _refusal(request, BadRequest(text))
-            response.force_close()  # the rest of the body would be read as the next request
-        except (ConnectionResetError, asyncio.CancelledError):
-            raise
-        except RecursionError:
-            response = _refusal(request, BadRequest("the body is nested too deeply"))
-        except Exception:
-            logger.exception("%s %s failed (%s)", request.method, request.path, request[REQUEST_ID])
-            response = _text_response(request, 500, "The gateway failed to answer; its log has the reason.")
         return response
 
     async def stamp(request: web.Request, response: web.StreamResponse) -> None:
@@ -230,6 +216,35 @@ def _answering(
             response.headers[IDENTITY_HEADER] = "cached"
 
     return answer, stamp
+
+
+async def _answered(request: web.Request, handler: Handler, limits: Limits) -> web.StreamResponse:
+    """The handler's answer, or its error as one."""
+    request[REQUEST_ID] = f"req-{uuid4()}"
+    try:
+        if not all(request.headers.get(name, "").isascii() for name in _OF_ADDRESS):
+            raise BadRequest("the header Host must be ASCII")
+        if (wait_s := _registry_wait_s(request, limits)) is not None:
+            request[WAIT_S] = wait_s
+        response = await handler(request)
+    except web.HTTPException as error:
+        response = _from_aiohttp(request, error)
+    except TimeoutError:
+        response = _refusal(request, Unavailable("the request took too long"))
+    except GatewayError as error:
+        response = _refusal(request, error)
+    except web.RequestPayloadError:
+        text = "the body can't be decoded: check its Transfer-Encoding"
+        response = _refusal(request, BadRequest(text))
+        response.force_close()  # the rest of the body would be read as the next request
+    except (ConnectionResetError, asyncio.CancelledError):
+        raise
+    except RecursionError:
+        response = _refusal(request, BadRequest("the body is nested too deeply"))
+    except Exception:
+        logger.exception("%s %s failed (%s)", request.method, request.path, request[REQUEST_ID])
+        response = _text_response(request, 500, "The gateway failed to answer; its log has the reason.")
+    return response
 
 
 def _route(request: web.Request) -> str:

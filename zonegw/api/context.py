@@ -26,6 +26,8 @@ REQUEST_ID = web.RequestKey("request_id", str)
 # Seconds for which the client waits for the registry's answer to its write. Without it this zone's answer is enough.
 WAIT_S = web.RequestKey("wait_s", float)
 IDENTITY = web.RequestKey("identity", Identity)
+# `Links.base` of a request that another gateway of the group has forwarded.
+BASE_URL = web.RequestKey("base_url", str)
 DECODING = web.AppKey("decoding", Decoding)
 # A long list is sent in pieces of this size and one image more.
 _PIECE_BYTES = 1 << 16
@@ -128,6 +130,8 @@ class Links:
     def base(self, request: web.Request) -> str:
         """Base URL without a trailing slash: the configured one, else that of a trusted proxy's headers, else that of
         the request."""
+        if BASE_URL in request:
+            return request[BASE_URL]
         if self._public_url is not None:
             return self._public_url.rstrip("/")
         scheme, host = request.scheme, request.host

@@ -65,6 +65,16 @@ class Prefetch:
         else:
             self._queue.put_nowait(image["uuid"])
 
+    def follow(self, uuid: str) -> None:
+        """Another gateway of the group has changed the image."""
+        known = self._cached.get(uuid)
+        if known is None and self._rules is None:
+            return
+        if known is not None:
+            self._settle(known)
+        if (image := self._catalogue.get(self._store.read(), uuid)) is not None:
+            self.image_changed(image)
+
     def _is_wanted(self, image: Image) -> bool:
         known = self._cached.get(image["uuid"])
         if known is not None and known.asked:

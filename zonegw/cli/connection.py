@@ -79,14 +79,27 @@ def add_config(command: argparse.ArgumentParser) -> None:
     )
 
 
+def add_witness(command: argparse.ArgumentParser) -> None:
+    command.add_argument("--witness", action="store_true", help="this peer of a group only votes, and is no gateway")
+
+
 # The gateway.
 
 
 def configured(arguments: argparse.Namespace) -> config.Config:
     """The configuration that `--config` names. Raises ConfigError."""
+    return config.load(_file(arguments))
+
+
+def configured_peer(arguments: argparse.Namespace) -> config.Config | config.WitnessConfig:
+    """The same for a command that has `--witness`."""
+    return config.load_witness(_file(arguments)) if arguments.witness else configured(arguments)
+
+
+def _file(arguments: argparse.Namespace) -> Path:
     if arguments.config is None:
         raise ConfigError(f"name the configuration with --config FILE or ${CONFIG_VARIABLE}")
-    return config.load(Path(arguments.config))
+    return Path(arguments.config)
 
 
 def ask(arguments: argparse.Namespace, method: str, path: str, **body: Any) -> Any:

@@ -18,8 +18,8 @@ import uvloop
 from raftreg import logs
 from raftreg.causes import cause_of
 from raftreg.printing import PlainTable
-from zonegw.cli import cache, data, id, parked, quarantine, queue, token
-from zonegw.cli.connection import ExampleParser, add_config, add_verb, configured, show
+from zonegw.cli import cache, data, group, id, parked, quarantine, queue, token
+from zonegw.cli.connection import ExampleParser, add_config, add_verb, add_witness, configured, configured_peer, show
 from zonegw.config import gateway as config
 from zonegw.database.store import DamagedRow
 from zonegw.errors import ConfigError
@@ -39,6 +39,10 @@ EXAMPLES = """examples:
   zonegw parked list --config zonegw.toml --json
   zonegw queue stats --config zonegw.toml
   zonegw id status --config zonegw.toml
+  zonegw peer list --config zonegw.toml
+  zonegw join --config zonegw.toml TOKEN
+  zonegw rejoin --config zonegw.toml
+  zonegw recover --config zonegw.toml
   zonegw version
 """
 
@@ -54,10 +58,11 @@ def parser() -> argparse.ArgumentParser:
     commands = top.add_subparsers(dest="command", required=True, metavar="COMMAND", parser_class=parser_class)
     run = commands.add_parser("serve", help="run the gateway until SIGTERM")
     add_config(run)
+    add_witness(run)
     run.set_defaults(run=_serve)
     status = add_verb(commands, "status", "show the state of a running gateway", _status)
     status.add_argument("--endpoint", help="URL of the gateway, instead of --config")
-    for noun in (token, parked, quarantine, queue, id, cache, data):
+    for noun in (token, parked, quarantine, queue, id, cache, data, group):
         noun.add(commands)
     commands.add_parser("version", help="print the version").set_defaults(run=_version)
     return top
@@ -85,7 +90,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _serve(arguments: argparse.Namespace) -> int:
-    chosen = configured(arguments)
+    chosen = configured_peer(arguments)
     logs.set_up("info")
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(serve(chosen))
@@ -120,6 +125,7 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
     block = document["block"]
     rows = {
         "state": document["state"],
+        **_group_rows(document),
         "staleness": _seconds(document["staleness_s"]),
         "pending writes": _with(str(document["queue_depth"]), "oldest", document["queue_oldest_s"]),
         "parked writes": str(document["parked"]),
@@ -136,6 +142,17 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
     for name, value in rows.items():
         table.add_row(name, value)
     return table
+
+
+def _group_rows(document: dict[str, Any]) -> dict[str, str]:
+    group, missing = document.get("group"), document.get("copies_missing")
+    if group is None:
+        return {}
+    return {
+        "peer": f"{group['name']} ({group['role']}); leader: {group['leader'] or 'none'}",
+        "voters connected": f"{group['voters_connected']} of {group['voters']}",
+        "missing copies": "unknown" if missing is None else str(missing),
+    }
 
 
 def _with(value: str, label: str, seconds: float | None) -> str:

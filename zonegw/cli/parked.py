@@ -56,7 +56,11 @@ def add(commands: Commands) -> None:
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    rows = _rows(configured(arguments).data_dir / "store", arguments.after, arguments.limit)
+    chosen = configured(arguments)
+    if chosen.group is None:
+        rows = _rows(chosen.data_dir / "store", arguments.after, arguments.limit)
+    else:
+        rows = ask(arguments, "GET", f"/parked?after={arguments.after}&limit={arguments.limit}")["parked"]
     more = [f"more: --after {rows[-1]['write']['position']}"] if len(rows) == arguments.limit else []
     return show(arguments, rows, _table(rows), *more)
 

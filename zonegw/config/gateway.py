@@ -18,11 +18,9 @@ from raftreg.settings import (
     Parsed,
     Text,
     is_loopback,
-    parsed_text,
     read,
     read_toml,
     require,
-    split_address,
     to_toml,
 )
 from zonegw.access.policy import Policy
@@ -30,6 +28,7 @@ from zonegw.access.property_protection import PropertyProtections
 from zonegw.config.cache import CacheRules
 from zonegw.config.cors import CorsRules
 from zonegw.config.deletion import DeletionRules
+from zonegw.config.group import Address, GroupRules
 from zonegw.config.imports import ImportRules, Network
 from zonegw.config.inspection import InspectionRules
 from zonegw.config.keystone import KeystoneAuth
@@ -44,9 +43,6 @@ Name = Annotated[
         pattern=r"\A[A-Za-z0-9][A-Za-z0-9._-]{0,62}\Z",
         description="1 to 63 letters, digits, '-', '_' or '.', the first a letter or digit",
     ),
-]
-Address = Annotated[
-    tuple[str, int], parsed_text(split_address), Meta(description='"HOST:PORT", for example "127.0.0.1:9292"')
 ]
 # The registry accepts no longer project IDs.
 Project = Annotated[str, Meta(min_length=1, max_length=255, description="a project ID of 1 to 255 characters")]
@@ -104,7 +100,7 @@ class Config:
     zone: Name
     """The zone that this gateway serves."""
     gateway: Name
-    """Name of this gateway."""
+    """Name of this gateway at the registry. The gateways of a group share one name, and its certificate."""
     data_dir: File
     """Directory of the metadata and, without [[stores]], of the image data."""
     listen: Annotated[Address, Key("images.listen")]
@@ -152,12 +148,16 @@ class Config:
     """Whether the Images API v1 is served as well."""
     limits: Limits = field(default_factory=Limits)
     """Bounds."""
+    group: GroupRules | None = None
+    """For one of several gateways in a zone."""
 
     def __post_init__(self) -> None:
         auth, tenants = self.auth, frozenset(self.tenants)
         is_https = any(endpoint.startswith("https:") for endpoint in self.endpoints)
         require(
             (bool(self.endpoints), 'registry.endpoints must be a list of URLs, for example ["https://HOST:PORT"]'),
+            (self.group is None or self.group.api_listen is not None,
+             'group.api_listen is missing: write "HOST:PORT", or start a witness with --witness'),
             (bool(auth.methods), 'auth.methods must be a list of "tokens", "keystone" and "none", not []'),
             ("none" not in auth.methods or auth.allow_none_off_loopback or is_loopback(self.listen[0]),
              'auth.methods contains "none" but images.listen is not a loopback address, so every client would be an '
@@ -185,6 +185,24 @@ class Config:
         )  # fmt: skip
 
 
+@dataclass(frozen=True, slots=True)
+class WitnessConfig:
+    """A peer of a group that only votes."""
+
+    data_dir: File
+    """Directory of the group's log and metadata."""
+    group: GroupRules
+    """Its directory and `raft_listen`."""
+    limits: Limits = field(default_factory=Limits)
+    """Bounds."""
+
+
+def load_witness(path: Path) -> WitnessConfig:
+    """As `load`. The file may be a copy of a gateway's: other keys are not looked at."""
+    raw = {key: value for key, value in read_toml(path).items() if key in ("data_dir", "group", "limits")}
+    return read(WitnessConfig, raw, path.resolve().parent)
+
+
 def load(path: Path) -> Config:
     """Read and check a configuration file; relative paths in it are relative to its directory. Raises ConfigError."""
     return parse(read_toml(path), path.resolve().parent)
@@ -210,6 +228,7 @@ def render(
     tls: dict[str, str] | None = None,
     public_url: str | None = None,
     limits: dict[str, int | float] | None = None,
+    group: dict[str, Any] | None = None,
 ) -> str:
     """The text of a zonegw.toml. Without `tokens_file` the method is "none", which `listen` must then allow."""
     tables: dict[str, dict[str, Any]] = {
@@ -219,6 +238,7 @@ def render(
         "tls": tls or {},
         "auth": {"methods": ["tokens" if tokens_file else "none"], "tokens_file": tokens_file},
         "limits": limits or {},
+        "group": group or {},
     }
     given = {name: {key: value for key, value in table.items() if value is not None} for name, table in tables.items()}
     named = {"zone": zone, "gateway": gateway, "data_dir": data_dir}

@@ -81,6 +81,8 @@ class FilesystemConfig(StoreConfig):
     """The directory."""
     max_bytes: Count | None = None
     """Size of all files; default: limits.data_store_max_bytes."""
+    shared: bool = False
+    """Whether all gateways of a group have this one directory, by NFS for example. Otherwise they keep copies."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -145,9 +145,10 @@ class GarbageRemoval:
         name = row.get("store", DEFAULT_STORE)
         if away[name] >= _FAILURES_MAX:
             return
+        left_at: list[str] = []
         try:
             if is_key(key):
-                await self._own.delete(name, key)
+                left_at = await self._own.delete(name, key)
             else:  # such a row must not stop the gateway
                 logger.error("%r is listed as garbage but is not a data key: no store holds data under it", key)
         except (OSError, GatewayError) as error:
@@ -157,6 +158,7 @@ class GarbageRemoval:
         with self._store.transaction() as txn:
             row = txn.row("garbage", key.encode()) or row
             txn.delete("garbage", key.encode())
+            self._garbage.add_copies(txn, key, name, left_at)
             self._deletions.data_removed(txn, key, row)
         self._garbage.forget(key)
 

@@ -5,14 +5,14 @@ data an owner. After a failure or a crash, recorded data without an owner are ga
 """
 
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, Protocol
 
 from zonegw.config.limits import Limits
 from zonegw.database.garbage import Garbage
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store, Txn
-from zonegw.errors import BadRequest, BodyTooLarge
+from zonegw.errors import BadRequest, BodyTooLarge, NotLeader
 from zonegw.records import StoredLocation
 from zonegw.stores.interface import DEFAULT_STORE, Stored, Target, gather, mint_key
 from zonegw.stores.own import OwnStores
@@ -30,8 +30,8 @@ class OtherZones(Protocol):
 
 
 class Placement:
-    """`uploads` by key: {"uuid"} with the "zone" of data in another zone, or the "store" of data in this one. `target`
-    finds the zone and the store that a client chose by name."""
+    """`uploads` by key: {"uuid"} with the "zone" of data in another zone, or the "store" of data in this one, which
+    may be "is_staged". `target` finds the zone and the store that a client chose by name."""
 
     def __init__(
         self, store: Store, own: OwnStores, others: OtherZones, target: Callable[[str], Target], garbage: Garbage,
@@ -58,27 +58,27 @@ class Placement:
         self, uuid: str, body: AsyncIterator[bytes], size: int | None = None, md5: str | None = None
     ) -> StoredLocation:
         """Write `body` into files of this gateway."""
-        return await self._place(uuid, (self._own.zone, self._own.local.name), body, size, md5, None)
+        return await self._place(uuid, (self._own.zone, self._own.local.name), body, size, md5, None, is_staged=True)
 
     async def _place(
         self, uuid: str, target: Target, body: AsyncIterator[bytes], size: int | None, md5: str | None,
-        project: str | None,
+        project: str | None, *, is_staged: bool = False,
     ) -> StoredLocation:  # fmt: skip
         key = mint_key()
         if size is not None and size > self._limits.image_max_bytes:
             raise _too_large(self._limits.image_max_bytes)
-        await self._record(uuid, key, target)
+        await self._record(uuid, key, target, is_staged)
         with self.discarded_on_failure([key]):
             body = bounded(body, self._limits.image_max_bytes)
             stored = await self._write(uuid, target, key, body, size, project)
             _check_announced(stored, size, md5)
             return location(target[0], stored)
 
-    async def _record(self, uuid: str, key: str, target: Target) -> None:
+    async def _record(self, uuid: str, key: str, target: Target, is_staged: bool) -> None:
         zone, store = target
         row = {"uuid": uuid} | ({"store": store} if zone == self._own.zone else {"zone": zone})
         with self._store.transaction(grows=True) as txn:
-            txn.put_row("uploads", key.encode(), row)
+            txn.put_row("uploads", key.encode(), row | {"is_staged": True} if is_staged else row)
         self._garbage.note_new(key)
         await self._store.durable()
 
@@ -104,7 +104,7 @@ class Placement:
         try:
             yield
         except BaseException:
-            with self._store.transaction() as txn:
+            with suppress(NotLeader), self._store.transaction() as txn:  # the next leader does it (`recover`)
                 for key in keys:
                     self._discard(txn, key)
             raise

@@ -14,7 +14,7 @@ from zonegw.database import folding, listing, overlay, usage
 from zonegw.database.store import DamagedRow, Txn, u64
 from zonegw.records import Access, CreatePatch, Image, ImageChange, Location, OverlayRow, Patch, Position
 
-_POSITION = b"feed.position"
+POSITION_ROW = b"feed.position"
 _PASS = b"feed.pass"
 _EPOCH_PASS = b"feed.epoch_pass"
 
@@ -357,7 +357,7 @@ class Catalogue:
 
     def position(self, txn: Txn) -> Position | None:
         """The feed position up to which the catalogue contains every change; None before the first bootstrap."""
-        row = txn.row("meta", _POSITION)
+        row = txn.row("meta", POSITION_ROW)
         return None if row is None else (row[0], row[1])
 
     def epoch(self, txn: Txn) -> int:
@@ -370,13 +370,13 @@ class Catalogue:
         now = self.position(txn)
         if now is not None and position < now:
             raise AssertionError(f"feed position would decrease from {now} to {position}")
-        txn.put_row("meta", _POSITION, list(position))
+        txn.put_row("meta", POSITION_ROW, list(position))
 
     def begin_epoch(self, txn: Txn, position: Position) -> None:
         """Forget the feed position if it is of another epoch than `position`, with which it can't be compared."""
         now = self.position(txn)
         if now is not None and now[0] != position[0]:
-            txn.delete("meta", _POSITION)
+            txn.delete("meta", POSITION_ROW)
 
     def forget_epoch(self, txn: Txn, after: bytes, rows: int) -> bytes | None:
         """Prepare for a bootstrap of another epoch, whose versions can't be compared with those here: its images

@@ -14,6 +14,14 @@ from zonegw.records import GarbageRow, Location
 
 # Twice the length of a data key, and well below what LMDB accepts.
 KEY_MAX_BYTES = 64
+# Copies at gateways of a group that were away when the data were deleted. The key of a row says all (`copy_of`).
+COPIES_TABLE = "garbage_copies"
+
+
+def copy_of(row_key: bytes) -> tuple[str, str, str]:
+    """Gateway, store and data key of a row in COPIES_TABLE."""
+    gateway, store, key = row_key.decode().split("\x00")
+    return gateway, store, key
 
 
 class Garbage:
@@ -82,6 +90,12 @@ class Garbage:
         """List data of this zone of which nothing is known."""
         self.add(txn, key, store)
         txn.put_row("garbage", key.encode(), txn.row("garbage", key.encode()) | {"is_orphan": True})
+
+    @staticmethod
+    def add_copies(txn: Txn, key: str, store: str, gateways: Iterable[str]) -> None:
+        """List the copies of deleted data that these gateways may have."""
+        for gateway in gateways:
+            txn.put(COPIES_TABLE, f"{gateway}\x00{store}\x00{key}".encode(), b"")
 
     def add_far(self, txn: Txn, key: str, zone: str) -> None:
         """List data of another zone, which will be asked to remove them unless one of its images owns them."""

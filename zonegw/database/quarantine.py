@@ -7,7 +7,7 @@ the next version that can be processed, a row when it is put back.
 
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from hashlib import blake2b
 from itertools import islice
 from typing import Any, TypedDict, TypeVar
@@ -17,7 +17,7 @@ import msgspec
 
 from zonegw.config.limits import Limits
 from zonegw.database.store import Store, Txn, pack, unpack
-from zonegw.errors import GatewayError, RegistryAway, RegistryRefused
+from zonegw.errors import GatewayError, NotLeader, RegistryAway, RegistryRefused
 
 logger = logging.getLogger(__name__)
 
@@ -119,10 +119,10 @@ class Quarantine:
         return is_kept
 
     def readable(self, table: str, form: type[Row]) -> Iterator[tuple[bytes, Row]]:
-        """At start: the keys and rows of a table; those that have another form are set aside."""
+        """At start: the keys and rows of a table; those of another form are set aside, or left to the leader."""
         for key, data in list(self._store.read().scan(table)):
             found: list[Row] = []
-            with self.row(table, key):
+            with suppress(NotLeader), self.row(table, key):
                 found.append(msgspec.convert(unpack(data), form))
             yield from ((key, row) for row in found)
 

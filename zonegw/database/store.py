@@ -33,7 +33,7 @@ TABLES = (
     "meta", "catalogue", "numbers", "overlay", "listing", "queue", "retained", "parked", "uploads", "garbage", "cache",
     "far_garbage", "deposits", "staged", "imports", "deleted", "outside", "folded", "parked_images", "renumbered",
     "usage", "unseen", "confirmations", "graves", "graves_due", "owners",
-    "tokens", "tokens_due", "quarantine", "metadefs",
+    "tokens", "tokens_due", "quarantine", "metadefs", "garbage_copies",
 )  # fmt: skip
 
 

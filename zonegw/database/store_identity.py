@@ -68,3 +68,11 @@ def unchanged(txn: Txn, directory: Path) -> bool:
 def record(txn: Txn, directory: Path) -> None:
     """Record the present identity, once the numbers that were granted to another one are given up."""
     txn.put_row("meta", b"identity", current(directory))
+
+
+def forget(txn: Txn, *, is_copy: bool) -> None:
+    """The next start records the identity anew. With `is_copy` it first finds a changed one."""
+    if is_copy:
+        txn.put_row("meta", b"identity", {})
+    else:
+        txn.delete("meta", b"identity")

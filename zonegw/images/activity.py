@@ -38,6 +38,19 @@ class Activity:
         self.staged = StagedData(quarantine, garbage, limits)
         self.jobs = ImportJobs(quarantine, limits)
         self._transfers: dict[str, Transfer] = {}
+        self._followed: dict[bytes, str] = {}  # the images of another gateway's transfers, by data key
+
+    def follow(self, txn: Txn, table: str, key: bytes) -> None:
+        """Another gateway of the group has changed a row of `staged`, `imports` or `uploads`."""
+        if table != "uploads":
+            return (self.staged if table == "staged" else self.jobs).follow(txn, key)
+        row = txn.row(table, key)
+        if row is not None and "from" not in row and not self.jobs.is_busy(row["uuid"]):
+            self._followed[key] = row["uuid"]
+            self._transfers[row["uuid"]] = Transfer(None, UPLOADING if row.get("is_staged") else SAVING)
+        elif (uuid := self._followed.pop(key, None)) is not None and uuid not in self._followed.values():
+            del self._transfers[uuid]
+        return None
 
     @contextmanager
     def receiving(self, uuid: str, project: str | None, status: str) -> Iterator[None]:

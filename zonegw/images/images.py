@@ -327,10 +327,11 @@ class Images:
     async def add_tag(self, request: Request, uuid: str, tag: str) -> None:
         """Add a tag, unless the image has it."""
         image = self.writable(self.store.read(), request.who, uuid)
-        if tag not in image["tags"]:
-            changes = Changes({"tags": [*image["tags"], tag]})
-            self.check_update(request.who, image, changes)
-            await self.change(request, uuid, changes, "modify_image")
+        if tag in image["tags"]:
+            return await self.store.durable()
+        changes = Changes({"tags": [*image["tags"], tag]})
+        self.check_update(request.who, image, changes)
+        return await self.change(request, uuid, changes, "modify_image")
 
     async def remove_tag(self, request: Request, uuid: str, tag: str) -> None:
         """Remove a tag. Raises NotFound if the image doesn't have it."""

@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any
 from uuid import UUID
 
+import msgspec
+
 from zonegw.config.limits import Limits
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Txn
@@ -95,6 +97,16 @@ class ImportJobs:
         if job.done:
             self._cancelled.discard(job.id)
 
+    def follow(self, txn: Txn, key: bytes) -> None:
+        """Another gateway of the group has changed this row."""
+        row, known = txn.row("imports", key), self._jobs.get(str(UUID(bytes=key)))
+        if row is not None:
+            job = self._jobs[str(UUID(bytes=key))] = msgspec.convert(row, Job)
+            if known is None or self._latest.get(job.uuid) is known:
+                self._latest[job.uuid] = job
+        elif known is not None:
+            self._forget(known)
+
     def prune(self, txn: Txn, now_us: int) -> None:
         """Delete finished jobs that are older than `import_results_keep_h` or exceed `import_results_max`."""
         over = [job for job in self._jobs.values() if job.done]
@@ -106,6 +118,9 @@ class ImportJobs:
 
     def _delete(self, txn: Txn, job: Job) -> None:
         txn.delete("imports", UUID(job.id).bytes)
+        self._forget(job)
+
+    def _forget(self, job: Job) -> None:
         del self._jobs[job.id]
         if self._latest.get(job.uuid) is job:
             del self._latest[job.uuid]

@@ -36,6 +36,13 @@ class StagedData:
             return None
         return cast("StoredLocation", {name: value for name, value in row.items() if name != "since_us"})
 
+    def follow(self, txn: Txn, key: bytes) -> None:
+        """Another gateway of the group has changed this row."""
+        uuid, row = str(UUID(bytes=key)), txn.row("staged", key)
+        self._staged.pop(uuid, None)
+        if row is not None:
+            self._staged[uuid] = row
+
     def sizes(self) -> dict[str, int]:
         """Bytes by image."""
         return {uuid: row["size"] for uuid, row in self._staged.items()}

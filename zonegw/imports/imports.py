@@ -25,7 +25,16 @@ from zonegw.data.store_names import StoreNames, store_name
 from zonegw.database.garbage import Garbage
 from zonegw.database.quarantine import skipped
 from zonegw.database.store import Txn
-from zonegw.errors import BadRequest, Conflict, DataUnavailable, GatewayError, NotFound, StorageFull, Unavailable
+from zonegw.errors import (
+    BadRequest,
+    Conflict,
+    DataUnavailable,
+    GatewayError,
+    NotFound,
+    NotLeader,
+    StorageFull,
+    Unavailable,
+)
 from zonegw.images.activity import Activity
 from zonegw.images.images import Changes, Images, Request
 from zonegw.images.import_jobs import Job
@@ -198,7 +207,7 @@ class Imports:
             await self._begin(job)
             await self._carry_out(job)
         except asyncio.CancelledError:
-            with suppress(StorageFull):
+            with suppress(StorageFull, NotLeader):
                 self._save(job, starts=job.starts - 1)  # a planned restart is no failure of the import
             raise
         except GatewayError as error:

@@ -45,19 +45,31 @@ def build_interzone_app(routes: list[web.RouteDef], connections: Connections, an
             await answers.send(request, response)
         return response
 
-    app = web.Application(middlewares=[answer, _gateways_only])
+    app = web.Application(middlewares=[answer, _gateways_only, _refusing])
+    app.add_routes(routes)
+    return app
+
+
+def build_forwarded_interzone_app(routes: list[web.RouteDef]) -> web.Application:
+    """For requests that another gateway of the group has admitted."""
+    app = web.Application(middlewares=[_refusing])
     app.add_routes(routes)
     return app
 
 
 @web.middleware
 async def _gateways_only(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Check the certificate, and put the client's zone into the request. Errors are text for the other gateway's
-    log."""
+    """Check the certificate, and put the client's zone into the request."""
     certificate = request.transport.get_extra_info("peercert") if request.transport else None
     if not tls.is_gateway(certificate):
         raise web.HTTPForbidden(text="this listener is for gateways: the certificate needs OU=gateway")
     request[CALLER] = tls.subject(certificate).get("organizationName", "")
+    return await handler(request)
+
+
+@web.middleware
+async def _refusing(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Errors are text for the other gateway's log."""
     try:
         return await handler(request)
     except GatewayError as error:

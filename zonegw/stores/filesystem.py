@@ -1,8 +1,9 @@
 """Data store on a file system: one file per key.
 
 Data are written to a temporary file in `incoming`, fsynced, and renamed to their key; then the directory is fsynced. So
-a key is readable only when its data are complete and durable. What a crash leaves in `incoming` is removed at start.
-Only `delete` deletes data. After the start, the event loop makes no call to the file system itself (`disk`).
+a key is readable only when its data are complete and durable. What a crash leaves in `incoming` is removed at start,
+or by `delete` if the directory is shared. Only `delete` deletes data. After the start, the event loop makes no call to
+the file system itself (`disk`).
 """
 
 import asyncio
@@ -35,15 +36,16 @@ SYNC_BYTES = 32 * 1024 * 1024
 
 
 class FilesystemStore:
-    """Files under `directory`, at most `max_bytes` of them together."""
+    """Files under `directory`, at most `max_bytes` of them together. Other gateways write to one that `is_shared`."""
 
     kind = "file"
 
     def __init__(
         self, directory: Path, *, max_bytes: int, disk_reserve_bytes: int, chunk_bytes: int,
-        name: str = DEFAULT_STORE, limits: Limits | None = None,
+        name: str = DEFAULT_STORE, limits: Limits | None = None, is_shared: bool = False,
     ) -> None:  # fmt: skip
         self.name = name
+        self.is_shared = is_shared
         self.directory = directory
         self._incoming = directory / "incoming"
         self._max_bytes = max_bytes
@@ -59,7 +61,7 @@ class FilesystemStore:
         self._discarding: set[str] = set()
         self._counting = threading.Lock()
         self._incoming.mkdir(parents=True, exist_ok=True)
-        for leftover in self._incoming.iterdir():
+        for leftover in () if is_shared else self._incoming.iterdir():
             leftover.unlink()
         self.used_bytes = self._measured("??")
         self._free_bytes = free_bytes(directory)
@@ -81,9 +83,13 @@ class FilesystemStore:
     async def mounted(self, is_mounted: bool) -> None:
         """Whether the directory is the one that was used before. Raises DiskHangs."""
         if is_mounted and self.is_absent:
-            parts = (partial(self._measured, f"{number:02x}") for number in range(256))
-            self.used_bytes = sum([await self.disk.call(part, max_s=self._limits.file_sync_max_s) for part in parts])
+            await self.measure()
         self.is_absent = not is_mounted
+
+    async def measure(self) -> None:
+        """Add up the files again, after others have written here. Raises DiskHangs, OSError."""
+        parts = (partial(self._measured, f"{number:02x}") for number in range(256))
+        self.used_bytes = sum([await self.disk.call(part, max_s=self._limits.file_sync_max_s) for part in parts])
 
     async def watch(self) -> None:
         """Measure the free space for `problem`; never returns."""
@@ -214,6 +220,8 @@ class FilesystemStore:
     def _remove(self, key: str) -> None:
         """Counts in its thread, because the caller may have given up."""
         path, is_counted = self.path(key), key not in self._discarding
+        if self.is_shared:
+            (self._incoming / key).unlink(missing_ok=True)
         try:
             size = path.stat().st_size
             path.unlink()

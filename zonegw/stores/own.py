@@ -103,9 +103,11 @@ class OwnStores:
         async with self._part_memory.reserved(caller, body, size) as fitting:
             return await store.write(key, fitting, size)
 
-    async def delete(self, name: str, key: str) -> None:
-        """Delete data from the store with this name; it is no error if there are none. Raises DataUnavailable."""
+    async def delete(self, name: str, key: str) -> list[str]:
+        """Delete data from the store with this name; it is no error if there are none. Returns the gateways of a group
+        that may still have a copy. Raises DataUnavailable."""
         await self.get(name).delete(key)
+        return []
 
     async def sizes(self, store: FilesystemStore, keys: list[str]) -> list[int | None]:
         """The size of the data under each key; None where there are none. Raises DataUnavailable."""

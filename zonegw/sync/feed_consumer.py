@@ -133,7 +133,7 @@ class FeedConsumer:
         except TimeoutError:
             raise Degraded("this needs an answer of the registry, which is away: try again when it is back") from None
 
-    def _position_moved(self) -> None:
+    def position_moved(self) -> None:
         """Readers see a newer position, because it is committed."""
         self._wake_waiters()
         self._settle_confirmations()
@@ -237,7 +237,7 @@ class FeedConsumer:
         def advance(txn: Txn) -> None:
             self._catalogue.advance(txn, message["position"])
             self._missing(txn, self._catalogue.drop_outside(txn, message["position"][1], self._limits.list_chunk_rows))
-            txn.after_commit(self._position_moved)
+            txn.after_commit(self.position_moved)
 
         if message["type"] == "change" and message["kind"] == "image":
             self._intake.change(message, advance)
@@ -282,7 +282,7 @@ class FeedConsumer:
             self._catalogue.advance(txn, start)
             self._tenants.done(txn)
             self._intake.quarantine.end_resync(txn, set_aside)
-            txn.after_commit(self._position_moved)
+            txn.after_commit(self.position_moved)
         await self._store.durable()
         self._session.wake()
         self._data.resynced()

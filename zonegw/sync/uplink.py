@@ -59,16 +59,16 @@ def _registry_client(config: Config) -> Client:
 
 
 class Uplink:
-    """The link of one gateway."""
+    """The link of one gateway. If that of the group's last leader `was_up`, so is this one until a heartbeat fails."""
 
-    def __init__(self, config: Config, client: Client | None = None) -> None:
+    def __init__(self, config: Config, client: Client | None = None, *, was_up: bool = False) -> None:
         self._config = config
         self._limits = config.limits
         self._client = client or _registry_client(config)
         self._wanted = FeedFilter(tenants=frozenset(config.tenants))
-        self._failures = config.limits.heartbeat_failures_max
+        self._failures = config.limits.heartbeat_failures_max - was_up
         self._registered = False
-        self.last_error: str | None = "the registry was not reached yet"
+        self.last_error: str | None = None if was_up else "the registry was not reached yet"
         self._on_link_change: list[Callable[[bool], None]] = []
         self._on_position: list[Callable[[tuple[int, int], float], None]] = []
 

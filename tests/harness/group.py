@@ -1,0 +1,190 @@
+"""A real group of gateways for tests, in this process: Raft over TLS on loopback, and a directory for each peer.
+
+async with group(tmp_path, "abc") as zone:       # without a registry
+    image = await zone["b"].create(name="cirros")
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import io
+import json
+import shutil
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any, cast
+
+import aiohttp
+
+from tests.harness.gateway import WAIT_S, Zone, plain_tokens, seed, settings, until
+from tests.harness.registry import free_ports
+from zonegw.cli import main as cli
+from zonegw.config import gateway as config
+from zonegw.database.id_pool import IdPool
+from zonegw.group import offline
+from zonegw.group.gateway import GroupGateway, Witness
+from zonegw.main import Gateway
+
+# The peers share a process with the test. When a busy machine stops it for a second, no link may break and no leader
+# change. Tests of failure detection use real processes or the simulator.
+_STEADY = "raft_min_timeout_s = 20\nraft_max_timeout_s = 21\nleader_fallback_s = 20\nlink_silence_s = 30\n"
+
+
+class Group:
+    """The peers of one zone by name; upper-case names are witnesses. `rules` are TOML lines of [group], `options` those
+    of `settings`."""
+
+    def __init__(self, directory: Path, http: aiohttp.ClientSession, rules: str, options: dict[str, Any]) -> None:
+        self.directory, self._http, self._rules, self._options = directory, http, rules, options
+        self._addresses: dict[str, tuple[str, str]] = {}
+        self.running: dict[str, GroupGateway | Witness] = {}
+
+    def __getitem__(self, name: str) -> Zone:
+        """Clients of one gateway. Of `Zone`, only what uses HTTP works."""
+        return Zone(cast("Gateway", self.gateway(name)), self._http, plain_tokens(self.directory / name))
+
+    def gateway(self, name: str) -> GroupGateway:
+        found = self.running[name]
+        assert isinstance(found, GroupGateway)
+        return found
+
+    @property
+    def gateways(self) -> list[str]:
+        return [name for name in self.running if name.islower()]
+
+    def file(self, name: str) -> Path:
+        return self.directory / name / "zonegw.toml"
+
+    def configure(self, name: str) -> config.Config:
+        """Write the configuration of a peer. All have the tokens of the first."""
+        if name not in self._addresses:
+            raft, api = (f"127.0.0.1:{port}" for port in free_ports(2))
+            self._addresses[name] = raft, api
+        first, own = self.directory / next(iter(self._addresses)), self.directory / name
+        own.mkdir(parents=True, exist_ok=True)
+        for tokens in ("tokens.json", "plain-tokens") if own != first else ():
+            shutil.copy(first / tokens, own)
+        raft, api = self._addresses[name]
+        table = f'[group]\ndirectory = "group"\nraft_listen = "{raft}"\napi_listen = "{api}"\nunready_s = 0\n'
+        more = f"{self._options.get('more', '')}\n{table}{self._rules}\n[group.timing]\n{_STEADY}"
+        return settings(own, **self._options | {"more": more})
+
+    async def found(self, name: str) -> None:
+        """Start the first gateway. Without a registry, a new one has the image numbers up to 1000."""
+        chosen = self.configure(name)
+        if "registry" not in self._options and not chosen.data_dir.exists():
+            seed(chosen, lambda txn: IdPool(chosen.limits).add(txn, 1, 1000, 1))
+        await asyncio.to_thread(offline.found, chosen, name, *self._addresses[name])
+        await self.start(name)
+        await self.leader()
+
+    async def invite(self, name: str) -> str:
+        """`zonegw peer add`; returns the token."""
+        self.configure(name)
+        raft, api = self._addresses[name]
+        kind = ("--witness",) if name.isupper() else ("--api", api)
+        return str((await self.command(self.gateways[-1], "peer", "add", name, "--raft", raft, *kind))["token"])
+
+    async def add(self, name: str) -> None:
+        """Add a peer as an operator does, and wait until all count it as a voter."""
+        token = await self.invite(name)
+        await self.command(name, "join", token, *(("--witness",) if name.isupper() else ()))
+        await self.start(name)
+        await self.settled()
+
+    async def settled(self) -> None:
+        """Wait until all running peers vote and are connected with each other."""
+
+        def are_linked() -> bool:
+            rafts = [peer.replica.raft for peer in self.running.values()]
+            return all(
+                not raft.recovering and not raft.members.pending and raft.status.voters >= self.running.keys()
+                and all(raft.is_connected(name) for name in self.running if name != raft.name)
+                and not raft.status.recovering_peers
+                for raft in rafts
+            )  # fmt: skip
+
+        await until(are_linked, "all peers to vote")
+
+    async def start(self, name: str) -> None:
+        if name.isupper():
+            self.running[name] = await Witness(config.load_witness(self.file(name))).__aenter__()
+        else:
+            chosen = config.load(self.file(name))
+            assert chosen.group is not None
+            self.running[name] = await GroupGateway(chosen, chosen.group).__aenter__()
+
+    async def stop(self, name: str) -> None:
+        """As SIGTERM does."""
+        peer = self.running.pop(name)
+        await peer.__aexit__()
+        if peer.failed.done():  # as a process, it would have ended
+            peer.failed.result()
+
+    async def crash(self, name: str) -> None:
+        """End without a leadership transfer; the others elect a leader when `elect` is called."""
+        peer = self.running[name]
+        await peer.replica.stop()
+        peer.failed.set_result(None)
+        await self.stop(name)
+
+    async def elect(self, name: str) -> None:
+        """Let this peer stand without waiting for its long timeout."""
+        raft = self.running[name].replica.raft
+
+        def leads() -> bool:
+            if not raft.core.is_leader_or_candidate:
+                for peer in self.running.values():
+                    peer.replica.raft.status._leader_heard_at = float("-inf")
+                raft.core.set_election_deadline(0)
+            return raft.is_leader
+
+        await until(leads, f"{name} to be elected")
+
+    async def leader(self) -> str:
+        def leading() -> list[str]:
+            return [name for name in self.gateways if self.gateway(name).roles.current.leads]
+
+        await until(lambda: len(leading()) == 1, "a leader")
+        return leading()[0]
+
+    async def command(self, name: str, *arguments: str) -> Any:
+        """Run `zonegw` with `--json` for one peer. Raises RuntimeError, ConfigError."""
+        chosen, printed = (
+            cli.parser().parse_args([*arguments, "--json", "--config", str(self.file(name))]),
+            io.StringIO(),
+        )
+        with contextlib.redirect_stdout(printed):
+            await asyncio.to_thread(chosen.run, chosen)
+        return json.loads(printed.getvalue())
+
+    def holders(self, data: bytes) -> list[str]:
+        """The peers, running or not, that have a file with these data in their data store."""
+        files = self.directory.glob("*/data/data/??/*")
+        return sorted(file.relative_to(self.directory).parts[0] for file in files if _has(file, data))
+
+    def wipe(self, name: str) -> None:
+        shutil.rmtree(self.directory / name / "data")
+
+
+def _has(file: Path, data: bytes) -> bool:
+    try:
+        return file.read_bytes() == data
+    except FileNotFoundError:
+        return False
+
+
+@contextlib.asynccontextmanager
+async def group(directory: Path, names: str = "abc", *, rules: str = "", **options: Any) -> AsyncIterator[Group]:
+    """A running group that the first of `names` has founded and leads."""
+    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(WAIT_S)) as http:
+        zone = Group(directory, http, rules, options)
+        try:
+            await zone.found(names[0])
+            for name in names[1:]:
+                await zone.add(name)
+            yield zone
+        finally:
+            for name in reversed(list(zone.running)):
+                await zone.stop(name)

@@ -1,0 +1,152 @@
+"""`zonegw group`, `peer`, `leader`, `join`, `rejoin` and `recover`: several gateways in one zone."""
+
+import argparse
+import sys
+from typing import Any
+
+from raftreg.printing import PlainTable
+from zonegw.cli.connection import Commands, add_noun, add_verb, add_witness, ask, configured, configured_peer, show
+from zonegw.errors import ConfigError
+from zonegw.group import offline
+
+_GROUP_EXAMPLES = """\
+  zonegw group init a --raft 10.0.0.1:9390 --api 10.0.0.1:9391 --config zonegw.toml
+"""
+_PEER_EXAMPLES = """\
+  zonegw peer list --config zonegw.toml
+  zonegw peer add b --raft 10.0.0.2:9390 --api 10.0.0.2:9391 --config zonegw.toml
+  zonegw peer add w --raft 10.0.0.9:9390 --witness --config zonegw.toml
+  zonegw peer move b --raft 10.0.1.2:9390 --api 10.0.1.2:9391 --config zonegw.toml
+  zonegw peer remove b --config zonegw.toml
+"""
+_LEADER_EXAMPLES = """\
+  zonegw leader transfer --config zonegw.toml
+  zonegw leader transfer b --config zonegw.toml
+"""
+
+
+def add(commands: Commands) -> None:
+    verbs = add_noun(commands, "group", "the gateways of this zone as one group", _GROUP_EXAMPLES)
+    init = add_verb(verbs, "init", "make this stopped gateway the first peer of a group, with all that it has", _init)
+    _add_addresses(init, needs_api=True)
+
+    verbs = add_noun(commands, "peer", "the gateways and witnesses of this zone's group", _PEER_EXAMPLES)
+    add_verb(verbs, "list", "show the peers, their roles, and how far they lag", _list)
+    adding = add_verb(verbs, "add", "add a peer, and print the token with which its machine joins", _add)
+    _add_addresses(adding)
+    adding.add_argument("--witness", action="store_true", help="it only votes, and has no --api")
+    _add_addresses(add_verb(verbs, "move", "change the addresses of a peer; restart it there afterwards", _move))
+    removing = add_verb(verbs, "remove", "remove a peer for good, which may be dead", _remove)
+    removing.add_argument("name", metavar="NAME")
+    removing.add_argument("--force", action="store_true", help="also if it has the only copy of image data")
+
+    verbs = add_noun(commands, "leader", "the gateway that runs the writes of this zone", _LEADER_EXAMPLES)
+    transfer = add_verb(verbs, "transfer", "let another gateway lead, without a failed request", _transfer)
+    transfer.add_argument("name", metavar="NAME", nargs="?", help="default: the one with the longest log")
+
+    joining = add_verb(commands, "join", "prepare this machine with the token of `zonegw peer add`", _join)
+    joining.add_argument("token", metavar="TOKEN", help="- reads it from standard input, so that `ps` doesn't show it")
+    add_witness(joining)
+    add_witness(add_verb(commands, "rejoin", "prepare a peer whose data_dir was lost, for the others to fill", _rejoin))
+    recovering = add_verb(
+        commands, "recover", "go on with this stopped gateway alone, after a majority is lost for good", _recover
+    )
+    recovering.add_argument("--yes", action="store_true", help="do it; without this, only show what the gateway holds")
+
+
+def _add_addresses(verb: argparse.ArgumentParser, *, needs_api: bool = False) -> None:
+    verb.add_argument("name", metavar="NAME", help="the peer's name in the group, for example that of its host")
+    verb.add_argument("--raft", metavar="HOST:PORT", required=True, help="where others reach its group.raft_listen")
+    verb.add_argument("--api", metavar="HOST:PORT", required=needs_api, help="where others reach its group.api_listen")
+
+
+def _init(arguments: argparse.Namespace) -> int:
+    offline.found(configured(arguments), arguments.name, arguments.raft, arguments.api)
+    said = f"{arguments.name} is a group of one. Start it with `zonegw serve`, then add others with `zonegw peer add`."
+    return show(arguments, {"name": arguments.name}, said)
+
+
+def _ask(arguments: argparse.Namespace, method: str, path: str, **body: Any) -> Any:
+    if configured(arguments).group is None:
+        raise ConfigError("this is a single gateway: for several, see `zonegw group init`")
+    return ask(arguments, method, path, **body)
+
+
+def _list(arguments: argparse.Namespace) -> int:
+    group = _ask(arguments, "GET", "/group")
+    table = PlainTable("name", "role", "connected", "lag", "raft", "api", title=f"peers, as {group['name']} sees them")
+    for name, peer in group["peers"].items():
+        connected = {None: "unknown", True: "yes", False: "NO"}[peer["connected"]]
+        lag = str(peer["behind"]) if peer["connected"] and peer["behind"] is not None else "-"
+        table.add_row(
+            name, _role(name, peer, group), connected, lag, peer["raft"], peer["api"].removeprefix("https://")
+        )
+    return show(arguments, group, table, *group["errors"])
+
+
+def _role(name: str, peer: dict[str, Any], group: dict[str, Any]) -> str:
+    if peer["recovering"] or not peer["votes"]:
+        return "recovering" if peer["recovering"] else "learner"
+    return "witness" if not peer["api"] else "leader" if name == group["leader"] else "follower"
+
+
+def _add(arguments: argparse.Namespace) -> int:
+    if arguments.witness == bool(arguments.api):
+        raise ConfigError("give --api for a gateway, or --witness for a peer that only votes")
+    added = _ask(arguments, "POST", f"/group/peers/{arguments.name}", raft=arguments.raft, api=arguments.api)
+    witness = " --witness" if arguments.witness else ""
+    said = (
+        f"On the machine of {arguments.name}, within an hour:\n\n"
+        f"  zonegw join{witness} --config zonegw.toml {added['token']}\n"
+        f"  zonegw serve{witness} --config zonegw.toml\n\n"
+        "It votes as soon as it has caught up; `zonegw peer list` shows that."
+    )
+    return show(arguments, added, said)
+
+
+def _move(arguments: argparse.Namespace) -> int:
+    moved = _ask(arguments, "PATCH", f"/group/peers/{arguments.name}", raft=arguments.raft, api=arguments.api)
+    return show(arguments, moved, f"The others look for {arguments.name} at its new addresses: restart it there.")
+
+
+def _remove(arguments: argparse.Namespace) -> int:
+    removed = _ask(arguments, "DELETE", f"/group/peers/{arguments.name}", force=arguments.force)
+    said = f"{arguments.name} is removed, and stops if it runs. Delete its data_dir, its group.directory and its keys."
+    return show(arguments, removed, said)
+
+
+def _transfer(arguments: argparse.Namespace) -> int:
+    done = _ask(arguments, "POST", "/group/transfer", to=arguments.name)
+    return show(arguments, done, f"{done['to']} leads.")
+
+
+def _join(arguments: argparse.Namespace) -> int:
+    token = sys.stdin.readline().strip() if arguments.token == "-" else arguments.token
+    record = offline.join(configured_peer(arguments), token)
+    return show(arguments, {"name": record.name}, f"{record.name} has joined zone {record.zone}. {_start(arguments)}")
+
+
+def _rejoin(arguments: argparse.Namespace) -> int:
+    record = offline.rejoin(configured_peer(arguments))
+    said = f"{record.name} has an empty store. It votes again when it has caught up; all other peers must run."
+    return show(arguments, {"name": record.name}, f"{said} {_start(arguments)}")
+
+
+def _start(arguments: argparse.Namespace) -> str:
+    return f"Start it with `zonegw serve{' --witness' if arguments.witness else ''}`."
+
+
+def _recover(arguments: argparse.Namespace) -> int:
+    found = (offline.recover if arguments.yes else offline.survivor)(configured(arguments))
+    others = ", ".join(found.others) or "none"
+    document = {"name": found.name, "term": found.term, "index": found.index, "others": list(found.others)}
+    if arguments.yes:
+        said = f"{found.name} is a group of one; removed: {others}. Start it, then add peers with `zonegw peer add`."
+    else:
+        said = (
+            f"{found.name} has the log up to term {found.term}, index {found.index}. Other peers: {others}.\n"
+            "If several gateways are left, choose the one with the highest term, then index. Writes that it lacks and "
+            "that had not reached the registry are lost, and so are image data that only the others have.\n"
+            "Nothing was changed: add --yes to go on with this gateway alone."
+        )
+    return show(arguments, document | {"recovered": arguments.yes}, said)

@@ -1,0 +1,61 @@
+"""[group] of zonegw.toml: this gateway is one of several in its zone. The same table can serve all of them.
+
+[group]
+directory = "group"
+raft_listen = "0.0.0.0:9390"
+api_listen = "0.0.0.0:9391"
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Annotated
+
+from msgspec import Meta
+
+from raftreg.config import MIB, Timing
+from raftreg.settings import Amount, AmountOrZero, Count, File, parsed_text, require, split_address
+
+Address = Annotated[
+    tuple[str, int], parsed_text(split_address), Meta(description='"HOST:PORT", for example "127.0.0.1:9292"')
+]
+
+
+@dataclass(frozen=True, slots=True)
+class GroupRules:
+    """How this gateway works with the others of its zone."""
+
+    directory: File
+    """Name and certificates of this peer, which `zonegw group init` or `zonegw join` write. With a copy of it, the
+    gateway can `zonegw rejoin` after `data_dir` is lost."""
+    raft_listen: Address
+    """Address at which the other peers connect for the log."""
+    api_listen: Address | None = None
+    """Address at which the other gateways forward writes and exchange image data. A witness has none."""
+    copies: Count = 2
+    """Gateways that keep the data of an image in a filesystem store; all of them, if there are fewer."""
+    copies_min: Count | None = None
+    """Copies without which an upload is refused; default: `copies`. With 1, two gateways and a witness take uploads
+    while one gateway is down, and a single disk has those data until it is back."""
+    repair_bytes_per_s: Count = 50 * MIB
+    """Bandwidth for copies that are missing."""
+    repair_after_s: Amount = 600
+    """How long a gateway may be away before its copies are made again elsewhere. Longer than a reboot."""
+    unready_s: AmountOrZero = 3
+    """How long a stopping gateway serves after its health check has begun to fail. The balancer must notice that."""
+    drain_max_s: Amount = 30
+    """How long a leadership transfer or a stop waits for uploads and downloads under way."""
+    leader_wait_s: Amount = 3
+    """How long a request waits for a leader. An election takes about half a second."""
+    answer_max_s: Amount = 300
+    """How long another gateway that is connected may take for a forwarded request, after its last byte."""
+    timing: Timing = field(default_factory=Timing)
+    """Clocks of the consensus, as in the registry."""
+
+    def __post_init__(self) -> None:
+        require(
+            (self.copies_min is None or self.copies_min <= self.copies,
+             f"group.copies_min must be at most group.copies ({self.copies}), not {self.copies_min}"),
+            (self.raft_listen != self.api_listen or self.raft_listen[1] == 0,
+             "group.raft_listen and group.api_listen are the same: give each a port of its own"),
+        )  # fmt: skip

@@ -1,0 +1,160 @@
+"""The API of a gateway for the others of its group: forwarded requests, copies of image data, its status.
+
+Only present gateways of the group may use it, by their certificates. A witness may not, and the holder of a join token
+can fetch that invitation and nothing else.
+"""
+
+from collections import OrderedDict
+from collections.abc import AsyncIterator, Callable, Mapping
+from typing import Any
+
+import msgspec
+import orjson
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from raftreg.certificates import subject_of
+from raftreg.listeners.answers import Answers
+from raftreg.listeners.connections import Connections
+from raftreg.listeners.pace import incoming
+from zonegw.cache.data_cache import DataCache
+from zonegw.config.limits import Limits
+from zonegw.data.file_response import send_file
+from zonegw.errors import Conflict, DataUnavailable, Forbidden, GatewayError, NotFound
+from zonegw.group import tokens
+from zonegw.group.control import JOINS_PATH
+from zonegw.group.copies import CACHED_PATH, COPIES_PATH, SIZE_HEADER, ReplicatedStores
+from zonegw.group.replica import Replica
+from zonegw.group.roles import Roles
+from zonegw.group.routing import misdirected
+from zonegw.group.status import STATUS_PATH
+from zonegw.stores.disk import File
+from zonegw.stores.filesystem import FilesystemStore
+
+TOKENS_PATH = "/tokens"
+_KEY = "{key:[0-9a-f]{32}}"
+# Deleted keys that are remembered. A copy that a stopped process had not written yet may come after its delete.
+_DELETED_MAX = 4096
+_OCTETS = {"Content-Type": "application/octet-stream"}
+
+
+def build_group_app(
+    routes: list[web.RouteDef], forwarded: Mapping[str, web.Application], replica: Replica, limits: Limits,
+    connections: Connections, answers: Answers,
+) -> web.Application:  # fmt: skip
+    """The application, with the routes of `PeerHandlers` and the applications for forwarded requests by prefix."""
+
+    @web.middleware
+    async def answer(request: web.Request, handler: Handler) -> web.StreamResponse:
+        with connections.serving(request.protocol):
+            try:
+                _check_caller(request, replica)
+                response = await handler(request)
+            except GatewayError as error:
+                response = web.Response(status=error.http_status, text=str(error))
+            await answers.send(request, response)
+        return response
+
+    app = web.Application(middlewares=[answer], client_max_size=limits.json_body_max_bytes)
+    app.add_routes(routes)
+    for prefix, part in forwarded.items():
+        app.add_subapp(prefix, part)
+    return app
+
+
+def _check_caller(request: web.Request, replica: Replica) -> None:
+    subject = subject_of(request.transport.get_extra_info("peercert") if request.transport else None)
+    if subject is not None and subject.role == "joiner" and request.path == f"{JOINS_PATH}/{subject.name}":
+        return
+    members = replica.raft.members.effect
+    member = None if subject is None or subject.role != "peer" else members.members.get(subject.name)
+    if subject is None or member is None or not member.api or member.incarnation != subject.incarnation:
+        raise Forbidden("this API is for the present gateways of the group")
+
+
+class PeerHandlers:
+    """`status()` is this gateway's status document, `invitation(join)` a sealed invitation."""
+
+    def __init__(
+        self, roles: Roles, stores: ReplicatedStores, cache: DataCache, limits: Limits, *,
+        status: Callable[[], dict[str, Any]], invitation: Callable[[str], bytes],
+    ) -> None:  # fmt: skip
+        self._roles, self._stores, self._cache, self._limits = roles, stores, cache, limits
+        self._status, self._invitation = status, invitation
+        self._deleted: OrderedDict[str, None] = OrderedDict()
+
+    def routes(self) -> list[web.RouteDef]:
+        copy = f"{COPIES_PATH}/{{store}}/{_KEY}"
+        return [
+            web.get(STATUS_PATH, self.status),
+            web.get(JOINS_PATH + "/{join}", self.join),
+            web.post(TOKENS_PATH, self.tokens),
+            web.get(f"{CACHED_PATH}/{_KEY}", self.cached),
+            web.post(COPIES_PATH + "/{store}", self.sizes),
+            web.get(copy, self.read),
+            web.put(copy, self.write),
+            web.delete(copy, self.delete),
+        ]
+
+    async def status(self, request: web.Request) -> web.Response:
+        return web.Response(body=orjson.dumps(self._status()))
+
+    async def join(self, request: web.Request) -> web.Response:
+        return web.Response(body=self._invitation(request.match_info["join"]))
+
+    async def tokens(self, request: web.Request) -> web.Response:
+        changes = msgspec.msgpack.decode(await request.read(), type=list[tokens.TokenChange])
+        if not self._roles.takes(has_data=False):
+            return misdirected(request)
+        await self._roles.write(lambda core: tokens.record(core.store, changes))
+        return web.Response(status=204)
+
+    async def cached(self, request: web.Request) -> web.StreamResponse:
+        path = self._cache.path(request.match_info["key"])
+        if path is None:
+            raise NotFound("these data are not cached here")
+        return await send_file(request, File(path, self._cache.disk), _OCTETS, self._limits)
+
+    # Copies.
+
+    def _store(self, request: web.Request) -> FilesystemStore:
+        name = request.match_info["store"]
+        if name not in self._stores.replicated:
+            raise Conflict(f"it keeps no copies in a store {name!r:.80}: all gateways need the same [[stores]]")
+        return self._stores.replicated[name]
+
+    async def sizes(self, request: web.Request) -> web.Response:
+        keys = msgspec.json.decode(await request.read(), type=list[str])
+        return web.Response(body=orjson.dumps(await self._stores.sizes_here(self._store(request).name, keys)))
+
+    async def read(self, request: web.Request) -> web.StreamResponse:
+        store, key = self._store(request), request.match_info["key"]
+        if await store.size(key) is None:
+            raise NotFound("there is no such copy here")
+        return await send_file(request, store.file(key), _OCTETS, self._limits)
+
+    async def write(self, request: web.Request) -> web.Response:
+        """The answer has the sha512 of the data, which are synced."""
+        store, key, size = self._store(request), request.match_info["key"], request.headers.get(SIZE_HEADER)
+        stored = await store.write(key, self._received(request), None if size is None else int(size))
+        if key in self._deleted:
+            await store.delete(key)
+            raise Conflict("these data were deleted meanwhile")
+        return web.Response(status=201, text=stored.sha512)
+
+    async def _received(self, request: web.Request) -> AsyncIterator[bytes]:
+        """The leader may itself wait for a slow client, and keeps that one to its pace."""
+        idle_s = 2 * (self._limits.upload_idle_max_s + self._limits.fetch_idle_max_s)
+        try:
+            async for piece in incoming(request.content.readany, idle_s, 1):
+                yield piece
+        except TimeoutError:
+            raise DataUnavailable("the data came too slowly; nothing was kept") from None
+
+    async def delete(self, request: web.Request) -> web.Response:
+        store, key = self._store(request), request.match_info["key"]
+        self._deleted[key] = None
+        if len(self._deleted) > _DELETED_MAX:
+            self._deleted.popitem(last=False)
+        await store.delete(key)
+        return web.Response(status=204)

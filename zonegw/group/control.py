@@ -1,0 +1,150 @@
+"""The operator's commands for a running group: list, add, move and remove peers, and transfer leadership.
+
+A new peer gets its directory with one token, as a peer of the registry does (`raftreg.offline.joining`). The leader
+keeps the sealed invitation in memory for an hour.
+"""
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import msgspec
+from aiohttp import web
+
+from raftreg import certificates
+from raftreg import errors as engine_errors
+from raftreg.certificates import Subject
+from raftreg.offline.joining import VALID_S, Token
+from zonegw.errors import BadRequest, Conflict, NotFound, NotLeader
+from zonegw.group.directory import AUTHORITY_KEY, PeerRecord
+from zonegw.group.repair import Repair
+from zonegw.group.replica import Replica
+from zonegw.group.roles import Roles
+from zonegw.group.status import GroupStatus
+from zonegw.group.wording import translated
+from zonegw.operators.app import json_object, json_response
+
+JOINS_PATH = "/joins"
+INVITATIONS_MAX = 64
+
+
+class Invitation(msgspec.Struct, frozen=True):
+    """The directory of a new peer; `files` by name."""
+
+    record: PeerRecord
+    files: dict[str, bytes]
+
+
+class GroupHandlers:
+    """Handlers of the operator socket. All but `list` run at the leader."""
+
+    def __init__(self, replica: Replica, roles: Roles, status: GroupStatus, repair: Repair) -> None:
+        self._replica, self._roles, self._status, self._repair = replica, roles, status, repair
+        self._invitations: dict[str, tuple[float, bytes]] = {}
+
+    def routes(self) -> list[web.RouteDef]:
+        return [
+            web.get("/group", self.list),
+            web.post("/group/peers/{name}", self.add),
+            web.patch("/group/peers/{name}", self.move),
+            web.delete("/group/peers/{name}", self.remove),
+            web.post("/group/transfer", self.transfer),
+        ]
+
+    async def list(self, request: web.Request) -> web.Response:
+        await self._status.refresh()
+        document = self._status.document()
+        problems = [text for name, text in document["errors"].items() if name in ("group", "copies")]
+        return json_response(document["group"] | {"errors": problems})
+
+    async def add(self, request: web.Request) -> web.Response:
+        """Add a learner, which votes once it has caught up. Asking again gives a new token."""
+        name, (raft, api) = request.match_info["name"], await _addresses(request)
+        known = self._replica.raft.members.effect.members.get(name)
+        if known is not None and known.votes:
+            raise Conflict(
+                f"{name} votes already. If its disk was lost, run `zonegw rejoin` there. For another machine of that "
+                f"name, run `zonegw peer remove {name}` first"
+            )
+        with _of_engine():
+            await self._replica.changes.add(name, raft, api)
+            incarnation = self._replica.changes.incarnation(name)
+        return json_response({"name": name, "token": self._invite(name, incarnation, is_witness=not api)})
+
+    def _invite(self, name: str, incarnation: int, *, is_witness: bool) -> str:
+        replica = self._replica
+        authority = certificates.load_authority(replica.directory.path)
+        made = certificates.make(authority, Subject(name, "peer", incarnation=incarnation))
+        files = {
+            "ca.pem": certificates.certificate_pem(authority.certificate),
+            "cert.pem": certificates.certificate_pem(made.certificate), "key.pem": certificates.key_pem(made.key),
+            **({} if is_witness else {AUTHORITY_KEY: certificates.key_pem(authority.key)}),
+        }  # fmt: skip
+        raft = {peer: member.raft for peer, member in replica.raft.members.effect.members.items()}
+        identity = replica.store.identity
+        record = msgspec.structs.replace(
+            replica.record, name=name, raft=raft, incarnation=incarnation, is_witness=is_witness,
+            epoch=identity.epoch, founders=list(identity.peers),
+        )  # fmt: skip
+        token = Token.make(authority, [replica.addresses.api()[replica.name]])
+        self._invitations = dict([*self._invitations.items()][1 - INVITATIONS_MAX :])
+        self._invitations[token.join] = time.monotonic(), token.seal(Invitation(record, files))
+        return str(token)
+
+    def invitation(self, join: str) -> bytes:
+        """The sealed invitation. Raises NotFound."""
+        made_at, sealed = self._invitations.get(join, (0.0, b""))
+        if not sealed or time.monotonic() - made_at > VALID_S:
+            raise NotFound("the invitation has expired, or its gateway was restarted: run `zonegw peer add` again")
+        return sealed
+
+    async def move(self, request: web.Request) -> web.Response:
+        name, (raft, api) = request.match_info["name"], await _addresses(request)
+        known = self._replica.raft.members.effect.members.get(name)
+        if known is not None and bool(known.api) != bool(api):
+            raise BadRequest(
+                f"{name} is a gateway, which needs --api" if known.api else f"{name} is a witness: no --api"
+            )
+        with _of_engine():
+            await self._replica.changes.move(name, raft, api)
+        return json_response({"name": name})
+
+    async def remove(self, request: web.Request) -> web.Response:
+        name, replica = request.match_info["name"], self._replica
+        if replica.gateways() == [name]:
+            raise Conflict(f"{name} is the only gateway; add another one first")
+        is_here = name == replica.name or replica.raft.is_connected(name)
+        is_forced = (await json_object(request)).get("force") is True
+        if name in replica.gateways() and is_here and not is_forced:
+            await self._check_spare(name)
+        if name == replica.name:
+            await self._roles.hand_over()
+            raise NotLeader(f"{name} has transferred leadership")
+        with _of_engine():
+            await replica.changes.remove(name)
+        return json_response({"name": name})
+
+    async def _check_spare(self, name: str) -> None:
+        if await self._repair.has_only_copies(self._roles.current.store, name):
+            raise Conflict(
+                f"{name} has the only copy of some image data: wait until `zonegw status` shows no missing copies "
+                "(group.copies must be 2 or more). --force removes it anyway"
+            )
+
+    async def transfer(self, request: web.Request) -> web.Response:
+        to, before = (await json_object(request)).get("to"), self._replica.name
+        return json_response({"from": before, "to": await self._roles.hand_over(None if to is None else str(to))})
+
+
+async def _addresses(request: web.Request) -> tuple[str, str]:
+    """HOST:PORT for the log, and the URL of the API, which is empty for a witness."""
+    body = await json_object(request)
+    return str(body.get("raft")), f"https://{body['api']}" if body.get("api") else ""
+
+
+@contextmanager
+def _of_engine() -> Iterator[None]:
+    try:
+        yield
+    except engine_errors.RegistryError as error:
+        raise translated(error) from None

@@ -1,0 +1,321 @@
+"""Copies: each file of a filesystem store is on the disks of several gateways.
+
+The leader writes an upload to its own disk and, while it arrives, to other gateways. No row says who has a copy: a
+gateway that lacks a file asks the others. So an empty disk or a new gateway needs no bookkeeping, only `repair`.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+from hashlib import blake2b
+from pathlib import Path
+
+import msgspec
+
+from zonegw.cache.fetch import Origin
+from zonegw.config.gateway import Config
+from zonegw.config.group import GroupRules
+from zonegw.errors import DataUnavailable, GatewayError, NotFound, StorageFull
+from zonegw.group.peers import PeerAway, Peers
+from zonegw.stores.disk import File
+from zonegw.stores.filesystem import FilesystemStore
+from zonegw.stores.interface import DataStore, Stored
+from zonegw.stores.own import OwnStores, RemoteData
+
+logger = logging.getLogger(__name__)
+
+COPIES_PATH, CACHED_PATH = "/copies", "/cached"
+# The size of the data, if it is known before they arrive.
+SIZE_HEADER = "X-Zonegw-Size"
+# Pieces of an upload that wait for another gateway. Each is what one read of the socket brought.
+_PIECES_AHEAD_MAX = 8
+
+Sizes = list[int | None]
+
+
+class ReplicatedStores(OwnStores):
+    """This zone's data stores at a gateway of a group. Those that all gateways share work as at a single one."""
+
+    def __init__(self, config: Config, rules: GroupRules, peers: Peers) -> None:
+        super().__init__(config)
+        self._rules, self._limits, self._peers = rules, config.limits, peers
+        self.replicated = {store.name: store for store in self.files() if not store.is_shared}
+
+    @property
+    def copies(self) -> int:
+        """How many gateways should have each file."""
+        return min(self._rules.copies, 1 + len(self._peers.others()))
+
+    def file(self, store: str, key: str) -> Path | None:
+        """None for a file that only some gateways have: a client can't know which."""
+        return None if store in self.replicated else super().file(store, key)
+
+    # Writing.
+
+    async def write(
+        self, store: DataStore, key: str, body: AsyncIterator[bytes], size: int | None, caller: str
+    ) -> Stored:
+        """Return when `copies` gateways have synced the data, or all that can, which must be `copies_min`. After a
+        failure the caller has the key deleted."""
+        if store.name not in self.replicated:
+            return await super().write(store, key, body, size, caller)
+        wanted = self.copies
+        needed, others = min(wanted, self._rules.copies_min or wanted), spread(key, self._peers.linked())
+        if 1 + len(others) < needed:
+            raise _too_few(needed, f"only {1 + len(others)} gateways are connected")
+        branches = [_Branch(self, name, store.name, key, size) for name in others[: wanted - 1]]
+        try:
+            stored = await store.write(key, self._branched(body, branches), size)
+            problems = {branch.name: await branch.problem(stored) for branch in branches}
+        finally:
+            for branch in branches:
+                branch.end()
+        have = 1 + sum(problem is None for problem in problems.values())
+        # The gateways that were not tried come first; then the others again, since a link may have broken briefly.
+        for name in sorted(spread(key, self._peers.linked()), key=problems.__contains__):
+            if have < wanted and problems.get(name, True):
+                problems[name] = await self._send_file(name, stored)
+                have += problems[name] is None
+        if have < needed:
+            found = [problem for problem in problems.values() if problem is not None]
+            if all(isinstance(problem, StorageFull) for problem in found):
+                raise found[0]
+            raise _too_few(needed, "; ".join(map(str, found)))
+        return stored
+
+    async def _branched(self, body: AsyncIterator[bytes], branches: list["_Branch"]) -> AsyncIterator[bytes]:
+        async for piece in body:
+            for branch in branches:
+                await branch.take(piece, self._limits.fetch_idle_max_s)
+            yield piece
+        for branch in branches:
+            await branch.take(None, self._limits.fetch_idle_max_s)
+
+    async def _send_file(self, name: str, stored: Stored) -> GatewayError | None:
+        try:
+            async with aclosing(self.replicated[stored.store].read(stored.key, 0, stored.size)) as pieces:
+                return _mismatch(name, await self.send(name, stored.store, stored.key, pieces, stored.size), stored)
+        except GatewayError as error:
+            return error
+
+    async def send(self, name: str, store: str, key: str, body: AsyncIterator[bytes], size: int | None) -> str:
+        """Write one copy at a gateway, which may be this one; returns the sha512 of what it has synced. Raises
+        StorageFull, DataUnavailable, and errors of `body`."""
+        if name == self._peers.name:
+            return (await self.replicated[store].write(key, body, size)).sha512
+        headers = {} if size is None else {SIZE_HEADER: str(size)}
+        path, max_s = f"{COPIES_PATH}/{store}/{key}", self._limits.file_sync_max_s + self._limits.file_call_max_s
+        answer = await self._peers.ask(name, "PUT", path, body, headers=headers, max_s=max_s)
+        if answer.status == StorageFull.http_status:
+            raise StorageFull("another gateway of this zone has no room for a copy", cause=f"{name}: {answer.text}")
+        if answer.status != 201:
+            raise PeerAway(name, answer.text)
+        return answer.body.decode()
+
+    # Reading.
+
+    async def find_in(self, name: str, key: str, size: int | None = None) -> File | RemoteData | None:
+        """The file here, or else the data at a gateway that has them. None only if no gateway has them."""
+        if name not in self.replicated:
+            return await super().find_in(name, key, size)
+        problem: DataUnavailable | None = None
+        try:
+            if (found := await super().find_in(name, key, size)) is not None:
+                return found
+        except DataUnavailable as error:
+            problem = error
+        linked = self._peers.linked()
+        asked = [asyncio.ensure_future(self._holder(gateway, name, key, size)) for gateway in linked]
+        try:
+            for answer in asyncio.as_completed(asked):
+                try:
+                    if (found := await answer) is not None:
+                        return found
+                except DataUnavailable as error:
+                    problem = error
+        finally:
+            for task in asked:
+                task.cancel()
+            await asyncio.gather(*asked, return_exceptions=True)
+        if problem is not None or len(linked) < len(self._peers.others()):
+            raise problem or _may_be_elsewhere()
+        return None
+
+    async def _holder(self, gateway: str, store: str, key: str, size: int | None) -> RemoteData | None:
+        (there,) = await self.sizes_at(gateway, store, [key], self._limits.fetch_idle_max_s)
+        if there is None or size not in (None, there):
+            return None
+        return RemoteData(_AtPeers(self._peers, store, gateway), key, there)
+
+    async def sizes(self, store: FilesystemStore, keys: list[str]) -> Sizes:
+        """Of the largest copy. Raises DataUnavailable if a gateway that may have one can't tell."""
+        found = await store.sizes(keys)
+        for gateway in self._peers.others() if store.name in self.replicated else ():
+            if gateway not in self._peers.linked():
+                raise _may_be_elsewhere()
+            there = await self.sizes_at(gateway, store.name, keys)
+            pairs = zip(found, there, strict=True)
+            found = [max((size for size in pair if size is not None), default=None) for pair in pairs]
+        return found
+
+    async def sizes_at(self, gateway: str, store: str, keys: list[str], max_s: float | None = None) -> Sizes:
+        """The sizes of the copies at one gateway, which may be this one. Raises DataUnavailable."""
+        if gateway == self._peers.name:
+            return await self.sizes_here(store, keys)
+        path, max_s = f"{COPIES_PATH}/{store}", max_s or self._limits.file_sync_max_s
+        answer = await self._peers.ask(gateway, "POST", path, msgspec.json.encode(keys), max_s=max_s)
+        if answer.status != 200:
+            raise PeerAway(gateway, answer.text)
+        return msgspec.json.decode(answer.body, type=Sizes)
+
+    async def sizes_here(self, store: str, keys: list[str]) -> Sizes:
+        if self.replicated[store].is_absent:
+            raise DataUnavailable(f"the disk of data store {store} is not mounted")
+        return await self.replicated[store].sizes(keys)
+
+    def read_at(self, gateway: str, store: str, key: str, size: int) -> AsyncGenerator[bytes]:
+        """The copy at one gateway, which may be this one."""
+        if gateway == self._peers.name:
+            return self.replicated[store].read(key, 0, size)
+        return self._peers.read(gateway, f"{COPIES_PATH}/{store}/{key}", 0, size)
+
+    # Deleting.
+
+    async def delete(self, name: str, key: str) -> list[str]:
+        if name not in self.replicated:
+            return await super().delete(name, key)
+        asked = [self._peers.name, *self._peers.linked()]
+        done = await asyncio.gather(*(self.delete_at(gateway, name, key) for gateway in asked))
+        if not any(done):
+            raise DataUnavailable(f"no gateway can delete data of store {name} now")
+        clean = {gateway for gateway, is_done in zip(asked, done, strict=True) if is_done}
+        return sorted({self._peers.name, *self._peers.others()} - clean)
+
+    async def delete_at(self, gateway: str, store: str, key: str) -> bool:
+        """Delete the copy at one gateway, which may be this one; returns whether it has none now."""
+        try:
+            if gateway == self._peers.name:
+                await self.get(store).delete(key)
+                return True
+            path = f"{COPIES_PATH}/{store}/{key}"
+            answer = await self._peers.ask(gateway, "DELETE", path, max_s=self._limits.file_sync_max_s)
+            if answer.status != 204:
+                raise PeerAway(gateway, answer.text)
+        except (OSError, GatewayError) as error:
+            logger.warning("a copy in store %s can't be deleted now, will retry: %s", store, error)
+            return False
+        return True
+
+
+def spread(key: str, gateways: list[str]) -> list[str]:
+    """The gateways in the order in which they get copies of this key, so that their disks fill evenly."""
+    return sorted(gateways, key=lambda name: blake2b(f"{key} {name}".encode(), digest_size=8).digest())
+
+
+def _too_few(needed: int, cause: str) -> DataUnavailable:
+    return DataUnavailable(
+        f"image data must be on {needed} gateways of this zone, and too few can take them now (group.copies_min)",
+        cause=cause, retry_after_s=1,
+    )  # fmt: skip
+
+
+def _may_be_elsewhere() -> DataUnavailable:
+    return DataUnavailable("the image's data may be at a gateway of this zone that is away", retry_after_s=1)
+
+
+def _mismatch(name: str, sha512: str, stored: Stored) -> GatewayError | None:
+    return None if sha512 == stored.sha512 else PeerAway(name, "it has stored other data than were sent")
+
+
+class _Branch:
+    """The copy of an upload for one other gateway. If that fails or stalls, the upload goes on without it."""
+
+    def __init__(self, stores: ReplicatedStores, name: str, store: str, key: str, size: int | None) -> None:
+        self.name = name
+        self._pieces: asyncio.Queue[bytes | None] = asyncio.Queue(_PIECES_AHEAD_MAX)
+        self._sending = asyncio.ensure_future(stores.send(name, store, key, self._body(), size))
+        self._sending.add_done_callback(self._discard)
+
+    async def _body(self) -> AsyncIterator[bytes]:
+        while (piece := await self._pieces.get()) is not None:
+            yield piece
+
+    def _discard(self, sending: asyncio.Future[str]) -> None:
+        """Let a waiting `take` return."""
+        while not self._pieces.empty():
+            self._pieces.get_nowait()
+        if not sending.cancelled() and sending.exception() is not None:
+            logger.warning("a copy of an upload failed: %s", sending.exception())
+
+    async def take(self, piece: bytes | None, max_s: float) -> None:
+        """The next piece; None after the last."""
+        if self._sending.done():
+            return
+        try:
+            async with asyncio.timeout(max_s):
+                await self._pieces.put(piece)
+        except TimeoutError:
+            self.end()
+
+    async def problem(self, stored: Stored) -> GatewayError | None:
+        """Wait for the gateway's answer; None if it has synced these data."""
+        await asyncio.wait([self._sending])
+        if self._sending.cancelled():
+            return PeerAway(self.name, "it took the data too slowly")
+        try:
+            return _mismatch(self.name, self._sending.result(), stored)
+        except GatewayError as error:
+            return error
+
+    def end(self) -> None:
+        """Break the request, if it is under way: the gateway then keeps nothing."""
+        self._sending.cancel()
+
+
+@dataclass(frozen=True, slots=True)
+class _AtPeers:
+    """A store at the other gateways. A read begins at `first`, and continues at another one if that fails."""
+
+    peers: Peers
+    store: str
+    first: str
+
+    async def read(self, key: str, start: int, end: int) -> AsyncGenerator[bytes]:
+        problem: GatewayError = _may_be_elsewhere()
+        for gateway in dict.fromkeys([self.first, *self.peers.linked()]):
+            if start >= end:
+                return
+            try:
+                async with aclosing(self.peers.read(gateway, f"{COPIES_PATH}/{self.store}/{key}", start, end)) as body:
+                    async for piece in body:
+                        start += len(piece)
+                        yield piece
+            except PeerAway as error:
+                problem = error
+            except NotFound:
+                continue
+        if start < end:
+            raise problem
+
+
+@dataclass(frozen=True, slots=True)
+class PeerCaches:
+    """Data of other zones: from the cache of another gateway of the group, which works while the zone is cut off, and
+    else from `origin`."""
+
+    peers: Peers
+    origin: Origin
+
+    async def read(self, zone: str, key: str, offset: int) -> AsyncGenerator[bytes]:
+        for gateway in self.peers.linked():
+            with suppress(NotFound, PeerAway):
+                async with aclosing(self.peers.read(gateway, f"{CACHED_PATH}/{key}", offset)) as body:
+                    async for piece in body:
+                        offset += len(piece)
+                        yield piece
+                return
+        async with aclosing(self.origin.read(zone, key, offset)) as body:
+            async for piece in body:
+                yield piece

@@ -1,0 +1,8 @@
+"""`python -m zonegw.group.copy_state`: copies a group's state for a snapshot; see `raftreg.storage.snapshot_copy`."""
+
+from raftreg.storage.snapshot_copy import main
+from raftreg.storage.snapshot_file import unchecked_rows
+from zonegw.group.state import applied_index
+
+if __name__ == "__main__":
+    main(applied_index, unchecked_rows)

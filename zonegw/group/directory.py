@@ -1,0 +1,86 @@
+"""The directory of a peer (`group.directory`): who it is in its group, and its certificates.
+
+peer.json                     `PeerRecord`
+ca.pem, cert.pem, key.pem     certificates of the group's own authority, which only its peers accept
+ca.key                        so that any gateway can add a peer, also while the zone is cut off; a witness has none
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+import msgspec
+
+from raftreg.config import TlsFiles
+from raftreg.storage.durable import built, replace_file
+from raftreg.storage.identity import Identity, initialise
+from zonegw.errors import ConfigError
+
+_RECORD = "peer.json"
+AUTHORITY_KEY = "ca.key"
+
+
+class PeerRecord(msgspec.Struct, frozen=True):
+    """All that is needed to make the peer's store again. `zone` and `gateway` are the names that the whole group has
+    for the registry. `raft` has the addresses of the peers by name, as they were when this one joined."""
+
+    name: str
+    zone: str
+    gateway: str
+    group_id: str
+    founders: list[str]
+    raft: dict[str, str]
+    epoch: int = 1
+    incarnation: int = 1
+    is_witness: bool = False
+
+    def make_store(self, directory: Path, *, recovering: bool = False) -> Identity:
+        """Create an empty store of this peer. Raises StoreError if there is one."""
+        return initialise(
+            directory, cluster_id=self.group_id, peer=self.name, peers=self.founders, epoch=self.epoch,
+            recovering=recovering, joined=self.incarnation > 1, incarnation=self.incarnation,
+        )  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True)
+class PeerDirectory:
+    path: Path
+
+    @property
+    def exists(self) -> bool:
+        return (self.path / _RECORD).exists()
+
+    @property
+    def tls(self) -> TlsFiles:
+        return TlsFiles(self.path / "ca.pem", self.path / "cert.pem", self.path / "key.pem")
+
+    def read(self) -> PeerRecord:
+        """Raises ConfigError."""
+        file = self.path / _RECORD
+        if not self.exists:
+            raise ConfigError(
+                f"there is no {file}. For the first gateway of a zone, run `zonegw group init`. For a further one, run "
+                "`zonegw peer add` at one that runs, and `zonegw join` here"
+            )
+        try:
+            return msgspec.json.decode(file.read_bytes(), type=PeerRecord)
+        except msgspec.DecodeError as error:
+            raise ConfigError(f"{file} is damaged ({error}): restore it, or remove the peer and add it again") from None
+
+    def create(self, record: PeerRecord, files: Mapping[str, bytes]) -> None:
+        """Make the directory, complete or not at all. Raises ConfigError if it has content."""
+        if self.path.exists() and any(self.path.iterdir()):
+            raise ConfigError(f"{self.path} (group.directory) is not empty: move it away, or name another directory")
+        self.path.parent.mkdir(parents=True, exist_ok=True)
+        with built(self.path) as unfinished:
+            for name, content in {**files, _RECORD: msgspec.json.encode(record)}.items():
+                (unfinished / name).touch(0o600)
+                (unfinished / name).write_bytes(content)
+
+    def rewrite(self, record: PeerRecord) -> None:
+        replace_file(self.path / _RECORD, msgspec.json.encode(record).decode())
+
+
+def replica_directory(data_dir: Path) -> Path:
+    """Where a peer keeps the group's log and state."""
+    return data_dir / "replica"

@@ -1,0 +1,208 @@
+"""A running peer of a group: a gateway with its listeners, or a witness."""
+
+import asyncio
+import logging
+from contextlib import suppress
+from functools import partial
+
+import msgspec
+
+from raftreg import certificates
+from raftreg.listeners.connections import Connections
+from zonegw.api.app import build_forwarded_images_app
+from zonegw.background import Background, Run
+from zonegw.config.gateway import Config, WitnessConfig
+from zonegw.config.group import GroupRules
+from zonegw.core import Core
+from zonegw.errors import ConfigError, GatewayError, Unavailable
+from zonegw.group import routing, tokens
+from zonegw.group.app import TOKENS_PATH, PeerHandlers, build_group_app
+from zonegw.group.control import GroupHandlers
+from zonegw.group.copies import PeerCaches, ReplicatedStores
+from zonegw.group.directory import PeerDirectory
+from zonegw.group.offline import check_names, check_unfinished
+from zonegw.group.peers import Peers
+from zonegw.group.repair import Repair
+from zonegw.group.replica import Replica, engine_limits
+from zonegw.group.roles import Roles
+from zonegw.group.routing import Router, Surface
+from zonegw.group.status import GroupStatus, LeaderReports
+from zonegw.interzone.app import build_forwarded_interzone_app
+from zonegw.listeners import Address, Listeners
+from zonegw.machine import Machine, open_store
+from zonegw.operators.app import build_operators_app
+from zonegw.status import DEGRADED
+from zonegw.sync.uplink import Uplink
+
+logger = logging.getLogger(__name__)
+
+
+class GroupGateway:
+    """One gateway of a group; use as `async with`. `failed` has the error after which the process must end, or no
+    error if the gateway was removed from its group."""
+
+    def __init__(self, config: Config, rules: GroupRules) -> None:
+        self.config, self._rules, limits = config, rules, config.limits
+        record = PeerDirectory(rules.directory).read()
+        if record.is_witness:
+            raise ConfigError(f"{record.name} was added as a witness: start it with `zonegw serve --witness`")
+        check_names(record, config)
+        self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.connections = Connections(limits)
+        self._background = Background(limits)
+
+        store = open_store(config)
+        try:
+            check_unfinished(store)
+            self.replica = replica = Replica(config.data_dir, rules, engine_limits(limits, rules), self.connections)
+        except BaseException:
+            store.close()
+            raise
+        replica.on_removed(partial(_end, self.failed))
+        self.peers = Peers(replica, limits)
+        self.stores = ReplicatedStores(config, rules, self.peers)
+        self._tokens = tokens.GroupTokens(replica.rows)
+        self.machine = Machine(
+            config, store, zone_rows=lambda: replica.rows, own_stores=self.stores, seen=self._tokens,
+            nearer=partial(PeerCaches, self.peers),
+        )  # fmt: skip
+        self.repair = Repair(self.stores, self.peers, rules)
+        reports = LeaderReports(replica, self.peers)
+        self.roles = Roles(
+            config, rules, replica, self.machine, new_uplink=lambda: Uplink(config, was_up=reports.state != DEGRADED),
+            tasks=self._tasks_of, fail=self._fail,
+        )  # fmt: skip
+        self.status = GroupStatus(replica, self.roles, reports, self.repair)
+        self._router = Router(config, rules, replica, self.roles, self.peers)
+        self._control = GroupHandlers(replica, self.roles, self.status, self.repair)
+        self.listeners = Listeners(config, self.machine, self.connections)
+
+    @property
+    def address(self) -> Address:
+        """Where the Images API listens."""
+        return self.listeners.address
+
+    def _tasks_of(self, core: Core) -> dict[str, Run]:
+        if not core.store.is_writable:
+            return core.tasks()
+        return core.tasks() | {"repair": partial(self.repair.run, core.store)}
+
+    def _fail(self, error: BaseException | None) -> None:
+        """The metadata store or memory failed: stop the process."""
+        if not self.failed.done():
+            self.failed.set_exception(error or RuntimeError("a background task ended"))
+
+    # Start.
+
+    async def __aenter__(self) -> "GroupGateway":
+        listeners, router, limits = self.listeners, self._router, self.config.limits
+        images = Surface("/images", listeners.images_routes, routing.kind_in_images_api)
+        zones = Surface("/interzone", listeners.interzone_routes, routing.kind_for_zones)
+        operators = Surface(
+            "/operators", lambda core: listeners.operator_routes(core) + self._control.routes(),
+            routing.kind_for_operators,
+        )  # fmt: skip
+        await listeners.start(
+            self.status, images=router.routes(images), interzone=router.routes(zones),
+            operators=router.routes(operators),
+        )  # fmt: skip
+        forwarded = {
+            images.prefix: build_forwarded_images_app(router.forwarded_routes(images), limits),
+            zones.prefix: build_forwarded_interzone_app(router.forwarded_routes(zones)),
+            operators.prefix: build_operators_app(router.forwarded_routes(operators), limits),
+        }
+        handlers = PeerHandlers(
+            self.roles, self.stores, self.machine.cache, limits, status=self.status.document,
+            invitation=self._control.invitation,
+        )  # fmt: skip
+        app = build_group_app(handlers.routes(), forwarded, self.replica, limits, self.connections, listeners.answers)
+        assert self._rules.api_listen is not None
+        await listeners.listen(app, self._rules.api_listen, certificates.server_context(self.replica.directory.tls))
+        self.roles.start()
+        await self.replica.start()
+        tasks: dict[str, Run] = {
+            "group status": self.status.run, "tokens": partial(self._tokens.run, self._record_tokens),
+            "ballast": self._keep_ballast,
+        }  # fmt: skip
+        self._background.start(tasks, self._fail)
+        return self
+
+    async def _record_tokens(self, changes: list[tokens.TokenChange]) -> None:
+        async def send(leader: str) -> None:
+            answer = await self._router.ask(leader, "POST", TOKENS_PATH, msgspec.msgpack.encode(changes))
+            if answer.status != 204:
+                raise Unavailable("the leader has not recorded the tokens", cause=answer.text)
+
+        await self._router.at_leader(lambda: self.roles.write(lambda core: tokens.record(core.store, changes)), send)
+
+    async def _keep_ballast(self) -> None:
+        """The machine's own store, which has the ballast, seldom commits."""
+        while True:
+            self.machine.store.adjust_ballast()
+            await asyncio.sleep(self.config.limits.heartbeat_interval_s)
+
+    # Stop.
+
+    async def __aexit__(self, *exc: object) -> None:
+        if not self.failed.done():
+            await self._drain()
+        await self.listeners.stop()
+        await self._background.stop()
+        await self.roles.stop()
+        await self.replica.stop()
+        self.connections.close()
+        await self.peers.close()
+        await self.machine.close()
+        self.replica.close()
+
+    async def _drain(self) -> None:
+        """Leave without a failed request: serve until the balancer has noticed, and until another gateway leads."""
+        self.status.is_stopping = True
+        self._router.close_connections()
+        if self.replica.raft.others:
+            await asyncio.gather(asyncio.sleep(self._rules.unready_s), self._hand_over())
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._rules.drain_max_s):
+                await self._router.idle()
+        await self._hand_over()  # it may have been elected meanwhile
+
+    async def _hand_over(self) -> None:
+        if self.roles.current.leads and self.replica.successor() is not None:
+            try:
+                await self.roles.hand_over()
+            except GatewayError as error:
+                logger.warning("stopping without a leadership transfer: %s", error)
+
+
+class Witness:
+    """A peer that only votes; use as `async with`. `failed` is done when it was removed from its group."""
+
+    def __init__(self, config: WitnessConfig) -> None:
+        record = PeerDirectory(config.group.directory).read()
+        if not record.is_witness:
+            raise ConfigError(f"{record.name} was added as a gateway: start it without --witness")
+        self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._store = open_store(config)  # for its lock
+        self._connections = Connections(config.limits)
+        try:
+            limits = engine_limits(config.limits, config.group)
+            self.replica = Replica(config.data_dir, config.group, limits, self._connections)
+        except BaseException:
+            self._store.close()
+            raise
+        self.replica.on_removed(partial(_end, self.failed))
+
+    async def __aenter__(self) -> "Witness":
+        await self.replica.start()
+        return self
+
+    async def __aexit__(self, *exc: object) -> None:
+        await self.replica.stop()
+        self._connections.close()
+        self.replica.close()
+        self._store.close()
+
+
+def _end(failed: asyncio.Future[None]) -> None:
+    if not failed.done():
+        failed.set_result(None)

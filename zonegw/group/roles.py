@@ -1,0 +1,290 @@
+"""The role of a gateway in its group, and the parts (`Core`) that it has in that role.
+
+The parts are made anew whenever the role changes. So a new leader begins exactly as a single gateway does after a
+crash: from what is committed. A follower's parts only answer reads.
+"""
+
+import asyncio
+import logging
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TypeVar
+from uuid import UUID, uuid4
+
+from raftreg import errors as engine_errors
+from raftreg.logs import STATE_CHANGE
+from zonegw.background import Run
+from zonegw.config.gateway import Config
+from zonegw.config.group import GroupRules
+from zonegw.core import Core
+from zonegw.database import store_identity
+from zonegw.database.store import TABLES
+from zonegw.errors import BadRequest, Conflict, GatewayError, NotLeader, OutcomeUnknown
+from zonegw.group import state
+from zonegw.group.replica import Replica
+from zonegw.group.store import ReplicatedStore, leadership_lost
+from zonegw.group.wording import translated
+from zonegw.machine import Machine, wall_clock_us
+from zonegw.sync.uplink import Uplink
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+_FOLLOWED = frozenset(state.CODES[table][0] for table in Core.FOLLOWED)
+
+
+@dataclass(slots=True)
+class Role:
+    """One role in one term. `snapshots` were installed when it began. `writes` are the requests under way."""
+
+    core: Core
+    store: ReplicatedStore
+    leads: bool
+    term: int
+    snapshots: int
+    writes: set[asyncio.Timeout] = field(default_factory=set)
+
+
+class Roles:
+    """Follows the Raft node from `start` on.
+
+    `new_uplink()` makes the link to the registry. `tasks(core)` are the background tasks of a role. `fail(error)` ends
+    the process. The other keyword arguments are those of `Core`.
+    """
+
+    def __init__(
+        self, config: Config, rules: GroupRules, replica: Replica, machine: Machine, *,
+        new_uplink: Callable[[], Uplink], tasks: Callable[[Core], Mapping[str, Run]],
+        fail: Callable[[BaseException | None], None], now_us: Callable[[], int] = wall_clock_us,
+        clock: Callable[[], float] = time.monotonic, new_uuid: Callable[[], UUID] = uuid4,
+    ) -> None:  # fmt: skip
+        self._config, self._rules, self._replica, self._machine = config, rules, replica, machine
+        self._new_uplink, self._tasks, self._fail = new_uplink, tasks, fail
+        self._now_us, self._clock, self._new_uuid = now_us, clock, new_uuid
+        self._is_running = self._is_handing_over = False
+        # By whether they carry image data: the writes under way, and the kinds of which new ones have to wait.
+        self._busy: Counter[bool] = Counter()
+        self._held: set[bool] = set()
+        self._changed = asyncio.Event()
+        self._ending: set[asyncio.Task[None]] = set()
+        with machine.store.transaction() as txn:
+            self._is_copy = not store_identity.unchanged(txn, replica.store.path)
+        self.current = self._made(leads=False)
+        replica.raft.on_take_entries(self._propose)
+        replica.leadership.on_change(self._notify)
+        replica.on_tick(self._after_tick)
+
+    def start(self) -> None:
+        self._is_running = True
+        self.current.core.background.start(self._tasks(self.current.core), self._fail)
+
+    async def stop(self) -> None:
+        """End the present role; no other one follows."""
+        self._is_running = False
+        self._end(self.current)
+        await asyncio.gather(*self._ending)
+
+    # Changes of the role.
+
+    def _propose(self) -> None:
+        if self.current.term == self._replica.raft.term:
+            self.current.store.propose()
+
+    def _after_tick(self, changes: state.Changes) -> None:
+        if not self._is_running:
+            return
+        raft, role = self._replica.raft, self.current
+        try:
+            if role.leads:
+                if not (raft.is_leader and raft.term == role.term and role.store.is_writable):
+                    self._change(leads=False)
+            elif self._may_lead():
+                self._change(leads=True)
+            elif raft.snapshots.installed != role.snapshots:
+                self._change(leads=False)
+            else:
+                self._follow(changes)
+        except Exception as error:
+            self._is_running = False
+            self._fail(error)
+
+    def _may_lead(self) -> bool:
+        """Whether this peer is elected, and its state has its whole log."""
+        raft = self._replica.raft
+        is_current = raft.status.has_applied_own_term() and raft.applied == raft.journal.last_index
+        return is_current and not self._is_handing_over
+
+    def _follow(self, changes: state.Changes) -> None:
+        for key, _ in changes:
+            if key[0] in _FOLLOWED:
+                self.current.core.row_changed(TABLES[key[0] - 1], key[1:])
+        raft = self._replica.raft
+        if self._is_copy and changes and raft.leader not in (None, raft.name):
+            self._note_original()  # another disk issues the numbers
+
+    def _note_original(self) -> None:
+        self._is_copy = False
+        with self._machine.store.transaction() as txn:
+            store_identity.record(txn, self._replica.store.path)
+
+    def _change(self, *, leads: bool) -> None:
+        before = self.current
+        before.store.end()
+        self.current = self._made(leads=leads)
+        self._end(before)
+        self.current.core.background.start(self._tasks(self.current.core), self._fail)
+        if leads != before.leads:
+            what = "leads its zone" if leads else "no longer leads its zone"
+            logger.info("%s %s", self._replica.name, what, extra=STATE_CHANGE)
+        self._notify()
+
+    def _made(self, *, leads: bool) -> Role:
+        replica = self._replica
+        store = ReplicatedStore(replica, replica.store.path, self._config.limits, leads=leads, is_copy=self._is_copy)
+        core = Core(
+            self._config, self._new_uplink(), self._machine, store, now_us=self._now_us, clock=self._clock,
+            new_uuid=self._new_uuid,
+        )  # fmt: skip
+        if leads and self._is_copy:
+            with store.transaction() as txn:
+                txn.after_commit(self._note_original)
+        return Role(core, store, leads, replica.raft.term, replica.raft.snapshots.installed)
+
+    def _end(self, role: Role) -> None:
+        """Reads under way go on. Writes end: the next leader takes their data for garbage."""
+        role.store.end()
+        role.core.background.cancel()
+        for write in role.writes:
+            if not write.expired():
+                write.reschedule(0)
+        ending = asyncio.get_running_loop().create_task(self._close(role.core))
+        self._ending.add(ending)
+        ending.add_done_callback(self._ending.discard)
+
+    @staticmethod
+    async def _close(core: Core) -> None:
+        await core.background.ended()
+        await core.uplink.close()
+
+    # Waiting for a change.
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    async def changed(self, wait_s: float) -> None:
+        """Wait until the role, the leader or what `takes` writes may have changed, for `wait_s` at most."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                await self._changed.wait()
+
+    # Writes.
+
+    @property
+    def holds(self) -> bool:
+        """Whether writes wait for a leadership transfer, which is bounded."""
+        return bool(self._held)
+
+    def takes(self, *, has_data: bool) -> bool:
+        """Whether `write` may begin now."""
+        return self.current.store.is_writable and has_data not in self._held
+
+    async def write(self, work: Callable[[Core], Awaitable[T]], *, has_data: bool = False) -> T:
+        """Run a use case that may write. Raises NotLeader unless this gateway `takes` it, OutcomeUnknown if it loses
+        leadership meanwhile, and what `work` raises."""
+        if not self.takes(has_data=has_data):
+            raise NotLeader("this gateway does not lead its zone now; try again")
+        role, written = self.current, self.current.store.written
+        self._busy[has_data] += 1
+        end = asyncio.timeout(None)
+        try:
+            async with end:
+                role.writes.add(end)
+                try:
+                    result = await work(role.core)
+                except GatewayError:
+                    await self._confirm(role)
+                    raise
+                if role.store.acknowledged <= written:
+                    await self._confirm(role)
+                return result
+        except TimeoutError:
+            if end.expired():
+                raise leadership_lost() from None
+            raise
+        finally:
+            role.writes.discard(end)
+            self._busy[has_data] -= 1
+            if self._held:
+                self._notify()
+
+    async def _confirm(self, role: Role) -> None:
+        """An answer without a commit of its own holds only if what it has read is committed, and if no other gateway
+        has taken over meanwhile."""
+        await role.store.durable()
+        with suppress(GatewayError):
+            await self._replica.caught_up()
+            if role.store.is_writable:
+                return
+        raise leadership_lost()
+
+    # Leadership transfer.
+
+    async def hand_over(self, to: str | None = None) -> str:
+        """Transfer leadership to a gateway, by default the one with the longest log, and return its name. New writes
+        wait meanwhile, and those under way may end first. Raises NotLeader, BadRequest, Conflict, Unavailable."""
+        if to == self._replica.name and self.current.leads:
+            return to
+        self._check_successor(to)
+        if self._held:
+            raise Conflict("another transfer is under way; ask again when it is over")
+        try:
+            await self._hold(self._rules.drain_max_s, has_data=True)
+            await self._hold(self._config.limits.shutdown_grace_s, has_data=False)
+            successor = self._check_successor(to)
+            await self._resign()
+            await self._replica.leadership.transfer(successor)
+        except engine_errors.RegistryError as error:
+            raise translated(error) from None
+        finally:
+            self._held.clear()
+            self._is_handing_over = False
+            self._replica.wake()
+            self._notify()
+        return successor
+
+    def _check_successor(self, to: str | None) -> str:
+        replica = self._replica
+        if not self.current.leads:
+            raise NotLeader(f"{replica.name} does not lead its zone now")
+        if to is not None and to not in replica.gateways():
+            raise BadRequest(f"{to[:80]!r} can't lead; the gateways that vote are {', '.join(replica.gateways())}")
+        if to is not None and not replica.leadership.is_able(to):
+            raise Conflict(f"{to} is away, recovers, or has a wrong clock: see `zonegw peer list`")
+        successor = to or replica.successor()
+        if successor is None:
+            raise Conflict("no other gateway is connected and able to lead: see `zonegw peer list`")
+        return successor
+
+    async def _hold(self, wait_s: float, *, has_data: bool) -> None:
+        """Begin no more writes of this kind, and wait for those under way."""
+        self._held.add(has_data)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                while self._busy[has_data]:
+                    await self._changed.wait()
+
+    async def _resign(self) -> None:
+        """Become a follower, after the background tasks have recorded their end."""
+        role, self._is_handing_over = self.current, True
+        try:
+            with suppress(TimeoutError, OutcomeUnknown):
+                async with asyncio.timeout(self._config.limits.shutdown_grace_s):
+                    await role.core.background.stop()
+                    await role.store.durable()
+        finally:
+            if self.current is role:
+                self._change(leads=False)

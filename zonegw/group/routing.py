@@ -1,0 +1,318 @@
+"""Which gateway of a group answers a request.
+
+A read is answered where it arrives, once that gateway has applied everything that was acknowledged before. A write runs
+at the leader: a follower identifies the client, and forwards the request with that identity. It is sent a second time
+only if the first gateway has surely not begun it.
+"""
+
+import asyncio
+from base64 import b64decode, b64encode
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
+from enum import Enum, auto
+from functools import partial
+from typing import TypeVar
+
+import msgspec
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from raftreg.raft.clock import now
+from zonegw.access.identity import Identity
+from zonegw.api.context import BASE_URL, IDENTITY, REQUEST_ID, Links
+from zonegw.api.data_transfer import received
+from zonegw.config.gateway import Config
+from zonegw.config.group import GroupRules
+from zonegw.core import Core
+from zonegw.errors import BadRequest, NotLeader, OutcomeUnknown
+from zonegw.group.peers import Answer, PeerAway, Peers
+from zonegw.group.replica import Replica
+from zonegw.group.roles import Roles
+from zonegw.interzone.app import CALLER
+from zonegw.listeners import Routes
+
+T = TypeVar("T")
+
+# The answer of a gateway that doesn't lead, and has not begun the request.
+MISDIRECTED = 421
+ORIGIN_HEADER = "X-Zonegw-Origin"
+# Between two attempts while the same gateway counts as the leader.
+_RETRY_S = 0.05
+_OF_CONNECTION = frozenset({
+    "connection", "keep-alive", "transfer-encoding", "te", "upgrade", "expect", "host", "date", "server",
+    "content-length",
+})  # fmt: skip
+_NOT_FORWARDED = _OF_CONNECTION | {"x-auth-token", "x-service-token", ORIGIN_HEADER.lower()}
+
+
+class Kind(Enum):
+    """How a route is served."""
+
+    LOCAL = auto()  # about this machine
+    READ = auto()
+    WRITE = auto()  # also reads of what only the leader has in memory
+    UPLOAD = auto()  # a write whose body may be image data
+    CONTROL = auto()  # at the leader, and about the group itself
+
+
+class _Origin(msgspec.Struct, array_like=True):
+    """What the first gateway has found out about a request: a client's identity, or the zone that sent it."""
+
+    identity: Identity | None
+    request_id: str | None
+    base_url: str
+    zone: str | None
+
+
+class _Misdirected(Exception):
+    """The gateway that was asked does not lead, or can't be reached, and has done nothing."""
+
+
+class Surface:
+    """The routes of one listener, whose handlers are those of the present role. At the leader's API they are below
+    `prefix`."""
+
+    def __init__(self, prefix: str, routes_of: Callable[[Core], Routes], kind_of: Callable[[str, str], Kind]) -> None:
+        self.prefix, self.kind_of = prefix, kind_of
+        self._routes_of = routes_of
+        self._core: Core | None = None
+        self._routes: Routes = []
+
+    def routes(self, core: Core) -> Routes:
+        if core is not self._core:
+            self._core, self._routes = core, self._routes_of(core)
+        return self._routes
+
+    async def handle(self, core: Core, place: int, request: web.Request) -> web.StreamResponse:
+        handler: Handler = self.routes(core)[place].handler  # type: ignore[assignment]
+        return await handler(request)
+
+
+class Router:
+    """Gives requests to the present role or to the leader."""
+
+    def __init__(self, config: Config, rules: GroupRules, replica: Replica, roles: Roles, peers: Peers) -> None:
+        self._limits, self._rules, self._replica, self._roles, self._peers = config.limits, rules, replica, roles, peers
+        self._links = Links(config.public_url, config.trusted_proxies)
+        self._running = 0
+        self._is_stopping = False
+        self._idle = asyncio.Event()
+
+    # Routes.
+
+    def routes(self, surface: Surface) -> Routes:
+        """For the listener of `surface`."""
+
+        def serving(place: int, kind: Kind) -> Handler:
+            async def serve(request: web.Request) -> web.StreamResponse:
+                self._running += 1
+                try:
+                    response = await self._serve(surface, place, kind, request)
+                finally:
+                    self._running -= 1
+                    if not self._running:
+                        self._idle.set()
+                if self._is_stopping:
+                    response.force_close()
+                return response
+
+            return serve
+
+        return [
+            web.RouteDef(route.method, route.path, serving(place, kind), route.kwargs)
+            for place, route, kind in self._classified(surface)
+        ]
+
+    def forwarded_routes(self, surface: Surface) -> Routes:
+        """For the API at which other gateways forward requests."""
+
+        def serving(place: int, kind: Kind) -> Handler:
+            return lambda request: self._serve_forwarded(surface, place, kind, request)
+
+        return [
+            web.RouteDef(route.method, route.path, serving(place, kind), route.kwargs | {"expect_handler": _not_yet})
+            for place, route, kind in self._classified(surface)
+            if kind not in (Kind.LOCAL, Kind.READ)
+        ]
+
+    def _classified(self, surface: Surface) -> list[tuple[int, web.RouteDef, Kind]]:
+        routes = enumerate(surface.routes(self._roles.current.core))
+        return [(place, route, surface.kind_of(route.method, route.path)) for place, route in routes]
+
+    # Stopping.
+
+    def close_connections(self) -> None:
+        """From now on each answer ends its connection, so that clients connect elsewhere."""
+        self._is_stopping = True
+
+    async def idle(self) -> None:
+        """Wait until no request is under way."""
+        while self._running:
+            self._idle.clear()
+            await self._idle.wait()
+
+    # At the gateway that a request reaches first.
+
+    async def _serve(self, surface: Surface, place: int, kind: Kind, request: web.Request) -> web.StreamResponse:
+        if kind is Kind.READ:
+            await self._replica.caught_up()
+        if kind in (Kind.LOCAL, Kind.READ):
+            return await surface.handle(self._roles.current.core, place, request)
+        has_data = kind is Kind.UPLOAD and request.body_exists
+        if not has_data:
+            await self._read_body(request)  # so that no slow client holds up a leadership transfer
+        here = partial(self._run, surface, place, kind, request, has_data)
+        there = partial(self._forward, surface.prefix, request, has_data)
+        if kind is Kind.CONTROL:
+            with suppress(NotLeader):  # safe to repeat: a leader that is to be removed has transferred leadership
+                return await self.at_leader(here, there)
+        return await self.at_leader(here, there, has_data=has_data)
+
+    async def _read_body(self, request: web.Request) -> None:
+        if request.body_exists:
+            async with asyncio.timeout(self._limits.json_body_max_s):
+                await request.read()
+
+    async def at_leader(
+        self, here: Callable[[], Awaitable[T]], there: Callable[[str], Awaitable[T]], *, has_data: bool = False
+    ) -> T:
+        """`here()` if this gateway takes writes, else `there(leader)`, which `ask`s it. Raises NoQuorum if no leader
+        takes the work within `leader_wait_s`; the time of a leadership transfer doesn't count."""
+        roles, replica, left_s = self._roles, self._replica, self._rules.leader_wait_s
+        while not roles.takes(has_data=has_data):
+            leader, version = replica.raft.leader, replica.leadership.version
+            if leader in self._peers.linked():
+                assert leader is not None
+                try:
+                    return await there(leader)
+                except _Misdirected:
+                    if replica.leadership.version != version:
+                        continue
+            if left_s <= 0:
+                raise replica.no_quorum()
+            began, holds = now(), roles.holds
+            await roles.changed(_RETRY_S)
+            left_s -= 0 if holds else now() - began
+        return await here()
+
+    async def ask(
+        self, leader: str, method: str, path: str, body: bytes | AsyncIterator[bytes] | None,
+        headers: list[tuple[str, str]] | None = None,
+    ) -> Answer:  # fmt: skip
+        """The leader's answer, within `at_leader`. Raises OutcomeUnknown."""
+        try:
+            answer = await self._peers.ask(leader, method, path, body, headers=headers, max_s=self._rules.answer_max_s)
+        except PeerAway as away:
+            if away.is_unsent or method == "GET":
+                raise _Misdirected from None
+            text = "the leading gateway of this zone failed during the request, which may or may not have taken effect"
+            raise OutcomeUnknown(text, cause=away.cause) from None
+        if answer.status == MISDIRECTED:
+            raise _Misdirected
+        return answer
+
+    async def _forward(self, prefix: str, request: web.Request, has_data: bool, leader: str) -> web.StreamResponse:
+        origin = _Origin(request.get(IDENTITY), request.get(REQUEST_ID), self._links.base(request), request.get(CALLER))
+        headers = [*_passed_on(request), (ORIGIN_HEADER, b64encode(msgspec.msgpack.encode(origin)).decode())]
+        body: bytes | AsyncIterator[bytes] | None = None
+        if has_data:
+            body = received(request, self._limits)
+            headers += [("Content-Length", str(request.content_length))] if request.content_length else []
+        elif request.body_exists:
+            body = await request.read()
+        answer = await self.ask(leader, request.method, prefix + request.rel_url.raw_path_qs, body, headers)
+        kept = [(name, value) for name, value in answer.headers.items() if name.lower() not in _OF_CONNECTION]
+        return web.Response(status=answer.status, body=answer.body or None, headers=kept)
+
+    # At the leader.
+
+    async def _run(
+        self, surface: Surface, place: int, kind: Kind, request: web.Request, has_data: bool
+    ) -> web.StreamResponse:
+        if kind is Kind.CONTROL:
+            return await surface.handle(self._roles.current.core, place, request)
+        return await self._roles.write(lambda core: surface.handle(core, place, request), has_data=has_data)
+
+    async def _serve_forwarded(
+        self, surface: Surface, place: int, kind: Kind, request: web.Request
+    ) -> web.StreamResponse:
+        _adopt(request)
+        has_data = kind is Kind.UPLOAD and request.body_exists
+        if not has_data:
+            await self._read_body(request)
+        if not await self.takes_forwarded(has_data=has_data):
+            return misdirected(request)
+        if has_data:
+            request.writer.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")  # type: ignore[attr-defined]
+        try:
+            return await self._run(surface, place, kind, request, has_data)
+        except NotLeader:
+            if kind is not Kind.CONTROL:  # those are safe to repeat
+                raise
+            return misdirected(request)
+
+    async def takes_forwarded(self, *, has_data: bool = False) -> bool:
+        """Whether this gateway takes a write, after a leadership transfer that is under way."""
+        while self._roles.holds and not self._roles.takes(has_data=has_data):
+            await self._roles.changed(self._rules.leader_wait_s)
+        return self._roles.takes(has_data=has_data)
+
+
+def misdirected(request: web.Request) -> web.Response:
+    response = web.Response(status=MISDIRECTED)
+    if "Expect" in request.headers:
+        response.force_close()  # its body will not come
+    return response
+
+
+async def _not_yet(_request: web.Request) -> None:
+    """The body is asked for when it is certain that this gateway takes the request."""
+
+
+def _passed_on(request: web.Request) -> list[tuple[str, str]]:
+    """The headers that the leader needs. Raises BadRequest for one that matters and can't be sent."""
+    headers = []
+    for name, value in request.headers.items():
+        if name.lower() in _NOT_FORWARDED:
+            continue
+        if value.isascii() or value == value.encode(errors="replace").decode():
+            headers.append((name, value))
+        elif name.lower().startswith(("x-image-", "x-glance-", "x-openstack-", "content-")):
+            raise BadRequest(f"the header {name:.60} must be UTF-8")
+    return headers
+
+
+def _adopt(request: web.Request) -> None:
+    origin = msgspec.msgpack.decode(b64decode(request.headers[ORIGIN_HEADER]), type=_Origin)
+    request[BASE_URL] = origin.base_url
+    if origin.identity is not None and origin.request_id is not None:
+        request[IDENTITY], request[REQUEST_ID] = origin.identity, origin.request_id
+    if origin.zone is not None:
+        request[CALLER] = origin.zone
+
+
+# The kinds of routes.
+
+_UPLOADS = frozenset({
+    ("PUT", "/v2/images/{id}/file"), ("PUT", "/v2/images/{id}/stage"), ("POST", "/v1/images"),
+})  # fmt: skip
+
+
+def kind_in_images_api(method: str, path: str) -> Kind:
+    """Each gateway has a cache of its own, as in Glance. Only the leader knows the limits in Keystone."""
+    if path.startswith("/v2/cache") or (method in ("GET", "HEAD") and path != "/v2/info/usage"):
+        return Kind.READ
+    is_v1_update = method == "PUT" and path.startswith("/v1/") and "/members" not in path
+    return Kind.UPLOAD if is_v1_update or (method, path) in _UPLOADS else Kind.WRITE
+
+
+def kind_for_zones(method: str, _path: str) -> Kind:
+    return {"GET": Kind.LOCAL, "PUT": Kind.UPLOAD}.get(method, Kind.WRITE)
+
+
+def kind_for_operators(method: str, path: str) -> Kind:
+    if path.startswith("/group"):
+        return Kind.LOCAL if method == "GET" else Kind.CONTROL
+    if path.startswith("/cache"):
+        return Kind.LOCAL
+    return Kind.READ if path.startswith("/data/orphans") else Kind.WRITE

@@ -1,0 +1,132 @@
+"""The replicated state of a group: the rows of the zone's database, and the log entries that change them.
+
+    head          HEAD                       -> Head
+    row           code of its table, key     -> value
+    waiting part  PARTS, number              -> changes
+
+An entry has the rows that one commit of the leader changes, so applying it runs no use case. It names the commit that
+it was computed on, and is skipped if that is not the last one. A large commit is split into parts, which wait in the
+state and take effect with the last one.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from raftreg.storage.view import UnknownLevel, View
+from zonegw.database.store import TABLES
+
+FORMAT: Final = 1
+HEAD: Final = b"\x00"
+PARTS: Final = b"\xff"
+CODES: Final = {table: bytes((code,)) for code, table in enumerate(TABLES, 1)}
+# LMDB's limit, less the code of the table.
+KEY_BYTES_MAX: Final = 510
+# Of the changes in one entry. With one more row it stays far below the 2 MiB that the engine takes.
+PART_BYTES_MAX: Final = 512 << 10
+
+Changes = list[tuple[bytes, bytes | None]]
+"""Keys with the code of their table, and their new values; None deletes."""
+
+
+class Head(msgspec.Struct, array_like=True):
+    """`commit` names the last commit, `counts` are the rows by table. Of the commit `partial`, `parts` wait."""
+
+    format: int = FORMAT
+    applied: int = 0
+    commit: bytes = b""
+    counts: list[int] = []
+    partial: bytes = b""
+    parts: int = 0
+
+
+class _Entry(msgspec.Struct, array_like=True):
+    """`changes` is a piece of the encoded `Changes`. Only the last part has `counts`."""
+
+    format: int
+    base: bytes
+    commit: bytes
+    part: int
+    changes: bytes
+    counts: list[int] | None
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_head, _entry = msgspec.msgpack.Decoder(Head).decode, msgspec.msgpack.Decoder(_Entry).decode
+_changes = msgspec.msgpack.Decoder(Changes).decode
+
+
+def read_head(view: View) -> Head:
+    """Raises UnknownLevel for the state of a newer release."""
+    packed = view.get(HEAD)
+    head = Head() if packed is None else _head(packed)
+    _check_format(head.format)
+    head.counts += [0] * (len(TABLES) - len(head.counts))
+    return head
+
+
+def write_head(view: View, head: Head) -> None:
+    view.put(HEAD, _encode(head))
+
+
+def applied_index(view: View) -> int:
+    return read_head(view).applied
+
+
+def _check_format(found: int) -> None:
+    if found > FORMAT:
+        raise UnknownLevel(f"the group's database has format {found}, this release reads {FORMAT}: run a newer one")
+
+
+def entries(
+    base: bytes, commit: bytes, tables: Mapping[str, Mapping[bytes, bytes | None]], counts: Sequence[int],
+    part_bytes: int = PART_BYTES_MAX,
+) -> Iterator[bytes]:  # fmt: skip
+    """The log entries of one commit, which follows the commit `base`."""
+    changes = _encode([(CODES[table] + key, value) for table, rows in tables.items() for key, value in rows.items()])
+    for part, start in enumerate(range(0, len(changes), part_bytes)):
+        end = start + part_bytes
+        last = list(counts) if end >= len(changes) else None
+        yield _encode(_Entry(FORMAT, base, commit, part, changes[start:end], last))
+
+
+def apply(view: View, index: int, payload: bytes | None) -> Changes | None:
+    """Apply a committed entry. Returns the changes that took effect; None for an entry that is skipped."""
+    head = read_head(view)
+    head.applied = index
+    changes = [] if payload is None else _take(view, head, _entry(payload))
+    for key, value in changes or ():
+        if value is None:
+            view.delete(key)
+        else:
+            view.put(key, value)
+    write_head(view, head)
+    return changes
+
+
+def _take(view: View, head: Head, entry: _Entry) -> Changes | None:
+    _check_format(entry.format)
+    if entry.base != head.commit or (entry.part and (entry.commit, entry.part) != (head.partial, head.parts)):
+        return None
+    if not entry.part:
+        _remove_parts(view, head)  # their leader was replaced before it had sent the last one
+    if entry.counts is None:
+        view.put(_part_key(entry.part), entry.changes)
+        head.partial, head.parts = entry.commit, entry.part + 1
+        return []
+    head.commit, head.counts = entry.commit, entry.counts
+    return _changes(b"".join([*_remove_parts(view, head), entry.changes]))
+
+
+def _remove_parts(view: View, head: Head) -> list[bytes]:
+    keys = [_part_key(part) for part in range(head.parts)]
+    parts = [view.get(key) or b"" for key in keys]
+    for key in keys:
+        view.delete(key)
+    head.partial, head.parts = b"", 0
+    return parts
+
+
+def _part_key(part: int) -> bytes:
+    return PARTS + part.to_bytes(4, "big")

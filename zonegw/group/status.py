@@ -1,0 +1,130 @@
+"""The status of a gateway in a group. Only the leader talks to the registry, so the others report what it says."""
+
+import asyncio
+from contextlib import suppress
+from typing import Any
+
+import orjson
+
+from raftreg.age_clock import age_now
+from zonegw.errors import Unavailable
+from zonegw.group.peers import PeerAway, Peers
+from zonegw.group.repair import Repair
+from zonegw.group.replica import Replica
+from zonegw.group.roles import Roles
+from zonegw.status import DEGRADED
+
+STATUS_PATH = "/status"
+_ASK_EVERY_S = 0.5
+# How long a report holds: over a change of the leader.
+_VALID_S = 3.0
+# Of the leader's status document, and of its errors: what is about the zone, and not in the database.
+_OF_ZONE = ("feed_resyncs", "images_lacking_data", "runway_s", "id_rate_per_s", "ids_low", "copies_missing")
+_ERRORS_OF_ZONE = ("uplink", "drain", "feed", "ids", "unified limits", "copies")
+
+
+class LeaderReports:
+    """The last status document of a leader, which may have been this gateway."""
+
+    def __init__(self, replica: Replica, peers: Peers) -> None:
+        self._replica, self._peers = replica, peers
+        self._document: dict[str, Any] | None = None
+        self._asked_at = 0.0
+        self._complete_to: float | None = None
+
+    @property
+    def document(self) -> dict[str, Any] | None:
+        """None if it is too old."""
+        return self._document if age_now() - self._asked_at < _VALID_S else None
+
+    @property
+    def state(self) -> str:
+        document = self.document
+        return DEGRADED if document is None else str(document["state"])
+
+    def staleness_s(self) -> float | None:
+        """It holds under every later leader too, since the catalogue never goes back."""
+        return None if self._complete_to is None else age_now() - self._complete_to
+
+    def note(self, document: dict[str, Any], asked_at: float) -> None:
+        self._document, self._asked_at = document, asked_at
+        if document["staleness_s"] is not None:
+            complete_to = asked_at - document["staleness_s"]
+            self._complete_to = max(complete_to, self._complete_to or complete_to)
+
+    async def ask(self) -> None:
+        """Get a new report, if another gateway leads."""
+        leader, asked_at = self._replica.raft.leader, age_now()
+        if leader is None or leader not in self._peers.linked():
+            return
+        with suppress(PeerAway):
+            answer = await self._peers.ask(leader, "GET", STATUS_PATH, max_s=_VALID_S)
+            if answer.status == 200 and (document := orjson.loads(answer.body))["group"]["leads"]:
+                self.note(document, asked_at)
+
+
+class GroupStatus:
+    """What `zonegw.api.app.Status` asks for."""
+
+    def __init__(self, replica: Replica, roles: Roles, reports: LeaderReports, repair: Repair) -> None:
+        self._replica, self._roles, self._reports, self._repair = replica, roles, reports, repair
+        self.is_stopping = False
+
+    async def run(self) -> None:
+        """Keep the leader's report fresh; never returns."""
+        while True:
+            await self.refresh()
+            await asyncio.sleep(_ASK_EVERY_S)
+
+    async def refresh(self) -> None:
+        if self._roles.current.leads:
+            asked_at = age_now()
+            self._reports.note(self.document(), asked_at)
+        else:
+            await self._reports.ask()
+
+    @property
+    def state(self) -> str:
+        role = self._roles.current
+        return role.core.status.state if role.leads else self._reports.state
+
+    def staleness_s(self) -> float | None:
+        own = self._roles.current.core.status.staleness_s()
+        return self._reports.staleness_s() if own is None else own
+
+    def cursor(self) -> str:
+        return self._roles.current.core.status.cursor()
+
+    async def reached(self, cursor: str) -> None:
+        await self._replica.caught_up()
+        await self._roles.current.core.status.reached(cursor)
+
+    async def check_health(self) -> None:
+        """Healthy means that this gateway is current, by the word of a majority, and is not about to stop."""
+        if self.is_stopping:
+            raise Unavailable("this gateway is stopping", retry_after_s=1)
+        await self._replica.caught_up()
+
+    def document(self) -> dict[str, Any]:
+        role, report = self._roles.current, self._reports.document
+        document = role.core.status.document()
+        group = self._replica.status() | {"leads": role.leads}
+        errors = document["errors"] | {"group": self._replica.problem()}
+        document |= {"state": self.state, "staleness_s": self.staleness_s(), "group": group, "copies_missing": None}
+        if role.leads:
+            document["copies_missing"], errors["copies"] = self._repair.missing, self._repair.problem
+        else:
+            errors |= {name: report and report["errors"].get(name) for name in _ERRORS_OF_ZONE}
+        if not role.leads and report is not None:
+            document |= {name: report[name] for name in _OF_ZONE}
+            group["peers"] = report["group"]["peers"]
+        return document | {"errors": {name: error for name, error in errors.items() if error}}
+
+    def gauges(self) -> dict[str, Any]:
+        document = self.document()
+        group = document["group"]
+        return self._roles.current.core.status.gauges(document) | {
+            "group_leads": int(group["leads"]), "group_has_leader": int(group["leader"] is not None),
+            "group_term": group["term"], "group_applied_index": group["applied"], "group_voters": group["voters"],
+            "group_voters_connected": group["voters_connected"],
+        }  # fmt: skip

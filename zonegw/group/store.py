@@ -1,0 +1,284 @@
+"""The zone's database at one gateway of a group, for as long as the gateway's role stays the same.
+
+What the leader's use cases write stays in memory, laid over the replicated state, until the log entry with these rows
+is committed and applied. So nothing on a disk is ever taken back: when leadership ends, the memory is dropped, as the
+open transaction of a single gateway is in a crash.
+"""
+
+import asyncio
+import random
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from heapq import merge
+from itertools import groupby
+from operator import itemgetter
+from pathlib import Path
+from typing import Any, Protocol
+
+import lmdb
+
+from raftreg.raft.clock import now
+from raftreg.storage.view import View
+from zonegw.config.limits import Limits
+from zonegw.database.store import TABLES, Callbacks, DamagedRow, Store, Txn, call_back
+from zonegw.errors import NotLeader, OutcomeUnknown
+from zonegw.group import state
+from zonegw.group.state import CODES
+
+# A write that arrives while a commit is on its way needn't wait for that one's round trip.
+COMMITS_UNDER_WAY_MAX = 2
+# Rows in memory above which long work, such as the changefeed, waits for its commits.
+PENDING_ROWS_MAX = 20_000
+
+_PLACES = {table: place for place, table in enumerate(TABLES)}
+_ENDS = {table: bytes((code[0] + 1,)) for table, code in CODES.items()}
+
+Tables = dict[str, dict[bytes, bytes | None]]
+"""New values by table and key; None for a deleted row."""
+
+
+class Log(Protocol):
+    """What the store needs of the group's Raft node."""
+
+    def view(self) -> View: ...
+
+    def append(self, payload: bytes, done: Callable[[Any], None]) -> None: ...
+
+    def wake(self) -> None: ...
+
+    def refusal(self) -> str | None: ...
+
+
+class Rows(Txn):
+    """The replicated state, for reading: all of it is on the disks of a majority."""
+
+    __slots__ = ("_view",)
+
+    def __init__(
+        self, view: Callable[[], View], on_damage: Callable[[DamagedRow], None] = lambda _row: None,
+        callbacks: Callbacks | None = None,
+    ) -> None:  # fmt: skip
+        super().__init__(on_damage, callbacks)
+        self._view = view
+
+    def get(self, table: str, key: bytes) -> bytes | None:
+        return self._view().get(CODES[table] + key)
+
+    def put(self, table: str, key: bytes, value: bytes) -> None:
+        raise AssertionError("a view is for reading")
+
+    def delete(self, table: str, key: bytes) -> bool:
+        raise AssertionError("a view is for reading")
+
+    def scan(
+        self, table: str, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        code = CODES[table]
+        for key, value in self._view().scan(code + start, _ENDS[table] if end is None else code + end, reverse=reverse):
+            yield key[1:], value
+
+    def count(self, table: str) -> int:
+        return state.read_head(self._view()).counts[_PLACES[table]]
+
+
+class _Pending(Rows):
+    """The replicated state with `layers` of changes over it, the newest first. A transaction writes to the first."""
+
+    __slots__ = ("_counts", "_layers")
+
+    def __init__(
+        self, view: Callable[[], View], on_damage: Callable[[DamagedRow], None], layers: list[Tables],
+        counts: list[int], callbacks: Callbacks | None = None,
+    ) -> None:  # fmt: skip
+        super().__init__(view, on_damage, callbacks)
+        self._layers, self._counts = layers, counts
+
+    def get(self, table: str, key: bytes) -> bytes | None:
+        for layer in self._layers:
+            rows = layer.get(table)
+            if rows is not None and key in rows:
+                return rows[key]
+        return self._view().get(CODES[table] + key)
+
+    def put(self, table: str, key: bytes, value: bytes) -> None:
+        # Refused now, as LMDB does. In the log, such a key would stop every gateway.
+        if not 0 < len(key) <= state.KEY_BYTES_MAX:
+            raise lmdb.BadValsizeError(f"a key of {len(key)} bytes")
+        self._counts[_PLACES[table]] += self.get(table, key) is None
+        self._written(table)[key] = bytes(value)
+
+    def delete(self, table: str, key: bytes) -> bool:
+        if self.get(table, key) is None:
+            return False
+        self._written(table)[key] = None
+        self._counts[_PLACES[table]] -= 1
+        return True
+
+    def _written(self, table: str) -> dict[bytes, bytes | None]:
+        if self._callbacks is None:
+            raise AssertionError("a view is for reading")
+        return self._layers[0].setdefault(table, {})
+
+    def scan(
+        self, table: str, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        changed: dict[bytes, bytes | None] = {}
+        for layer in reversed(self._layers):
+            changed |= layer.get(table, {})
+        newer = [row for row in changed.items() if start <= row[0] and (end is None or row[0] < end)]
+        older = super().scan(table, start, end, reverse=reverse)
+        if not newer:
+            yield from older
+            return
+        newer.sort(key=itemgetter(0), reverse=reverse)
+        for _, versions in groupby(merge(newer, older, key=itemgetter(0), reverse=reverse), itemgetter(0)):
+            key, value = next(versions)
+            if value is not None:
+                yield key, value
+
+    def count(self, table: str) -> int:
+        return self._counts[_PLACES[table]]
+
+
+@dataclass(slots=True)
+class _Commit:
+    """Transactions that share a log entry. `last` is the number of the last one."""
+
+    tables: Tables = field(default_factory=dict)
+    callbacks: Callbacks = field(default_factory=dict)
+    waiters: list[asyncio.Future[None]] = field(default_factory=list)
+    last: int = 0
+    rows: int = 0
+    began: float = 0.0
+
+
+class ReplicatedStore(Store):
+    """Writable if the gateway `leads`, until `end`. A leader's is made while no entry is under way.
+
+    `written` counts the transactions that changed rows, `acknowledged` those of them that are committed. `is_copy`: see
+    `Store.was_copied`.
+    """
+
+    def __init__(self, log: Log, directory: Path, limits: Limits, *, leads: bool, is_copy: bool = False) -> None:
+        super().__init__(directory, limits)
+        head = state.read_head(log.view())
+        self._log = log
+        self._rows = Rows(log.view, self._report)
+        self._leads, self._has_led, self._is_copy = leads, leads, is_copy
+        self._base, self._counts = head.commit, head.counts
+        self._open: _Commit | None = None
+        self._under_way: deque[_Commit] = deque()  # the newest first
+        self._used: int | None = None
+        self.written = self.acknowledged = 0
+
+    @property
+    def is_writable(self) -> bool:
+        return self._leads
+
+    def _commits(self) -> list[_Commit]:
+        """Those that are not applied yet, the newest first."""
+        return [*self._under_way] if self._open is None else [self._open, *self._under_way]
+
+    def read(self) -> Txn:
+        layers = [commit.tables for commit in self._commits()]
+        return _Pending(self._log.view, self._report, layers, self._counts) if layers else self._rows
+
+    def committed(self) -> Txn:
+        return self._rows
+
+    @contextmanager
+    def transaction(self, *, grows: bool = False, reserved: bool = False) -> Iterator[Txn]:
+        if not self._leads:
+            raise NotLeader("this gateway does not lead its zone now; try again")
+        if grows or reserved:
+            self.check_room(self.limits.store_reserve_bytes if reserved else 0)
+        own: Tables = {}
+        callbacks: Callbacks = {}
+        counts, layers = self._counts.copy(), [own, *(commit.tables for commit in self._commits())]
+        yield _Pending(self._log.view, self._report, layers, counts, callbacks)
+        if not own and not callbacks:
+            return
+        self._counts[:] = counts
+        self.written += 1
+        commit = self._open = self._open or _Commit()
+        commit.last = self.written
+        commit.callbacks.update(callbacks)
+        for table, rows in own.items():
+            commit.tables.setdefault(table, {}).update(rows)
+            commit.rows += len(rows)
+        self._log.wake()
+
+    async def pause(self) -> None:
+        if sum(commit.rows for commit in self._commits()) > PENDING_ROWS_MAX:
+            await self.durable()
+        await asyncio.sleep(0)
+
+    def durable(self) -> asyncio.Future[None]:
+        """On the disks of a majority. The future has OutcomeUnknown if leadership ends before."""
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        if commits := self._commits():
+            commits[0].waiters.append(future)
+        elif self._has_led and not self._leads:
+            future.set_exception(leadership_lost())
+        else:
+            future.set_result(None)
+        return future
+
+    def used_bytes(self) -> int:
+        if self._used is None or not self._leads:
+            view = self._log.view()
+            stat = view.txn.stat(view.db)
+            self._used = int(stat["psize"] * (stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]))
+        return self._used
+
+    def was_copied(self, txn: Txn) -> bool:
+        return self._is_copy
+
+    def _lack(self, reserve_bytes: int) -> str | None:
+        """A full disk at a follower would end its process, so it stops growth too."""
+        return super()._lack(reserve_bytes) or (self._log.refusal() if self._leads and not reserve_bytes else None)
+
+    # The log.
+
+    def propose(self) -> None:
+        """Append what was written since the last time, in a tick of the leader."""
+        if self._open is None or len(self._under_way) >= COMMITS_UNDER_WAY_MAX:
+            return
+        commit, self._open = self._open, None
+        commit.began, name = now(), random.randbytes(8)
+        self._under_way.appendleft(commit)
+        *parts, last = state.entries(self._base, name, commit.tables, self._counts)
+        self._base = name
+        for part in parts:
+            self._log.append(part, lambda _changes: None)
+        self._log.append(last, lambda changes: self._applied(commit, is_skipped=changes is None))
+
+    def _applied(self, commit: _Commit, *, is_skipped: bool) -> None:
+        if not self._leads:
+            return None
+        if is_skipped or self._under_way[-1] is not commit:
+            return self.end()
+        self._under_way.pop()
+        self.acknowledged, self._used = commit.last, None
+        for waiter in commit.waiters:
+            if not waiter.done():
+                waiter.set_result(None)
+        self._note_commit(now() - commit.began)
+        if self._open is not None:
+            self._log.wake()
+        return call_back(commit.callbacks)
+
+    def end(self) -> None:
+        """Take no more writes, and drop those that are not committed. The next leader may still commit some."""
+        commits, self._open, self._leads = self._commits(), None, False
+        self._under_way.clear()
+        for waiter in (waiter for commit in commits for waiter in commit.waiters if not waiter.done()):
+            waiter.set_exception(leadership_lost())
+
+
+def leadership_lost() -> OutcomeUnknown:
+    return OutcomeUnknown(
+        "the leading gateway of this zone changed during the request, which may or may not have taken effect"
+    )

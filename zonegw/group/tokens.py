@@ -1,0 +1,81 @@
+"""Keystone's tokens that any gateway of the group has seen: while Keystone is away, all gateways accept them.
+
+They are rows of the zone's database, so a follower has the leader write them. No request waits for that.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from itertools import islice
+
+import msgspec
+
+from zonegw.database.store import Store, Txn
+from zonegw.errors import GatewayError
+from zonegw.identity.seen_tokens import SeenTokens
+from zonegw.records import SeenToken
+
+# Changes that wait for a leader. Above it new tokens are only remembered in this gateway's memory.
+WAITING_MAX = 4096
+_AT_ONCE = 64
+_RETRY_S = 0.5
+
+
+class TokenChange(msgspec.Struct, array_like=True):
+    """The arguments of `SeenTokens.put`; without `seen`, of `drop`."""
+
+    key: bytes
+    seen: SeenToken | None = None
+    ended_before: int = 0
+
+
+class GroupTokens:
+    """`rows` is the zone's database."""
+
+    def __init__(self, rows: Txn) -> None:
+        self._rows = rows
+        self._waiting: dict[bytes, TokenChange] = {}
+        self._changed = asyncio.Event()
+
+    def get(self, key: bytes) -> SeenToken | None:
+        found: SeenToken | None = self._waiting[key].seen if key in self._waiting else self._rows.row("tokens", key)
+        return found
+
+    def put(self, key: bytes, seen: SeenToken, ended_before: int) -> None:
+        if len(self._waiting) < WAITING_MAX:
+            self._add(TokenChange(key, seen, ended_before))
+
+    def drop(self, key: bytes) -> None:
+        if self.get(key) is not None:
+            self._add(TokenChange(key))
+
+    def _add(self, change: TokenChange) -> None:
+        self._waiting[change.key] = change
+        self._changed.set()
+
+    async def run(self, send: Callable[[list[TokenChange]], Awaitable[None]]) -> None:
+        """Have the leader `record` the changes; never returns."""
+        while True:
+            self._changed.clear()
+            changes = list(islice(self._waiting.values(), _AT_ONCE))
+            if not changes:
+                await self._changed.wait()
+                continue
+            try:
+                await send(changes)
+            except GatewayError:
+                await asyncio.sleep(_RETRY_S)
+                continue
+            for change in changes:
+                if self._waiting.get(change.key) is change:
+                    del self._waiting[change.key]
+
+
+async def record(store: Store, changes: list[TokenChange]) -> None:
+    """At the leader."""
+    tokens = SeenTokens(store, store.limits.tokens_max)
+    for change in changes:
+        if change.seen is None:
+            tokens.drop(change.key)
+        else:
+            tokens.put(change.key, change.seen, change.ended_before)
+    await store.durable()

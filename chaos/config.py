@@ -2,6 +2,9 @@
 
 # The proxy answers a control request on loopback at once, unless it hangs.
 CONTROL_TIMEOUT_S = 10.0
+# Toxiproxy removes a toxic only after it has passed on what the toxic holds, and waits up to 5 s for each chunk. It
+# gives up on a request after 25 s, and a link has a toxic in each of two directions.
+TOXIC_REMOVAL_TIMEOUT_S = 60.0
 # Data that a proxy holds for a slow receiver or a delay. With more, the sender waits as on a real link.
 PROXY_CHUNK_BYTES_MAX = 64 * 1024
 PROXY_CHUNKS_HELD_MAX = 256

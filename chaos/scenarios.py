@@ -22,7 +22,7 @@ from chaos.cluster.processes import ProcessError
 from chaos.cluster.state_file import ClusterError
 from chaos.cluster.under_test import ClusterUnderTest, Shape
 from chaos.faults.fault import Fault
-from chaos.faults.sequence import FaultSequence, Injected
+from chaos.faults.sequence import FaultSequence, HealingFailed, Injected
 from chaos.workloads.images_api import ImagesApiError
 from chaos.workloads.workload import Site, Workload
 from raftreg.errors import RegistryError
@@ -71,7 +71,7 @@ Now = Callable[[str, float], None]
 async def run(
     plan: Plan, now: Now = lambda what, done_s: None, *, made_by: Callable[..., ClusterUnderTest] = ClusterUnderTest
 ) -> Ran:
-    """Carry out a plan. Raises ClusterError if the cluster can't start or can't be read at the end.
+    """Carry out a plan. Raises ClusterError if the cluster can't start, be healed, or be read at the end.
 
     `made_by` creates the cluster. Tests of the suite pass one with a defect, which the run must find.
     """
@@ -143,24 +143,30 @@ async def _evidence(site: Site, troubles: list[str]) -> Evidence:
 
 async def _worked(site: Site, workloads: Sequence[Workload], faults: Coroutine[Any, Any, None]) -> list[str]:
     """Run all clients while faults are injected. Returns a sentence for each client that failed, which no fault may
-    cause.
+    cause. HealingFailed cancels the clients and is raised.
     """
     troubles: list[str] = []
-    async with asyncio.TaskGroup() as tasks:
-        for workload in workloads:
-            for client in workload.clients(site):
-                tasks.create_task(_noting(workload.name, client, troubles))
-        try:
-            await _noting("the sequence of faults", faults, troubles)
-        finally:
-            site.stopped.set()
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            for workload in workloads:
+                for client in workload.clients(site):
+                    tasks.create_task(_noting(workload.name, client, troubles))
+            try:
+                await _noting("the sequence of faults", faults, troubles)
+            finally:
+                site.stopped.set()
+    except ExceptionGroup as group:
+        site.history.close()
+        raise group.exceptions[0] from None  # `_noting` lets only HealingFailed pass
     return troubles
 
 
 async def _noting(whose: str, work: Coroutine[Any, Any, None], troubles: list[str]) -> None:
-    """Await `work`. An exception becomes a sentence in `troubles`, and the run continues."""
+    """Await `work`. Any exception but HealingFailed becomes a sentence in `troubles`, and the run continues."""
     try:
         await work
+    except HealingFailed:
+        raise
     except Exception as error:
         troubles.append(f"{whose} failed: {_causes(error)}")
 

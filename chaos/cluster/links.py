@@ -81,8 +81,7 @@ class Links:
     """The links of one run, in the proxy process whose control interface is on HOST:PORT.
 
     Several runs can use the same names in one proxy. Every method returns after the change is in force, and raises
-    LinkError
-    otherwise. Threads may share an object.
+    LinkError otherwise. A change of several links is tried on each, even if one fails. Threads may share an object.
     """
 
     def __init__(self, control: str, run: str | None = None) -> None:
@@ -123,13 +122,11 @@ class Links:
         if mode == "reset" and direction is not None:
             raise ValueError("a connection can't be reset in one direction; use mode='blackhole'")
         swallowed = () if mode == "reset" else ((direction,) if direction else BOTH)
-        for name in self._known(names):
-            self._call(f"cutting link {name}", partial(self._set, name, enabled=mode != "reset", swallowed=swallowed))
+        self._change("cutting", names, partial(self._set, enabled=mode != "reset", swallowed=swallowed))
 
     def heal(self, names: Names) -> None:
         """Undo every cut, delay and throttle. Connections that lost bytes end; new ones work."""
-        for name in self._known(names):
-            self._call(f"healing link {name}", partial(self._set, name, enabled=True, swallowed=(), whole=True))
+        self._change("healing", names, partial(self._set, enabled=True, swallowed=(), whole=True))
 
     def broken(self) -> list[str]:
         """The links that are cut, delayed or throttled."""
@@ -142,8 +139,7 @@ class Links:
         if not 0 <= ms <= config.LATENCY_MS_MAX:
             raise ValueError(f"a delay is 0 to {config.LATENCY_MS_MAX} ms, not {ms}")
         attributes = {"latency": ms, "jitter": 0} if ms else None
-        for name in self._known(names):
-            self._call(f"delaying link {name}", partial(self._shape, name, "delay", "latency", attributes))
+        self._change("delaying", names, partial(self._shape, prefix="delay", kind="latency", attributes=attributes))
 
     def throttle(self, names: Names, kib_per_s: int | None) -> None:
         """Limit the throughput in each direction, until `heal` or another limit; None removes the limit."""
@@ -151,8 +147,7 @@ class Links:
         if kib_per_s is not None and not least <= kib_per_s <= most:
             raise ValueError(f"a bandwidth is {least} to {most} KiB/s, not {kib_per_s}")
         attributes = None if kib_per_s is None else {"rate": kib_per_s}
-        for name in self._known(names):
-            self._call(f"throttling link {name}", partial(self._shape, name, "rate", "bandwidth", attributes))
+        self._change("throttling", names, partial(self._shape, prefix="rate", kind="bandwidth", attributes=attributes))
 
     @contextmanager
     def flap(self, name: str, *, down_s: float, up_s: float, mode: Mode = "reset") -> Iterator[None]:
@@ -166,7 +161,7 @@ class Links:
             yield
         finally:
             ended.set()
-            flapping.join(4 * config.CONTROL_TIMEOUT_S)
+            flapping.join(2 * config.TOXIC_REMOVAL_TIMEOUT_S)  # a cut and a healing
             self.heal(name)
         if failures:
             raise failures[0]
@@ -199,7 +194,21 @@ class Links:
                 raise LinkError(f"there is no link {name}; there are: {known}")
         return wanted
 
-    def _call(self, what: str, act: Callable[[], T]) -> T:
+    def _change(self, what: str, names: Names, change: Callable[[str], None]) -> None:
+        """Try `change` on every link, then raise one LinkError for all that failed.
+
+        Any change may remove a toxic, or wait in the shared thread for another change that does.
+        """
+        failures: list[LinkError] = []
+        for name in self._known(names):
+            try:
+                self._call(f"{what} link {name}", partial(change, name), config.TOXIC_REMOVAL_TIMEOUT_S)
+            except LinkError as error:
+                failures.append(error)
+        if failures:
+            raise LinkError("; ".join(map(str, failures))) from failures[0]
+
+    def _call(self, what: str, act: Callable[[], T], timeout_s: float = config.CONTROL_TIMEOUT_S) -> T:
         """Run `act` in the thread that all `Links` share, with this server's address and a timeout."""
 
         def addressed() -> T:
@@ -207,9 +216,9 @@ class Links:
             return act()
 
         try:
-            return _CALLER.submit(addressed).result(config.CONTROL_TIMEOUT_S)
+            return _CALLER.submit(addressed).result(timeout_s)
         except FutureTimeout as error:
-            raise LinkError(f"{what}: no answer of the proxy in {config.CONTROL_TIMEOUT_S} s") from error
+            raise LinkError(f"{what}: no answer of the proxy in {timeout_s} s") from error
         except (requests.RequestException, ProxyExists, NotFound, InvalidToxic, KeyError, ValueError) as error:
             raise LinkError(f"{what}: the proxy at {self._host}:{self._port} said: {error!r}") from error
 

@@ -116,8 +116,7 @@ class ClusterUnderTest(Cluster):
 
     def mend(self) -> list[str]:
         """Heal every link, resume every process and start those that are down; returns a sentence for each of these."""
-        for name in self.links.broken():
-            self.links.heal(name)
+        self.links.heal(self.links.broken())
         names = [*self.voters_and_observers, *self.gateways]
         down = [name for name in names if not self.processes[name].running]
         found = [f"{name} was down without a fault: {self.processes[name].ending()}" for name in down]

@@ -32,8 +32,7 @@ class Partition(Fault):
             cluster.links.cut(link, self._direction, mode=self._mode)
 
     def heal(self, cluster: ClusterUnderTest) -> None:
-        for link in self._links:
-            cluster.links.heal(link)
+        cluster.links.heal(self._links)
 
 
 class LeaderAlone(Partition):
@@ -78,8 +77,7 @@ class OneWay(Fault):
                 cluster.links.cut(f"raft-{other}-{self._peer}", "downstream", mode="blackhole")
 
     def heal(self, cluster: ClusterUnderTest) -> None:
-        for link in cluster.wiring.links_of_peer(self._peer):
-            cluster.links.heal(link)
+        cluster.links.heal(cluster.wiring.links_of_peer(self._peer))
 
 
 class ZoneAlone(Partition):

@@ -23,6 +23,10 @@ from chaos.workloads.workload import Site
 PROCESS, KIND = "faults", "fault"
 
 
+class HealingFailed(ClusterError):
+    """A fault may still be in force, so the run must end: later failures would have misleading reasons."""
+
+
 @dataclass
 class Injected:
     """One fault, with times of the history's clock: `healed` at the end of healing, `recovered` when all was ready."""
@@ -47,7 +51,8 @@ class FaultSequence:
     async def run(self, until: float, *, each_once: bool = False) -> None:
         """Inject faults until `until`, a time of the monotonic clock. The last one is healed before this returns.
 
-        With `each_once`, the run continues for up to ROUND_MAX_S until each fault was injected.
+        With `each_once`, the run continues for up to ROUND_MAX_S until each fault was injected. Raises
+        HealingFailed as soon as a fault could not be healed.
         """
         together = [name for name, kind in self._kinds.items() if not kind.alone]
         alone = [name for name, kind in self._kinds.items() if kind.alone]
@@ -107,14 +112,18 @@ class FaultSequence:
         noted.callback(history.ok, operation)
 
     async def _heal(self, faults: Sequence[Fault]) -> None:
+        """Try to heal every fault. Raises HealingFailed with the reasons, and the troubles that came before."""
         self._progress("healing")
         history = self._site.history
         healing = history.invoke(PROCESS, "healing", names=[fault.name for fault in faults])
+        failures = []
         for fault in reversed(faults):
             try:
                 await asyncio.to_thread(fault.heal, self._site.cluster)
-            except (LinkError, ProcessError, ClusterError) as error:
-                self.troubles.append(f"healing {fault.name}: {error}")
+            except Exception as error:
+                failures.append(f"healing {fault.name} failed: {type(error).__name__}: {error}")
+        if failures:
+            raise HealingFailed("; ".join([*failures, *(f"before that: {trouble}" for trouble in self.troubles)]))
         history.ok(healing)
 
     async def _recovered(self, step: Step, records: Sequence[Injected]) -> None:

@@ -25,8 +25,7 @@ class Latency(Fault):
             cluster.links.latency(link, self._ms)
 
     def heal(self, cluster: ClusterUnderTest) -> None:
-        for link in self._links:
-            cluster.links.latency(link, 0)
+        cluster.links.latency(self._links, 0)
 
 
 class FarPeer(Latency):
@@ -78,8 +77,7 @@ class Bandwidth(Fault):
             cluster.links.throttle(link, self._kib_per_s)
 
     def heal(self, cluster: ClusterUnderTest) -> None:
-        for link in self._links:
-            cluster.links.throttle(link, None)
+        cluster.links.throttle(self._links, None)
 
 
 class Flapping(Fault):

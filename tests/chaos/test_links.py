@@ -318,7 +318,7 @@ def test_a_dead_proxy_is_an_error_and_a_frozen_one_too_within_bounds(
     control, process = proxy_process
     made = Links(control)
     made.create("a-b", upstream.address)
-    monkeypatch.setattr(config, "CONTROL_TIMEOUT_S", NOT_NOW_S)
+    monkeypatch.setattr(config, "TOXIC_REMOVAL_TIMEOUT_S", NOT_NOW_S)
     process.send(signal.SIGSTOP)
     with pytest.raises(LinkError, match="no answer"):
         made.cut("a-b")

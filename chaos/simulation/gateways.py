@@ -185,19 +185,21 @@ class GatewayProcess(Caller):
 
     def check_final_state(self, view: View, owners: dict[int, str]) -> None:
         """Check that every acknowledged write is in the registry, images under their numbers, or parked. An image that
-        was deleted before the registry heard of it never gets there."""
-        parked = {row["write"]["uuid"] for row in self.core.queue.parked(self.core.store.read())}
+        was deleted before the registry heard of it never gets there. A parked write excuses only itself."""
+        parked = [row["write"] for row in self.core.queue.parked(self.core.store.read())]
+        parked_creates = {write["uuid"] for write in parked if write["command"]["op"] == "create_image"}
+        parked_deletes = {write["uuid"] for write in parked if write["command"]["op"] == "delete_image"}
         for made, number in self.acknowledged.items():
             image = queries.get_image(view, {"uuid": made})
             if image is None:
-                if made not in parked | self.forgotten | self.deleted:
+                if made not in parked_creates | self.forgotten | self.deleted:
                     raise Violation(
                         f"lost: image {made}, acknowledged by {self.name}, is neither registered nor parked"
                     )
                 continue
             if number is not None and image["number"] != number and made not in self.forgotten:
                 raise Violation(f"image {made} was acknowledged by {self.name} as {number}, and is {image['number']}")
-            if made in self.deleted and not image.get("deleted") and made not in parked | self.forgotten:
+            if made in self.deleted and not image.get("deleted") and made not in parked_deletes | self.forgotten:
                 raise Violation(f"image {made} is there, though {self.name} acknowledged its deletion")
             if owners.setdefault(image["number"], made) != made:
                 raise Violation(f"number {image['number']} belongs to {owners[image['number']]} and to {made}")

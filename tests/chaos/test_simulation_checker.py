@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from chaos.simulation.checker import CLOCK_OFF_MAX_US, Checker, Operation, Violation
+from chaos.simulation.gateways import GatewayProcess
 from chaos.simulation.model import request_of
 from raftreg.state import machine, queries
 from raftreg.state.tables import pack
@@ -310,3 +312,29 @@ def test_numbers_that_do_not_rise_with_the_commits_are_found(checker: Checker, l
     acknowledged(checker, "create", 2, first, uuid=uuid_of("one"), name="one")
     with pytest.raises(Violation, match="do not rise"):
         checker.nothing_lost(life.view)
+
+
+# -- the final state of a gateway ---------------------------------------------------------------------------------
+
+
+def check_gateway(life: Life, parked_ops: list[str], *, deleted: bool) -> None:
+    """Check a gateway that acknowledged the image "one", and has parked writes of it with these operations."""
+    image = uuid_of("one")
+    gateway = Mock(acknowledged={image: None}, deleted={image} if deleted else set(), forgotten=set())
+    gateway.core.queue.parked.return_value = [{"write": {"uuid": image, "command": {"op": op}}} for op in parked_ops]
+    GatewayProcess.check_final_state(gateway, life.view, {})
+
+
+@pytest.mark.parametrize("other", ["update_image", "delete_image"])
+def test_a_missing_image_is_excused_only_by_its_parked_create(life: Life, other: str) -> None:
+    check_gateway(life, ["create_image", other], deleted=False)
+    with pytest.raises(Violation, match="neither registered nor parked"):
+        check_gateway(life, [other], deleted=False)
+
+
+@pytest.mark.parametrize("other", ["create_image", "update_image"])
+def test_a_delete_that_did_not_happen_is_excused_only_by_a_parked_delete(life: Life, other: str) -> None:
+    life.ok(create("one"))
+    check_gateway(life, [other, "delete_image"], deleted=True)
+    with pytest.raises(Violation, match="acknowledged its deletion"):
+        check_gateway(life, [other], deleted=True)

@@ -2,11 +2,11 @@
 
     RegistryError
     ├── BadRequest 400 (bad_json, invalid, image_mismatch …)
-    ├── Forbidden 403 ── Protected
+    ├── Forbidden 403 ── Protected, GatewayRetired
     ├── NotFound 404 ── ImageNotFound, ImageDeleted
     ├── Conflict 409 ── UuidTaken, NumberTaken, BlockNotHeld, SequenceGap, SessionDiverged, SessionFenced,
     │                   WritesLost, EpochUnknown, IdFloorTooHigh, IdempotencyMismatch, AtomicRefused,
-    │                   LevelNotInForce, LevelHeldBack, GatewayTooOld
+    │                   LevelNotInForce, LevelHeldBack, GatewayTooOld, ZoneLive, ZoneRetired
     ├── Gone 410 ── Compacted, WrongEpoch
     ├── TooLarge 413 ── QuotaExceeded
     ├── TooManyRequests 429
@@ -63,6 +63,12 @@ class Protected(Forbidden):
     """The image is protected; unset `protected` first."""
 
     code = "protected"
+
+
+class GatewayRetired(Forbidden):
+    """The caller is a gateway of a retired zone; all its requests are refused."""
+
+    code = "gateway_retired"
 
 
 class NotFound(RegistryError):
@@ -173,6 +179,18 @@ class GatewayTooOld(Conflict):
     """The gateway does not support the feature level in force; upgrade it. Its pending writes stay in its queue."""
 
     code = "gateway_too_old"
+
+
+class ZoneLive(Conflict):
+    """The zone is live, and is retired only by force."""
+
+    code = "zone_live"
+
+
+class ZoneRetired(Conflict):
+    """The request names a retired zone, which can't get anything new."""
+
+    code = "zone_retired"
 
 
 class Gone(RegistryError):

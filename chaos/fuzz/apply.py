@@ -57,6 +57,7 @@ class Fuzzer:
         self.sessions = {gateway: Session(uuid_of(gateway)) for gateway in GATEWAYS}
         self.epoch = (1, 0)
         self.revision = self.compacted = 0
+        self.doomed, self.is_ending = random.choice(ZONES), False
         self.image_size = random.choice((0, 5, NUMBER_MAX, NUMBER_MAX // 128))  # a copy must have its image's size
         # Some histories are of few sorts of commands, which leads deeper into them.
         self.first = [self.opening(gateway, self.sessions[gateway]) for gateway in GATEWAYS]
@@ -235,6 +236,12 @@ class Fuzzer:
 
     def set_zone_lease(self) -> Document:
         return {"op": "set_zone_lease", "zone": self.random.choice(ZONES), "live": self.maybe(0.5)}
+
+    def retire_zone(self) -> Document:
+        """A retired zone refuses most commands for good, so a history has one, and begins with it only rarely."""
+        zone = self.doomed if self.is_ending or self.maybe(0.15) else "nowhere"
+        self.is_ending = self.is_ending or zone == self.doomed
+        return {"op": "retire_zone", "zone": zone, "new_home": self.random.choice(ZONES), "force": self.maybe(0.5)}
 
     def compact_changes(self) -> Document:
         return {"op": "compact_changes", "floor": self.random.choice((1, self.revision + 1, NUMBER_MAX))}

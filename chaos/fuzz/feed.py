@@ -123,6 +123,8 @@ class _Gateway:
                     command = fuzzer.step()
                     if command["op"] in ("begin_epoch", "compact_changes"):
                         continue
+                    if command["op"] == "retire_zone" and command.get("zone") == self.core.config.zone:
+                        continue  # the gateway would leave the feed
                     (result,) = life.do(command)
                     fuzzer.learn(command, result, read_head(view).time_us)
                     for record in life.changes(revision):

@@ -31,6 +31,7 @@ from raftreg.api.metadefs import Metadefs
 from raftreg.api.metrics import PeerMetrics
 from raftreg.api.openapi import OpenApi
 from raftreg.api.projects import Projects
+from raftreg.api.retirement import Retirement
 from raftreg.api.status import Status
 from raftreg.api.voters import Changes as VoterChanges
 from raftreg.api.voters import Voters
@@ -104,7 +105,7 @@ def build_app(
     for handlers in (
         Images(context), Deletions(context), Projects(context), Metadefs(context), Zones(context), Changes(context),
         Leader(context), Voters(context, voters), Joins(context), Level(context, levels), Integrity(context, integrity),
-        OpenApi(context), Status(context),
+        Retirement(context), OpenApi(context), Status(context),
     ):  # fmt: skip
         app.add_routes(handlers.routes())
     metrics.before_render(lambda: _fill(context))

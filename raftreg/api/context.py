@@ -151,6 +151,17 @@ class Context:
         caller = self._caller(request)
         rights.check_route(caller.subject, route, request.match_info)
         request[CALLER] = caller
+        self._refuse_retired(caller)
+
+    def _refuse_retired(self, caller: Caller) -> None:
+        name = caller.actor.get("zone")
+        zone = None if name is None else queries.get_zone(self.reads.view(), name)
+        if zone is not None and "retired" in zone:
+            raise errors.GatewayRetired(
+                f"zone {name} is retired, and zone {zone['retired']['new_home']} is the home of its images; save what "
+                "only this gateway has with `zonegw queue export DIR`",
+                zone=name,
+            )
 
     def caller(self, request: web.Request) -> Caller:
         """Return the sender of an admitted request."""
@@ -332,6 +343,9 @@ class Context:
             raise errors.BadRequest(f"consistency={consistency[:40]!r}: use linearizable, bounded or stale")
         staleness = number_parameter(query, "max_staleness", float)
         await self.reads.barrier(consistency, staleness)
+        # This peer may have lagged when it admitted the request. A retired zone must not read that its data belong to
+        # no image: it would remove them.
+        self._refuse_retired(self.caller(request))
         return self.reads.view()
 
     def page_rows(self, request: web.Request) -> int:

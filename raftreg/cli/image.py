@@ -55,7 +55,8 @@ def add(commands: Commands) -> None:
         "images whose data is in no live zone",
         _lost,
         description="Active and deactivated images without data in a live zone, oldest first. `held by` has the zones "
-        "with the data: the images are available again when these zones are back. If it is empty, the data is lost.",
+        "with the data: the images are available again when these zones are back. If it is empty, the data is lost, "
+        "or is only on the disks of a retired zone.",
     )
     lost.add_argument("--owner")
     lost.add_argument("--limit", type=count, default=50, metavar="N", help="the most images to show; default 50")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
+from raftreg.cli import retirement
 from raftreg.cli.connection import (
     DONE,
     Commands,
@@ -24,12 +25,14 @@ _EXAMPLES = """\
   raftreg zone list
   raftreg zone show fra --json
   raftreg zone add fra --zone-endpoint https://images.fra.example.org:9292
+  raftreg zone retire fra --new-home ams --dry-run
+  raftreg zone retire fra --new-home ams
 """
-_COLUMNS = ("zone", "live", "since", "gateways", "endpoint")
+_COLUMNS = ("zone", "live", "since", "gateways", "endpoint", "retired")
 
 
 def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "zone", "show and register zones", _EXAMPLES)
+    verbs = add_noun(commands, "zone", "show, register and retire zones", _EXAMPLES)
     add_command(verbs, "list", "all zones; `live`: the registry has heard from a gateway within the lease", _list)
     show = add_command(verbs, "show", "one zone with its gateways", _show)
     show.add_argument("zone", metavar="ZONE")
@@ -46,6 +49,7 @@ def add(commands: Commands) -> None:
         "--capability", action="append", default=[], type=pair, metavar="NAME=VALUE", help="may be repeated"
     )
     add_key(adding)
+    retirement.add(verbs)
 
 
 def _list(arguments: argparse.Namespace) -> int:
@@ -76,9 +80,18 @@ def _print(arguments: argparse.Namespace, zone: Zone) -> int:
     if arguments.json:
         print_json(zone)
     else:
-        print_fields({**zone, "since": moment(zone["since"])})
+        print_fields({**zone, "since": moment(zone["since"]), "retired": _retired(zone)})
     return DONE
 
 
 def _readable(zone: Zone) -> dict[str, Any]:
-    return {**zone, "since": moment(zone["since"]), "gateways": ", ".join(sorted(zone["gateways"]))}
+    gateways = ", ".join(sorted(zone["gateways"]))
+    return {**zone, "since": moment(zone["since"]), "gateways": gateways, "retired": _retired(zone)}
+
+
+def _retired(zone: Zone) -> str | None:
+    if "retired" not in zone:
+        return None
+    retired = zone["retired"]
+    rest = "" if retired["next_number"] is None else "; not complete: repeat `raftreg zone retire`"
+    return f"{moment(retired['at'])}, new home {retired['new_home']}{rest}"

@@ -42,6 +42,7 @@ from raftreg.state.schema import (
     MetadefSet,
     Project,
     Result,
+    RetirementReport,
     Session,
     SessionOpened,
     Zone,
@@ -199,6 +200,21 @@ class Client(FeedRequests):
         answer = await self.request("GET", _path("zones", zone))
         found: Zone = answer["zone"]
         return found
+
+    async def retire_zone(self, zone: str, new_home: str, *, force: bool = False) -> Zone:
+        """Take one step of a zone's retirement and return the zone. Repeat it until `retired.next_number` is None.
+
+        The first step only ends the zone, and changes no image. Raises ZoneLive unless `force`, NotFound, ZoneRetired,
+        LevelNotInForce. For operators.
+        """
+        body = {"new_home": new_home, "force": force}
+        found: Zone = (await self.request("POST", _path("zones", zone, "retirement"), body=body, safe=True))["zone"]
+        return found
+
+    async def retirement_report(self, zone: str, new_home: str, first: int = 1) -> RetirementReport:
+        """Return what retiring a zone does to a part of the images, from number `first` on. For operators."""
+        params = {"new_home": new_home, "first": first}
+        return cast("RetirementReport", await self.request("GET", _path("zones", zone, "retirement"), params=params))
 
     async def register_zone(
         self,

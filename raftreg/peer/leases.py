@@ -71,7 +71,7 @@ class LeaseKeeper:
     async def heartbeat(self, zone: str, gateway: str, level: int = 1) -> dict[str, Any]:
         """Renew the lease of a zone, for a gateway that supports feature levels up to `level`.
 
-        Raises NotLeader, NoQuorum, NotFound, GatewayTooOld and what a proposal raises.
+        Raises NotLeader, NoQuorum, NotFound, GatewayTooOld, ZoneRetired and what a proposal raises.
         """
         self._require_leader()
         view = self._reads.view()
@@ -85,6 +85,8 @@ class LeaseKeeper:
                 level=head.format,
             )
         row: Zone = tables.unpack(value)
+        if "retired" in row:
+            raise errors.ZoneRetired(f"zone {zone} is retired and has no lease; stop its gateways", zone=zone)
         self._heard[zone] = self._clock()
         if gateway in row["gateways"]:
             self._gateways[gateway] = _Heard(self._clock(), level)

@@ -107,6 +107,10 @@ COMPACT_ROWS_MAX = 1000
 COMPACT_BYTES_MAX = 2 * 1024 * 1024
 # Rows that one command migrates to the next feature level. The proposer repeats it until the last row.
 MIGRATION_ROWS_MAX = 1000
+# Images that one step of a zone's retirement reads and may change: a quarter of what an entry of updates may change.
+RETIREMENT_IMAGES_MAX = 256
+# It also ends once it has read as many bytes of images, since it writes each of them twice.
+RETIREMENT_BYTES_MAX = 1024 * 1024
 # Entries in the attribute versions of one image. The oldest are merged beyond that, and when the image is too large.
 ATTRIBUTE_VERSIONS_MAX = 256
 
@@ -410,6 +414,7 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
         {"zone": identifier, "live": boolean, "if_version": or_null(integer(1))},
         ("zone", "live"),
     ),
+    "retire_zone": ({"zone": identifier, "new_home": identifier, "force": boolean}, ("zone", "new_home")),
     "compact_changes": ({"floor": integer(1)}, ("floor",)),
     "set_quota": (
         {
@@ -433,7 +438,7 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
     "atomic": ({}, ("operations",)),  # `_checks` adds the check of its operations
 }  # fmt: skip
 
-NEWER: Mapping[str, int] = {"set_metadef": 2}
+NEWER: Mapping[str, int] = {"set_metadef": 2, "retire_zone": 2}
 """The feature level of each op, and of each field (as OP.FIELD), that is newer than level 1. Until that level is in
 force, the proposer refuses it, and apply behaves like releases that do not know it."""
 

@@ -284,9 +284,25 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
     }
     changed = _set(image, wanted) + _unset(image, unset, wanted) + _move_locations(ctx, image, command)
     changed += _change_members(image["members"], command, ctx.time_us)
+    if "locations" in changed and any(location["status"] == "active" for location in image["locations"]):
+        image.pop("lost_with", None)
     _check_whole(before, image)
     if ctx.head.level >= 2 and command.get("remove_locations"):
         _check_last_copy(before, image)
+    save_changed(ctx, command, packed, before, image, changed)
+    return {
+        "number": image["number"], "uuid": image["uuid"], "version": image["version"], "revision": image["revision"],
+        "image": image,
+    }  # fmt: skip
+
+
+def save_changed(
+    ctx: Context, command: Command, packed: bytes, before: Image, image: Image, changed: list[str]
+) -> None:
+    """Make `image` the next version of `before`, whose row is `packed`. `changed` names the attributes that differ.
+
+    Raises Refused, before anything is written, if the image grows beyond its limit or its owner's quota.
+    """
     charged = charges(ctx, before, image)
     if image["revision"] <= ctx.epoch()["revision"]:
         image["epoch_version"] = image["version"]
@@ -303,10 +319,6 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
     _reindex(ctx, before, image, changed)
     seen_by = audience(before)
     _record(ctx, command, image, new, changed, None if seen_by == audience(image) else seen_by)
-    return {
-        "number": image["number"], "uuid": image["uuid"], "version": image["version"], "revision": image["revision"],
-        "image": image,
-    }  # fmt: skip
 
 
 def _check_conflicts(image: Image, wanted: dict[str, Any], removed: list[str], base_version: int | None) -> None:
@@ -406,7 +418,7 @@ def _check_whole(before: Image, image: Image) -> None:
     locations.check_data(before, image)
     if was != "queued" and _formats(before) != _formats(image):
         raise Refused("data_already_there", f"formats change only while an image is queued; it is {was}", status=was)
-    if status == "active" and not image["locations"]:
+    if status == "active" and not image["locations"] and "lost_with" not in image:
         raise Refused("invalid", "an active image needs data: keep or add a location, or delete the image")
     if len(image["properties"]) > PROPERTIES_MAX:
         raise Refused(

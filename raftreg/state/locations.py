@@ -4,6 +4,7 @@
 - A gateway names, changes and removes copies in its own zone, and those that it put into another zone (`placed_by`).
   Nobody else but an operator can take a copy away from an image.
 - The data of an active image never change: a new copy has the size and the sha512 of the image.
+- A retired zone gets no copy.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from collections.abc import Iterable, Sequence
 from raftreg.state.context import Context, Refused
 from raftreg.state.schema import Actor, Image, Location, NewLocation
 from raftreg.state.tables import number_with_data
+from raftreg.state.zones import refuse_retired
 
 _WITH_DATA = ("active", "deactivated")
 
@@ -23,6 +25,8 @@ def added(ctx: Context, image: Image, new: Iterable[NewLocation], actor: Actor |
     by_key = {location["key"]: location for location in image["locations"]}
     for given in new:
         key = given["key"]
+        if given["zone"] is not None:
+            refuse_retired(ctx, given["zone"])
         old = by_key.get(key)
         if old is not None:
             _check_right(zone, old, "changed")

@@ -26,6 +26,7 @@ from raftreg.state.levels import raise_level
 from raftreg.state.metadefs import set_metadef
 from raftreg.state.numbers import allocate_ids, grant_block, seal_blocks
 from raftreg.state.projects import set_quota
+from raftreg.state.retirement import retire_zone
 from raftreg.state.schema import Atomic, AtomicDone, ChangesCompacted, CompactChanges, Ok, Result
 from raftreg.state.sessions import open_session, session_operation
 from raftreg.state.tables import DamagedHead, DamagedRecord, UnknownLevel, View, change_key, read_head, unpack
@@ -213,6 +214,7 @@ _OPS: dict[str, Callable[[Context, Any], Ok]] = {
     "register_zone": register_zone,
     "register_gateway": register_gateway,
     "set_zone_lease": set_zone_lease,
+    "retire_zone": retire_zone,
     "compact_changes": compact_changes,
     "set_quota": set_quota,
     "set_metadef": set_metadef,

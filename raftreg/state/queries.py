@@ -58,7 +58,8 @@ SCAN_ROWS_MAX = 1000
 def get_image(view: View, ref: ImageRef) -> Image | DeletedImage | None:
     """Return an image by number or UUID; with both, the UUID is ignored. None if it is unknown.
 
-    `holders` of a deleted image are the registered zones that have not confirmed yet that they removed its data.
+    `holders` of a deleted image are the registered zones that have not confirmed yet that they removed its data. A
+    retired zone never will, and is left out.
     """
     number = ref.get("number")
     if number is None:
@@ -73,7 +74,7 @@ def get_image(view: View, ref: ImageRef) -> Image | DeletedImage | None:
     tombstone = _tombstone(view, number)
     if tombstone is None:
         return None
-    holders = [zone for zone in tombstone["holders"] if view.get(zone_key(zone)) is not None]
+    holders = [name for name in tombstone["holders"] if (zone := get_zone(view, name)) and "retired" not in zone]
     return {
         "deleted": True, "number": tombstone["number"], "uuid": tombstone["uuid"], "version": tombstone["version"],
         "revision": tombstone["revision"], "deleted_at": tombstone["deleted_at"], "holders": holders,
@@ -190,6 +191,11 @@ def get_zone(view: View, zone: str) -> Zone | None:
     """Return a zone, or None."""
     value = view.get(zone_key(zone))
     return None if value is None else unpack(value)
+
+
+def is_retired(view: View, zone: str) -> bool:
+    """Return whether the retirement of a zone has begun."""
+    return "retired" in (get_zone(view, zone) or ())
 
 
 def list_zones(view: View, after: str | None, limit: int) -> tuple[list[Zone], str | None]:

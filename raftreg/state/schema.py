@@ -12,7 +12,7 @@ ImageStatus = Literal["queued", "saving", "active", "deactivated"]
 Visibility = Literal["private", "shared", "community", "public"]
 LocationStatus = Literal["active", "pending", "deleted"]
 MemberStatus = Literal["pending", "accepted", "rejected"]
-Fenced = Literal["diverged", "superseded"]
+Fenced = Literal["diverged", "superseded", "retired"]
 Capability = str | int | bool | None
 
 
@@ -74,7 +74,8 @@ class Image(_Attributes):
     """An image as it is stored and as clients get it. `members` are by project.
 
     `attribute_versions`: the version at which each attribute last changed. `epoch_version`: the version at the start of
-    the epoch in which the image was last changed; missing in the first epoch.
+    the epoch in which the image was last changed; missing in the first epoch. `lost_with`: the zone whose retirement
+    took the last copy of its data.
     """
 
     number: int
@@ -90,6 +91,7 @@ class Image(_Attributes):
     members: dict[str, Member]
     attribute_versions: dict[str, int]
     epoch_version: NotRequired[int]
+    lost_with: NotRequired[str]
 
 
 class Tombstone(TypedDict):
@@ -168,6 +170,14 @@ class ZoneGateway(TypedDict):
     endpoint: str | None
 
 
+class Retirement(TypedDict):
+    """The end of a zone. Images from `next_number` on may still name the zone; None: no image does."""
+
+    at: int
+    new_home: str
+    next_number: int | None
+
+
 class Zone(TypedDict):
     """A zone. `since` is when `live` last changed; `gateways` are by name."""
 
@@ -178,6 +188,27 @@ class Zone(TypedDict):
     live: bool
     since: int
     gateways: dict[str, ZoneGateway]
+    retired: NotRequired[Retirement]
+
+
+class LostImage(TypedDict):
+    """An image of which only a retired zone has the data."""
+
+    number: int
+    uuid: str
+    name: str | None
+    owner: str | None
+    size: int | None
+
+
+class RetirementReport(TypedDict):
+    """What retiring a zone does to a part of the images. `next` is the first number of the next part, or None."""
+
+    zone: Zone
+    rehomed: int
+    copies_removed: int
+    lost: list[LostImage]
+    next: int | None
 
 
 class Gateway(TypedDict):
@@ -436,6 +467,15 @@ class SetZoneLease(_Command):
     if_version: NotRequired[int | None]
 
 
+class RetireZone(_Command):
+    """One step of a zone's retirement. `force`: begin it even if the zone is live."""
+
+    op: Literal["retire_zone"]
+    zone: str
+    new_home: str
+    force: NotRequired[bool]
+
+
 class CompactChanges(_Command):
     op: Literal["compact_changes"]
     floor: int
@@ -496,6 +536,7 @@ Command = (
     | RegisterZone
     | RegisterGateway
     | SetZoneLease
+    | RetireZone
     | CompactChanges
     | SetQuota
     | SetMetadef
@@ -592,6 +633,14 @@ class ZoneWritten(_Revised):
 
 
 @final
+class ZoneRetiring(_Revised):
+    """`more`: the command must be repeated until no image names the zone."""
+
+    zone: Zone
+    more: bool
+
+
+@final
 class ChangesCompacted(_Revised):
     """`more`: the command must be repeated to reach the floor that was asked for."""
 
@@ -641,6 +690,7 @@ Ok = (
     | SessionOpened
     | OperationApplied
     | ZoneWritten
+    | ZoneRetiring
     | ChangesCompacted
     | QuotaSet
     | MetadefSet

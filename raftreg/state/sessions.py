@@ -42,7 +42,7 @@ from raftreg.state.schema import (
     SessionResult,
 )
 from raftreg.state.tables import hash16, pack, result_key, unpack
-from raftreg.state.zones import ensure_gateway, save_gateway
+from raftreg.state.zones import ensure_gateway, refuse_retired, save_gateway
 
 CHAIN_START = bytes(16)
 _UNREADABLE = "the payload is not msgpack"
@@ -62,6 +62,7 @@ def open_session(ctx: Context, command: OpenSession) -> SessionOpened:
 
     The session is fenced if the gateway's own state contradicts it.
     """
+    refuse_retired(ctx, command["zone"])
     older_epoch = _is_from_older_epoch(ctx, command)
     highest = command.get("highest_number", 0)
     if older_epoch:

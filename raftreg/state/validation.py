@@ -72,6 +72,7 @@ def validate_state(view: View) -> None:
     _check_changes(view, head)
     _check_numbers(view, head, [*images, *tombstones])
     _check_zones(view)
+    _check_retirements(view, images)
     _check_epochs(view, head)
     _check_sessions(view)
     _check_keys(view)
@@ -170,6 +171,24 @@ def _check_zones(view: View) -> None:
     for zone in zones.values():
         assert view.get(zone_key(zone["zone"])) is not None, f"zone {zone['zone']} is stored under a wrong key"
         assert zone["version"] >= 1, f"zone {zone['zone']} has no version"
+
+
+def _check_retirements(view: View, images: list[Image]) -> None:
+    zones = {zone["zone"]: zone for _, zone in rows(view, ZONES)}
+    retired = {name: zone["retired"] for name, zone in zones.items() if "retired" in zone}
+    for name, retirement in retired.items():
+        zone = zones[name]
+        assert not zone["live"], f"retired zone {name} is live"
+        assert retirement["new_home"] in zones.keys() - {name}, f"retired zone {name} has no new home"
+        assert not any(one["endpoint"] for one in (zone, *zone["gateways"].values())), f"endpoints of retired {name}"
+    for _, session in rows(view, SESSIONS):
+        assert session["fenced"] or session["zone"] not in retired, f"a session of retired {session['zone']} is live"
+    for image in images:
+        for name in retired.keys() & {image["home_zone"], *(location["zone"] for location in image["locations"])}:
+            first = retired[name]["next_number"]
+            is_to_come = first is not None and image["number"] >= first
+            assert is_to_come, f"image {image['number']} names retired zone {name}"
+        assert image.get("lost_with") in (None, *retired), f"image {image['number']} is lost with a zone that goes on"
 
 
 def _check_epochs(view: View, head: Head) -> None:

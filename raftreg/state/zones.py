@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from raftreg.state.commands import GATEWAYS_PER_ZONE_MAX, ZONES_MAX
 from raftreg.state.context import Context, Refused
+from raftreg.state.queries import is_retired
 from raftreg.state.schema import Command, Gateway, RegisterGateway, RegisterZone, SetZoneLease, Zone, ZoneWritten
 from raftreg.state.tables import gateway_key, pack, zone_key
 
@@ -16,6 +17,13 @@ def zone_row(ctx: Context, zone: str) -> Zone | None:
 def require_zone(ctx: Context, zone: str) -> None:
     if ctx.get(zone_key(zone)) is None:
         raise Refused("zone_not_found", f"zone {zone} is not registered; register it first", zone=zone)
+    refuse_retired(ctx, zone)
+
+
+def refuse_retired(ctx: Context, zone: str) -> None:
+    """Nothing new can belong to a retired zone."""
+    if is_retired(ctx.view, zone):
+        raise Refused("zone_retired", f"zone {zone} is retired, and its name can't be used; use another", zone=zone)
 
 
 def gateway_row(ctx: Context, gateway: str) -> Gateway | None:
@@ -29,6 +37,7 @@ def save_gateway(ctx: Context, row: Gateway) -> None:
 
 def register_zone(ctx: Context, command: RegisterZone) -> ZoneWritten:
     """Register a zone, or change its endpoint and capabilities. Repeating it changes nothing."""
+    refuse_retired(ctx, command["zone"])
     zone = _zone_or_new(ctx, command["zone"])
     endpoint, capabilities = command.get("endpoint"), command.get("capabilities")
     if endpoint is None:
@@ -38,11 +47,12 @@ def register_zone(ctx: Context, command: RegisterZone) -> ZoneWritten:
     if zone["version"] and (zone["endpoint"], zone["capabilities"]) == (endpoint, capabilities):
         return {"zone": zone, "revision": ctx.head.revision}
     zone["endpoint"], zone["capabilities"] = endpoint, capabilities
-    return _save_zone(ctx, command, zone)
+    return save_zone(ctx, command, zone)
 
 
 def register_gateway(ctx: Context, command: RegisterGateway) -> ZoneWritten:
     """Register a gateway of a zone, or change its endpoint. Repeating it changes nothing."""
+    refuse_retired(ctx, command["zone"])
     name, endpoint = command["gateway"], command.get("endpoint")
     ensure_gateway(ctx, command, name, command["zone"], endpoint)
     zone = zone_row(ctx, command["zone"])
@@ -50,7 +60,7 @@ def register_gateway(ctx: Context, command: RegisterGateway) -> ZoneWritten:
     if endpoint is None or zone["gateways"][name]["endpoint"] == endpoint:
         return {"zone": zone, "revision": ctx.head.revision}
     zone["gateways"][name] = {"endpoint": endpoint}
-    return _save_zone(ctx, command, zone)
+    return save_zone(ctx, command, zone)
 
 
 def ensure_gateway(ctx: Context, command: Command, gateway: str, zone: str, endpoint: str | None = None) -> Gateway:
@@ -67,7 +77,7 @@ def ensure_gateway(ctx: Context, command: Command, gateway: str, zone: str, endp
     row = {"gateway": gateway, "zone": zone, "session": None, "token": 0, "sessions": []}
     ctx.head.gateways += 1
     save_gateway(ctx, row)
-    _save_zone(ctx, command, home)
+    save_zone(ctx, command, home)
     return row
 
 
@@ -84,8 +94,9 @@ def set_zone_lease(ctx: Context, command: SetZoneLease) -> ZoneWritten:
         )
     if zone["live"] == command["live"]:
         return {"zone": zone, "revision": ctx.head.revision}
+    refuse_retired(ctx, command["zone"])
     zone["live"], zone["since"] = command["live"], ctx.time_us
-    return _save_zone(ctx, command, zone)
+    return save_zone(ctx, command, zone)
 
 
 def _zone_or_new(ctx: Context, zone: str) -> Zone:
@@ -101,7 +112,8 @@ def _zone_or_new(ctx: Context, zone: str) -> Zone:
     return row
 
 
-def _save_zone(ctx: Context, command: Command, zone: Zone) -> ZoneWritten:
+def save_zone(ctx: Context, command: Command, zone: Zone) -> ZoneWritten:
+    """Write the next version of a zone, and its change record."""
     if zone["version"] == 0:
         ctx.head.zones += 1
     zone["version"] += 1

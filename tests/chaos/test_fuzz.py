@@ -23,5 +23,5 @@ def test_a_rule_that_is_missing_is_found(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(node, "_TERM_STEP_MAX", 1 << 63)
     monkeypatch.setattr(Snapshots, "_refuse", lambda self, why: True)
     for part in ("feed", "frames", "snapshots"):
-        (problem, *_) = parts.check(part, 1, 3000).problems.values()
-        assert f"repeat it: python -m chaos.fuzz {part} --seed 1 --count 3000" in problem
+        (problem, *_) = parts.check(part, 2, 3000).problems.values()
+        assert f"repeat it: python -m chaos.fuzz {part} --seed 2 --count 3000" in problem

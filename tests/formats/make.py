@@ -89,6 +89,10 @@ async def fill(client: Client, peer: Peer) -> None:
     await client.batch([inside, {"op": "allocate_ids", "count": 1}], atomic=True)
     await peer.proposer.propose([{"op": "delete_image", "image": {"number": 999}, "key": "refused", "actor": {}}])
     await drain(client)
+    await client.register_zone("lon")
+    await client.create_image(attributes={"status": "active"}, home_zone="lon", locations=[location("k5", "lon")])
+    for _ in range(2):  # the zone, then its images
+        await client.retire_zone("lon", "ams")
     await client.compact(floor=3)
 
 

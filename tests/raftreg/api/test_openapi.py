@@ -30,6 +30,7 @@ from raftreg.api import (
     metadefs,
     openapi,
     projects,
+    retirement,
     voters,
     zones,
 )
@@ -179,6 +180,7 @@ def test_enumerations_are_those_of_the_code() -> None:
         ("ZoneRequest", zones.ZoneBody.__struct_fields__),
         ("GatewayRequest", zones.GatewayBody.__struct_fields__),
         ("HeartbeatRequest", zones.HeartbeatBody.__struct_fields__),
+        ("RetirementRequest", retirement.RetirementBody.__struct_fields__),
         ("FatesRequest", deletions.StatusesBody.__struct_fields__),
         ("ConfirmRequest", deletions.ConfirmationBody.__struct_fields__),
         ("SessionRequest", zones.SessionBody.__struct_fields__),
@@ -335,6 +337,19 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
     await checked("DELETE", "metadefs/OS::N", accept=accept)
     await checked("GET", "metadefs/OS::N", accept=accept)
     await checked("GET", "/healthcheck", accept=accept)
+    await retire(checked, accept)
+
+
+async def retire(checked: CheckedHttp, accept: str) -> None:
+    """Retire a zone that has the only copy of an image."""
+    await checked("PUT", "zones/lon", accept=accept)
+    place = {"zone": "lon", "store": "default", "key": "in-lon"}
+    made = await checked("POST", "images", {"attributes": {"status": "active"}, "locations": [place]}, accept=accept)
+    assert (await checked("GET", "zones/lon/retirement?new_home=ams&first=1", accept=accept)).body["lost"]
+    for new_home in ("nowhere", "ams", "ams", "lon"):
+        await checked("POST", "zones/lon/retirement", {"new_home": new_home}, accept=accept)
+        await checked("GET", f"zones/lon/retirement?new_home={new_home}", accept=accept)
+    assert (await checked("GET", f"images/{made.body['number']}", accept=accept)).body["image"]["lost_with"] == "lon"
 
 
 async def drain(checked: CheckedHttp, accept: str) -> None:

@@ -59,6 +59,7 @@ GOOD: list[dict[str, Any]] = [
     {"op": "register_zone", "zone": "fra-1.eu", "endpoint": "https://a", "capabilities": {"stores": "a,b", "n": 1}},
     {"op": "register_gateway", "zone": "fra", "gateway": "gw1", "endpoint": None},
     {"op": "set_zone_lease", "zone": "fra", "live": True, "if_version": 1},
+    {"op": "retire_zone", "zone": "fra", "new_home": "ams", "force": True},
     {"op": "compact_changes", "floor": 1},
     {"op": "set_quota", "project": "demo", "images_max": 10, "bytes_max": None},
     METADEF,

@@ -63,6 +63,7 @@ class Model:
         self.epoch = 1
         self.skipped: list[range] = []
         self.metadefs: dict[str, Document | None] = {}
+        self.retired: dict[str, str] = {}  # the new home by zone
 
     def step(self, command: Document) -> Document:
         """The abridged result: {"code"} or what `abridged` keeps."""
@@ -85,6 +86,8 @@ class Model:
             return {"code": "uuid_taken"}
         if command.get("home_zone") not in (None, *(ZONES[name] for name in self.tokens)):
             return {"code": "zone_not_found"}
+        if command.get("home_zone") in self.retired:
+            return {"code": "zone_retired"}
         zone = (command.get("actor") or {}).get("zone")
         if zone is not None and command.get("home_zone") not in (None, zone):
             return {"code": "forbidden"}
@@ -111,6 +114,8 @@ class Model:
         taken = {key for image in others for key in image.copies}
         for copy in given:
             key, zone = copy["key"], copy["zone"]
+            if zone in self.retired:
+                return {"code": "zone_retired"}
             old = copies.get(key)
             if old is not None and sender not in (None, *old[1]):
                 return {"code": "forbidden"}
@@ -150,9 +155,7 @@ class Model:
         if set(shared) & set(ended):
             return {"code": "invalid"}
         image.copies = copies
-        if image.epoch < self.epoch:
-            image.epoch, image.epoch_version = self.epoch, image.version
-        image.version += 1
+        self._next_version(image)
         for project in ended:
             if image.members.pop(project, None) is not None:
                 image.changed_at[project] = image.version
@@ -165,6 +168,11 @@ class Model:
             if name not in image.values or image.values[name] != value:
                 image.values[name], image.changed_at[name] = value, image.version
         return {"number": number, "version": image.version}
+
+    def _next_version(self, image: Image) -> None:
+        if image.epoch < self.epoch:
+            image.epoch, image.epoch_version = self.epoch, image.version
+        image.version += 1
 
     def _delete_image(self, command: Document, _session: Session | None) -> Document:
         refusal, number = self._find(command)
@@ -195,6 +203,7 @@ class Model:
             for number, i in self.images.items()
         }
         trial.next_id, trial.tokens, trial.live, trial.epoch = self.next_id, self.tokens, self.live, self.epoch
+        trial.retired = self.retired
         for operation in command["operations"]:
             if "code" in trial._act(operation):
                 return {"code": "atomic_refused"}
@@ -202,10 +211,31 @@ class Model:
         return {}
 
     def _set_zone_lease(self, command: Document, _session: Session | None) -> Document:
+        if command["live"] and command["zone"] in self.retired:
+            return {"code": "zone_retired"}
         (self.live.add if command["live"] else self.live.discard)(command["zone"])
         return {}
 
+    def _retire_zone(self, command: Document, _session: Session | None) -> Document:
+        """With two zones, the new home is the other one; with few images, the second step is the last."""
+        zone, new_home = command["zone"], command["new_home"]
+        if new_home in self.retired:
+            return {"code": "zone_retired"}
+        if zone in self.retired:
+            for image in self.images.values():
+                kept = {key: copy for key, copy in image.copies.items() if copy[0] != zone}
+                if not image.deleted and (image.home == zone or kept != image.copies):
+                    image.copies, image.home = kept, new_home if image.home == zone else image.home
+                    self._next_version(image)
+            return {}
+        self.retired[zone] = new_home
+        self.live.discard(zone)
+        self.fenced.update(session.uuid for gateway, session in self.sessions.items() if ZONES[gateway] == zone)
+        return {}
+
     def _open_session(self, command: Document, _session: Session | None) -> Document:
+        if command["zone"] in self.retired:
+            return {"code": "zone_retired"}
         gateway, uuid = command["gateway"], command["session"]
         if uuid in self.fenced:
             return {"code": "session_fenced"}
@@ -244,7 +274,7 @@ class Model:
 
     def _grant_block(self, command: Document, _session: Session | None) -> Document:
         session = self.sessions.get(command["gateway"])
-        if session is None or session.uuid != command["session"]:
+        if session is None or session.uuid != command["session"] or session.uuid in self.fenced:
             return {"code": "session_fenced" if command["session"] in self.fenced else "session_unknown"}
         first, self.next_id = self.next_id, self.next_id + command["size"]
         session.blocks.append(range(first, self.next_id))
@@ -252,7 +282,7 @@ class Model:
 
     def _session_operation(self, command: Document, _session: Session | None) -> Document:
         session = self.sessions.get(command["gateway"])
-        if session is None or session.uuid != command["session"]:
+        if session is None or session.uuid != command["session"] or session.uuid in self.fenced:
             return {"code": "session_fenced" if command["session"] in self.fenced else "session_unknown"}
         sequence: int = command["sequence"]
         payload: bytes = command["payload"]
@@ -340,6 +370,10 @@ leases = st.builds(
     st.sampled_from(["fra", "ber"]),
     st.booleans(),
 )
+retirements = st.builds(
+    lambda zones: {"op": "retire_zone", "zone": zones[0], "new_home": zones[1], "force": True},
+    st.sampled_from([("ber", "fra"), ("ber", "fra"), ("ber", "fra"), ("fra", "ber")]),
+)  # fmt: skip
 metadefs = st.builds(
     lambda name, definition, base: {"op": "set_metadef", "namespace": name, "definition": definition, **base},
     st.sampled_from("ab"), st.sampled_from([None, {}, {"tags": [{"name": "t"}]}]),
@@ -367,6 +401,7 @@ histories = st.lists(
         (2, keyed),
         (2, atomics),
         (2, leases),
+        (2, retirements),
         (2, confirmations),
         (2, metadefs),
         (4, openings),
@@ -444,8 +479,9 @@ def check_images(life: Life, model: Model) -> None:
         assert (image["uuid"], image["version"]) == (expected.uuid, expected.version)
         assert ("deleted" in image) == expected.deleted
         if "deleted" in image:
-            assert set(image["holders"]) <= expected.holders
+            assert set(image["holders"]) <= expected.holders - model.retired.keys()
             continue
+        assert (image["home_zone"], {at["key"] for at in image["locations"]}) == (expected.home, set(expected.copies))
         assert image.get("epoch_version") == expected.epoch_version
         assert {project: member["status"] for project, member in image["members"].items()} == expected.members
         found = {"name": image["name"], "owner": image["owner"], "properties.p": image["properties"].get("p")}
@@ -476,7 +512,7 @@ def test_the_generated_histories_cover_every_refusal_of_the_model() -> None:
     assert reached == {
         "ok", "atomic_refused", "block_not_held", "conflict", "data_key_taken", "epoch_passed", "forbidden",
         "home_zone_away", "idempotency_mismatch", "image_deleted", "image_not_found", "invalid", "number_taken",
-        "sequence_gap", "session_fenced", "uuid_taken",
+        "sequence_gap", "session_fenced", "uuid_taken", "zone_retired",
     }  # fmt: skip
 
 

@@ -1,0 +1,54 @@
+"""Retiring a zone over HTTP, and the report of what that does. Both are for operators."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from raftreg import errors
+from raftreg.api.bodies import Body
+from raftreg.api.context import Context, number_parameter, refuse_unknown
+from raftreg.protocol import wire
+from raftreg.state import retirement
+from raftreg.state.context import Refused
+from raftreg.state.values import Invalid, identifier
+
+
+class RetirementBody(Body):
+    """`force`: even if the zone is live."""
+
+    new_home: str
+    force: bool | None = None
+
+
+class Retirement:
+    """Handlers of /registry/v1/zones/{zone}/retirement."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+
+    def routes(self) -> list[web.RouteDef]:
+        path = f"{wire.PREFIX}/zones/{{zone}}/retirement"
+        return [web.get(path, self.report, allow_head=False), web.post(path, self.step)]
+
+    async def report(self, request: web.Request) -> web.Response:
+        """{"zone", "rehomed", "copies_removed", "lost", "next"} for a part of the images. It changes nothing."""
+        query, zone = request.query, request.match_info["zone"]
+        refuse_unknown(query, ("new_home", "first", "consistency", "max_staleness"))
+        new_home, first = query.get("new_home", ""), number_parameter(query, "first") or 1
+        try:
+            identifier(zone, "the zone")
+            identifier(new_home, "new_home")
+            report = retirement.report(await self._context.view(request), zone, new_home, first)
+        except Invalid as invalid:
+            raise errors.BadRequest(str(invalid)) from None
+        except Refused as refused:
+            raise errors.refusal(refused.refusal()) from None
+        return self._context.answer(request, report)
+
+    async def step(self, request: web.Request) -> web.Response:
+        """{"zone", "more"}: one step. Send it again while `more` is true; it needs no idempotency key."""
+        context = self._context
+        caller = context.caller(request)
+        body = await context.body(request, RetirementBody)
+        command = {"op": "retire_zone", "zone": request.match_info["zone"], **body.given()}
+        return context.answer(request, await context.propose(request, caller, command))

@@ -1,0 +1,147 @@
+"""Retiring a zone: it ends for good, and another zone becomes the home of its images.
+
+The first `retire_zone` marks the zone, removes its endpoints and fences its sessions. From then on no command can name
+the zone as a home or as the place of a copy. Each further one reads a bounded part of all images, by number, and takes
+the zone out of them. No index would do: none has the copies that are missing (`pending`). The position is in the
+zone's row, so any caller can continue.
+
+An image without a copy elsewhere keeps its status and has no location any more; `lost_with` names the zone. Tombstones
+stay as they are: queries leave a retired zone out of their `holders`.
+"""
+
+from __future__ import annotations
+
+from raftreg.state.commands import RETIREMENT_BYTES_MAX, RETIREMENT_IMAGES_MAX
+from raftreg.state.context import Context, Refused
+from raftreg.state.images import save_changed
+from raftreg.state.queries import get_zone, is_retired
+from raftreg.state.schema import Image, LostImage, RetirementReport, RetireZone, Zone, ZoneRetiring
+from raftreg.state.sessions import fence
+from raftreg.state.tables import IMAGES, View, image_key, pack, prefix_end, unpack, zone_key
+from raftreg.state.zones import gateway_row, save_zone
+
+
+def retire_zone(ctx: Context, command: RetireZone) -> ZoneRetiring:
+    """Take the next step of a retirement. After the last one it changes nothing."""
+    zone = check(ctx.view, command["zone"], command["new_home"])
+    if "retired" not in zone:
+        _begin(ctx, command, zone)
+    elif (number := zone["retired"]["next_number"]) is not None:
+        _continue(ctx, command, zone, number)
+    return {"zone": zone, "more": zone["retired"]["next_number"] is not None, "revision": ctx.head.revision}
+
+
+def check(view: View, name: str, new_home: str) -> Zone:
+    """Return the zone. Raises Refused unless its images can go to `new_home`, or have gone there."""
+    zone = get_zone(view, name)
+    if zone is None:
+        raise Refused("zone_not_found", f"zone {name} is not registered; `raftreg zone list` has all zones", zone=name)
+    if "retired" in zone:
+        chosen, is_complete = zone["retired"]["new_home"], zone["retired"]["next_number"] is None
+        if chosen == new_home and is_complete:
+            return zone
+        if chosen != new_home and (is_complete or not is_retired(view, chosen)):
+            raise Refused("zone_retired", f"zone {name} is retired already; name its new home {chosen}", zone=name)
+    if new_home == name:
+        raise Refused("invalid", f"zone {name} can't be its own new home; name another zone")
+    if get_zone(view, new_home) is None:
+        raise Refused(
+            "zone_not_found", f"the new home {new_home} is not registered; `raftreg zone list` has all zones",
+            zone=new_home,
+        )  # fmt: skip
+    if is_retired(view, new_home):
+        raise Refused("zone_retired", f"the new home {new_home} is retired; name another zone", zone=new_home)
+    return zone
+
+
+def _begin(ctx: Context, command: RetireZone, zone: Zone) -> None:
+    if zone["live"] and not command.get("force"):
+        raise Refused(
+            "zone_live",
+            f"zone {zone['zone']} is live; stop its gateways and wait until its lease has lapsed, or use --force",
+            zone=zone["zone"],
+        )
+    if zone["live"]:
+        zone["live"], zone["since"] = False, ctx.time_us
+    zone["endpoint"] = None
+    zone["gateways"] = {name: {"endpoint": None} for name in zone["gateways"]}
+    zone["retired"] = {"at": ctx.time_us, "new_home": command["new_home"], "next_number": 1}
+    # A gateway of the zone that follows the changefeed stops at this change, before its images lose their locations.
+    save_zone(ctx, command, zone)
+    for name in zone["gateways"]:
+        gateway = gateway_row(ctx, name)
+        assert gateway is not None, f"gateway {name} of a zone is missing"
+        session = None if gateway["session"] is None else ctx.session(gateway["session"])
+        if session is not None and session["fenced"] is None:
+            fence(ctx, command, session, "retired")
+
+
+def _continue(ctx: Context, command: RetireZone, zone: Zone, number: int) -> None:
+    rows, following = _part(ctx.view, number)
+    for packed in rows:
+        before: Image = unpack(packed)
+        image, changed = _without(ctx.view, before, zone["zone"], command["new_home"])
+        if changed:
+            save_changed(ctx, command, packed, before, image, changed)
+    zone["retired"] = {**zone["retired"], "new_home": command["new_home"], "next_number": following}
+    if following is None:
+        save_zone(ctx, command, zone)
+    else:  # not in the changefeed: every gateway reads all zones again after a change of one
+        ctx.put(zone_key(zone["zone"]), pack(zone))
+
+
+def _part(view: View, number: int) -> tuple[list[bytes], int | None]:
+    """Return the packed images of one step, from `number` on, and the number of the next image, or None at the end."""
+    rows: list[bytes] = []
+    size = 0
+    for key, packed in view.scan(image_key(number), prefix_end(IMAGES)):
+        if len(rows) == RETIREMENT_IMAGES_MAX or size >= RETIREMENT_BYTES_MAX:
+            return rows, int.from_bytes(key[len(IMAGES) :], "big")
+        rows.append(packed)
+        size += len(packed)
+    return rows, None
+
+
+def _without(view: View, before: Image, zone: str, new_home: str) -> tuple[Image, list[str]]:
+    """Return a copy of the image that does not depend on the zone, and the names of the attributes that differ."""
+    image: Image = {**before, "attribute_versions": dict(before["attribute_versions"])}
+    changed = []
+    if image["home_zone"] == zone:
+        image["home_zone"] = new_home
+        changed.append("home_zone")
+    image["locations"] = [location for location in before["locations"] if location["zone"] != zone]
+    if image["locations"] != before["locations"]:
+        changed.append("locations")
+        if _lacks_data(view, image):
+            image["lost_with"] = zone
+    return image, changed
+
+
+def _lacks_data(view: View, image: Image) -> bool:
+    """Whether the image had data, and no copy can be read any more. A zone that is only away may come back."""
+    zones = (location["zone"] for location in image["locations"] if location["status"] == "active")
+    return image["status"] in ("active", "deactivated") and all(
+        zone is not None and is_retired(view, zone) for zone in zones
+    )
+
+
+def report(view: View, name: str, new_home: str, number: int) -> RetirementReport:
+    """Return what one step from image `number` on would do. `lost` also has the images of steps that were taken.
+
+    It changes nothing. Raises Refused as `check` does.
+    """
+    zone = check(view, name, new_home)
+    rows, following = _part(view, number)
+    rehomed = copies_removed = 0
+    lost: list[LostImage] = []
+    for packed in rows:
+        before: Image = unpack(packed)
+        image, changed = _without(view, before, name, new_home)
+        rehomed += "home_zone" in changed
+        copies_removed += len(before["locations"]) - len(image["locations"])
+        if image.get("lost_with") == name and _lacks_data(view, image):
+            lost.append({
+                "number": image["number"], "uuid": image["uuid"], "name": image["name"], "owner": image["owner"],
+                "size": image["size"],
+            })  # fmt: skip
+    return {"zone": zone, "rehomed": rehomed, "copies_removed": copies_removed, "lost": lost, "next": following}

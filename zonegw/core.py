@@ -50,6 +50,7 @@ from zonegw.sync.drainer import Drainer
 from zonegw.sync.feed_consumer import FeedConsumer
 from zonegw.sync.history import History
 from zonegw.sync.intake import Intake
+from zonegw.sync.retirement import Retirement
 from zonegw.sync.retries import Retries
 from zonegw.sync.sessions import Sessions
 from zonegw.sync.tenant_set import TenantSet
@@ -121,6 +122,7 @@ class Core:
         )  # fmt: skip
 
         # The registry: writes go up through the drainer, changes come down through the feed.
+        self.retirement = Retirement(self.store, uplink, limits, now_us)
         history = History(self.store, self.catalogue, uplink, clock=clock)
         uplink.on_position(history.compare)
         self.sessions = Sessions(

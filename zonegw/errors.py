@@ -5,6 +5,7 @@ GatewayError
  +- BodyTooLarge, QuotaExceeded 413 · UnsupportedMediaType 415 · RangeUnsatisfiable 416
  +- Unavailable 503 (Retry-After) +- Degraded: needs the registry, which can't be reached
  |                                +- NotLeader, NoQuorum: the group of gateways has another leader, or none
+ |                                +- ZoneRetired: this zone has ended
  |                                +- DataUnavailable: a store or another zone can't be reached
  |                                    +- ZoneDown: no gateway of the zone can be reached
  |                                        +- ZoneAway: the zone does not answer
@@ -138,6 +139,15 @@ class NoQuorum(Unavailable):
     """This gateway has found no leader of its group in time."""
 
     code = "no_quorum"
+
+
+class ZoneRetired(Unavailable):
+    """This zone has ended for good. The client must use another one."""
+
+    code = "zone_retired"
+
+    def __init__(self, zone: str) -> None:
+        super().__init__(f"zone {zone} is retired and serves no images: use the image service of another zone")
 
 
 class DataUnavailable(Unavailable):

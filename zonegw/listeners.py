@@ -22,6 +22,7 @@ from zonegw.operators.parked import ParkedHandlers
 from zonegw.operators.parked_writes import ParkedWrites
 from zonegw.operators.quarantine import QuarantineHandlers
 from zonegw.operators.queue import QueueHandlers
+from zonegw.operators.salvage import SalvageHandlers
 from zonegw.operators.socket import listen
 
 # One header of a request: Keystone's tokens can have several KB.
@@ -63,6 +64,7 @@ class Listeners:
         nouns: list[Handlers] = [
             ParkedHandlers(parked), QuarantineHandlers(core.store, core.quarantine, core.feed, wake),
             QueueHandlers(core.store, core.queue, core.ids, core.retries),
+            SalvageHandlers(core.store, core.catalogue, core.queue, core.own_stores, self._config.limits),
             CacheHandlers(core.images, core.cache, core.cached, core.cache_management),
             DataHandlers(core.images, core.orphans, core.trash, core.undelete),
         ]  # fmt: skip
@@ -83,7 +85,7 @@ class Listeners:
         config = self._config
         self.address = await self.listen(self.images_app(status, images), config.listen, None)
         if config.interzone_listen and config.tls:
-            app = build_interzone_app(interzone, self.connections, self.answers)
+            app = build_interzone_app(interzone, self.connections, self.answers, config.zone, self._machine.zone_rows)
             self.interzone_address = await self.listen(app, config.interzone_listen, tls.server_context(config.tls))
         runner = web.AppRunner(build_operators_app(operators, config.limits), access_log=None)
         await runner.setup()

@@ -61,6 +61,7 @@ class Machine:
     ) -> None:  # fmt: skip
         limits, rows, catalogue = config.limits, zone_rows or store.read, Catalogue(now_us=now_us)
         self.store = store
+        self.zone_rows = rows
         self.metrics = GatewayMetrics()
 
         # Clients.

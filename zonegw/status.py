@@ -11,6 +11,7 @@ from zonegw.background import Background
 from zonegw.cache.data_cache import DataCache
 from zonegw.config.gateway import Config
 from zonegw.data.lost_data import LostData
+from zonegw.database import zone_end
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.id_pool import IdPool
 from zonegw.database.quarantine import Quarantine
@@ -55,6 +56,8 @@ class Status:
 
     @property
     def state(self) -> str:
+        if zone_end.is_retired(self.store.committed()):
+            return zone_end.RETIRED
         if not self.uplink.up:
             return DEGRADED
         return ONLINE if self.feed.current and self.drainer.caught_up else CATCHING_UP
@@ -107,6 +110,7 @@ class Status:
             "sealed_blocks": sum(1 for b in self.ids.blocks(read) if b["sealed"]),
             "session": session.uuid if session else None, "acked_sequence": session.acked_sequence if session else 0,
             "sessions_lost": losses, "reoffers": self.sessions.rewind.reoffers(read),
+            "began_empty": zone_end.began_empty(read),
             "storage_full": int(bool(self.store.problem() or self.data.problem())),
             "disk_free_bytes": free_bytes(self.store.directory), "store_used_bytes": self.store.used_bytes(),
             "data_used_bytes": self.data.used_bytes,
@@ -119,6 +123,7 @@ class Status:
             "errors": {
                 name: error
                 for name, error in (
+                    ("zone", zone_end.retired_problem(read)),
                     ("uplink", self.uplink.last_error), ("drain", self.drainer.last_error),
                     ("feed", self.feed.last_error), ("ids", self.sessions.grant_error),
                     ("keystone", self.authenticator.problem), ("unified limits", self.unified_limits.problem),

@@ -26,6 +26,7 @@ from zonegw.api.cors import Cors
 from zonegw.api.data_transfer import Downloads
 from zonegw.api.discovery import CURRENT, PROBES, SUPPORTED, Discovery
 from zonegw.api.metadefs import MetadefsV2
+from zonegw.api.retired import refusing_when_retired
 from zonegw.api.v1 import ImagesV1
 from zonegw.api.v2 import ImagesV2
 from zonegw.api.v2_cache import CacheV2
@@ -121,6 +122,7 @@ def build_images_app(
             _usual_path,
             answer,
             cors.preflight,
+            refusing_when_retired(lambda: status.state, config.zone),
             _identifying(authenticator, config.policy, status, metrics, connections, links, limits),
         ],
         client_max_size=limits.json_body_max_bytes,

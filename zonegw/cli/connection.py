@@ -6,7 +6,8 @@ import http.client
 import json
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -23,6 +24,7 @@ from zonegw.operators.socket import SOCKET, address_of
 CONFIG_VARIABLE = "ZONEGW_CONFIG"
 # Long enough for a gateway that reads through all of its rows for an answer.
 ANSWER_MAX_S = 600
+PIECE_BYTES = 1024 * 1024
 
 Commands = Any  # argparse has no public name for what `add_subparsers` returns
 Run = Callable[[argparse.Namespace], int]
@@ -105,13 +107,30 @@ def _file(arguments: argparse.Namespace) -> Path:
 def ask(arguments: argparse.Namespace, method: str, path: str, **body: Any) -> Any:
     """Send a request to the operator socket of the running gateway and return its answer, a JSON document. Raises
     RuntimeError if the gateway refuses the request or does not run."""
+    with _answer(arguments, method, path, body) as answer:
+        return json.loads(answer.read() or b"null")
+
+
+def download(arguments: argparse.Namespace, path: str) -> Iterator[bytes]:
+    """The same for an answer of any size, in pieces. One that breaks off may just end: check its size."""
+    with _answer(arguments, "GET", path, {}) as answer:
+        while piece := answer.read(PIECE_BYTES):
+            yield piece
+
+
+@contextmanager
+def _answer(
+    arguments: argparse.Namespace, method: str, path: str, body: dict[str, Any]
+) -> Iterator[http.client.HTTPResponse]:
     directory = configured(arguments).data_dir
     connection = _Connection(directory)
     try:
         headers = {"Content-Type": "application/json"} if body else {}
         connection.request(method, quote(path, safe="/?=&"), json.dumps(body) if body else None, headers)
         answer = connection.getresponse()
-        document = json.loads(answer.read() or b"null")
+        if answer.status >= 400:
+            raise RuntimeError(json.loads(answer.read())["error"])
+        yield answer
     except (OSError, http.client.HTTPException, ValueError) as error:
         raise RuntimeError(
             f"no answer from {directory / SOCKET} ({cause_of(error)}): this command needs the running "
@@ -119,9 +138,6 @@ def ask(arguments: argparse.Namespace, method: str, path: str, **body: Any) -> A
         ) from error
     finally:
         connection.close()
-    if answer.status >= 400:
-        raise RuntimeError(document["error"])
-    return document
 
 
 class _Connection(http.client.HTTPConnection):

@@ -19,8 +19,9 @@ from raftreg import logs
 from raftreg.causes import cause_of
 from raftreg.printing import PlainTable
 from zonegw.cli import cache, data, group, id, parked, quarantine, queue, token
-from zonegw.cli.connection import ExampleParser, add_config, add_verb, add_witness, configured, configured_peer, show
+from zonegw.cli.connection import ExampleParser, add_config, add_verb, add_witness, configured, configured_peer, moment, show
 from zonegw.config import gateway as config
+from zonegw.database import zone_end
 from zonegw.database.store import DamagedRow
 from zonegw.errors import ConfigError
 from zonegw.main import serve
@@ -135,6 +136,8 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
         "block": f"{block['first']} to {block['last']}, next {block['next']}" if block else "none",
         "feed position": document["feed_position"],
         "catalogue": f"{document['catalogue_images']} images",
+        "images lacking data": str(document["images_lacking_data"]),
+        **_empty_start(document.get("began_empty")),
         "sessions lost": str(len(document["sessions_lost"])),
         "writes sent again": str(sum(reoffer["writes"] for reoffer in document["reoffers"])),
         **{f"error: {name}": text for name, text in document["errors"].items()},
@@ -153,6 +156,10 @@ def _group_rows(document: dict[str, Any]) -> dict[str, str]:
         "voters connected": f"{group['voters_connected']} of {group['voters']}",
         "missing copies": "unknown" if missing is None else str(missing),
     }
+
+
+def _empty_start(row: zone_end.BeganEmpty | None) -> dict[str, str]:
+    return {} if row is None else {"began empty": f"{moment(row['at_us'])}: {zone_end.empty_start_message(row)}"}
 
 
 def _with(value: str, label: str, seconds: float | None) -> str:

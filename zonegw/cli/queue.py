@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from raftreg.printing import PlainTable
+from zonegw.cli import export
 from zonegw.cli.connection import Commands, add_noun, add_verb, ask, moment, show
 
 ROWS_DEFAULT = 1000
@@ -13,6 +14,7 @@ _EXAMPLES = """\
   zonegw queue stats --config zonegw.toml
   zonegw queue list --limit 20
   zonegw queue show 4711
+  zonegw queue export /srv/salvage
 """
 
 
@@ -21,6 +23,7 @@ def add(commands: Commands) -> None:
     add_page(add_verb(verbs, "list", "list pending writes, oldest first", _list))
     add_verb(verbs, "show", "show one pending write", _show).add_argument("position", type=int)
     add_verb(verbs, "stats", "show depth and age of the queue, and the state of the session", _stats)
+    export.add(verbs)
 
 
 def _whole(least: int) -> Callable[[str], int]:

@@ -122,6 +122,8 @@ class Limits(ListenerLimits):
     three round trips."""
     heartbeat_interval_s: Amount = 0.5
     """Interval of heartbeats to the registry, a small part of the zone's lease."""
+    retired_look_s: Amount = 2
+    """How long background tasks may go on after the zone is known to be retired. The registry refuses them anyway."""
     heartbeat_deadline_s: Amount = 1.5
     """Longest time for a heartbeat. An election of the registry fits in."""
     heartbeat_failures_max: Count = 2

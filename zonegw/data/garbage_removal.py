@@ -13,7 +13,7 @@ from typing import Protocol
 
 from zonegw.config.limits import Limits
 from zonegw.data.deletions import Deletions
-from zonegw.database import owners
+from zonegw.database import owners, zone_end
 from zonegw.database.garbage import Garbage
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store
@@ -167,7 +167,8 @@ class GarbageRemoval:
         if away[zone] >= _FAILURES_MAX:
             return
         try:
-            await self._others.withdraw(zone, key)
+            if zone not in zone_end.retired_zones(self._store.read()):  # it would never answer
+                await self._others.withdraw(zone, key)
         except DataUnavailable as error:
             logger.warning("data %s can't be removed from zone %s now, will retry: %s", key, zone, error)
             away[zone] += 1

@@ -171,10 +171,12 @@ class ImageData:
 
     async def source(self, who: Identity, uuid: str, preferred: Sequence[str] = ()) -> Source | None:
         """Where to read the image's data; None if it has none yet. `preferred` stores are tried first, but none of
-        another zone before those of this one. Raises BadRequest for an unknown store."""
+        another zone before those of this one. Raises BadRequest for an unknown store, Unavailable."""
         image = self._images.show(who, uuid)
         self._images.policy.require("download_image", who, image)
         self._check_active(who, image)
+        if image["status"] in ("active", "deactivated") and not image["locations"]:
+            raise DataUnavailable("the image's data are lost: no zone has a copy; ask an operator, or delete the image")
         if preferred:
             self._images.policy.require("download_from_store", who, image)
             chosen = [self._stores.choose(store) for store in preferred]

@@ -4,7 +4,7 @@ Every client needs a gateway certificate of the cluster's CA. Data are addressed
 gateways know: from the registry, or because they uploaded the data themselves.
 """
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
 
 import orjson
@@ -18,7 +18,9 @@ from raftreg.listeners.shares import Shares
 from zonegw.cache.data_cache import DataCache
 from zonegw.config.limits import Limits
 from zonegw.data.file_response import send_file, send_stream
-from zonegw.errors import DataUnavailable, GatewayError
+from zonegw.database import zone_end
+from zonegw.database.store import Txn
+from zonegw.errors import DataUnavailable, Forbidden, GatewayError, ZoneRetired
 from zonegw.interzone import tls
 from zonegw.interzone.remote_uploads import RemoteUploads
 from zonegw.stores.disk import File
@@ -34,7 +36,9 @@ STORE_HEADER = "X-Zonegw-Store"
 CALLER = web.RequestKey("caller", str)
 
 
-def build_interzone_app(routes: list[web.RouteDef], connections: Connections, answers: Answers) -> web.Application:
+def build_interzone_app(
+    routes: list[web.RouteDef], connections: Connections, answers: Answers, zone: str, zone_rows: Callable[[], Txn]
+) -> web.Application:
     """The listener's application, with the routes of `InterzoneHandlers`."""
 
     @web.middleware
@@ -45,7 +49,15 @@ def build_interzone_app(routes: list[web.RouteDef], connections: Connections, an
             await answers.send(request, response)
         return response
 
-    app = web.Application(middlewares=[answer, _gateways_only, _refusing])
+    @web.middleware
+    async def no_retired_zone(request: web.Request, handler: Handler) -> web.StreamResponse:
+        if zone_end.is_retired(zone_rows()):
+            raise ZoneRetired(zone)
+        if request[CALLER] in zone_end.retired_zones(zone_rows()):
+            raise Forbidden(f"zone {request[CALLER]} is retired: its gateways get and put no data")
+        return await handler(request)
+
+    app = web.Application(middlewares=[answer, _gateways_only, _refusing, no_retired_zone])
     app.add_routes(routes)
     return app
 

@@ -15,6 +15,7 @@ from typing import Any, Protocol, cast
 from uuid import UUID, uuid4
 
 from zonegw.config.gateway import Config
+from zonegw.database import zone_end
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.id_pool import IdPool
 from zonegw.database.store import Store
@@ -120,6 +121,8 @@ class Sessions:
         session.epoch_began = answer["epoch_began"]
         with self._store.transaction() as txn:
             self._queue.save_session(txn, session)
+            if session.ordinal == 1 and answer["follows"] is not None:
+                zone_end.note_empty_start(txn, answer["follows"], time.time_ns() // 1000)
             if is_new_epoch and not lost:
                 # The new epoch may not know the blocks, so that their numbers could be issued twice.
                 sealed = self._ids.seal(txn, "the registry began a new epoch")

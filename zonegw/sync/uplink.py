@@ -6,7 +6,7 @@ requests of clients do not try it until a heartbeat succeeds.
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, cast
 
@@ -71,6 +71,7 @@ class Uplink:
         self.last_error: str | None = None if was_up else "the registry was not reached yet"
         self._on_link_change: list[Callable[[bool], None]] = []
         self._on_position: list[Callable[[tuple[int, int], float], None]] = []
+        self._on_retired: list[Callable[[], None]] = []
 
     def on_link_change(self, listener: Callable[[bool], None]) -> None:
         """Call `listener(up)` whenever the link comes up or goes down."""
@@ -80,6 +81,14 @@ class Uplink:
         """Call `listener(position, age_s)` for each heartbeat: at `position` the registry had everything that was
         written up to `age_s` ago."""
         self._on_position.append(listener)
+
+    def on_retired(self, listener: Callable[[], None]) -> None:
+        """Call `listener()` whenever a heartbeat or the changefeed reports that this zone is retired."""
+        self._on_retired.append(listener)
+
+    def _report_retired(self) -> None:
+        for listener in self._on_retired:
+            listener()
 
     @property
     def up(self) -> bool:
@@ -99,6 +108,8 @@ class Uplink:
                     await self._beat(deadline_s)
                 self._settle(None)
             except (RegistryAway, RegistryRefused, TimeoutError) as error:
+                if isinstance(error, RegistryRefused) and error.code == errors.GatewayRetired.code:
+                    self._report_retired()
                 self._settle(str(error) or "no answer in time")
             await asyncio.sleep(self._limits.heartbeat_interval_s)
 
@@ -234,7 +245,16 @@ class Uplink:
         after = str(wire.Cursor(*position))
         with _translated():
             async for message in self._client.changes(after, wanted=self._wanted, widened_from=known):
+                if _retires(message, self._config.zone):
+                    # The next changes take this zone's locations from its images, and would make garbage of its data.
+                    self._report_retired()
+                    raise errors.GatewayRetired(f"zone {self._config.zone} is retired")
                 yield cast("FeedMessage", message | {"position": _position(message["cursor"])})
+
+
+def _retires(message: Mapping[str, Any], name: str) -> bool:
+    zone = message.get("zone") if message.get("kind") == "zone" else None
+    return isinstance(zone, dict) and zone.get("zone") == name and "retired" in zone
 
 
 def _position(cursor: Any) -> Position:

@@ -8,6 +8,7 @@ from typing import Any, Protocol
 
 from zonegw.config.gateway import INTERZONE_URL
 from zonegw.config.limits import Limits
+from zonegw.database import zone_end
 from zonegw.database.quarantine import skipped
 from zonegw.database.store import Store, Txn
 from zonegw.errors import RegistryAway, RegistryRefused
@@ -49,12 +50,16 @@ class Zones:
         """Read the zones from the registry."""
         answer = await self._source.zones()
         known: dict[str, list[str]] = {}
+        retired = []
         for name, zone in answer.items():
             with skipped(f"zone {name}"):
                 known[name] = _endpoints(zone)
-        if known != self._store.read().row("meta", _KEY):
+                retired += [name] if "retired" in zone else []
+        read = self._store.read()
+        if (known, retired) != (read.row("meta", _KEY), zone_end.retired_zones(read)):
             with self._store.transaction() as txn:
                 txn.put_row("meta", _KEY, known)
+                zone_end.set_retired_zones(txn, retired)
 
     def changed(self) -> None:
         """A zone was added or changed: refresh now."""

@@ -1,0 +1,23 @@
+"""The Images API of a retired zone: only what operators need to find out why still answers."""
+
+from collections.abc import Callable
+
+from aiohttp import web
+from aiohttp.typedefs import Handler, Middleware
+
+from zonegw.database.zone_end import RETIRED
+from zonegw.errors import ZoneRetired
+
+_STILL_SERVED = frozenset({"/metrics", "/zonegw/v1/status", "/zonegw/v1/openapi.json"})
+
+
+def refusing_when_retired(state: Callable[[], str], zone: str) -> Middleware:
+    """Answers 503 while the gateway's `state()` is `retired`, also to the health check."""
+
+    @web.middleware
+    async def refuse(request: web.Request, handler: Handler) -> web.StreamResponse:
+        if state() == RETIRED and request.path not in _STILL_SERVED:
+            raise ZoneRetired(zone)
+        return await handler(request)
+
+    return refuse

@@ -1,0 +1,109 @@
+"""`zonegw queue export`: writes what only this gateway has into a directory."""
+
+import argparse
+import hashlib
+import json
+import os
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any
+
+from zonegw.cli.connection import Commands, add_verb, ask, download, show
+from zonegw.stores.filesystem import fsync_directory
+
+_DESCRIPTION = """\
+Save what only this gateway has: images with pending or parked writes, and images without a copy in another zone.
+
+Each image gets UUID.json with its metadata and writes, and UUID.data if this zone has its data. Nothing changes in the
+gateway, which must be running. If the command is interrupted, run it again. The exit status is 1 if data could not be
+saved. The operator's guide shows how to upload the images in another zone.
+"""
+
+
+def add(verbs: Commands) -> None:
+    text = "save pending and parked writes, and data that only this zone has"
+    export = add_verb(verbs, "export", text, _export, description=_DESCRIPTION)
+    export.add_argument("directory", metavar="DIR", type=Path, help="where to write; it is created if needed")
+    export.add_argument("--all", action="store_true", help="also images whose data have a copy in another zone")
+
+
+def _export(arguments: argparse.Namespace) -> int:
+    directory: Path = arguments.directory
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    counts = dict.fromkeys(("images", "pending", "parked", "data_files"), 0)
+    failed: dict[str, str] = {}
+    for document in _documents(arguments):
+        uuid, data = document["uuid"], None
+        try:
+            data = _save_data(arguments, document["copies"], directory / f"{uuid}.data")
+        except RuntimeError as error:
+            failed[uuid] = str(error)
+        _write(directory / f"{uuid}.json", [json.dumps(document | {"data": data}, indent=2).encode(), b"\n"])
+        counts["images"] += 1
+        counts["data_files"] += data is not None
+        for kind in ("pending", "parked"):
+            counts[kind] += len(document[kind])
+    fsync_directory(directory)  # the gateway's disks may be wiped next
+    summary = (
+        f"{directory} has {counts['images']} images, with {counts['pending']} pending and {counts['parked']} parked "
+        f"writes, and the data of {counts['data_files']}"
+    )
+    problems = (f"the data of image {uuid} were not saved: {error}" for uuid, error in failed.items())
+    show(arguments, counts | {"failed": failed}, summary, *problems)
+    return 1 if failed else 0
+
+
+def _documents(arguments: argparse.Namespace) -> Iterator[dict[str, Any]]:
+    first = f"/salvage?all={str(arguments.all).lower()}"
+    path: str | None = first
+    while path is not None:
+        page = ask(arguments, "GET", path)
+        yield from page["images"]
+        path = page["next"] and f"{first}&after={page['next']}"
+
+
+def _save_data(arguments: argparse.Namespace, copies: list[dict[str, Any]], file: Path) -> str | None:
+    """Save the first copy that is intact; returns the file's name, or None without copies. Raises RuntimeError."""
+    problem: RuntimeError | None = None
+    for copy in copies:
+        try:
+            if not _has(file, copy["sha512"]):
+                _write(file, _verified(download(arguments, f"/salvage/{copy['store']}/{copy['key']}"), copy))
+        except RuntimeError as error:
+            problem = error
+        else:
+            return file.name
+    if problem is not None:
+        raise problem
+    return None
+
+
+def _has(file: Path, sha512: str | None) -> bool:
+    """Whether an earlier run has saved these data."""
+    if not file.exists():
+        return False
+    with file.open("rb") as saved:
+        return hashlib.file_digest(saved, "sha512").hexdigest() == sha512
+
+
+def _verified(pieces: Iterable[bytes], copy: dict[str, Any]) -> Iterator[bytes]:
+    digest, size = hashlib.sha512(), 0
+    for piece in pieces:
+        digest.update(piece)
+        size += len(piece)
+        yield piece
+    if copy["size"] not in (None, size) or copy["sha512"] not in (None, digest.hexdigest()):
+        raise RuntimeError(f"data {copy['key']} in data store {copy['store']} are damaged: size or sha512 differ")
+
+
+def _write(file: Path, pieces: Iterable[bytes]) -> None:
+    """Write a file that only this user can read. It gets its name when it is complete and on the disk."""
+    unfinished = file.with_name(f"{file.name}.part")
+    try:
+        with open(unfinished, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as out:
+            out.writelines(pieces)
+            out.flush()
+            os.fsync(out.fileno())
+        unfinished.replace(file)
+    finally:
+        unfinished.unlink(missing_ok=True)

@@ -1,0 +1,92 @@
+"""Rows of `meta` about ends: this zone is retired, other zones are, or this gateway's earlier store is gone.
+
+They are read from the store on each use. Who has the rows knows what they say, whichever process has written them.
+"""
+
+import logging
+from typing import TypedDict
+
+from raftreg.logs import STATE_CHANGE
+from zonegw.database.store import Txn
+from zonegw.records import EarlierSession
+
+logger = logging.getLogger(__name__)
+
+# The state of a gateway whose zone is retired.
+RETIRED = "retired"
+_RETIRED, _OTHERS_RETIRED, _BEGAN_EMPTY = b"retired", b"zones.retired", b"began_empty"
+
+
+class Retired(TypedDict):
+    """When this gateway heard that its zone is retired."""
+
+    at_us: int
+
+
+class BeganEmpty(EarlierSession):
+    """The session that this gateway had with a store that is gone, and when that was noticed."""
+
+    at_us: int
+
+
+# This zone.
+
+
+def is_retired(txn: Txn) -> bool:
+    return txn.get("meta", _RETIRED) is not None
+
+
+def retire(txn: Txn, now_us: int) -> None:
+    """Record for ever that this zone is retired."""
+    if not is_retired(txn):
+        row: Retired = {"at_us": now_us}
+        txn.put_row("meta", _RETIRED, row)
+
+
+def retired_problem(txn: Txn) -> str | None:
+    """What operators are told if this zone is retired."""
+    if not is_retired(txn):
+        return None
+    return (
+        "this zone is retired: the gateway serves nothing and removes no data; save its queued and parked writes, and "
+        "the data that only it has, with `zonegw queue export DIR`"
+    )
+
+
+# Other zones.
+
+
+def retired_zones(txn: Txn) -> list[str]:
+    """The zones that were retired when the registry last listed them."""
+    return txn.row("meta", _OTHERS_RETIRED) or []
+
+
+def set_retired_zones(txn: Txn, zones: list[str]) -> None:
+    txn.put_row("meta", _OTHERS_RETIRED, zones)
+
+
+# An earlier store.
+
+
+def began_empty(txn: Txn) -> BeganEmpty | None:
+    """None, unless this store replaces one with which the gateway had a session."""
+    row: BeganEmpty | None = txn.row("meta", _BEGAN_EMPTY)
+    return row
+
+
+def note_empty_start(txn: Txn, earlier: EarlierSession, now_us: int) -> None:
+    """Record and log, once, that the first session of this store follows an `earlier` one."""
+    if began_empty(txn) is None:
+        row: BeganEmpty = {"session": earlier["session"], "last_sequence": earlier["last_sequence"], "at_us": now_us}
+        txn.put_row("meta", _BEGAN_EMPTY, row)
+        logger.error("%s", empty_start_message(row), extra=STATE_CHANGE)
+
+
+def empty_start_message(row: BeganEmpty) -> str:
+    """What operators are told of a store that began empty."""
+    return (
+        f"this gateway began with an empty store, but the registry knows its earlier session {row['session']}, up to "
+        f"write {row['last_sequence']}. Writes that were only queued or parked in the earlier store are lost, and the "
+        "registry can't list them; `raftreg image lost` lists images without data. If data_dir is wrong or not "
+        "mounted, correct that and restart"
+    )

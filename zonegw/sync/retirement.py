@@ -1,0 +1,67 @@
+"""Retirement: what a gateway does when the registry reports that its zone has ended.
+
+It records that in its store, and stops all background work, so that queue, catalogue and image data stay as they are
+until an operator has exported them. The catalogue never gets the changes that take this zone out of images: the uplink
+ends the changefeed before them, and the registry refuses all later requests.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Protocol
+
+from raftreg.logs import STATE_CHANGE
+from zonegw.background import Run
+from zonegw.config.limits import Limits
+from zonegw.database import zone_end
+from zonegw.database.store import Store
+
+logger = logging.getLogger(__name__)
+
+
+class Link(Protocol):
+    """What retirement needs of the uplink."""
+
+    def on_retired(self, listener: Callable[[], None]) -> None: ...
+
+
+class Retirement:
+    """Records that this zone is retired, and holds background tasks from then on."""
+
+    def __init__(self, store: Store, link: Link, limits: Limits, now_us: Callable[[], int]) -> None:
+        self._store = store
+        self._look_s = limits.retired_look_s
+        self._now_us = now_us
+        link.on_retired(self._heard)
+        self._log()
+
+    def _heard(self) -> None:
+        if not self._is_retired():
+            with self._store.transaction() as txn:
+                zone_end.retire(txn, self._now_us())
+            self._log()
+
+    def _log(self) -> None:
+        if (problem := zone_end.retired_problem(self._store.read())) is not None:
+            logger.error("%s", problem, extra=STATE_CHANGE)
+
+    def _is_retired(self) -> bool:
+        return zone_end.is_retired(self._store.read())
+
+    def until_retired(self, tasks: Mapping[str, Run]) -> dict[str, Run]:
+        """The same tasks, which do nothing once the zone is retired. They still never return."""
+        return {name: partial(self._run, run) for name, run in tasks.items()}
+
+    async def _run(self, run: Run) -> None:
+        if not self._is_retired():
+            work = asyncio.create_task(run())
+            try:
+                while not self._is_retired():
+                    if (await asyncio.wait([work], timeout=self._look_s))[0]:
+                        return work.result()
+            finally:
+                work.cancel()
+                await asyncio.gather(work, return_exceptions=True)
+        await asyncio.Event().wait()
+        return None

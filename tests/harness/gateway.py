@@ -214,7 +214,7 @@ def settings(
     directory.mkdir(parents=True, exist_ok=True)
     gateway = gateway or f"{zone}-1"
     tls: dict[str, str] | None = None
-    interzone: dict[str, str] = {}
+    interzone: dict[str, Any] = {}
     if registry is not None:
         files = registry.tls(gateway)
         tls = {"ca": str(files.ca), "cert": str(files.cert), "key": str(files.key)}

@@ -19,7 +19,16 @@ from raftreg import logs
 from raftreg.causes import cause_of
 from raftreg.printing import PlainTable
 from zonegw.cli import cache, data, group, id, parked, quarantine, queue, token
-from zonegw.cli.connection import ExampleParser, add_config, add_verb, add_witness, configured, configured_peer, moment, show
+from zonegw.cli.connection import (
+    ExampleParser,
+    add_config,
+    add_verb,
+    add_witness,
+    configured,
+    configured_peer,
+    moment,
+    show,
+)
 from zonegw.config import gateway as config
 from zonegw.database import zone_end
 from zonegw.database.store import DamagedRow

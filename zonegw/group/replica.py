@@ -34,6 +34,7 @@ from raftreg.raft.snapshots import Fatal
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import has_store
 from raftreg.storage.readers import Readers
+from raftreg.storage.store import Store as PeerStore
 from raftreg.storage.view import UnknownLevel, View
 from zonegw.config.group import GroupRules
 from zonegw.config.limits import Limits
@@ -229,6 +230,9 @@ class Replica:
         self._reads.expire()
         if self.record.is_witness and self.raft.is_leader and (successor := self.successor()) is not None:
             self.leadership.leave_soon(successor)
+        learners = sorted(filter(self.raft.status.is_linked, self.raft.members.effect.learners))
+        if learners and self.raft.is_leader and (self._promoting is None or self._promoting.done()):
+            self._promoting = asyncio.get_running_loop().create_task(self._promote(learners))
         for listener in self._period_listeners:
             listener()
         if now() - self._housekeeping_at >= _HOUSEKEEPING_PERIOD_S:
@@ -244,9 +248,6 @@ class Replica:
         stuck, self._stuck_before = self._stuck_before, self._stuck()
         if self._stuck_before not in (None, stuck):
             logger.error("%s", self._stuck_before)
-        learners = sorted(self.raft.members.effect.learners)
-        if self.raft.is_leader and learners and (self._promoting is None or self._promoting.done()):
-            self._promoting = asyncio.get_running_loop().create_task(self._promote(learners))
         if self.links.removed is not None:
             logger.error("stopping: %s", worded(self.links.removed))
             for listener in self._removed_listeners:
@@ -261,21 +262,18 @@ class Replica:
     # Status.
 
     def _stuck(self) -> str | None:
-        if self.raft.leader is not None:
-            why = why_recovery_waits(self.raft)
-        else:
-            why = (
-                f"{self.name} knows no leader: {why_no_leader(self.raft)}" if self.leadership.lost_for_long() else None
-            )
+        why = why_recovery_waits(self.raft) if self.raft.leader is not None else None
+        if self.leadership.lost_for_long():
+            why = f"{self.name} knows no leader: {why_no_leader(self.raft)}"
         return why and worded(why)
 
     def problem(self) -> str | None:
         """What is wrong with the group, as far as this peer knows."""
         away = [name for name in self.raft.others if not self.raft.is_connected(name)]
         refusals = [f"no link to {name}: {why}" for name, why in self.links.refusals().items()]
-        found = [self._stuck() or (away and f"not connected with {', '.join(away)}"), *refusals]
+        found = [self._stuck() or (f"not connected with {', '.join(away)}" if away else None), *refusals]
         found += [self._readers.trouble, self.raft.snapshots.trouble, *self.raft.damage.errors()]
-        return worded("; ".join(str(text) for text in found if text)) or None
+        return worded("; ".join(filter(None, found))) or None
 
     def status(self) -> dict[str, Any]:
         """Plain values for the status document. Only the leader knows which peers are `connected` and `behind`."""
@@ -290,11 +288,11 @@ class Replica:
         }  # fmt: skip
 
 
-def _opened(directory: Path, record: PeerRecord, limits: EngineLimits, runtime: Runtime) -> Any:
+def _opened(directory: Path, record: PeerRecord, limits: EngineLimits, runtime: Runtime) -> PeerStore:
     if not has_store(directory):
         raise ConfigError(
-            f"{directory} is empty: this disk is new or was wiped, or its file system is not mounted. If its content is "
-            "lost, run `zonegw rejoin`: the other peers then fill it again"
+            f"{directory} is empty: this disk is new or was wiped, or its file system is not mounted. If its content "
+            "is lost, run `zonegw rejoin`: the other peers then fill it again"
         )
     return runtime.store(
         directory, map_size_bytes=limits.map_size_bytes, peer=record.name, cluster_id=record.group_id,

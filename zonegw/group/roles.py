@@ -79,7 +79,10 @@ class Roles:
 
     def start(self) -> None:
         self._is_running = True
-        self.current.core.background.start(self._tasks(self.current.core), self._fail)
+        self._start_tasks(self.current.core)
+
+    def _start_tasks(self, core: Core) -> None:
+        core.background.start(core.retirement.until_retired(self._tasks(core)), self._fail)
 
     async def stop(self) -> None:
         """End the present role; no other one follows."""
@@ -135,7 +138,7 @@ class Roles:
         before.store.end()
         self.current = self._made(leads=leads)
         self._end(before)
-        self.current.core.background.start(self._tasks(self.current.core), self._fail)
+        self._start_tasks(self.current.core)
         if leads != before.leads:
             what = "leads its zone" if leads else "no longer leads its zone"
             logger.info("%s %s", self._replica.name, what, extra=STATE_CHANGE)

@@ -84,7 +84,7 @@ class Surface:
         return self._routes
 
     async def handle(self, core: Core, place: int, request: web.Request) -> web.StreamResponse:
-        handler: Handler = self.routes(core)[place].handler  # type: ignore[assignment]
+        handler: Handler = self.routes(core)[place].handler
         return await handler(request)
 
 
@@ -127,7 +127,7 @@ class Router:
         """For the API at which other gateways forward requests."""
 
         def serving(place: int, kind: Kind) -> Handler:
-            return lambda request: self._serve_forwarded(surface, place, kind, request)
+            return partial(self._serve_forwarded, surface, place, kind)
 
         return [
             web.RouteDef(route.method, route.path, serving(place, kind), route.kwargs | {"expect_handler": _not_yet})
@@ -242,8 +242,8 @@ class Router:
             await self._read_body(request)
         if not await self.takes_forwarded(has_data=has_data):
             return misdirected(request)
-        if has_data:
-            request.writer.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")  # type: ignore[attr-defined]
+        if has_data and request.transport is not None:
+            request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         try:
             return await self._run(surface, place, kind, request, has_data)
         except NotLeader:
@@ -315,4 +315,4 @@ def kind_for_operators(method: str, path: str) -> Kind:
         return Kind.LOCAL if method == "GET" else Kind.CONTROL
     if path.startswith("/cache"):
         return Kind.LOCAL
-    return Kind.READ if path.startswith("/data/orphans") else Kind.WRITE
+    return Kind.READ if path.startswith(("/data/orphans", "/salvage")) else Kind.WRITE

@@ -7,6 +7,7 @@ from typing import Any
 import orjson
 
 from raftreg.age_clock import age_now
+from zonegw.database.zone_end import RETIRED
 from zonegw.errors import Unavailable
 from zonegw.group.peers import PeerAway, Peers
 from zonegw.group.repair import Repair
@@ -86,7 +87,8 @@ class GroupStatus:
     @property
     def state(self) -> str:
         role = self._roles.current
-        return role.core.status.state if role.leads else self._reports.state
+        own = role.core.status.state
+        return own if role.leads or own == RETIRED else self._reports.state
 
     def staleness_s(self) -> float | None:
         own = self._roles.current.core.status.staleness_s()

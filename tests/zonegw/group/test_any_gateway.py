@@ -38,7 +38,7 @@ async def test_each_step_of_an_image_may_be_at_another_gateway(three: Group) -> 
         return int(image["os_glance_v1_id"])
 
     orders = list(itertools.permutations("abc"))
-    lives = (life(*(three[name] for name in order), DATA + "".join(order).encode()) for order in orders)
+    lives = (life(three[x], three[y], three[z], DATA + f"{x}{y}{z}".encode()) for x, y, z in orders)
     assert sorted(await asyncio.gather(*lives)) == [1, 2, 3, 4, 5, 6]
 
 

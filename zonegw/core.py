@@ -99,7 +99,7 @@ class Core:
         # Image data: this zone's data stores, those of other zones, and the cache of their data.
         self.own_stores, self.interzone = machine.own_stores, machine.interzone
         self.cache, self.cached = machine.cache, machine.cached
-        self.zones = Zones(self.store, uplink, limits)
+        self.zones = Zones(self.store, uplink, limits, config.gateway)
         self.stores = StoreNames(self.own_stores, self.zones.with_endpoints, self.interzone, limits)
         self.placement = Placement(
             self.store, self.own_stores, self.interzone, self.stores.target, self.garbage, self.quarantine, limits

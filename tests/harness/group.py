@@ -181,9 +181,8 @@ async def group(directory: Path, names: str = "abc", *, rules: str = "", **optio
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(WAIT_S)) as http:
         zone = Group(directory, http, rules, options)
         try:
-            await zone.found(names[0])
-            for name in names[1:]:
-                await zone.add(name)
+            for name in names:
+                await (zone.add(name) if zone.running else zone.found(name))
             yield zone
         finally:
             for name in reversed(list(zone.running)):

@@ -260,8 +260,9 @@ class Router:
 
 def misdirected(request: web.Request) -> web.Response:
     response = web.Response(status=MISDIRECTED)
-    if "Expect" in request.headers:
-        response.force_close()  # its body will not come
+    if "Expect" in request.headers:  # its body will not come
+        request.content.feed_eof()
+        response.force_close()
     return response
 
 

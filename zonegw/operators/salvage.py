@@ -8,7 +8,7 @@ from uuid import UUID
 from aiohttp import web
 
 from zonegw.config.limits import Limits
-from zonegw.data.file_response import send_stream
+from zonegw.data.file_response import send_file, send_stream
 from zonegw.database import owners, zone_end
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.store import Store, Txn
@@ -16,8 +16,9 @@ from zonegw.database.write_queue import WriteQueue
 from zonegw.errors import BadRequest, NotFound
 from zonegw.operators.app import json_response
 from zonegw.records import Image, Location, PendingWriteRow
+from zonegw.stores.disk import File
 from zonegw.stores.interface import is_key
-from zonegw.stores.own import OwnStores, RemoteData
+from zonegw.stores.own import OwnStores
 
 # The keys of these tables begin with an image's UUID.
 _BY_IMAGE = ("catalogue", "overlay", "parked_images")
@@ -90,12 +91,14 @@ class SalvageHandlers:
 
     async def data(self, request: web.Request) -> web.StreamResponse:
         """The data of one of the `copies`."""
-        store, key = self._own.get(request.match_info["store"]), request.match_info["key"]
-        size = await store.size(key) if is_key(key) else None
-        if size is None:
-            raise NotFound(f"data store {store.name} has no data under the key {key:.60}")
+        store, key = request.match_info["store"], request.match_info["key"]
+        found = await self._own.find_in(store, key) if is_key(key) else None
+        if found is None:
+            raise NotFound(f"data store {store} has no data under the key {key:.60}")
         headers = {"Content-Type": "application/octet-stream"}
-        return await send_stream(request, size, headers, RemoteData(store, key, size).read, self._limits)
+        if isinstance(found, File):
+            return await send_file(request, found, headers, self._limits)
+        return await send_stream(request, found.size, headers, found.read, self._limits)
 
 
 def _added(writes: list[PendingWriteRow]) -> list[Location]:

@@ -30,9 +30,11 @@ def known_zones(txn: Txn) -> dict[str, list[str]]:
 
 
 class Zones:
-    """The zones known here."""
+    """The zones known here, at the gateway with this name."""
 
-    def __init__(self, store: Store, source: Source, limits: Limits) -> None:
+    def __init__(self, store: Store, source: Source, limits: Limits, gateway: str = "") -> None:
+        self._gateway = gateway
+        self._rivals: list[str] = []
         self._store = store
         self._source = source
         self._limits = limits
@@ -55,11 +57,23 @@ class Zones:
             with skipped(f"zone {name}"):
                 known[name] = _endpoints(zone)
                 retired += [name] if "retired" in zone else []
+                self._warn_of_rivals(name, zone.get("gateways") or {})
         read = self._store.read()
         if (known, retired) != (read.row("meta", _KEY), zone_end.retired_zones(read)):
             with self._store.transaction() as txn:
                 txn.put_row("meta", _KEY, known)
                 zone_end.set_retired_zones(txn, retired)
+
+    def _warn_of_rivals(self, zone: str, gateways: dict[str, Any]) -> None:
+        """The registry can't tell whether they still run, or are earlier names of this gateway."""
+        rivals = sorted(gateways.keys() - {self._gateway})
+        if self._gateway in gateways and rivals != self._rivals:
+            self._rivals = rivals
+            logger.warning(
+                "zone %s has had other gateways: %s. If one still runs, no balancer may spread clients over it and "
+                "this one, since they share neither queue nor data; `zonegw group init` makes a group that does",
+                zone, ", ".join(rivals),
+            )  # fmt: skip
 
     def changed(self) -> None:
         """A zone was added or changed: refresh now."""

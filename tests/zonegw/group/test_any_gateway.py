@@ -7,6 +7,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
 from tests.harness.group import Group, group
 from tests.harness.registry import Registry
@@ -164,3 +166,14 @@ async def status_becomes_visible(zone: Zone, image: dict[str, Any]) -> None:
         while await zone.status("GET", image["self"]) != 200:  # noqa: ASYNC110 - clients poll
             await asyncio.sleep(0.01)
     await status_becomes(zone, image, "active")
+
+
+async def test_two_gateways_of_a_zone_that_are_no_group_are_warned(
+    tmp_path: Path, cluster: Registry, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with (
+        running(tmp_path / "1", zone="ams", registry=cluster),
+        running(tmp_path / "2", zone="ams", gateway="ams-2", registry=cluster),
+    ):
+        warnings = [f"zone ams has had other gateways: ams-{number}." for number in (1, 2)]
+        await until(lambda: all(warning in caplog.text for warning in warnings), "a warning at both")

@@ -50,8 +50,8 @@ class Keystone:
 
 
 @contextlib.asynccontextmanager
-async def serving(directory: Path, keystone: Any, more: str = "", **options: Any) -> AsyncIterator[Zone]:
-    """A gateway that asks this Keystone."""
+async def listening(directory: Path, keystone: Any) -> AsyncIterator[str]:
+    """Serve this Keystone; yields the table [auth.keystone] for it."""
     app = web.Application()
     app.add_routes([web.post("/v3/auth/tokens", keystone.log_in), web.get("/v3/auth/tokens", keystone.validate)])
     runner = web.AppRunner(app)
@@ -59,12 +59,21 @@ async def serving(directory: Path, keystone: Any, more: str = "", **options: Any
     await web.TCPSite(runner, "127.0.0.1", 0).start()
     (directory / "password").write_text("secret")
     url = f"http://127.0.0.1:{runner.addresses[0][1]}/v3"
-    keys = f'[auth.keystone]\nurl = "{url}"\nuser = "zonegw"\nproject = "service"\npassword_file = "password"\n'
+    login = f'user = "zonegw"\nproject = "service"\npassword_file = "{directory / "password"}"\n'
     try:
-        async with running(directory, methods=("keystone",), more=keys + more, **options) as zone:
-            yield zone
+        yield f'[auth.keystone]\nurl = "{url}"\n{login}'
     finally:
         await runner.cleanup()
+
+
+@contextlib.asynccontextmanager
+async def serving(directory: Path, keystone: Any, more: str = "", **options: Any) -> AsyncIterator[Zone]:
+    """A gateway that asks this Keystone."""
+    async with (
+        listening(directory, keystone) as keys,
+        running(directory, methods=("keystone",), more=keys + more, **options) as zone,
+    ):
+        yield zone
 
 
 async def status(zone: Zone, token: str, service: str | None = None, **options: Any) -> int:

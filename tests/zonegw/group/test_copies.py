@@ -1,0 +1,177 @@
+"""Image data on the disks of several gateways."""
+
+import asyncio
+import random
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.harness.gateway import FORMATS, OCTETS, until
+from tests.harness.group import Group, group
+from zonegw.database.garbage import COPIES_TABLE
+
+DATA = random.Random(2).randbytes(2_000_000)
+
+
+async def uploaded(zone: Group, count: int) -> dict[bytes, dict[str, Any]]:
+    """Images by their data."""
+    return {data: await zone["a"].create_active(data) for data in (b"image %d" % number for number in range(count))}
+
+
+async def away(zone: Group, name: str) -> None:
+    await zone.stop(name)
+    await until(lambda: all(name not in zone.gateway(other).peers.linked() for other in zone.gateways), "its end")
+
+
+async def test_with_any_one_gateway_away_all_images_download_and_uploads_go_on(three: Group) -> None:
+    images = await uploaded(three, 12)
+    assert {tuple(three.holders(data)) for data in images} == {("a", "b"), ("a", "c")}
+    for name in "abc":
+        await away(three, name)
+        for other in three.gateways:
+            assert [await three[other].data(image) for image in images.values()] == list(images)
+            await three[other].create_active(f"{name} {other}".encode())
+            assert three.holders(f"{name} {other}".encode()) == sorted(three.gateways)
+        await three.start(name)
+        await three.settled()
+
+
+@pytest.mark.parametrize(("rules", "status"), [("", 503), ("copies_min = 1", 204)])
+async def test_an_upload_is_acknowledged_only_with_enough_copies(tmp_path: Path, rules: str, status: int) -> None:
+    async with group(tmp_path, "abW", rules=rules) as zone:
+        await away(zone, "b")
+        image = await zone["a"].create(**FORMATS)
+        assert await zone["a"].status("PUT", f"{image['self']}/file", data=DATA, headers=OCTETS) == status
+        assert (await zone["a"].get(image["self"]))["status"] == ("active" if status == 204 else "queued")
+        await zone.start("b")
+        await until(lambda: zone.holders(DATA) == (["a", "b"] if status == 204 else []), "two copies, or none")
+
+
+async def test_an_upload_outlives_the_gateway_that_was_to_get_its_copy(three: Group) -> None:
+    image, go_on = await three["a"].create(**FORMATS), asyncio.Event()
+
+    async def slow() -> AsyncIterator[bytes]:
+        yield DATA
+        await go_on.wait()
+        yield DATA
+
+    def receiving() -> list[str]:
+        return [name for name in "bc" if any((three.directory / name / "data/data/incoming").iterdir())]
+
+    sending = asyncio.ensure_future(three["a"].status("PUT", f"{image['self']}/file", data=slow(), headers=OCTETS))
+    await until(lambda: bool(receiving()), "a copy to begin")
+    (first,) = receiving()
+    server = three.gateway(first).listeners.runners[-1].server
+    assert server is not None
+    for connection in server.connections:
+        assert connection.transport is not None
+        connection.transport.abort()
+    await three.crash(first)
+    go_on.set()
+    assert await sending == 204
+    assert three.holders(2 * DATA) == sorted(three.gateways)
+
+
+async def test_gateways_without_room_refuse_the_upload_and_keep_nothing(three: Group) -> None:
+    for name in "bc":
+        three.gateway(name).stores.local._max_bytes = 10
+    image = await three["a"].create(**FORMATS)
+    assert await three["b"].status("PUT", f"{image['self']}/file", data=DATA, headers=OCTETS) == 507
+    await until(lambda: not three.holders(DATA), "the leader's copy to go")
+    three.gateway("c").stores.local._max_bytes = 1 << 30
+    await three["b"].upload(image, DATA)
+    assert three.holders(DATA) == ["a", "c"]
+
+
+async def test_a_wiped_gateway_says_so_and_is_filled_again(three: Group) -> None:
+    images = await uploaded(three, 8)
+    staged = await three["a"].create(**FORMATS)
+    assert await three["a"].status("PUT", f"{staged['self']}/stage", data=DATA, headers=OCTETS) == 204
+    await away(three, "a")  # it has a copy of each
+    three.wipe("a")
+    with pytest.raises(Exception, match=r"is empty: this disk is new or was wiped.*`zonegw rejoin`"):
+        await three.start("a")
+    with pytest.raises(Exception, match="has been in a group before"):
+        await three.found("a")
+    await three.command("a", "rejoin")
+    await three.start("a")
+    await until(lambda: all(len(three.holders(data)) == 2 for data in (*images, DATA)), "two copies of each")
+    await three.settled()
+    await three.command("b", "leader", "transfer", "a")
+    assert [await three["a"].data(image) for image in images.values()] == list(images)
+    assert (await three["a"].create())["os_glance_v1_id"] == 10
+
+
+async def test_the_copies_of_a_gateway_that_stays_away_are_made_again_elsewhere(tmp_path: Path) -> None:
+    async with group(tmp_path, rules="repair_after_s = 0.01") as zone:
+        images = await uploaded(zone, 8)
+        await away(zone, "c")
+        await until(lambda: all({"a", "b"} <= set(zone.holders(data)) for data in images), "copies at a and b")
+
+
+async def test_a_damaged_copy_is_not_spread_and_a_short_one_is_replaced(three: Group) -> None:
+    rotten, short = b"will be rotten", b"will be short"
+    for data in (rotten, short):
+        await three["a"].create_active(data)
+    files = list(three.directory.glob("*/data/data/??/*"))
+    one, other = (file for file in files if file.read_bytes() == rotten)
+    cut, _ = (file for file in files if file.read_bytes() == short)
+    one.write_bytes(rotten.upper())
+    other.unlink()
+    cut.write_bytes(b"will")
+    leader = three.gateway("a")
+    assert not await leader.repair.compare(leader.roles.current.store)
+    assert (len(three.holders(rotten.upper())), cut.read_bytes()) == (1, short)
+    await three.gateway("b").status.refresh()
+    status = await three["b"].get("/zonegw/v1/status")
+    assert (status["copies_missing"], "is damaged" in status["errors"]["copies"]) == (1, True)
+
+
+async def test_a_gateway_that_was_away_during_a_delete_removes_its_copy_later(tmp_path: Path) -> None:
+    async with group(tmp_path, retry_delay_max_s=0.2) as zone:
+        images = await uploaded(zone, 8)
+        await away(zone, "c")
+        for image in images.values():
+            assert await zone["b"].status("DELETE", image["self"]) == 204
+        rows = zone.gateway("a").replica.rows
+        await until(lambda: rows.count(COPIES_TABLE) == len(images), "the other copies to go")
+        assert {holder for data in images for holder in zone.holders(data)} == {"c"}
+        await zone.start("c")
+        await until(lambda: not rows.count(COPIES_TABLE), "its copies to go")
+        assert not any(zone.holders(data) for data in images)
+
+
+async def test_data_whose_gateway_is_away_do_not_count_as_lost(tmp_path: Path) -> None:
+    async with group(tmp_path, rules="copies = 1") as zone:
+        image = await zone["a"].create_active(DATA)
+        with pytest.raises(RuntimeError, match="a has the only copy"):
+            await zone.command("b", "peer", "remove", "a")
+        await away(zone, "a")
+        async with zone["b"].ask("GET", f"{image['self']}/file") as answer:
+            assert (answer.status, "may be at a gateway of this zone that is away" in await answer.text()) == (
+                503,
+                True,
+            )
+
+
+async def test_a_shared_directory_has_each_file_once_and_a_start_disturbs_no_upload(tmp_path: Path) -> None:
+    more = f'[[stores]]\nname = "default"\ntype = "filesystem"\ndirectory = "{tmp_path / "nfs"}"\nshared = true\n'
+    async with group(tmp_path / "zone", more=more) as zone:
+        image, go_on = await zone["a"].create(**FORMATS), asyncio.Event()
+
+        async def slow() -> AsyncIterator[bytes]:
+            yield DATA
+            await go_on.wait()
+
+        sending = asyncio.ensure_future(zone["b"].status("PUT", f"{image['self']}/file", data=slow(), headers=OCTETS))
+        await until(lambda: any((tmp_path / "nfs" / "incoming").iterdir()), "the upload to begin")
+        await zone.stop("c")
+        await zone.start("c")
+        go_on.set()
+        assert await sending == 204
+        assert await zone["c"].data(image) == DATA
+        assert len(list(tmp_path.glob("**/??/" + "?" * 32))) == 1
+        assert await zone["c"].status("DELETE", image["self"]) == 204
+        await until(lambda: not list(tmp_path.glob("nfs/??/*")), "the file to go")

@@ -1,0 +1,256 @@
+"""The life of a group: founding, growing, leadership, removal, recovery."""
+
+import asyncio
+import shutil
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+
+from raftreg import certificates
+from raftreg.offline.joining import Token
+from tests.harness.gateway import FORMATS, OCTETS, running, until
+from tests.harness.group import Group, group
+from tests.harness.registry import Registry
+from tests.zonegw.identity import test_keystone_answers as keystones
+from zonegw.errors import ConfigError
+from zonegw.group import offline
+from zonegw.group.directory import PeerDirectory
+
+
+async def number_of_new(zone: Group, name: str) -> Any:
+    return (await zone[name].create())["os_glance_v1_id"]
+
+
+async def test_a_single_gateway_becomes_a_group_with_its_session_queue_numbers_and_data(
+    tmp_path: Path, cluster: Registry
+) -> None:
+    async with running(tmp_path / "a", registry=cluster) as single:
+        sent = await single.create_active(b"sent")
+        await single.drained()
+        before = single.gateway.status.document()
+    async with running(tmp_path / "a") as single:
+        queued = await single.create_active(b"queued")
+    async with group(tmp_path, "ab", registry=cluster) as zone, cluster.client() as registry:
+        await until(lambda: zone.holders(b"sent") == zone.holders(b"queued") == ["a", "b"], "copies at both")
+        await zone.command("a", "leader", "transfer")
+        async with zone["a"].ask("POST", "/v2/images?wait=registry", json={}) as answer:
+            assert (await answer.json())["os_glance_v1_id"] == queued["os_glance_v1_id"] + 1
+        assert [(await registry.get_image(image["id"]))["status"] for image in (sent, queued)] == ["active"] * 2
+        assert (await zone["b"].get("/zonegw/v1/status"))["session"] == before["session"]
+    with pytest.raises(ConfigError, match=r"belongs to a group of gateways.*put that table back"):
+        async with running(tmp_path / "a"):
+            pass
+
+
+@pytest.mark.parametrize("step", ["_create_directory", "_fill", "_remove_zone_rows"])
+async def test_founding_is_completed_after_an_interruption(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    async with running(tmp_path / "a") as single:
+        await single.create(name="kept")
+    async with group(tmp_path, "") as zone:
+        with monkeypatch.context() as patch:
+            patch.setattr(offline, step, lambda *_: 1 / 0)
+            with pytest.raises(ZeroDivisionError):
+                await zone.found("a")
+        with pytest.raises(ConfigError, match="`zonegw group init`"):
+            await zone.start("a")
+        await zone.found("a")
+        assert await zone["a"].names() == ["kept"]
+
+
+async def test_no_request_fails_while_leadership_goes_round(three: Group) -> None:
+    made: list[str] = []
+    ending = asyncio.Event()
+
+    async def work(name: str) -> None:
+        while not ending.is_set():
+            image = await three[name].create_active(b"data")
+            assert await three[name].rename(image, "renamed") == 200
+            made.append(image["id"])
+
+    async with asyncio.TaskGroup() as clients:
+        for name in "abcabc":
+            clients.create_task(work(name))
+        for asked, leader in ("ab", "ac", "ca", "bb"):
+            count = len(made)
+            await until(lambda count=count: len(made) > count + 3, "some writes")  # type: ignore[misc]
+            assert (await three.command(asked, "leader", "transfer", leader))["to"] == leader == await three.leader()
+        ending.set()
+    images = await three["c"].all_pages("")
+    assert sorted(image["id"] for image in images) == sorted(made)
+    assert sorted(image["os_glance_v1_id"] for image in images) == list(range(1, len(made) + 1))
+
+
+async def test_a_stopping_leader_turns_unhealthy_and_lets_an_upload_end(three: Group) -> None:
+    a, image, go_on = three["a"], await three["a"].create(**FORMATS), asyncio.Event()
+
+    async def slow() -> AsyncIterator[bytes]:
+        yield b"first"
+        await go_on.wait()
+        yield b" and last"
+
+    sending = asyncio.ensure_future(three["b"].status("PUT", f"{image['self']}/file", data=slow(), headers=OCTETS))
+    leader = three.gateway("a")
+    await until(lambda: leader.roles._busy[True] > 0, "the upload to begin")
+    assert await a.status("GET", "/healthcheck") == 200
+    stopping = asyncio.ensure_future(three.stop("a"))
+    await until(lambda: leader.roles.holds, "the transfer to begin")
+    assert await a.status("GET", "/healthcheck") == 503
+    later = await a.create(**FORMATS)  # only uploads wait
+    held = asyncio.ensure_future(three["c"].upload(later, b"held"))
+    go_on.set()
+    assert await sending == 204
+    await asyncio.gather(stopping, held)
+    assert (await three["c"].data(image), await three["b"].data(later)) == (b"first and last", b"held")
+
+
+async def test_a_deposed_leader_gives_no_answer_from_its_old_state(three: Group) -> None:
+    """As after SIGSTOP: it has not noticed yet."""
+    old = three.gateway("a")
+    old.replica._ticks._loop = None
+    await three.elect("b")
+    image = await three["c"].create()
+    asked = [asyncio.ensure_future(three["a"].status(method, image["self"])) for method in ("GET", "DELETE")]
+    await until(lambda: all(one.done() for one in asked) or old.roles._busy[False] > 0, "the requests to arrive")
+    old.replica._ticks._loop = asyncio.get_running_loop()
+    old.replica._ticks._due = False
+    old.replica._ticks._begin_period()
+    assert await asyncio.gather(*asked) == [200, 504]
+
+
+async def test_a_witness_that_alone_has_a_write_passes_it_on_with_leadership(tmp_path: Path) -> None:
+    async with group(tmp_path, "abW") as zone:
+        with pytest.raises(RuntimeError, match="'W' can't lead"):
+            await zone.command("b", "leader", "transfer", "W")
+        await zone.stop("b")
+        await zone["a"].create(name="while b was away")
+        await zone.crash("a")
+        await zone.start("b")
+        await zone.elect("W")
+        assert await zone.leader() == "b"
+        assert (await zone["b"].names(), await number_of_new(zone, "b")) == (["while b was away"], 2)
+
+
+async def test_a_removed_leader_stops_and_its_name_can_be_given_to_another_machine(three: Group) -> None:
+    image = await three["a"].create_active(b"data")
+    old_certificate = three.directory / "old"
+    shutil.copytree(three.directory / "a" / "group", old_certificate)
+    await three.command("a", "peer", "remove", "a")
+    await three.running["a"].failed
+    await three.stop("a")
+    assert list((await three.command("b", "peer", "list"))["peers"]) == ["b", "c"]
+    await until(lambda: three.holders(b"data") == ["a", "b", "c"], "a copy at both others")
+    with pytest.raises(ConfigError, match="is of an earlier peer"):
+        await three.add("a")
+    for directory in ("data", "group"):
+        shutil.rmtree(three.directory / "a" / directory)
+    await three.add("a")
+    assert await three["a"].data(image) == b"data"
+    assert await asked_with(three, PeerDirectory(old_certificate), "/status") == 403
+    assert await asked_with(three, PeerDirectory(three.directory / "a" / "group"), "/status") == 200
+
+
+async def asked_with(zone: Group, holder: PeerDirectory | Token, path: str) -> int:
+    """The answer of b's API to the holder of a certificate."""
+    context = holder.context() if isinstance(holder, Token) else certificates.client_context(holder.tls)
+    url = zone.gateway("b").replica.addresses.api()["b"] + path
+    async with aiohttp.ClientSession() as http, http.get(url, ssl=context) as answer:
+        return answer.status
+
+
+async def test_only_gateways_of_the_group_can_use_its_api(tmp_path: Path) -> None:
+    async with group(tmp_path / "own", "baW") as zone, group(tmp_path / "other", "b"):
+        token, other = Token.parse(await zone.invite("c")), Token.parse(await zone.invite("d"))
+        witness = PeerDirectory(zone.directory / "W" / "group")
+        assert not (witness.path / "ca.key").exists()
+        for path in ("/status", "/images/v2/info/usage", "/operators/parked", "/copies/default/" + "0" * 32):
+            assert [await asked_with(zone, holder, path) for holder in (witness, token)] == [403, 403]
+        assert [await asked_with(zone, holder, f"/joins/{token.join}") for holder in (token, other)] == [200, 403]
+        with pytest.raises(aiohttp.ClientError):
+            await asked_with(zone, PeerDirectory(tmp_path / "other" / "b" / "group"), "/status")
+
+
+async def test_a_survivor_goes_on_alone_and_gives_up_the_numbers_that_others_may_have_issued(tmp_path: Path) -> None:
+    async with group(tmp_path, rules="leader_wait_s = 0.1") as zone:
+        await zone["a"].create(name="kept")
+        assert await zone["c"].names() == ["kept"]
+        await zone.stop("c")
+        assert await number_of_new(zone, "a") == 2
+        with pytest.raises(ConfigError, match="a peer answers at"):
+            await zone.command("c", "recover", "--yes")
+        for name in "ba":
+            await zone.stop(name)
+        assert (await zone.command("c", "recover"))["others"] == ["a", "b"]
+        await zone.start("c")
+        for method in ("GET", "POST"):
+            async with zone["c"].ask(method, "/v2/images", json={}) as answer:
+                assert (answer.status, "can't reach a majority" in await answer.text()) == (503, True)
+        assert await zone["c"].status("GET", "/healthcheck") == 503
+        assert "Start 1 of them" in (await zone.command("c", "peer", "list"))["errors"][0]
+        await zone.stop("c")
+
+        await zone.command("c", "recover", "--yes")
+        await zone.start("c")
+        assert await zone.leader() == "c"
+        assert (await zone["c"].names(), await number_of_new(zone, "c")) == (["kept"], None)
+        await zone.add("d")
+        assert len(await zone["d"].names()) == 2
+        await zone.start("b")
+        await until(lambda: "epoch" in (zone.running["b"].replica.problem() or ""), "b to be refused")
+
+
+async def test_a_copy_of_a_groups_disk_gives_up_its_numbers(tmp_path: Path) -> None:
+    async with group(tmp_path, "a") as zone:
+        assert await number_of_new(zone, "a") == 1
+        await zone.stop("a")
+        file = tmp_path / "a/data/replica/store/data.mdb"
+        shutil.copy(file, file.with_name("new")).replace(file)
+        await zone.start("a")
+        assert await number_of_new(zone, "a") is None
+
+
+async def test_mistakes_of_an_operator_are_refused_with_what_to_do(tmp_path: Path) -> None:
+    async with group(tmp_path, "ab") as zone:
+        add = ("peer", "add", "c", "--raft", "127.0.0.1:1")
+        for arguments, advice in [
+            (add, "give --api for a gateway, or --witness"),
+            ((*add, "--api", "127.0.0.1:1"), "a port of its own"),
+            ((*add, "--api", "nowhere"), "HOST:PORT"),
+            (("peer", "add", "a", "--raft", "h:1", "--witness"), "votes already.*`zonegw rejoin`"),
+            (("peer", "add", "x y", "--raft", "h:1", "--witness"), "use up to 63 letters"),
+            (("peer", "move", "a", "--raft", "h:1"), "needs --api"),
+            (("peer", "remove", "z"), "there are a, b"),
+            (("leader", "transfer", "z"), "the gateways that vote are a, b"),
+            (("rejoin",), "another gateway uses"),
+        ]:
+            with pytest.raises((RuntimeError, ConfigError), match=advice):
+                await zone.command("b", *arguments)
+        token = await zone.invite("c")
+        for options, advice in [((token[:-9],), "no token of `zonegw peer add`"), ((token, "--witness"), "a gateway")]:
+            with pytest.raises(ConfigError, match=advice):
+                await zone.command("c", "join", *options)
+        zone.file("c").write_text(zone.file("c").read_text().replace('"fra-1"', '"fra-3"'))
+        with pytest.raises(ConfigError, match='gateway = "fra-1"'):
+            await zone.command("c", "join", token)
+        assert await zone.command("b", "parked", "list") == []
+
+
+async def test_a_token_that_one_gateway_has_seen_is_good_at_all_while_keystone_is_away(tmp_path: Path) -> None:
+    keystone = keystones.Keystone()
+    keystone.tokens["known"] = ["reader"]
+    async with (
+        keystones.listening(tmp_path, keystone) as keys,
+        group(tmp_path, methods=("keystone",), more=keys + "token_cache_max_s = 0.001\n") as zone,
+    ):
+        assert await keystones.status(zone["b"], "known") == 200
+        rows = zone.gateway("c").replica.rows
+        await until(lambda: rows.count("tokens") == 1, "the token to reach c")
+        working, keystone.tokens = keystone.tokens, dict.fromkeys(("own", "known", "new"), (500, ""))
+        assert [await keystones.status(zone["c"], token) for token in ("known", "new")] == [200, 503]
+        keystone.tokens = working | {"known": (404, "")}
+        assert await keystones.status(zone["b"], "known") == 401
+        await until(lambda: rows.count("tokens") == 0, "its revocation to reach c")

@@ -1,4 +1,4 @@
-"""A cluster of real processes on this machine: registry peers, observers, and a gateway in each zone.
+"""A cluster of real processes on this machine: registry peers, observers, and a gateway or a group in each zone.
 
 The development cluster, the story, the chaos suite, measured runs and system tests use it, each in its own directory.
 """
@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import http.client
 import json
 import shlex
 import shutil
@@ -21,9 +20,11 @@ from pathlib import Path
 from typing import Any
 
 from chaos.cluster import links as proxies
+from chaos.cluster.groups.group import Group
 from chaos.cluster.links import LinkError, Links
-from chaos.cluster.ports import Reservation, split
+from chaos.cluster.ports import Reservation
 from chaos.cluster.processes import Process, ProcessError, python_command, run_module, wait_until
+from chaos.cluster.readout import gateway_status, get_json
 from chaos.cluster.state_file import PROXY, ClusterError, describe, write_private
 from chaos.cluster.wiring import GATEWAYS, PEERS, Wiring, WiringError
 from raftreg import certificates
@@ -31,9 +32,6 @@ from raftreg.client.client import Client
 
 # Python starts, LMDB opens, a leader is elected, sessions and blocks are granted; on two busy cores it takes seconds.
 READY_TIMEOUT_S = 90.0
-# A health request is answered on loopback at once.
-PROBE_TIMEOUT_S = 2.0
-PROBE_BYTES_MAX = 1024 * 1024
 STATUS = "/registry/v1/status"
 
 
@@ -49,6 +47,9 @@ class Cluster:
     """One cluster in `base`. `start` starts everything; then processes can be killed, started and isolated singly.
 
     With `proxied`, every link passes a proxy process that can cut it. All methods block: call them in a thread.
+
+    `groups={"fra": 3}` makes that zone three gateways behind a balancer, with `group_rules` in their table [group].
+    After `prepare`, `self.groups` has a `Group` for each such zone.
     """
 
     def __init__(
@@ -63,6 +64,8 @@ class Cluster:
         gateway_limits: Mapping[str, int | float] | None = None,
         peer_timing: Mapping[str, float] | None = None,
         observers: Sequence[str] = (),
+        groups: Mapping[str, int] | None = None,
+        group_rules: Mapping[str, Any] | None = None,
     ) -> None:
         self.base = base
         self.wiring = Wiring(
@@ -73,9 +76,12 @@ class Cluster:
             gateway_limits or {},
             peer_timing or {},
             tuple(observers),
+            groups or {},
+            group_rules or {},
         )
         self.state_file = state_file or base / "cluster.json"
         self.processes: dict[str, Process] = {}
+        self.groups: dict[str, Group] = {}
         self._links: Links | None = None
         self._proxied = proxied
         self._proxy_port: Reservation | None = None
@@ -90,7 +96,13 @@ class Cluster:
 
     @property
     def gateways(self) -> list[str]:
+        """The gateways as the registry and clients see them: a group is one."""
         return list(self.wiring.gateways)
+
+    @property
+    def gateway_processes(self) -> list[str]:
+        """The single gateways, and the peers of groups."""
+        return [name for gateway in self.gateways for name in self.wiring.processes_of(gateway)]
 
     # -- processes ------------------------------------------------------------------------------------------------
 
@@ -108,7 +120,11 @@ class Cluster:
         for observer in self.observers:
             path = self.wiring.peer_dir(observer)
             self._add(observer, python_command("raftreg.cli.main", "serve", "--observer", path), path)
-        for gateway in self.gateways:
+        for gateway, zone in self.wiring.gateways.items():
+            if zone in self.wiring.groups:
+                group = self.groups[zone] = Group(self.wiring, gateway, self.processes, self.start_process)
+                self.processes[group.balancer.process.name] = group.balancer.process
+        for gateway in self.gateway_processes:
             path = self.wiring.gateway_dir(gateway)
             command = python_command("zonegw.cli.main", "serve", "--config", path / "zonegw.toml")
             self._add(gateway, command, path / "data")
@@ -117,11 +133,19 @@ class Cluster:
         """Prepare and start everything, and wait until it is ready. On failure, stops what was started."""
         try:
             self.prepare()
-            for names in (self.peers, self.observers, self.gateways):
+            for names in (self.peers, self.observers):
                 self.start_and_wait(*names, timeout_s=timeout_s)
+            self.start_gateways(timeout_s)
         except BaseException:
             self.stop()
             raise
+
+    def start_gateways(self, timeout_s: float = READY_TIMEOUT_S) -> None:
+        """Start the gateways for the first time, found the groups, and wait until all are ready."""
+        self.start_processes(name for name in self.gateways if name in self.processes)
+        for group in self.groups.values():
+            group.found(self._links.addresses() if self._links else self.wiring.link_upstreams())
+        self.wait_ready(self.gateway_processes, timeout_s)
 
     def start_process(self, name: str, extra_env: Mapping[str, str] | None = None) -> None:
         """Start one stopped process, without waiting until it is ready."""
@@ -151,9 +175,13 @@ class Cluster:
 
     def stop(self) -> None:
         """Stop everything, clients before servers, and remove the state file."""
+        # One after another, each would wait for its balancer and transfer leadership.
+        for name in self.wiring.group_peers:
+            with contextlib.suppress(KeyError, ProcessError):
+                self.processes[name].send(signal.SIGTERM)
         # The voters that were added later are only among the processes.
         servers = [name for name in self.processes if name != PROXY]
-        for name in dict.fromkeys((*self.gateways, *self.observers, *servers, PROXY)):
+        for name in dict.fromkeys((*self.gateway_processes, *self.observers, *servers, PROXY)):
             if name in self.processes:
                 self.processes[name].stop()
         if self._links is not None and PROXY not in self.processes:
@@ -195,8 +223,7 @@ class Cluster:
 
     def gateway_status(self, gateway: str, address: str | None = None) -> dict[str, Any] | None:
         """The status of a gateway at its own address or at `address`; None without a successful answer."""
-        headers = {"X-Auth-Token": self.wiring.token(gateway)}
-        return get_json(address or self.wiring.listen(f"images-{gateway}"), "/zonegw/v1/status", None, headers)
+        return gateway_status(self.wiring, gateway, address)
 
     def leader(self) -> str | None:
         """The peer that reports leadership in the highest term; None if no peer does."""
@@ -231,7 +258,7 @@ class Cluster:
     def isolate(self, name: str, mode: proxies.Mode = "blackhole") -> None:
         """Cut a zone off from the registry and other zones, or a peer or observer off from the other peers.
 
-        Clients can still connect to it.
+        Clients can still connect to it. A peer of a group keeps its link to the registry.
         """
         self.links.cut(self.wiring.links_of(name), mode=mode)
 
@@ -268,7 +295,7 @@ class Cluster:
 
     @property
     def zones(self) -> dict[str, Zone]:
-        """The Images API of one gateway in each zone."""
+        """The Images API of each zone: one gateway, or the balancer of a group."""
         return {
             zone: Zone(f"http://{self.wiring.listen(f'images-{gateway}')}", self.wiring.token(gateway))
             for gateway, zone in self.wiring.gateways.items()
@@ -324,7 +351,7 @@ class Cluster:
     def _commands(self) -> list[str]:
         """How an operator asks the registry and each gateway for its status."""
         configs = [("raftreg", self.wiring.registry)]
-        configs += [("zonegw", self.wiring.gateway_dir(gateway) / "zonegw.toml") for gateway in self.wiring.gateways]
+        configs += [("zonegw", self.wiring.gateway_dir(gateway) / "zonegw.toml") for gateway in self.gateway_processes]
         programs = Path(sys.executable).parent
         return [shlex.join([str(programs / name), "status", "--config", str(config)]) for name, config in configs]
 
@@ -380,24 +407,3 @@ async def started(cluster: Cluster, *, gateways_run: bool = True) -> AsyncIterat
         # When this task is cancelled, the thread goes on, and could start processes behind the back of `stop`.
         await asyncio.gather(starting, return_exceptions=True)
         await asyncio.to_thread(cluster.stop)
-
-
-def get_json(
-    address: str, path: str, context: ssl.SSLContext | None, headers: Mapping[str, str] | None = None
-) -> dict[str, Any] | None:
-    """GET a JSON object within PROBE_TIMEOUT_S; None for any other answer, or none."""
-    host, port = split(address)
-    connection: http.client.HTTPConnection = (
-        http.client.HTTPSConnection(host, port, timeout=PROBE_TIMEOUT_S, context=context)
-        if context
-        else http.client.HTTPConnection(host, port, timeout=PROBE_TIMEOUT_S)
-    )
-    try:
-        connection.request("GET", path, headers={"Accept": "application/json"} | dict(headers or {}))
-        answer = connection.getresponse()
-        document = json.loads(answer.read(PROBE_BYTES_MAX)) if answer.status == 200 else None
-    except (OSError, http.client.HTTPException, ValueError):
-        return None
-    finally:
-        connection.close()
-    return document if isinstance(document, dict) else None

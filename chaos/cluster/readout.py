@@ -1,13 +1,59 @@
-"""Reads the images of a registry."""
+"""Reads from running processes: status documents, and the images of a registry."""
 
 from __future__ import annotations
 
+import http.client
+import json
+import ssl
+from collections.abc import Mapping
 from typing import Any
 
+from chaos.cluster.ports import split
+from chaos.cluster.wiring import Wiring
 from raftreg.client.client import Client
 from raftreg.state.schema import Image
 
 LIST_PAGE = 500
+# A health request is answered on loopback at once.
+PROBE_TIMEOUT_S = 2.0
+PROBE_BYTES_MAX = 1024 * 1024
+
+
+def get(
+    address: str, path: str, context: ssl.SSLContext | None, headers: Mapping[str, str] | None = None
+) -> bytes | None:
+    """GET a body with status 200 within PROBE_TIMEOUT_S; None for any other answer, or none."""
+    host, port = split(address)
+    connection: http.client.HTTPConnection = (
+        http.client.HTTPSConnection(host, port, timeout=PROBE_TIMEOUT_S, context=context)
+        if context
+        else http.client.HTTPConnection(host, port, timeout=PROBE_TIMEOUT_S)
+    )
+    try:
+        connection.request("GET", path, headers=dict(headers or {}))
+        answer = connection.getresponse()
+        return answer.read(PROBE_BYTES_MAX) if answer.status == 200 else None
+    except (OSError, http.client.HTTPException, ValueError):
+        return None
+    finally:
+        connection.close()
+
+
+def get_json(
+    address: str, path: str, context: ssl.SSLContext | None, headers: Mapping[str, str] | None = None
+) -> dict[str, Any] | None:
+    """As `get`, for a JSON object."""
+    try:
+        document = json.loads(get(address, path, context, {"Accept": "application/json", **(headers or {})}) or b"")
+    except ValueError:
+        return None
+    return document if isinstance(document, dict) else None
+
+
+def gateway_status(wiring: Wiring, gateway: str, address: str | None = None) -> dict[str, Any] | None:
+    """The status of a gateway at its own address or at `address`; None without a successful answer."""
+    headers = {"X-Auth-Token": wiring.token(gateway)}
+    return get_json(address or wiring.listen(f"images-{gateway}"), "/zonegw/v1/status", None, headers)
 
 
 async def registry_images(client: Client) -> list[Image]:

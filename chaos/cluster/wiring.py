@@ -7,6 +7,12 @@ each pair, so that one direction of one pair can be cut:
     api-A-B        peer A forwards writes to peer B
     registry-G-B   requests of gateway G to peer B
     interzone-G    other zones read image data from gateway G
+
+The gateways of a group are one gateway G for the registry and for other zones, and G's listeners are those of their
+balancer. Their addresses are in the group's log, the same for all that connect, so each peer P has only two links:
+
+    group-raft-P   the Raft connections of the other peers to P
+    group-api-P    the other peers forward writes to P and exchange image data with it
 """
 
 from __future__ import annotations
@@ -16,10 +22,11 @@ import shutil
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from string import ascii_lowercase
 from typing import Any
 
 from chaos.cluster.links import Links
-from chaos.cluster.ports import Reservation
+from chaos.cluster.ports import HOST, Reservation
 from chaos.cluster.processes import ProcessError, run_module
 from chaos.cluster.state_file import write_private
 from raftreg import config as registry_config
@@ -32,6 +39,8 @@ OPERATOR = "operator"
 # The same tenant in all zones: an image that it creates in one zone is visible in the others.
 USER, PROJECT, ROLES = "demo", "demo", ["member"]
 INIT_TIMEOUT_S = 120
+# ops/deploy/haproxy.cfg has lines for so many.
+GROUP_SIZE_MAX = 3
 
 
 class WiringError(Exception):
@@ -44,6 +53,9 @@ class Wiring:
 
     base/registry/         made by `raftreg init`: authority, peers, observers, certificates
     base/gateways/NAME/    zonegw.toml, tokens.json, token, data/
+
+    `groups` has the number of gateways by zone, for zones that are groups. The peers of gateway fra-1 are fra-1a,
+    fra-1b and so on. Each has a directory with zonegw.toml, group/ and data/; that of fra-1 has only the tokens.
     """
 
     base: Path
@@ -53,7 +65,23 @@ class Wiring:
     gateway_limits: Mapping[str, int | float] = field(default_factory=dict)
     peer_timing: Mapping[str, float] = field(default_factory=dict)
     observers: Sequence[str] = ()
+    groups: Mapping[str, int] = field(default_factory=dict)
+    group_rules: Mapping[str, Any] = field(default_factory=dict)
     _ports: dict[str, Reservation] = field(default_factory=dict)
+
+    def processes_of(self, gateway: str) -> list[str]:
+        """The peers of a group, or the name of a single gateway."""
+        size = self.groups.get(self.gateways[gateway], 0)
+        return [f"{gateway}{letter}" for letter in ascii_lowercase[:size]] or [gateway]
+
+    def gateway_of(self, name: str) -> str:
+        """The name that the registry has for a gateway or for a peer of a group."""
+        return name if name in self.gateways else name[:-1]
+
+    @property
+    def group_peers(self) -> list[str]:
+        """The peers of all groups."""
+        return [name for gateway in self.gateways for name in self.processes_of(gateway) if name != gateway]
 
     def listen(self, name: str) -> str:
         """The address on which `raft-PEER`, `api-PEER`, `images-GATEWAY` or `interzone-GATEWAY` listens."""
@@ -83,6 +111,10 @@ class Wiring:
 
     def write(self, links: Links | None) -> None:
         """Create the registry's files once, and write the configurations with the present addresses every time."""
+        if any(not 1 <= size <= GROUP_SIZE_MAX for size in self.groups.values()):
+            raise WiringError(f"a group has 1 to {GROUP_SIZE_MAX} gateways, not {dict(self.groups)}")
+        if any((self.gateway_dir(peer) / "group").exists() for peer in self.group_peers):
+            raise WiringError(f"the log of a group in {self.base} has the addresses of an earlier run: remove it")
         if not (self.base / "initialised").exists():
             self._initialise()
         for observer in self.observers:
@@ -100,7 +132,7 @@ class Wiring:
 
     def token(self, gateway: str) -> str:
         """The token of the demo user in the gateway's zone."""
-        return (self.gateway_dir(gateway) / "token").read_text(encoding="utf-8")
+        return (self.gateway_dir(self.gateway_of(gateway)) / "token").read_text(encoding="utf-8")
 
     def _initialise(self) -> None:
         # Left by an interrupted `init`. No peer has run on it.
@@ -136,10 +168,14 @@ class Wiring:
                     found |= {f"raft-{other}-{peer}": raft, f"api-{other}-{peer}": api}
             found |= {f"raft-{observer}-{peer}": raft for observer in self.observers}
             found |= {f"registry-{gateway}-{peer}": api for gateway in self.gateways}
+        for peer in self.group_peers:
+            found |= {link: self.listen(link) for link in self.links_of_group_peer(peer)}
         return found | {f"interzone-{gateway}": self.listen(f"interzone-{gateway}") for gateway in self.gateways}
 
     def links_of(self, name: str) -> list[str]:
-        """The links that isolate a peer, an observer or a zone."""
+        """The links that isolate a peer, an observer, a peer of a group or a zone."""
+        if name in self.group_peers:
+            return self.links_of_group_peer(name)
         if name in self.peers:
             return self.links_of_peer(name)
         return self.links_of_observer(name) if name in self.observers else self.links_of_zone(name)
@@ -153,6 +189,10 @@ class Wiring:
     def links_of_observer(self, observer: str) -> list[str]:
         """The links from an observer to the voters."""
         return [f"raft-{observer}-{peer}" for peer in self.peers]
+
+    def links_of_group_peer(self, peer: str) -> list[str]:
+        """The links to a gateway from the others of its group. Without the first, Raft has no link in any direction."""
+        return [f"group-raft-{peer}", f"group-api-{peer}"]
 
     def links_of_zone(self, zone: str) -> list[str]:
         """The links between a zone and the registry, and between all zones.
@@ -185,20 +225,32 @@ class Wiring:
         if not (path / "token").exists():
             token = auth.create_token(path / "tokens.json", user=USER, project=PROJECT, roles=ROLES)
             write_private(path / "token", token)
+        for name in self.processes_of(gateway):
+            self._write_gateway_process(name, gateway, dialled)
+
+    def _write_gateway_process(self, name: str, gateway: str, dialled: Mapping[str, str]) -> None:
+        path, in_group = self.gateway_dir(name), name != gateway
+        path.mkdir(exist_ok=True)
         tls = _tls(self.registry / "gateways" / gateway / "tls")
         text = gateway_config.render(
             zone=self.gateways[gateway],
             gateway=gateway,
             data_dir=str((path / "data").resolve()),
-            listen=self.listen(f"images-{gateway}"),
+            listen=self.listen(f"images-{name}"),
             endpoints=[f"https://{dialled[f'registry-{gateway}-{peer}']}" for peer in self.peers],
-            tokens_file="tokens.json",
-            interzone_listen=self.listen(f"interzone-{gateway}"),
+            tokens_file=f"../{gateway}/tokens.json" if in_group else "tokens.json",
+            interzone_listen=self.listen(f"interzone-{name}"),
             advertise=f"https://{dialled[f'interzone-{gateway}']}",
-            tls={name: str(getattr(tls, name).resolve()) for name in ("ca", "cert", "key")},
+            tls={file: str(getattr(tls, file).resolve()) for file in ("ca", "cert", "key")},
             limits=dict(self.gateway_limits),
+            trusted_proxies=[HOST] if in_group else None,
+            group=self._group_table(name) if in_group else None,
         )
         write_private(path / "zonegw.toml", text)
+
+    def _group_table(self, peer: str) -> dict[str, Any]:
+        raft, api = map(self.listen, self.links_of_group_peer(peer))
+        return {"directory": "group", "raft_listen": raft, "api_listen": api, **self.group_rules}
 
 
 def _tls(directory: Path) -> registry_config.TlsFiles:

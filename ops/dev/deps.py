@@ -182,9 +182,18 @@ def faketime() -> str:
     return "installed"
 
 
+def haproxy() -> str:
+    """HAProxy. Debian's package also starts it as a service, which listens on no port."""
+    if shutil.which("haproxy", path=os.pathsep.join([os.environ.get("PATH", os.defpath), "/usr/sbin"])):
+        return "is installed"
+    _install_package("haproxy", or_else="dnf install haproxy, apk add haproxy or brew install haproxy")
+    return "installed"
+
+
 DEPENDENCIES = (
     Dependency("venv modules", "every target needs them", environments, needed=True),
     Dependency("C compiler", "tests that record what reached the disk, or shift the clock", c_compiler),
     Dependency("faketime", "tests with the clock 400 days ahead", faketime),
+    Dependency("HAProxy", "tests of several gateways behind ops/deploy/haproxy.cfg", haproxy),
     Dependency("Toxiproxy", "tests of links with Toxiproxy beside the built-in proxy", toxiproxy),
 )

@@ -227,12 +227,13 @@ def render(
     advertise: str | None = None,
     tls: dict[str, str] | None = None,
     public_url: str | None = None,
+    trusted_proxies: list[str] | None = None,
     limits: dict[str, int | float] | None = None,
     group: dict[str, Any] | None = None,
 ) -> str:
     """The text of a zonegw.toml. Without `tokens_file` the method is "none", which `listen` must then allow."""
     tables: dict[str, dict[str, Any]] = {
-        "images": {"listen": listen, "public_url": public_url},
+        "images": {"listen": listen, "public_url": public_url, "trusted_proxies": trusted_proxies},
         "interzone": {"listen": interzone_listen, "advertise": advertise} if interzone_listen else {},
         "registry": {"endpoints": endpoints, "tenants": tenants},
         "tls": tls or {},

@@ -1,0 +1,1 @@
+"""A zone of several gateways: a Raft group behind a balancer."""

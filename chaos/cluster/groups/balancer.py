@@ -1,0 +1,47 @@
+"""The balancer of a group: HAProxy with the configuration that operators get, or `tcp_balancer` where it is missing."""
+
+from __future__ import annotations
+
+import csv
+import os
+import shutil
+
+from chaos.checkout import ROOT
+from chaos.cluster import environment
+from chaos.cluster.processes import Process, python_command
+from chaos.cluster.readout import get
+from chaos.cluster.wiring import Wiring
+
+CONFIGURATION = ROOT / "ops" / "deploy" / "haproxy.cfg"
+NO_HAPROXY = "there is no haproxy in PATH or /usr/sbin (make deps installs it)"
+
+
+def haproxy() -> str | None:
+    """The path of HAProxy; None if it is not installed."""
+    return shutil.which("haproxy", path=os.pathsep.join([os.environ.get("PATH", os.defpath), "/usr/sbin"]))
+
+
+class Balancer:
+    """The balancer in front of the group that the registry knows as `gateway`."""
+
+    def __init__(self, wiring: Wiring, gateway: str) -> None:
+        self._peers, self._stats = wiring.processes_of(gateway), wiring.listen(f"stats-{gateway}")
+        addresses = {"STATS_BIND": self._stats}
+        for suffix, name in [("BIND", gateway), *enumerate(self._peers, 1)]:
+            addresses |= {
+                f"{kind.upper()}_{suffix}": wiring.listen(f"{kind}-{name}") for kind in ("images", "interzone")
+            }
+        program = haproxy()
+        self.kind = "HAProxy" if program else "our own TCP balancer"
+        self.process = Process(
+            f"{gateway}-balancer",
+            [program, "-db", "-f", str(CONFIGURATION)] if program else python_command(f"{__package__}.tcp_balancer"),
+            log=wiring.base / "logs" / f"{gateway}-balancer.log",
+            env=environment.clean(os.environ) | addresses,
+        )
+
+    def serving(self) -> list[str]:
+        """The gateways that get requests and have passed their last health check."""
+        rows = csv.DictReader((get(self._stats, "/;csv", None) or b"").decode().splitlines())
+        up = {row["svname"] for row in rows if row["# pxname"] == "gateways" and row["status"] == "UP"}
+        return [peer for number, peer in enumerate(self._peers, 1) if f"gateway{number}" in up]

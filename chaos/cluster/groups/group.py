@@ -1,0 +1,118 @@
+"""The gateways of one zone as a group, set up and repaired with the commands that an operator uses."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from chaos import config
+from chaos.cluster.groups.balancer import Balancer
+from chaos.cluster.processes import Process, run_module, wait_until
+from chaos.cluster.readout import gateway_status
+from chaos.cluster.state_file import ClusterError
+from chaos.cluster.wiring import Wiring
+
+# Python starts, a leader is elected, a new peer gets a snapshot; on two busy cores it takes seconds.
+WAIT_MAX_S = 90.0
+
+
+class Group:
+    """The group that the registry knows as `gateway`. All methods block, and raise ClusterError or ProcessError.
+
+    `peers` are the names of its gateways, in the group and among the cluster's processes: `Cluster.kill`,
+    `stop_process`, `start_and_wait` and `isolate` take them. `start` starts one process of the cluster.
+    """
+
+    def __init__(
+        self, wiring: Wiring, gateway: str, processes: Mapping[str, Process], start: Callable[[str], None]
+    ) -> None:
+        self.gateway, self.peers = gateway, wiring.processes_of(gateway)
+        self.balancer = Balancer(wiring, gateway)
+        self._wiring, self._processes, self._start = wiring, processes, start
+
+    def url(self, peer: str) -> str:
+        """The Images API of one gateway, without the balancer."""
+        return f"http://{self._wiring.listen(f'images-{peer}')}"
+
+    def zonegw(self, peer: str, *arguments: object) -> Any:
+        """Run a `zonegw` command on the machine of one gateway, and return its JSON document."""
+        options = ("--json", "--config", self._wiring.gateway_dir(peer) / "zonegw.toml")
+        return json.loads(run_module("zonegw.cli.main", *arguments, *options, timeout_s=config.COMMAND_TIMEOUT_S))
+
+    def found(self, dialled: Mapping[str, str]) -> None:
+        """Make the group, start it and its balancer, and wait until it is whole. `dialled` has the links' addresses."""
+
+        def addresses(peer: str) -> tuple[str, ...]:
+            return peer, "--raft", dialled[f"group-raft-{peer}"], "--api", dialled[f"group-api-{peer}"]
+
+        def join(peer: str, token: str) -> None:
+            self.zonegw(peer, "join", token)
+
+        first, *others = self.peers
+        self.zonegw(first, "group", "init", *addresses(first))
+        self._start(first)
+        self.wait_leader()
+        with ThreadPoolExecutor() as machines:
+            tokens = (self.zonegw(first, "peer", "add", *addresses(peer))["token"] for peer in others)
+            list(machines.map(join, others, tokens))
+        for name in (*others, self.balancer.process.name):
+            self._start(name)
+        self.wait_whole()
+
+    def wipe(self, peer: str) -> None:
+        """Give a stopped gateway an empty disk, and run `zonegw rejoin`. Once started, it recovers from the others."""
+        shutil.rmtree(self._wiring.gateway_dir(peer) / "data")
+        self.zonegw(peer, "rejoin")
+
+    def view(self, peer: str) -> dict[str, Any] | None:
+        """The group as one gateway reports it; None if that does not answer."""
+        status = gateway_status(self._wiring, peer) if self._processes[peer].running else None
+        return status["group"] if status else None
+
+    def leader(self) -> str | None:
+        """The gateway that reports leadership in the highest term; None if none does."""
+        leading = {view["term"]: peer for peer in self.peers if (view := self.view(peer)) and view["leads"]}
+        return leading[max(leading)] if leading else None
+
+    def wait_leader(self, timeout_s: float = WAIT_MAX_S) -> str:
+        """Wait for a leader and return its name."""
+        found: list[str] = []
+
+        def leads() -> bool:
+            found.extend(filter(None, [self.leader()]))
+            return bool(found)
+
+        if not wait_until(leads, timeout_s, config.LOOK_S):
+            raise ClusterError(f"no gateway of {self.gateway} leads after {timeout_s:.0f} s. {self._endings()}")
+        return found[0]
+
+    def is_whole(self) -> bool:
+        """Whether all gateways vote, are connected with each other, follow one leader, and get requests.
+
+        The registry may be away, and a wiped gateway may still lack image data.
+        """
+        views = [view for peer in self.peers if (view := self.view(peer))]
+        return (
+            len(views) == len(self.peers)
+            and sum(view["leads"] for view in views) == len({view["leader"] for view in views}) == 1
+            and all(view["voters"] == view["voters_connected"] == len(self.peers) for view in views)
+            and not any(peer["recovering"] for view in views for peer in view["peers"].values())
+            and self.balancer.serving() == self.peers
+        )
+
+    def wait_whole(self, timeout_s: float = WAIT_MAX_S) -> None:
+        """Wait until `is_whole`. Fails at once when a process has ended."""
+        if not wait_until(lambda: bool(self._endings()) or self.is_whole(), timeout_s, config.LOOK_S):
+            views = {peer: self.view(peer) for peer in self.peers}
+            raise ClusterError(
+                f"{self.gateway} is not whole after {timeout_s:.0f} s: {views}; serving: {self.balancer.serving()}"
+            )
+        if endings := self._endings():
+            raise ClusterError(endings)
+
+    def _endings(self) -> str:
+        processes = [*(self._processes[peer] for peer in self.peers), self.balancer.process]
+        return "\n".join(process.ending() for process in processes if process.exit_status is not None)

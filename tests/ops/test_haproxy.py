@@ -1,0 +1,92 @@
+"""What ops/deploy/haproxy.cfg repeats and what it does not, with the real HAProxy before scripted gateways."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import aiohttp
+import pytest
+from aiohttp import web
+
+from chaos.cluster.groups.balancer import NO_HAPROXY, Balancer, haproxy
+from chaos.cluster.ports import split
+from chaos.cluster.processes import wait_until
+from chaos.cluster.wiring import Wiring
+from raftreg.protocol.http_once import send_once
+
+pytestmark = pytest.mark.skipif(haproxy() is None, reason=NO_HAPROXY)
+
+
+@dataclass
+class Gateways:
+    """They fail the first request for /dies and /503, and record all but health checks."""
+
+    http: aiohttp.ClientSession
+    seen: list[web.BaseRequest] = field(default_factory=list)
+    sites: list[web.TCPSite] = field(default_factory=list)
+
+    async def answer(self, request: web.BaseRequest) -> web.Response:
+        if request.path == "/healthcheck":
+            return web.Response()
+        await request.read()
+        self.seen.append(request)
+        if len(self.seen) == 1 and request.path == "/dies" and request.transport is not None:
+            request.transport.abort()
+        return web.Response(status=503 if len(self.seen) == 1 and request.path == "/503" else 200)
+
+    async def status(self, method: str, path: str) -> int | None:
+        try:
+            async with self.http.request(method, path, data=None if method in ("GET", "HEAD") else b"{}") as answer:
+                return answer.status
+        except aiohttp.ServerDisconnectedError:
+            return None
+
+
+@pytest.fixture
+async def gateways(tmp_path: Path) -> AsyncIterator[Gateways]:
+    wiring = Wiring(tmp_path, groups={"fra": 3})
+    balancer, url = Balancer(wiring, "fra-1"), f"http://{wiring.listen('images-fra-1')}"
+    async with aiohttp.ClientSession(url, middlewares=(send_once,)) as http:
+        made = Gateways(http)
+        runner = web.ServerRunner(web.Server(made.answer))
+        await runner.setup()
+        for peer in wiring.group_peers:
+            made.sites.append(web.TCPSite(runner, *split(wiring.listen(f"images-{peer}"))))
+            await made.sites[-1].start()
+        balancer.process.start()
+        try:
+            is_up = await asyncio.to_thread(wait_until, lambda: balancer.serving() == wiring.group_peers, 30)
+            assert is_up, balancer.process.ending()
+            yield made
+        finally:
+            balancer.process.stop()
+            await runner.cleanup()
+            wiring.release()
+
+
+@pytest.mark.parametrize("path", ["/dies", "/503"])
+@pytest.mark.parametrize("method", ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"])
+async def test_only_reads_are_sent_a_second_time(gateways: Gateways, method: str, path: str) -> None:
+    status = await gateways.status(method, path)
+    if method in ("GET", "HEAD"):
+        assert (status, len(gateways.seen)) == (200, 2)
+    else:
+        assert status != 200
+        assert len(gateways.seen) == 1
+
+
+async def test_a_write_that_can_not_connect_goes_to_another_gateway(gateways: Gateways) -> None:
+    await gateways.sites[0].stop()
+    assert [await gateways.status("POST", "/") for _ in range(6)] == [200] * 6
+    assert len(gateways.seen) == 6
+
+
+async def test_a_client_can_not_forge_what_the_gateways_trust(gateways: Gateways) -> None:
+    await gateways.http.get("/", headers={f"X-Forwarded-{name}": "forged" for name in ("For", "Host", "Proto")})
+    headers = gateways.seen[0].headers
+    assert headers.getall("X-Forwarded-For")[-1] == "127.0.0.1"
+    assert headers.getall("X-Forwarded-Proto") == ["http"]
+    assert "X-Forwarded-Host" not in headers

@@ -47,6 +47,8 @@ from zonegw.group.wording import worded
 logger = logging.getLogger(__name__)
 
 _HOUSEKEEPING_PERIOD_S = 1.0
+# Reads for which the first one waits, while more keep arriving: some milliseconds.
+_READS_TOGETHER_MAX = 64
 # The map holds the state, the next one while a snapshot arrives, and the log. It is sparse.
 _MAP_FACTOR = 3
 # A gateway that restarts under load needs no snapshot: a minute of 300 commits per second.
@@ -200,6 +202,7 @@ class Replica:
 
     async def _confirm(self) -> None:
         while self._readers_waiting:
+            await self._gather()
             waiters, self._readers_waiting = self._readers_waiting, []
             try:
                 await self._reads.barrier("linearizable")
@@ -210,6 +213,14 @@ class Replica:
                     waiter.set_exception(self.no_quorum())
             for waiter in (waiter for waiter in waiters if not waiter.done()):
                 waiter.set_result(None)
+
+    async def _gather(self) -> None:
+        """Let requests that have arrived get this far. A read index costs the group as much as several reads."""
+        gathered = 0
+        while gathered < len(self._readers_waiting) < _READS_TOGETHER_MAX:
+            gathered = len(self._readers_waiting)
+            for _ in range(2):  # a request that waits for its turn takes two iterations of the event loop
+                await asyncio.sleep(0)
 
     def no_quorum(self) -> NoQuorum:
         """The refusal of a request that found no leader in time."""

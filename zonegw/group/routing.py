@@ -112,7 +112,7 @@ class Router:
                     self._running -= 1
                     if not self._running:
                         self._idle.set()
-                if self._is_stopping:
+                if self._is_stopping and not response.prepared:  # else it has promised to keep the connection
                     response.force_close()
                 return response
 

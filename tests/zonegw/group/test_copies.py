@@ -150,7 +150,7 @@ async def test_data_whose_gateway_is_away_do_not_count_as_lost(tmp_path: Path) -
             await zone.command("b", "peer", "remove", "a")
         await away(zone, "a")
         async with zone["b"].ask("GET", f"{image['self']}/file") as answer:
-            assert (answer.status, "may be at a gateway of this zone that is away" in await answer.text()) == (
+            assert (answer.status, "a gateway of this zone that is away" in await answer.text()) == (
                 503,
                 True,
             )
@@ -172,6 +172,6 @@ async def test_a_shared_directory_has_each_file_once_and_a_start_disturbs_no_upl
         go_on.set()
         assert await sending == 204
         assert await zone["c"].data(image) == DATA
-        assert len(list(tmp_path.glob("**/??/" + "?" * 32))) == 1
+        assert (len(list(zone.directory.parent.glob("nfs/??/*"))), zone.holders(DATA)) == (1, [])
         assert await zone["c"].status("DELETE", image["self"]) == 204
         await until(lambda: not list(tmp_path.glob("nfs/??/*")), "the file to go")

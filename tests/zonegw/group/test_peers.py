@@ -208,7 +208,7 @@ async def test_a_copy_of_a_groups_disk_gives_up_its_numbers(tmp_path: Path) -> N
         assert await number_of_new(zone, "a") == 1
         await zone.stop("a")
         file = tmp_path / "a/data/replica/store/data.mdb"
-        shutil.copy(file, file.with_name("new")).replace(file)
+        shutil.move(shutil.copy(file, file.with_name("new")), file)
         await zone.start("a")
         assert await number_of_new(zone, "a") is None
 

@@ -1,0 +1,108 @@
+"""`group-speed`: a zone of three gateways against a zone of one, in turns in the same run, without a balancer.
+
+Reads: each gateway gets the same number of busy connections. With a core for each gateway, a zone serves as many reads
+as its busiest process allows, so the ratio is computed from processor time per request. Target: 2.5 times.
+
+Creates: N (300) at each gateway, one at a time. Target: the median of the group, whose requests are spread over its
+gateways as by a balancer, is at most twice that of the single gateway. All share this machine's disk and cores.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import statistics
+import time
+from collections import Counter, defaultdict
+from contextlib import AsyncExitStack
+from urllib.parse import urlsplit
+
+from chaos.cluster.cluster import Cluster, Zone
+from chaos.workloads.images_api import ImagesApi
+from ops.soak import peers
+from ops.soak.outcome import Outcome
+
+CREATES = 300
+READS_RATIO_MIN, CREATE_RATIO_MAX = 2.5, 2.0
+CONNECTIONS = 64
+ROUNDS, ROUND_S = 5, 2.0
+# Between two creates, in which the first one is sent to the registry.
+_GAP_S = 0.025
+SINGLE, GROUP = "ams-1", "fra"
+
+
+async def run(count: int = CREATES) -> Outcome:
+    outcome = Outcome("group-speed")
+    async with (
+        peers.running(peers=("a",), gateways={SINGLE: "ams", "fra-1": GROUP}, groups={GROUP: 3}) as cluster,
+        AsyncExitStack() as clients,
+    ):
+        group, token = cluster.groups[GROUP], cluster.zones[GROUP].token
+        zones = {SINGLE: cluster.zones["ams"]} | {peer: Zone(group.url(peer), token) for peer in group.peers}
+        apis = {name: await clients.enter_async_context(ImagesApi(zone)) for name, zone in zones.items()}
+        leader = await asyncio.to_thread(group.wait_leader)
+        images = await _creates(apis, leader, count, outcome)
+        await _reads(cluster, zones, images, outcome)
+    return outcome
+
+
+async def _creates(apis: dict[str, ImagesApi], leader: str, count: int, outcome: Outcome) -> dict[str, str]:
+    """Returns an image of each gateway."""
+    took: dict[str, list[float]] = defaultdict(list)
+    images = {}
+    for _ in range(count):
+        for name, api in apis.items():
+            began = time.perf_counter()
+            answer = await api.expect(201, "POST", "/v2/images", json={"name": "backup"})
+            took[name].append(time.perf_counter() - began)
+            images[name] = answer.document()["id"]
+            await asyncio.sleep(_GAP_S)
+    followers = [seconds for name in apis if name not in (SINGLE, leader) for seconds in took[name]]
+    sides = {"single": took[SINGLE], "leader": took[leader], "follower": followers, "group": took[leader] + followers}
+    p50_ms = {side: statistics.median(seconds) * 1000 for side, seconds in sides.items()}
+    ratio = p50_ms["group"] / p50_ms["single"]
+    outcome.figures |= {f"create_{side}_ms": round(ms, 2) for side, ms in p50_ms.items()}
+    outcome.figures |= {"create_ratio_at_leader": round(p50_ms["leader"] / p50_ms["single"], 2)}
+    outcome.figures |= {"create_ratio": round(ratio, 2)}
+    outcome.within(ratio <= CREATE_RATIO_MAX, f"a create in the group took {ratio:.2f} times as long")
+    return images
+
+
+async def _reads(cluster: Cluster, zones: dict[str, Zone], images: dict[str, str], outcome: Outcome) -> None:
+    group = cluster.groups[GROUP].peers
+    answered: Counter[str] = Counter()
+    cpu_s: dict[str, float] = defaultdict(float)
+    for _ in range(ROUNDS):
+        for names in ([SINGLE], group):
+            before, ends = {name: cluster.processes[name].cpu_s for name in names}, time.monotonic() + ROUND_S
+            readers = [_read(zones[name], images[name], ends) for name in names for _ in range(CONNECTIONS)]
+            answered[names[0]] += sum(await asyncio.gather(*readers))
+            for name in names:
+                cpu_s[name] += cluster.processes[name].cpu_s - before[name]
+    single_us = cpu_s[SINGLE] / answered[SINGLE] * 1e6
+    # What the leader does for the reads of the others is in its time.
+    group_us = sum(cpu_s[name] for name in group) / answered[group[0]] * 1e6
+    busiest_us = max(cpu_s[name] for name in group) / answered[group[0]] * 1e6
+    ratio = single_us / busiest_us
+    outcome.figures |= {
+        "read_cpu_single_us": round(single_us), "read_cpu_group_us": round(group_us),
+        "reads_ratio_computed": round(ratio, 2), "reads_ratio_here": round(answered[group[0]] / answered[SINGLE], 2),
+    }  # fmt: skip
+    outcome.within(ratio >= READS_RATIO_MIN, f"three gateways serve only {ratio:.2f} times the reads of one")
+
+
+async def _read(zone: Zone, uuid: str, ends: float) -> int:
+    """Read one image again and again; returns how often. A library's client would need more time than the gateway."""
+    url, count = urlsplit(zone.url), 0
+    request = f"GET /v2/images/{uuid} HTTP/1.1\r\nHost: {url.netloc}\r\nX-Auth-Token: {zone.token}\r\n\r\n".encode()
+    reader, writer = await asyncio.open_connection(url.hostname, url.port)
+    try:
+        while time.monotonic() < ends:
+            writer.write(request)
+            head = await reader.readuntil(b"\r\n\r\n")
+            if not head.startswith(b"HTTP/1.1 200"):
+                raise RuntimeError(f"a read failed: {head[:40]!r}")
+            await reader.readexactly(int(head.partition(b"Content-Length: ")[2].partition(b"\r")[0]))
+            count += 1
+    finally:
+        writer.close()
+    return count

@@ -147,7 +147,7 @@ class Links:
         return ",".join(request.headers.getall("X-Forwarded-For", ())).rpartition(",")[2].strip() or None
 
     def _is_trusted(self, address: str | None) -> bool:
-        if not self._trusted or address is None:
+        if not self._trusted or not address:  # a client of the operator's socket has an empty one
             return False
         return any(ip_address(address) in network for network in self._trusted)
 

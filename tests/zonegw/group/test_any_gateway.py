@@ -89,6 +89,12 @@ async def test_a_follower_answers_as_the_leader_does(three: Group) -> None:
         assert answer.headers["Location"].startswith(three["b"].url)
 
 
+async def test_a_follower_behind_a_trusted_balancer_forwards_the_commands_of_an_operator(tmp_path: Path) -> None:
+    async with group(tmp_path, "ab", images='trusted_proxies = ["127.0.0.1"]') as zone:
+        assert await zone.command("b", "parked", "list") == []
+        assert (await zone.command("b", "leader", "transfer"))["to"] == "b"
+
+
 async def test_a_client_cannot_pose_as_another_one_by_the_header_of_forwarded_requests(three: Group) -> None:
     image = await three["a"].create()
     assert await three["b"].status("DELETE", image["self"], user="bob", headers={"X-Zonegw-Origin": "x"}) == 404

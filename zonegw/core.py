@@ -201,7 +201,7 @@ class Core:
         if self.store.was_copied(txn):
             # The original of a copied or restored data directory may still issue numbers of the same blocks.
             lost = self.ids.seal(txn, "store identity changed")
-            logger.error("the ID blocks were granted to another disk than this one: %d IDs sealed", lost)
+            logger.error("this store is a copy, or the rest of a group: %d IDs sealed, which others may issue", lost)
         self.queue.index_parked(txn)
         self.placement.recover(txn)
         usage.begin(txn, self.catalogue.all(txn))

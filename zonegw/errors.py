@@ -5,8 +5,10 @@ GatewayError
  +- BodyTooLarge, QuotaExceeded 413 · UnsupportedMediaType 415 · RangeUnsatisfiable 416
  +- Unavailable 503 (Retry-After) +- Degraded: needs the registry, which can't be reached
  |                                +- NotLeader, NoQuorum: the group of gateways has another leader, or none
+ |                                +- DiskDamaged: other gateways of the group have a row that is damaged here
  |                                +- ZoneRetired: this zone has ended
  |                                +- DataUnavailable: a store or another zone can't be reached
+ |                                    +- GatewaysAway: other gateways of the group can't be reached
  |                                    +- ZoneDown: no gateway of the zone can be reached
  |                                        +- ZoneAway: the zone does not answer
  +- StorageFull 507
@@ -141,6 +143,16 @@ class NoQuorum(Unavailable):
     code = "no_quorum"
 
 
+class DiskDamaged(Unavailable):
+    """A row is damaged on the disk of this gateway, and the others of its group have it."""
+
+    definite = False  # the row may be read for the answer to a write
+
+    def __init__(self, table: str) -> None:
+        advice = f"a row of the table {table}; move data_dir away, and run `zonegw rejoin`"
+        super().__init__("the database of this gateway is damaged; try again", cause=advice, retry_after_s=1)
+
+
 class ZoneRetired(Unavailable):
     """This zone has ended for good. The client must use another one."""
 
@@ -154,6 +166,10 @@ class DataUnavailable(Unavailable):
     """The image data are in another zone or in a store that can't be reached."""
 
     code = "data_unavailable"
+
+
+class GatewaysAway(DataUnavailable):
+    """Other gateways of this zone's group have the data, or must take a copy, and can't now. They may be restarting."""
 
 
 class ZoneDown(DataUnavailable):

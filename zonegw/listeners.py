@@ -1,6 +1,7 @@
 """The listeners of a gateway, and the routes that the parts of a `Core` answer there."""
 
 from ssl import SSLContext
+from typing import Any
 
 from aiohttp import web
 
@@ -92,12 +93,14 @@ class Listeners:
         self.runners.append(runner)
         await web.SockSite(runner, listen(config.data_dir)).start()
 
-    async def listen(self, app: web.Application, address: Address, context: SSLContext | None) -> Address:
-        """Serve one more application; returns its address. Raises OSError."""
+    async def listen(self, app: web.Application, address: Address, context: SSLContext | None, **heads: int) -> Address:
+        """Serve one more application; returns its address. `heads` are aiohttp's limits of lines and headers. Raises
+        OSError."""
         limits = self._config.limits
+        options: dict[str, Any] = {"max_field_size": HEADER_MAX_BYTES} | heads
         runner = web.AppRunner(
             app, access_log=None, shutdown_timeout=limits.shutdown_grace_s, read_bufsize=limits.read_buffer_bytes,
-            lingering_time=limits.refused_body_max_s, auto_decompress=False, max_field_size=HEADER_MAX_BYTES,
+            lingering_time=limits.refused_body_max_s, auto_decompress=False, **options,
         )  # fmt: skip
         await runner.setup()
         self.runners.append(runner)

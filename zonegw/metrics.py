@@ -42,7 +42,7 @@ _GAUGES = {
     "group_applied_index": "Index of the group's log that this gateway has applied",
     "group_voters": "Gateways and witnesses that vote",
     "group_voters_connected": "Voters that this gateway is connected with, itself included",
-    "copies_missing": "Files of image data that are on fewer gateways than group.copies",
+    "copies_missing": "Files of image data that are on fewer gateways than group.copies; -1 until counted",
 }
 
 

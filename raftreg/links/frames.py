@@ -164,9 +164,11 @@ class HelloFrame(TypedDict):
 
 class HelloAck(TypedDict):
     """The answer to a hello. `error`: why there is no link. `remembered`: the sender knows of a higher position.
-    `removed`: the receiver was removed from the registry. `members`: the last committed set of voters."""
+    `removed`: the receiver was removed from the registry. `members`: the last committed set of voters. `epoch`: that of
+    a sender that refuses, if it is of the same cluster."""
 
     type: Literal["hello_ack"]
+    epoch: NotRequired[int]
     error: NotRequired[str | None]
     remembered: NotRequired[Position | None]
     removed: NotRequired[bool]

@@ -94,6 +94,8 @@ class PeerLinks:
         self._peers: dict[str, _Peer] = {}
         self.removed: str | None = None
         """Why this peer has to stop for good, in the words of another one."""
+        self.newer_epoch_at: str | None = None
+        """A voter that has refused this one because it is in a newer epoch."""
         self._observers = ObserverLinks(raft, network, limits, timing, wake)
         self._followed: tuple[Membership, Membership] | None = None
         self._server: Listener | None = None
@@ -288,6 +290,8 @@ class PeerLinks:
             self._refused(name, link, str(answer["error"]))
             if answer.get("removed"):
                 self.removed = str(answer["error"])
+            if type(epoch := answer.get("epoch")) is int and epoch > self._raft.store.identity.epoch:
+                self.newer_epoch_at = name
             return None
         if (remembered := answer.get("remembered")) is not None:
             # Decided here, by what the disk holds now: the other voter may know more than this peer had when it sent
@@ -337,7 +341,10 @@ class PeerLinks:
             error = _REMOVED.format(name=name) if removed else self._stranger(name)
         if error is not None or name is None:
             logger.warning("hello of %s refused: %s", name or "an unknown peer", error)
-            link.finish(HelloAck(type="hello_ack", error=error, removed=removed))
+            refusal, identity = HelloAck(type="hello_ack", error=error, removed=removed), self._raft.store.identity
+            if hello.get("cluster_id") == identity.cluster_id:
+                refusal["epoch"] = identity.epoch
+            link.finish(refusal)
             return
         self._without_hello.discard(link)
         self._connections.keep(link)

@@ -360,9 +360,9 @@ class Connections:
         self._cut_longest_unused("open_files")
 
     def _report(self, owner: str) -> None:
-        """Log what was closed, except for idle connections: they are normal."""
+        """Log what was closed, except for idle connections and at a stop: those are normal."""
         now, new = time.monotonic(), self.closed - self._reported
-        del new[_IDLE]
+        del new[_IDLE], new["shutdown"]
         if not new or now < self._reported_at + _REPORT_S:
             return
         self._reported_at, self._reported = now, Counter(self.closed)

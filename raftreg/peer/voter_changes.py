@@ -45,10 +45,13 @@ class Peer(Protocol):
 
 
 class VoterChanges:
-    """Every change is safe to repeat: what is done already succeeds again. With `witnesses`, a peer may have no API."""
+    """Every change is safe to repeat: what is done already succeeds again.
 
-    def __init__(self, peer: Peer, *, witnesses: bool = False) -> None:
-        self._witnesses = witnesses
+    In a group of gateways (`is_group`) a witness has no API, and a single voter may move: no client uses its addresses.
+    """
+
+    def __init__(self, peer: Peer, *, is_group: bool = False) -> None:
+        self._is_group = is_group
         self._peer, self._raft = peer, peer.raft
         self._waiting: set[asyncio.Future[str | None]] = set()
         self._raft.on_leadership(self._leadership_changed)
@@ -112,7 +115,7 @@ class VoterChanges:
         Raises BadRequest, Conflict, and what `_change` raises.
         """
         members = self._of_leader()
-        _check_addresses(raft, None if self._witnesses and not api else api)
+        _check_addresses(raft, None if self._is_group and not api else api)
         known = self.members().get(name)
         if known is not None and (known["raft"], known["api"]) == (raft, api):
             return
@@ -180,10 +183,10 @@ class VoterChanges:
         """Change the addresses of a voter or learner. Raises NotFound, BadRequest."""
         members = self._of_leader()
         member = self._member(name)
-        _check_addresses(raft, None if self._witnesses and not api else api)
+        _check_addresses(raft, None if self._is_group and not api else api)
         self._check_free(name, raft, api)
         if (member.raft, member.api) != (raft, api):
-            if member.votes:
+            if member.votes and (self._raft.others or not self._is_group):
                 self._check_quorum(members, away=name)  # until it listens there
             await self._change(members.with_member(name, member._replace(raft=raft, api=api)))
 

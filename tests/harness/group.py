@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import io
+import itertools
 import json
 import shutil
 from collections.abc import AsyncIterator
@@ -103,6 +104,8 @@ class Group:
                 and all(raft.is_connected(name) for name in self.running if name != raft.name)
                 and not raft.status.recovering_peers
                 for raft in rafts
+            ) and all(
+                self.gateway(one).replica.works(other) for one, other in itertools.permutations(self.gateways, 2)
             )  # fmt: skip
 
         await until(are_linked, "all peers to vote")
@@ -121,6 +124,11 @@ class Group:
         await peer.__aexit__()
         if peer.failed.done():  # as a process, it would have ended
             peer.failed.result()
+
+    async def away(self, name: str) -> None:
+        """Stop a gateway, and wait until the others have noticed."""
+        await self.stop(name)
+        await until(lambda: all(name not in self.gateway(other).peers.linked() for other in self.gateways), "its end")
 
     async def crash(self, name: str) -> None:
         """End without a leadership transfer; the others elect a leader when `elect` is called."""

@@ -141,7 +141,7 @@ class ImagesV1:
 
     async def _body(self, request: web.Request) -> AsyncIterator[bytes] | None:
         """The image data of the request, or None. glanceclient sends an empty body if it has no data."""
-        if not request.can_read_body:
+        if not request.body_exists:
             return None
         pieces = received(request, self.limits)
         first = await anext(pieces, b"")
@@ -169,7 +169,7 @@ class ImagesV1:
 
     async def put_member(self, request: web.Request) -> web.StreamResponse:
         image = await self._image(request)
-        body = await json_body(request, self.limits, any_type=True) if request.can_read_body else {}
+        body = await json_body(request, self.limits, any_type=True) if request.body_exists else {}
         member = _object(body).get("member", {})
         await self.members.put(caller(request), image["uuid"], request.match_info["member"], _can_share(member))
         return web.Response(status=204)

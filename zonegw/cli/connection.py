@@ -17,6 +17,7 @@ from rich.table import Table
 
 from raftreg.causes import cause_of
 from raftreg.printing import HelpFormatter, print_table
+from raftreg.settings import read_toml
 from zonegw.config import gateway as config
 from zonegw.errors import ConfigError
 from zonegw.operators.socket import SOCKET, address_of
@@ -90,7 +91,13 @@ def add_witness(command: argparse.ArgumentParser) -> None:
 
 def configured(arguments: argparse.Namespace) -> config.Config:
     """The configuration that `--config` names. Raises ConfigError."""
-    return config.load(_file(arguments))
+    file = _file(arguments)
+    if {"group", "zone"} & read_toml(file).keys() == {"group"}:
+        raise ConfigError(
+            f"{file} has [group] and no zone, like that of a witness. For a witness, `serve`, `join` and `rejoin` take "
+            "--witness; run all other commands at a gateway, where `zonegw peer list` shows the witness"
+        )
+    return config.load(file)
 
 
 def configured_peer(arguments: argparse.Namespace) -> config.Config | config.WitnessConfig:

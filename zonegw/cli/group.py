@@ -35,7 +35,9 @@ def add(commands: Commands) -> None:
     adding = add_verb(verbs, "add", "add a peer, and print the token with which its machine joins", _add)
     _add_addresses(adding)
     adding.add_argument("--witness", action="store_true", help="it only votes, and has no --api")
-    _add_addresses(add_verb(verbs, "move", "change the addresses of a peer; restart it there afterwards", _move))
+    _add_addresses(
+        add_verb(verbs, "move", "change the addresses of a peer; restart it afterwards", _move)
+    )
     removing = add_verb(verbs, "remove", "remove a peer for good, which may be dead", _remove)
     removing.add_argument("name", metavar="NAME")
     removing.add_argument("--force", action="store_true", help="also if it has the only copy of image data")
@@ -106,7 +108,8 @@ def _add(arguments: argparse.Namespace) -> int:
 
 def _move(arguments: argparse.Namespace) -> int:
     moved = _ask(arguments, "PATCH", f"/group/peers/{arguments.name}", raft=arguments.raft, api=arguments.api)
-    return show(arguments, moved, f"The others look for {arguments.name} at its new addresses: restart it there.")
+    said = f"{arguments.name} has new addresses. Make its group.raft_listen and api_listen fit them, and restart it."
+    return show(arguments, moved, said)
 
 
 def _remove(arguments: argparse.Namespace) -> int:
@@ -141,7 +144,10 @@ def _recover(arguments: argparse.Namespace) -> int:
     others = ", ".join(found.others) or "none"
     document = {"name": found.name, "term": found.term, "index": found.index, "others": list(found.others)}
     if arguments.yes:
-        said = f"{found.name} is a group of one; removed: {others}. Start it, then add peers with `zonegw peer add`."
+        said = (
+            f"{found.name} is a group of one. Start it, then add peers with `zonegw peer add`.\n"
+            f"Never start the removed peers again ({others}): unless they reach {found.name}, they act as the zone too."
+        )
     else:
         said = (
             f"{found.name} has the log up to term {found.term}, index {found.index}. Other peers: {others}.\n"

@@ -32,7 +32,7 @@ from zonegw.cli.connection import (
 from zonegw.config import gateway as config
 from zonegw.database import zone_end
 from zonegw.database.store import DamagedRow
-from zonegw.errors import ConfigError
+from zonegw.errors import ConfigError, DiskDamaged
 from zonegw.main import serve
 
 EXIT_OK, EXIT_FAILED, EXIT_USAGE = 0, 1, 2
@@ -91,7 +91,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except OSError as error:
         print(f"zonegw: {cause_of(error)}", file=sys.stderr)
         return EXIT_FAILED
-    except RuntimeError as error:
+    except (RuntimeError, DiskDamaged) as error:
         print(f"zonegw: {error}", file=sys.stderr)
         return EXIT_FAILED
     except (lmdb.Error, DamagedRow) as error:

@@ -333,6 +333,8 @@ class Limits(ListenerLimits):
     """Imports that wait, in the order in which they were requested."""
     import_starts_max: Count = 3
     """Starts of one import. One that ends the process each time is then given up."""
+    import_wait_max_s: Amount = 600
+    """How long an import waits for other gateways of the group that have its data, or must take a copy."""
     import_results_keep_h: Amount = 48
     """How long the result of an import is kept."""
     import_results_max: Count = 1000

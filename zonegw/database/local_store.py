@@ -27,6 +27,10 @@ FORMAT = 1
 EXIT_STORAGE = 74
 
 
+class InUse(ConfigError):
+    """Another process has the store open."""
+
+
 class _LocalTxn(Txn):
     """A transaction of LMDB, in which each table is a named database."""
 
@@ -263,5 +267,5 @@ def _lock(directory: Path) -> int:
         fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
         os.close(handle)
-        raise ConfigError(f"another gateway uses {directory}: stop it, or configure another data_dir") from error
+        raise InUse(f"another gateway uses {directory}: stop it, or configure another data_dir") from error
     return handle

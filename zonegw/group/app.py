@@ -6,7 +6,6 @@ can fetch that invitation and nothing else.
 
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Mapping
-from typing import Any
 
 import msgspec
 import orjson
@@ -24,10 +23,11 @@ from zonegw.errors import Conflict, DataUnavailable, Forbidden, GatewayError, No
 from zonegw.group import tokens
 from zonegw.group.control import JOINS_PATH
 from zonegw.group.copies import CACHED_PATH, COPIES_PATH, SIZE_HEADER, ReplicatedStores
+from zonegw.group.peers import SETTINGS_PATH
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
 from zonegw.group.routing import misdirected
-from zonegw.group.status import STATUS_PATH
+from zonegw.group.status import STATUS_PATH, GroupStatus
 from zonegw.stores.disk import File
 from zonegw.stores.filesystem import FilesystemStore
 
@@ -73,11 +73,11 @@ def _check_caller(request: web.Request, replica: Replica) -> None:
 
 
 class PeerHandlers:
-    """`status()` is this gateway's status document, `invitation(join)` a sealed invitation."""
+    """`invitation(join)` is a sealed invitation."""
 
     def __init__(
         self, roles: Roles, stores: ReplicatedStores, cache: DataCache, limits: Limits, *,
-        status: Callable[[], dict[str, Any]], invitation: Callable[[str], bytes],
+        status: GroupStatus, invitation: Callable[[str], bytes],
     ) -> None:  # fmt: skip
         self._roles, self._stores, self._cache, self._limits = roles, stores, cache, limits
         self._status, self._invitation = status, invitation
@@ -87,9 +87,11 @@ class PeerHandlers:
         copy = f"{COPIES_PATH}/{{store}}/{_KEY}"
         return [
             web.get(STATUS_PATH, self.status),
+            web.get(SETTINGS_PATH, self.settings),
             web.get(JOINS_PATH + "/{join}", self.join),
             web.post(TOKENS_PATH, self.tokens),
             web.get(f"{CACHED_PATH}/{_KEY}", self.cached),
+            web.get(f"{CACHED_PATH}/{_KEY}/size", self.cached_size),
             web.post(COPIES_PATH + "/{store}", self.sizes),
             web.get(copy, self.read),
             web.put(copy, self.write),
@@ -97,14 +99,17 @@ class PeerHandlers:
         ]
 
     async def status(self, request: web.Request) -> web.Response:
-        return web.Response(body=orjson.dumps(self._status()))
+        return web.Response(body=orjson.dumps(self._status.document()))
+
+    async def settings(self, request: web.Request) -> web.Response:
+        return web.Response(body=orjson.dumps(self._status.settings()))
 
     async def join(self, request: web.Request) -> web.Response:
         return web.Response(body=self._invitation(request.match_info["join"]))
 
     async def tokens(self, request: web.Request) -> web.Response:
         changes = msgspec.msgpack.decode(await request.read(), type=list[tokens.TokenChange])
-        if not self._roles.takes(has_data=False):
+        if not self._roles.takes(is_long=False):
             return misdirected(request)
         await self._roles.write(lambda core: tokens.record(core.store, changes))
         return web.Response(status=204)
@@ -114,6 +119,12 @@ class PeerHandlers:
         if path is None:
             raise NotFound("these data are not cached here")
         return await send_file(request, File(path, self._cache.disk), _OCTETS, self._limits)
+
+    async def cached_size(self, request: web.Request) -> web.Response:
+        size = self._cache.files().get(request.match_info["key"])
+        if size is None:
+            raise NotFound("these data are not cached here")
+        return web.Response(text=str(size))
 
     # Copies.
 

@@ -105,6 +105,8 @@ class GroupHandlers:
             raise BadRequest(
                 f"{name} is a gateway, which needs --api" if known.api else f"{name} is a witness: no --api"
             )
+        if len(self._replica.gateways()) > 1:
+            await self._give_way(name)
         with _of_engine():
             await self._replica.changes.move(name, raft, api)
         return json_response({"name": name})
@@ -113,22 +115,26 @@ class GroupHandlers:
         name, replica = request.match_info["name"], self._replica
         if replica.gateways() == [name]:
             raise Conflict(f"{name} is the only gateway; add another one first")
-        is_here = name == replica.name or replica.raft.is_connected(name)
         is_forced = (await json_object(request)).get("force") is True
-        if name in replica.gateways() and is_here and not is_forced:
+        if name in replica.gateways() and not is_forced:
             await self._check_spare(name)
-        if name == replica.name:
-            await self._roles.hand_over()
-            raise NotLeader(f"{name} has transferred leadership")
+        await self._give_way(name)
         with _of_engine():
             await replica.changes.remove(name)
         return json_response({"name": name})
 
+    async def _give_way(self, name: str) -> None:
+        """A change that takes this gateway away is made by its successor, to which NotLeader sends the request."""
+        if name == self._replica.name:
+            await self._roles.hand_over()
+            raise NotLeader(f"{name} has transferred leadership")
+
     async def _check_spare(self, name: str) -> None:
-        if await self._repair.has_only_copies(self._roles.current.store, name):
+        if await self._repair.is_needed(self._roles.current.store, name):
             raise Conflict(
-                f"{name} has the only copy of some image data: wait until `zonegw status` shows no missing copies "
-                "(group.copies must be 2 or more). --force removes it anyway"
+                f"no other connected gateway has some image data that {name} may have. Let it run until `zonegw "
+                "status` shows no missing copies (group.copies must be 2 or more). --force removes it anyway; `raftreg "
+                "image lost` then lists the images without data"
             )
 
     async def transfer(self, request: web.Request) -> web.Response:

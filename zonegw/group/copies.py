@@ -17,7 +17,7 @@ import msgspec
 from zonegw.cache.fetch import Origin
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
-from zonegw.errors import DataUnavailable, GatewayError, NotFound, StorageFull
+from zonegw.errors import DataUnavailable, GatewayError, GatewaysAway, NotFound, StorageFull
 from zonegw.group.peers import PeerAway, Peers
 from zonegw.stores.disk import File
 from zonegw.stores.filesystem import FilesystemStore
@@ -42,11 +42,18 @@ class ReplicatedStores(OwnStores):
         super().__init__(config)
         self._rules, self._limits, self._peers = rules, config.limits, peers
         self.replicated = {store.name: store for store in self.files() if not store.is_shared}
+        # Uploads that were acknowledged with fewer copies than wanted.
+        self.short_writes = 0
 
     @property
     def copies(self) -> int:
         """How many gateways should have each file."""
         return min(self._rules.copies, 1 + len(self._peers.others()))
+
+    @property
+    def copies_needed(self) -> int:
+        """How many gateways must have a new file."""
+        return min(self.copies, self._rules.copies_min or self.copies)
 
     def file(self, store: str, key: str) -> Path | None:
         """None for a file that only some gateways have: a client can't know which."""
@@ -61,8 +68,7 @@ class ReplicatedStores(OwnStores):
         failure the caller has the key deleted."""
         if store.name not in self.replicated:
             return await super().write(store, key, body, size, caller)
-        wanted = self.copies
-        needed, others = min(wanted, self._rules.copies_min or wanted), spread(key, self._peers.linked())
+        wanted, needed, others = self.copies, self.copies_needed, spread(key, self._peers.linked())
         if 1 + len(others) < needed:
             raise _too_few(needed, f"only {1 + len(others)} gateways are connected")
         branches = [_Branch(self, name, store.name, key, size) for name in others[: wanted - 1]]
@@ -83,6 +89,7 @@ class ReplicatedStores(OwnStores):
             if all(isinstance(problem, StorageFull) for problem in found):
                 raise found[0]
             raise _too_few(needed, "; ".join(map(str, found)))
+        self.short_writes += have < wanted
         return stored
 
     async def _branched(self, body: AsyncIterator[bytes], branches: list["_Branch"]) -> AsyncIterator[bytes]:
@@ -143,11 +150,19 @@ class ReplicatedStores(OwnStores):
             raise problem or _may_be_elsewhere()
         return None
 
+    async def find_cached(self, key: str) -> RemoteData | None:
+        for gateway in self._peers.linked():
+            with suppress(PeerAway):
+                path, max_s = f"{CACHED_PATH}/{key}/size", self._limits.store_probe_max_s
+                if (answer := await self._peers.ask(gateway, "GET", path, max_s=max_s)).status == 200:
+                    return RemoteData(_AtPeers(self._peers, CACHED_PATH, gateway), key, int(answer.body))
+        return None
+
     async def _holder(self, gateway: str, store: str, key: str, size: int | None) -> RemoteData | None:
         (there,) = await self.sizes_at(gateway, store, [key], self._limits.fetch_idle_max_s)
         if there is None or size not in (None, there):
             return None
-        return RemoteData(_AtPeers(self._peers, store, gateway), key, there)
+        return RemoteData(_AtPeers(self._peers, f"{COPIES_PATH}/{store}", gateway), key, there)
 
     async def sizes(self, store: FilesystemStore, keys: list[str]) -> Sizes:
         """Of the largest copy. Raises DataUnavailable if a gateway that may have one can't tell."""
@@ -214,15 +229,15 @@ def spread(key: str, gateways: list[str]) -> list[str]:
     return sorted(gateways, key=lambda name: blake2b(f"{key} {name}".encode(), digest_size=8).digest())
 
 
-def _too_few(needed: int, cause: str) -> DataUnavailable:
-    return DataUnavailable(
+def _too_few(needed: int, cause: str) -> GatewaysAway:
+    return GatewaysAway(
         f"image data must be on {needed} gateways of this zone, and too few can take them now (group.copies_min)",
         cause=cause, retry_after_s=1,
     )  # fmt: skip
 
 
-def _may_be_elsewhere() -> DataUnavailable:
-    return DataUnavailable("the image's data may be at a gateway of this zone that is away", retry_after_s=1)
+def _may_be_elsewhere() -> GatewaysAway:
+    return GatewaysAway("the image's data may be at a gateway of this zone that is away", retry_after_s=1)
 
 
 def _mismatch(name: str, sha512: str, stored: Stored) -> GatewayError | None:
@@ -276,10 +291,10 @@ class _Branch:
 
 @dataclass(frozen=True, slots=True)
 class _AtPeers:
-    """A store at the other gateways. A read begins at `first`, and continues at another one if that fails."""
+    """Files below `path` at the other gateways. A read begins at `first`, and continues elsewhere if that fails."""
 
     peers: Peers
-    store: str
+    path: str
     first: str
 
     async def read(self, key: str, start: int, end: int) -> AsyncGenerator[bytes]:
@@ -288,7 +303,7 @@ class _AtPeers:
             if start >= end:
                 return
             try:
-                async with aclosing(self.peers.read(gateway, f"{COPIES_PATH}/{self.store}/{key}", start, end)) as body:
+                async with aclosing(self.peers.read(gateway, f"{self.path}/{key}", start, end)) as body:
                     async for piece in body:
                         start += len(piece)
                         yield piece

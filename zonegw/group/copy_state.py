@@ -1,8 +1,7 @@
 """`python -m zonegw.group.copy_state`: copies a group's state for a snapshot; see `raftreg.storage.snapshot_copy`."""
 
 from raftreg.storage.snapshot_copy import main
-from raftreg.storage.snapshot_file import unchecked_rows
-from zonegw.group.state import applied_index
+from zonegw.group.state import applied_index, checked_rows
 
 if __name__ == "__main__":
-    main(applied_index, unchecked_rows)
+    main(applied_index, checked_rows)

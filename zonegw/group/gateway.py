@@ -21,7 +21,7 @@ from zonegw.group.control import GroupHandlers
 from zonegw.group.copies import PeerCaches, ReplicatedStores
 from zonegw.group.directory import PeerDirectory
 from zonegw.group.offline import check_names, check_unfinished
-from zonegw.group.peers import Peers
+from zonegw.group.peers import FIELD_MAX_BYTES, FIELDS_MAX, Peers
 from zonegw.group.repair import Repair
 from zonegw.group.replica import Replica, engine_limits
 from zonegw.group.roles import Roles
@@ -72,7 +72,7 @@ class GroupGateway:
             config, rules, replica, self.machine, new_uplink=lambda: Uplink(config, was_up=reports.state != DEGRADED),
             tasks=self._tasks_of, fail=self._fail,
         )  # fmt: skip
-        self.status = GroupStatus(replica, self.roles, reports, self.repair)
+        self.status = GroupStatus(config, replica, self.roles, self.peers, reports, self.repair)
         self._router = Router(config, rules, replica, self.roles, self.peers)
         self._control = GroupHandlers(replica, self.roles, self.status, self.repair)
         self.listeners = Listeners(config, self.machine, self.connections)
@@ -112,17 +112,20 @@ class GroupGateway:
             operators.prefix: build_operators_app(router.forwarded_routes(operators), limits),
         }
         handlers = PeerHandlers(
-            self.roles, self.stores, self.machine.cache, limits, status=self.status.document,
+            self.roles, self.stores, self.machine.cache, limits, status=self.status,
             invitation=self._control.invitation,
         )  # fmt: skip
         app = build_group_app(handlers.routes(), forwarded, self.replica, limits, self.connections, listeners.answers)
         assert self._rules.api_listen is not None
-        await listeners.listen(app, self._rules.api_listen, certificates.server_context(self.replica.directory.tls))
+        await listeners.listen(
+            app, self._rules.api_listen, certificates.server_context(self.replica.directory.tls),
+            max_line_size=FIELD_MAX_BYTES, max_field_size=FIELD_MAX_BYTES, max_headers=FIELDS_MAX,
+        )  # fmt: skip
         self.roles.start()
         await self.replica.start()
         tasks: dict[str, Run] = {
             "group status": self.status.run, "tokens": partial(self._tokens.run, self._record_tokens),
-            "ballast": self._keep_ballast,
+            "probes": self.peers.probe, "ballast": self._keep_ballast,
         }  # fmt: skip
         self._background.start(tasks, self._fail)
         return self

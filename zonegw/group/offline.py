@@ -31,7 +31,7 @@ from raftreg.storage.store import Store as PeerStore
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.config.group import GroupRules
 from zonegw.database import store_identity
-from zonegw.database.local_store import LocalStore
+from zonegw.database.local_store import InUse, LocalStore
 from zonegw.database.store import TABLES, Txn
 from zonegw.errors import ConfigError
 from zonegw.group import state
@@ -62,6 +62,8 @@ def _stopped(config: Config | WitnessConfig) -> Iterator[tuple[LocalStore, Group
     try:
         with closing(open_store(config)) as store:
             yield store, config.group, PeerDirectory(config.group.directory)
+    except InUse:
+        raise ConfigError(f"this peer is running on {config.data_dir}: stop it first") from None
     except (StoreError, InitError) as error:
         raise ConfigError(worded(str(error))) from None
 
@@ -143,7 +145,8 @@ def _fill(replica: PeerStore, rows: Txn, founder: Member) -> None:
     for place, table in enumerate(TABLES):
         for key, value in rows.scan(table):
             if not _is_of_machine(table, key):
-                replica.view().put(state.CODES[table] + key, value)
+                coded = state.CODES[table] + key
+                replica.view().put(coded, state.sealed(coded, value))
                 head.counts[place] += 1
                 if head.counts[place] % _COMMIT_ROWS == 0:
                     replica.commit()

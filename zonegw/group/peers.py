@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 
 import aiohttp
+import orjson
 from multidict import CIMultiDictProxy
 from yarl import URL
 
@@ -19,18 +20,23 @@ from raftreg.causes import cause_of
 from raftreg.protocol.http_once import send_once
 from raftreg.raft.clock import now
 from zonegw.config.limits import Limits
-from zonegw.errors import DataUnavailable, NotFound
+from zonegw.errors import GatewaysAway, NotFound
 from zonegw.group.replica import Replica
 from zonegw.remote_answers import whole_body
 
+SETTINGS_PATH = "/settings"
+# Between two probes; shorter while a gateway has not answered one.
+_PROBE_EVERY_S, _PROBE_AGAIN_S = 2.0, 0.1
 # A link that breaks on a busy machine is back within this time.
 _LINK_GRACE_S = 1.0
 _CONNECT_MAX_S = 2.0
+# Of the lines and headers of requests and answers: all that a client may send, and what forwarding adds.
+FIELD_MAX_BYTES, FIELDS_MAX = 64 << 10, 256
 # The longest answer is a page of parked writes.
 _ANSWER_MAX_BYTES = 128 << 20
 
 
-class PeerAway(DataUnavailable):
+class PeerAway(GatewaysAway):
     """Another gateway of the group did not answer. With `is_unsent` it has surely done nothing."""
 
     def __init__(self, name: str, cause: str, *, is_unsent: bool = False) -> None:
@@ -96,10 +102,15 @@ class Peers:
             connector=aiohttp.TCPConnector(ssl=context, limit=0), middlewares=(send_once,), auto_decompress=False,
             timeout=aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_MAX_S), cookie_jar=aiohttp.DummyCookieJar(),
             skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
+            max_field_size=FIELD_MAX_BYTES, max_headers=FIELDS_MAX,
         )  # fmt: skip
         self._watches: set[_Watch] = set()
         self._linked_at: dict[str, float] = {}
+        # Of linked gateways: their last answer to `probe`, or why there is none.
+        self._settings: dict[str, dict[str, str]] = {}
+        self._unreachable: dict[str, str] = {}
         replica.on_period(self._check)
+        replica.require_of_gateways(self._settings.__contains__)
 
     @property
     def name(self) -> str:
@@ -113,10 +124,57 @@ class Peers:
         """Those of them that are connected."""
         return [name for name in self.others() if self._replica.raft.status.is_linked(name)]
 
+    # Whether their APIs answer. The log may pass although an address is wrong, or a port is closed.
+
+    async def probe(self) -> None:
+        """Ask each linked gateway for its settings, which shows that its API works; never returns."""
+        raft, all_at = self._replica.raft, 0.0
+        while True:
+            members = raft.members.effect.members
+            linked = [name for name in members if members[name].api and raft.status.is_linked(name)]
+            if now() < all_at:
+                linked = [name for name in linked if name not in self._settings]
+            else:
+                all_at = now() + _PROBE_EVERY_S
+            await asyncio.gather(*map(self._probe, linked))
+            await asyncio.sleep(_PROBE_AGAIN_S)
+
+    async def _probe(self, name: str) -> None:
+        try:
+            answer = await self.ask(name, "GET", SETTINGS_PATH, max_s=self._limits.fetch_idle_max_s)
+            if answer.status != 200:
+                raise PeerAway(name, answer.text)
+        except PeerAway as away:
+            self._settings.pop(name, None)
+            self._unreachable[name] = away.cause
+        else:
+            self._settings[name] = orjson.loads(answer.body)
+            self._unreachable.pop(name, None)
+
+    def problems(self, settings: Mapping[str, str]) -> list[str]:
+        """The gateways whose API doesn't answer, or whose settings differ from these."""
+        urls = self._replica.addresses.api()
+        return [
+            *(f"no answer at {urls.get(name)} from {cause}. That address must lead to its group.api_listen; `zonegw "
+              "peer move` corrects it" for name, cause in self._unreachable.items()),
+            *(f"{what} of {name} and {self.name} differ: all gateways need the same"
+              for name, theirs in self._settings.items() for what in settings if theirs.get(what) != settings[what]),
+        ]  # fmt: skip
+
+    def leader_unreachable(self) -> PeerAway | None:
+        """The refusal of writes at a follower that gets the log, and can't forward."""
+        leader = self._replica.raft.leader
+        return PeerAway(leader, "its API can't be reached") if leader and leader in self._unreachable else None
+
+    # Requests.
+
     def _check(self) -> None:
         at = now()
+        for known in (self._settings, self._unreachable):
+            for name in [name for name in known if not self._replica.raft.status.is_linked(name)]:
+                del known[name]
         self._linked_at = {name: since for name, since in self._linked_at.items() if at - since < _LINK_GRACE_S}
-        self._linked_at |= dict.fromkeys(self._replica.raft.status.connected, at)
+        self._linked_at |= dict.fromkeys((*self._replica.raft.status.connected, *self._replica.raft.observers), at)
         for watch in self._watches:
             if watch.name not in self._linked_at:
                 watch.allow(0)

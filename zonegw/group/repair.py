@@ -9,13 +9,15 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
-from itertools import islice
+from dataclasses import dataclass
+from itertools import islice, product
 
 from raftreg.backoff import Backoff
 from raftreg.raft.clock import now
 from zonegw.cache.bandwidth import Bandwidth
 from zonegw.config.group import GroupRules
 from zonegw.database import owners
+from zonegw.database.catalogue import Catalogue
 from zonegw.database.garbage import COPIES_TABLE, copy_of
 from zonegw.database.quarantine import skipped
 from zonegw.database.store import Store, unpack
@@ -35,46 +37,81 @@ Wanted = dict[str, str | None]
 """The sha512 of data by key, where it is known."""
 
 
+@dataclass(frozen=True, slots=True)
+class _File:
+    """A file that some gateway has. `sizes` are by gateway, None where it is missing."""
+
+    store: str
+    key: str
+    sha512: str | None
+    sizes: dict[str, int | None]
+
+    @property
+    def size(self) -> int:
+        return max(size or 0 for size in self.sizes.values())
+
+    @property
+    def holders(self) -> list[str]:
+        """The gateways with a copy that was not cut short."""
+        return [gateway for gateway, size in self.sizes.items() if size == self.size]
+
+
 class Repair:
-    """The task `run` of a leader. `missing` counts the files that the last comparison left with too few copies."""
+    """The task `run` of a leader."""
 
     def __init__(self, stores: ReplicatedStores, peers: Peers, rules: GroupRules) -> None:
         self._stores, self._peers, self._rules = stores, peers, rules
         self._bandwidth = Bandwidth(rules.repair_bytes_per_s)
         self._linked_at: dict[str, float] = {}
-        self._present: set[str] = set()
+        self._seen: object = None  # the `_situation` of the last look
+        self._changes = 0
         self._due_at = 0.0
+        self._missing: int | None = None
         self._problem: str | None = None
-        self.missing = 0
+
+    @property
+    def missing(self) -> int | None:
+        """How many files have too few copies; None until they are counted after a change of the gateways."""
+        return self._missing if self._seen == self._situation() else None
 
     @property
     def problem(self) -> str | None:
-        return f"{self.missing} files have too few copies: {self._problem}" if self.missing else None
+        """Why uploads are refused, or the last comparison could not be completed."""
+        connected, needed = 1 + len(self._peers.linked()), self._stores.copies_needed
+        if connected < needed:
+            return f"uploads are refused: they need {needed} gateways (group.copies_min), {connected} are connected"
+        return self._problem and f"image data may have too few copies: {self._problem}"
+
+    def _situation(self) -> object:
+        return self._peers.others(), self._peers.linked(), self._stores.short_writes
 
     async def run(self, store: Store) -> None:
         """Never returns."""
-        self._linked_at, self._due_at, self.missing = {}, 0.0, 0
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._look())
-            group.create_task(self._delete_left(store))
-            for shared in (files for files in self._stores.files() if files.is_shared):
-                with suppress(DataUnavailable, OSError):  # its quota counts what earlier leaders wrote
-                    await shared.measure()
-            await self._compare_when_due(store)
+        self._linked_at, self._seen, self._problem = {}, None, None
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._look())
+                group.create_task(self._delete_left(store))
+                for shared in (files for files in self._stores.files() if files.is_shared):
+                    with suppress(DataUnavailable, OSError):  # its quota counts what earlier leaders wrote
+                        await shared.measure()
+                await self._compare_when_due(store)
+        finally:
+            self._seen = None
 
     async def _look(self) -> None:
-        """Make a comparison due when the gateways are others than before."""
+        """Make a comparison due when the gateways are others than before, or an upload has got too few copies."""
         while True:
-            others, linked = self._peers.others(), self._peers.linked()
-            if set(linked) != self._present or self._linked_at.keys() != set(others):
-                self._due_at = 0.0
-            self._present = set(linked)
-            self._linked_at = {name: now() if name in linked else self._linked_at.get(name, now()) for name in others}
+            if self._seen != self._situation():
+                self._seen, self._due_at, self._missing = self._situation(), 0.0, None
+                self._changes += 1
+            away = {name: since for name, since in self._linked_at.items() if name not in self._peers.linked()}
+            self._linked_at = {name: away.get(name, now()) for name in self._peers.others()}
             await asyncio.sleep(_LOOK_S)
 
     def _is_back_soon(self) -> bool:
-        """Whether a gateway is away that may be restarting: its copies don't count as missing yet."""
-        away = self._linked_at.keys() - self._present
+        """Whether a gateway is away that may be restarting: its copies are not made again yet."""
+        away = self._linked_at.keys() - self._peers.linked()
         return any(now() - self._linked_at[name] < self._rules.repair_after_s for name in away)
 
     async def _compare_when_due(self, store: Store) -> None:
@@ -91,35 +128,71 @@ class Repair:
                 self._due_at = min(self._due_at, now() + backoff.next_s())
 
     async def compare(self, store: Store) -> bool:
-        """Make all missing copies that can be made now; returns whether nothing is left to do."""
-        missing, is_complete = 0, True
+        """Count the files with too few copies, and make those that can be made; returns whether none is left."""
+        changes, problems = self._changes, list[str]()
+
+        def note(missing: int) -> None:
+            if self._changes == changes:
+                self._missing = missing
+
+        missing = sum([1 async for _ in self._short(store, problems)])
+        if missing or not problems:  # a gateway that could not be asked may lack some
+            note(missing)
+        if missing:
+            left = 0
+            async for file in self._short(store, problems):
+                if self._changes != changes:
+                    return False
+                if await self._complete(store, file, problems):
+                    missing -= 1
+                    note(max(missing, left, 1))
+                else:
+                    left += 1
+            if left or not problems:
+                note(left)
+            missing = left
+        self._problem = problems[-1] if problems else None
+        return not missing and not problems
+
+    async def _short(self, store: Store, problems: list[str]) -> AsyncIterator[_File]:
+        """The files with too few copies, or with one that was cut short."""
         async for wanted in self._wanted(store):
-            if self._is_back_soon():
-                return False
             for name in self._stores.replicated:
-                gateways = [self._peers.name, *self._peers.linked()]
                 sizes = {}
-                for gateway in gateways:
+                for gateway in (self._peers.name, *self._peers.linked()):
                     try:
                         sizes[gateway] = await self._stores.sizes_at(gateway, name, list(wanted))
                     except DataUnavailable as error:
-                        self._problem, is_complete = str(error), False
+                        problems[:] = [str(error)]
                 for place, (key, sha512) in enumerate(wanted.items()):
-                    there = {gateway: found[place] for gateway, found in sizes.items()}
-                    missing += not await self._complete(store, name, key, sha512, there)
-            self.missing = max(self.missing, missing)
-        self.missing = missing
-        return is_complete and not missing
+                    file = _File(name, key, sha512, {gateway: found[place] for gateway, found in sizes.items()})
+                    # One that no gateway has is in another store, or lost (`zonegw.data.lost_data`).
+                    there = sum(size is not None for size in file.sizes.values())
+                    if there and len(file.holders) < max(there, self._stores.copies) and not _is_gone(store, key):
+                        yield file
 
-    async def has_only_copies(self, store: Store, gateway: str) -> bool:
-        """Whether a gateway has a file that no other connected one has. Raises DataUnavailable."""
+    async def is_needed(self, store: Store, gateway: str) -> bool:
+        """Whether data of this zone's filesystem stores are at no other connected gateway than this one, which may be
+        away. Raises DataUnavailable."""
         others = [name for name in (self._peers.name, *self._peers.linked()) if name != gateway]
         async for wanted in self._wanted(store):
-            for name in self._stores.replicated:
-                own, *rest = [await self._stores.sizes_at(at, name, list(wanted)) for at in (gateway, *others)]
-                if any(size is not None and size not in copies for size, *copies in zip(own, *rest, strict=True)):
-                    return True
+            elsewhere: set[str] = set()
+            for name, other in product(self._stores.replicated, others):
+                sizes = await self._stores.sizes_at(other, name, list(wanted))
+                elsewhere.update(key for key, size in zip(wanted, sizes, strict=True) if size is not None)
+            if any(self._is_in_files(store, key) for key in wanted.keys() - elsewhere):
+                return True
         return False
+
+    def _is_in_files(self, store: Store, key: str) -> bool:
+        """Whether the data are staged, or an image has them in a store with copies and they are not known as lost."""
+        read = store.committed()
+        uuid = owners.owner(read, key)
+        if uuid is None:
+            return self._stores.local.name in self._stores.replicated and not _is_gone(store, key)
+        image = Catalogue().get(read, uuid)
+        found = (at for at in (image["locations"] if image else ()) if at["key"] == key and at["status"] == "active")
+        return any(at["store"] in self._stores.replicated for at in found)
 
     async def _wanted(self, store: Store) -> AsyncIterator[Wanted]:
         """All data that this zone keeps, some at a time. Staged data come first, since they become an image's."""
@@ -134,49 +207,45 @@ class Repair:
                 yield {key: sha512 for key, sha512 in wanted.items() if is_key(key)}
                 await asyncio.sleep(_PAUSE_S)
 
-    async def _complete(
-        self, store: Store, name: str, key: str, sha512: str | None, there: dict[str, int | None]
-    ) -> bool:
-        """Bring one file to its number of copies; returns whether it has them. `there` is its size by gateway."""
-        size = max((found for found in there.values() if found is not None), default=None)
-        if size is None:
-            return True  # it is in another store, or lost (`zonegw.data.lost_data`)
-        holders = [gateway for gateway, found in there.items() if found == size]
+    async def _complete(self, store: Store, file: _File, problems: list[str]) -> bool:
+        """Bring one file to its number of copies; returns whether it has them."""
+        holders, sizes, is_whole = file.holders, file.sizes, True
         # Copies that were cut short are replaced in any case.
-        for target in sorted(spread(key, [*there.keys() - holders]), key=lambda gateway: there[gateway] is None):
-            is_needed = there[target] is not None or len(holders) < self._stores.copies
-            if is_needed and await self._copy(store, name, key, sha512, size, holders, target):
+        for target in sorted(spread(file.key, [*sizes.keys() - holders]), key=lambda gateway: sizes[gateway] is None):
+            if sizes[target] is None and len(holders) >= self._stores.copies:
+                break
+            if await self._copy(store, file, target, problems):
                 holders.append(target)
-        if len(there) < self._stores.copies:
-            self._problem = "too few gateways can take them"
-        return len(holders) >= self._stores.copies or _is_gone(store, key)
+            elif sizes[target] is not None:
+                is_whole = False
+        if len(sizes) < self._stores.copies:
+            problems[:] = ["too few gateways can take them"]
+        return (is_whole and len(holders) >= self._stores.copies) or _is_gone(store, file.key)
 
-    async def _copy(
-        self, store: Store, name: str, key: str, sha512: str | None, size: int, holders: list[str], target: str
-    ) -> bool:
-        for source in holders:
+    async def _copy(self, store: Store, file: _File, target: str, problems: list[str]) -> bool:
+        for source in file.holders:
             try:
-                await self._stores.send(target, name, key, self._checked(source, name, key, sha512, size), size)
+                await self._stores.send(target, file.store, file.key, self._checked(source, file), file.size)
             except GatewayError as error:
-                self._problem = str(error)
-                logger.warning("data %s can't be copied from %s to %s now: %s", key, source, target, error)
+                problems[:] = [str(error)]
+                logger.warning("data %s can't be copied from %s to %s now: %s", file.key, source, target, error)
                 continue
-            if _is_gone(store, key):
-                await self._stores.delete_at(target, name, key)
+            if _is_gone(store, file.key):
+                await self._stores.delete_at(target, file.store, file.key)
             return True
         return False
 
-    async def _checked(self, source: str, name: str, key: str, sha512: str | None, size: int) -> AsyncIterator[bytes]:
+    async def _checked(self, source: str, file: _File) -> AsyncIterator[bytes]:
         digests = Digests()
         async with (
-            aclosing(self._stores.read_at(source, name, key, size)) as body,
+            aclosing(self._stores.read_at(source, file.store, file.key, file.size)) as body,
             aclosing(digests.passing(body)) as pieces,
         ):
             async for piece in pieces:
                 await self._bandwidth.take(len(piece), urgent=lambda: True)
                 yield piece
-        if digests.size != size or sha512 not in (None, digests.stored(key, name).sha512):
-            raise DataUnavailable(f"the copy of data {key} at {source} is damaged")
+        if digests.size != file.size or file.sha512 not in (None, digests.stored(file.key, file.store).sha512):
+            raise DataUnavailable(f"the copy of data {file.key} at {source} is damaged")
 
     async def _delete_left(self, store: Store) -> None:
         """Delete the copies that gateways kept because they were away; forget those of removed ones."""

@@ -21,6 +21,7 @@ from raftreg.links.frames import FeatureLevels
 from raftreg.links.network import LinkNetwork
 from raftreg.links.voters import PeerLinks
 from raftreg.listeners.connections import Connections
+from raftreg.logs import STATE_CHANGE
 from raftreg.peer.leadership import Leadership
 from raftreg.peer.peer import Runtime
 from raftreg.peer.reads import Reads
@@ -38,7 +39,7 @@ from raftreg.storage.store import Store as PeerStore
 from raftreg.storage.view import UnknownLevel, View
 from zonegw.config.group import GroupRules
 from zonegw.config.limits import Limits
-from zonegw.errors import ConfigError, NoQuorum
+from zonegw.errors import ConfigError, DiskDamaged, NoQuorum
 from zonegw.group import state
 from zonegw.group.directory import PeerDirectory, PeerRecord, replica_directory
 from zonegw.group.store import Rows
@@ -84,11 +85,14 @@ class Replica:
         self._tick_listeners: list[Callable[[state.Changes], None]] = []
         self._period_listeners: list[Callable[[], None]] = []
         self._removed_listeners: list[Callable[[], None]] = []
+        self._requirements: list[Callable[[str], bool]] = []
+        self._away_before: list[str] = []
         self._changes: state.Changes = []
         self._readers_waiting: list[asyncio.Future[None]] = []
         self._confirming: asyncio.Task[None] | None = None
         self._promoting: asyncio.Task[None] | None = None
-        self._housekeeping_at = 0.0
+        self._housekeeping_at = now()
+        self._is_removed = False
         self._stuck_before: str | None = None
 
         tls = self.directory.tls
@@ -103,7 +107,7 @@ class Replica:
             )  # fmt: skip
         except (StoreError, UnknownLevel) as error:
             raise ConfigError(worded(str(error))) from None
-        self.rows = Rows(self.view)
+        self.rows = Rows(self)
         self._readers = Readers(self.store.env, limits.snapshot_reader_max_s)
         self._ticks = TickLoop(
             self.raft, tick_s=timing.tick_s, tick_max_s=timing.turn_max_s, fatal=lambda reason: fatal(worded(reason)),
@@ -113,13 +117,14 @@ class Replica:
         self._reads = Reads(self.raft, self.leadership, wake=self.wake, clock=now, waiting_max=1)
         self.addresses = Addresses(self.name, self.raft.members, self.record.raft, {})
         host, port = rules.raft_listen
+        self._listen = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self.links = PeerLinks(
-            self.raft, network, self.addresses, f"[{host}]:{port}" if ":" in host else f"{host}:{port}",
+            self.raft, network, self.addresses, self._listen,
             client_ssl=client_ssl, server_ssl=server_ssl, connections=connections,
             levels=FeatureLevels(state.FORMAT, lambda: state.read_head(self.view()).format), limits=limits,
             timing=timing, wake=self.wake,
         )  # fmt: skip
-        self.changes = VoterChanges(self, witnesses=True)
+        self.changes = VoterChanges(self, is_group=True)
 
     async def start(self) -> None:
         """Listen, dial the other peers, and run ticks."""
@@ -150,6 +155,14 @@ class Replica:
         """Call `listener` when another peer says that this one was removed from the group for good."""
         self._removed_listeners.append(listener)
 
+    def require_of_gateways(self, works: Callable[[str], bool]) -> None:
+        """Another gateway gets a vote or leadership from this peer only while `works(name)`."""
+        self._requirements.append(works)
+
+    def works(self, name: str) -> bool:
+        is_witness = not self.raft.members.effect.members[name].api
+        return is_witness or all(works(name) for works in self._requirements)
+
     # The log, for `ReplicatedStore`.
 
     def view(self) -> View:
@@ -166,6 +179,13 @@ class Replica:
         """Why a connected follower has no room for more."""
         return self.raft.storage_reports.refusal()
 
+    def damaged(self, table: str) -> None:
+        """Other peers have the row intact, so this one must not set it aside for all: it fails what needs the row, and
+        stops when the group can spare it. Alone, it treats the row as a single gateway does."""
+        if self.raft.others:
+            self.raft.damage.report(f"the checksum of a row in the table {table} does not match")
+            raise DiskDamaged(table)
+
     def _apply(self, view: View, index: int, payload: bytes | None) -> state.Changes | None:
         changes = state.apply(view, index, payload)
         self._changes += changes or ()
@@ -181,7 +201,7 @@ class Replica:
 
     def successor(self) -> str | None:
         """Of the other gateways that can lead now, the one with the longest log."""
-        able = [name for name in self.gateways() if self.leadership.is_able(name)]
+        able = [name for name in self.gateways() if self.leadership.is_able(name) and self.works(name)]
         return max(able, key=lambda name: self.raft.match_index(name) or 0, default=None)
 
     # Reads.
@@ -241,9 +261,15 @@ class Replica:
         self._reads.expire()
         if self.record.is_witness and self.raft.is_leader and (successor := self.successor()) is not None:
             self.leadership.leave_soon(successor)
-        learners = sorted(filter(self.raft.status.is_linked, self.raft.members.effect.learners))
-        if learners and self.raft.is_leader and (self._promoting is None or self._promoting.done()):
-            self._promoting = asyncio.get_running_loop().create_task(self._promote(learners))
+        learners = () if self.record.is_witness or not self.raft.is_leader else self.raft.members.effect.learners
+        ready = [name for name in sorted(learners) if self.raft.status.is_linked(name) and self.works(name)]
+        if ready and (self._promoting is None or self._promoting.done()):
+            self._promoting = asyncio.get_running_loop().create_task(self._promote(ready))
+        if not self._is_removed and (why := self._why_removed()) is not None:
+            self._is_removed = True
+            logger.error("stopping: %s", why)
+            for listener in self._removed_listeners:
+                listener()
         for listener in self._period_listeners:
             listener()
         if now() - self._housekeeping_at >= _HOUSEKEEPING_PERIOD_S:
@@ -259,10 +285,22 @@ class Replica:
         stuck, self._stuck_before = self._stuck_before, self._stuck()
         if self._stuck_before not in (None, stuck):
             logger.error("%s", self._stuck_before)
-        if self.links.removed is not None:
-            logger.error("stopping: %s", worded(self.links.removed))
-            for listener in self._removed_listeners:
-                listener()
+        away, before = self._away(), self._away_before
+        self._away_before = away
+        if away != before:
+            said = f"not connected with {', '.join(away)}" if away else "connected with all voters"
+            logger.log(logging.WARNING if away else logging.INFO, "%s", said, extra=STATE_CHANGE)
+
+    def _away(self) -> list[str]:
+        return [name for name in self.raft.others if not self.raft.is_connected(name)]
+
+    def _why_removed(self) -> str | None:
+        if self.links.newer_epoch_at is not None:
+            return (
+                f"{self.links.newer_epoch_at} has gone on without this peer (`zonegw recover`). Move data_dir and "
+                "group.directory away; `zonegw peer add` there can make a new peer of this machine"
+            )
+        return self.links.removed and worded(self.links.removed)
 
     async def _promote(self, learners: list[str]) -> None:
         """A learner becomes a voter as soon as it has caught up."""
@@ -280,9 +318,13 @@ class Replica:
 
     def problem(self) -> str | None:
         """What is wrong with the group, as far as this peer knows."""
-        away = [name for name in self.raft.others if not self.raft.is_connected(name)]
+        raft, away = self.raft, self._away()
         refusals = [f"no link to {name}: {why}" for name, why in self.links.refusals().items()]
         found = [self._stuck() or (f"not connected with {', '.join(away)}" if away else None), *refusals]
+        if away and not raft.status.connected and (own := self.addresses.own()) != self._listen:
+            found.append(f"the others dial {self.name} at {own}, which must lead to group.raft_listen ({self._listen})")
+        waiting = [name for name in sorted(raft.members.effect.learners) if not raft.status.is_linked(name)]
+        found += [f"{name} has not joined at {self.addresses.raft()[name][0]}" for name in waiting if raft.is_leader]
         found += [self._readers.trouble, self.raft.snapshots.trouble, *self.raft.damage.errors()]
         return worded("; ".join(filter(None, found))) or None
 

@@ -65,7 +65,7 @@ class Roles:
         self._new_uplink, self._tasks, self._fail = new_uplink, tasks, fail
         self._now_us, self._clock, self._new_uuid = now_us, clock, new_uuid
         self._is_running = self._is_handing_over = False
-        # By whether they carry image data: the writes under way, and the kinds of which new ones have to wait.
+        # By whether they are long: the writes under way, and the kinds of which new ones have to wait.
         self._busy: Counter[bool] = Counter()
         self._held: set[bool] = set()
         self._changed = asyncio.Event()
@@ -191,17 +191,17 @@ class Roles:
         """Whether writes wait for a leadership transfer, which is bounded."""
         return bool(self._held)
 
-    def takes(self, *, has_data: bool) -> bool:
+    def takes(self, *, is_long: bool) -> bool:
         """Whether `write` may begin now."""
-        return self.current.store.is_writable and has_data not in self._held
+        return self.current.store.is_writable and is_long not in self._held
 
-    async def write(self, work: Callable[[Core], Awaitable[T]], *, has_data: bool = False) -> T:
-        """Run a use case that may write. Raises NotLeader unless this gateway `takes` it, OutcomeUnknown if it loses
-        leadership meanwhile, and what `work` raises."""
-        if not self.takes(has_data=has_data):
+    async def write(self, work: Callable[[Core], Awaitable[T]], *, is_long: bool = False) -> T:
+        """Run a use case that may write; one that `is_long` waits for image data or for the registry. Raises NotLeader
+        unless this gateway `takes` it, OutcomeUnknown if it loses leadership meanwhile, and what `work` raises."""
+        if not self.takes(is_long=is_long):
             raise NotLeader("this gateway does not lead its zone now; try again")
         role, written = self.current, self.current.store.written
-        self._busy[has_data] += 1
+        self._busy[is_long] += 1
         end = asyncio.timeout(None)
         try:
             async with end:
@@ -220,7 +220,7 @@ class Roles:
             raise
         finally:
             role.writes.discard(end)
-            self._busy[has_data] -= 1
+            self._busy[is_long] -= 1
             if self._held:
                 self._notify()
 
@@ -245,8 +245,8 @@ class Roles:
         if self._held:
             raise Conflict("another transfer is under way; ask again when it is over")
         try:
-            await self._hold(self._rules.drain_max_s, has_data=True)
-            await self._hold(self._config.limits.shutdown_grace_s, has_data=False)
+            await self._hold(self._rules.drain_max_s, is_long=True)
+            await self._hold(self._config.limits.shutdown_grace_s, is_long=False)
             successor = self._check_successor(to)
             await self._resign()
             await self._replica.leadership.transfer(successor)
@@ -265,19 +265,19 @@ class Roles:
             raise NotLeader(f"{replica.name} does not lead its zone now")
         if to is not None and to not in replica.gateways():
             raise BadRequest(f"{to[:80]!r} can't lead; the gateways that vote are {', '.join(replica.gateways())}")
-        if to is not None and not replica.leadership.is_able(to):
-            raise Conflict(f"{to} is away, recovers, or has a wrong clock: see `zonegw peer list`")
+        if to is not None and not (replica.leadership.is_able(to) and replica.works(to)):
+            raise Conflict(f"{to} can't be reached, recovers, or has a wrong clock: see `zonegw peer list`")
         successor = to or replica.successor()
         if successor is None:
             raise Conflict("no other gateway is connected and able to lead: see `zonegw peer list`")
         return successor
 
-    async def _hold(self, wait_s: float, *, has_data: bool) -> None:
+    async def _hold(self, wait_s: float, *, is_long: bool) -> None:
         """Begin no more writes of this kind, and wait for those under way."""
-        self._held.add(has_data)
+        self._held.add(is_long)
         with suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
-                while self._busy[has_data]:
+                while self._busy[is_long]:
                     await self._changed.wait()
 
     async def _resign(self) -> None:

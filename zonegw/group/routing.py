@@ -19,7 +19,7 @@ from aiohttp.typedefs import Handler
 
 from raftreg.raft.clock import now
 from zonegw.access.identity import Identity
-from zonegw.api.context import BASE_URL, IDENTITY, REQUEST_ID, Links
+from zonegw.api.context import BASE_URL, IDENTITY, REQUEST_ID, WAIT_S, Links
 from zonegw.api.data_transfer import received
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
@@ -161,12 +161,12 @@ class Router:
         has_data = kind is Kind.UPLOAD and request.body_exists
         if not has_data:
             await self._read_body(request)  # so that no slow client holds up a leadership transfer
-        here = partial(self._run, surface, place, kind, request, has_data)
+        here = partial(self._run, surface, place, kind, request)
         there = partial(self._forward, surface.prefix, request, has_data)
         if kind is Kind.CONTROL:
             with suppress(NotLeader):  # safe to repeat: a leader that is to be removed has transferred leadership
                 return await self.at_leader(here, there)
-        return await self.at_leader(here, there, has_data=has_data)
+        return await self.at_leader(here, there, is_long=_is_long(kind, request))
 
     async def _read_body(self, request: web.Request) -> None:
         if request.body_exists:
@@ -174,12 +174,12 @@ class Router:
                 await request.read()
 
     async def at_leader(
-        self, here: Callable[[], Awaitable[T]], there: Callable[[str], Awaitable[T]], *, has_data: bool = False
+        self, here: Callable[[], Awaitable[T]], there: Callable[[str], Awaitable[T]], *, is_long: bool = False
     ) -> T:
         """`here()` if this gateway takes writes, else `there(leader)`, which `ask`s it. Raises NoQuorum if no leader
         takes the work within `leader_wait_s`; the time of a leadership transfer doesn't count."""
         roles, replica, left_s = self._roles, self._replica, self._rules.leader_wait_s
-        while not roles.takes(has_data=has_data):
+        while not roles.takes(is_long=is_long):
             leader, version = replica.raft.leader, replica.leadership.version
             if leader in self._peers.linked():
                 assert leader is not None
@@ -189,7 +189,7 @@ class Router:
                     if replica.leadership.version != version:
                         continue
             if left_s <= 0:
-                raise replica.no_quorum()
+                raise self._peers.leader_unreachable() or replica.no_quorum()
             began, holds = now(), roles.holds
             await roles.changed(_RETRY_S)
             left_s -= 0 if holds else now() - began
@@ -226,12 +226,12 @@ class Router:
 
     # At the leader.
 
-    async def _run(
-        self, surface: Surface, place: int, kind: Kind, request: web.Request, has_data: bool
-    ) -> web.StreamResponse:
+    async def _run(self, surface: Surface, place: int, kind: Kind, request: web.Request) -> web.StreamResponse:
         if kind is Kind.CONTROL:
             return await surface.handle(self._roles.current.core, place, request)
-        return await self._roles.write(lambda core: surface.handle(core, place, request), has_data=has_data)
+        return await self._roles.write(
+            lambda core: surface.handle(core, place, request), is_long=_is_long(kind, request)
+        )
 
     async def _serve_forwarded(
         self, surface: Surface, place: int, kind: Kind, request: web.Request
@@ -240,22 +240,26 @@ class Router:
         has_data = kind is Kind.UPLOAD and request.body_exists
         if not has_data:
             await self._read_body(request)
-        if not await self.takes_forwarded(has_data=has_data):
+        if not await self._takes_forwarded(is_long=_is_long(kind, request)):
             return misdirected(request)
         if has_data and request.transport is not None:
             request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         try:
-            return await self._run(surface, place, kind, request, has_data)
+            return await self._run(surface, place, kind, request)
         except NotLeader:
             if kind is not Kind.CONTROL:  # those are safe to repeat
                 raise
             return misdirected(request)
 
-    async def takes_forwarded(self, *, has_data: bool = False) -> bool:
+    async def _takes_forwarded(self, *, is_long: bool) -> bool:
         """Whether this gateway takes a write, after a leadership transfer that is under way."""
-        while self._roles.holds and not self._roles.takes(has_data=has_data):
+        while self._roles.holds and not self._roles.takes(is_long=is_long):
             await self._roles.changed(self._rules.leader_wait_s)
-        return self._roles.takes(has_data=has_data)
+        return self._roles.takes(is_long=is_long)
+
+
+def _is_long(kind: Kind, request: web.Request) -> bool:
+    return WAIT_S in request or (kind is Kind.UPLOAD and request.body_exists)
 
 
 def misdirected(request: web.Request) -> web.Response:
@@ -271,15 +275,15 @@ async def _not_yet(_request: web.Request) -> None:
 
 
 def _passed_on(request: web.Request) -> list[tuple[str, str]]:
-    """The headers that the leader needs. Raises BadRequest for one that matters and can't be sent."""
+    """The headers that the leader needs. Raises BadRequest for metadata that are not UTF-8."""
     headers = []
     for name, value in request.headers.items():
         if name.lower() in _NOT_FORWARDED:
             continue
-        if value.isascii() or value == value.encode(errors="replace").decode():
-            headers.append((name, value))
-        elif name.lower().startswith(("x-image-", "x-glance-", "x-openstack-", "content-")):
+        valid = value if value.isascii() else value.encode(errors="replace").decode()
+        if valid != value and name.lower().startswith(("x-image-", "x-glance-")):
             raise BadRequest(f"the header {name:.60} must be UTF-8")
+        headers.append((name, valid))
     return headers
 
 

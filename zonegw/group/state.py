@@ -1,7 +1,7 @@
 """The replicated state of a group: the rows of the zone's database, and the log entries that change them.
 
     head          HEAD                       -> Head
-    row           code of its table, key     -> value
+    row           code of its table, key     -> crc32 of key and value, value
     waiting part  PARTS, number              -> changes
 
 An entry has the rows that one commit of the leader changes, so applying it runs no use case. It names the commit that
@@ -9,25 +9,27 @@ it was computed on, and is skipped if that is not the last one. A large commit i
 state and take effect with the last one.
 """
 
+import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 import msgspec
 
-from raftreg.storage.view import UnknownLevel, View
+from raftreg.storage.view import DamagedRecord, UnknownLevel, View
 from zonegw.database.store import TABLES
 
 FORMAT: Final = 1
 HEAD: Final = b"\x00"
 PARTS: Final = b"\xff"
 CODES: Final = {table: bytes((code,)) for code, table in enumerate(TABLES, 1)}
+CHECKSUM_BYTES: Final = 4
 # LMDB's limit, less the code of the table.
 KEY_BYTES_MAX: Final = 510
 # Of the changes in one entry. With one more row it stays far below the 2 MiB that the engine takes.
 PART_BYTES_MAX: Final = 512 << 10
 
 Changes = list[tuple[bytes, bytes | None]]
-"""Keys with the code of their table, and their new values; None deletes."""
+"""Keys with the code of their table, and their new `sealed` values; None deletes."""
 
 
 class Head(msgspec.Struct, array_like=True):
@@ -79,12 +81,26 @@ def _check_format(found: int) -> None:
         raise UnknownLevel(f"the group's database has format {found}, this release reads {FORMAT}: run a newer one")
 
 
+def sealed(key: bytes, value: bytes) -> bytes:
+    """A value as the state has it. Its checksum tells damage of one disk from a row that is bad at all gateways."""
+    return zlib.crc32(value, zlib.crc32(key)).to_bytes(CHECKSUM_BYTES, "big") + value
+
+
+def checked_rows(_view: View, rows: Iterator[list[tuple[bytes, bytes]]]) -> Iterator[list[tuple[bytes, bytes]]]:
+    """The rows for a snapshot. Raises DamagedRecord."""
+    for piece in rows:
+        if any(key[:1] not in (HEAD, PARTS) and row != sealed(key, row[CHECKSUM_BYTES:]) for key, row in piece):
+            raise DamagedRecord("the checksum of a row does not match")
+        yield piece
+
+
 def entries(
     base: bytes, commit: bytes, tables: Mapping[str, Mapping[bytes, bytes | None]], counts: Sequence[int],
     part_bytes: int = PART_BYTES_MAX,
 ) -> Iterator[bytes]:  # fmt: skip
     """The log entries of one commit, which follows the commit `base`."""
-    changes = _encode([(CODES[table] + key, value) for table, rows in tables.items() for key, value in rows.items()])
+    coded = ((CODES[table] + key, value) for table, rows in tables.items() for key, value in rows.items())
+    changes = _encode([(key, None if value is None else sealed(key, value)) for key, value in coded])
     for part, start in enumerate(range(0, len(changes), part_bytes)):
         end = start + part_bytes
         last = list(counts) if end >= len(changes) else None

@@ -2,11 +2,13 @@
 
 import asyncio
 from contextlib import suppress
+from hashlib import sha256
 from typing import Any
 
 import orjson
 
 from raftreg.age_clock import age_now
+from zonegw.config.gateway import Config
 from zonegw.database.zone_end import RETIRED
 from zonegw.errors import Unavailable
 from zonegw.group.peers import PeerAway, Peers
@@ -67,8 +69,11 @@ class LeaderReports:
 class GroupStatus:
     """What `zonegw.api.app.Status` asks for."""
 
-    def __init__(self, replica: Replica, roles: Roles, reports: LeaderReports, repair: Repair) -> None:
-        self._replica, self._roles, self._reports, self._repair = replica, roles, reports, repair
+    def __init__(
+        self, config: Config, replica: Replica, roles: Roles, peers: Peers, reports: LeaderReports, repair: Repair
+    ) -> None:
+        self._config, self._replica, self._roles, self._peers = config, replica, roles, peers
+        self._reports, self._repair = reports, repair
         self.is_stopping = False
 
     async def run(self) -> None:
@@ -106,12 +111,25 @@ class GroupStatus:
         if self.is_stopping:
             raise Unavailable("this gateway is stopping", retry_after_s=1)
         await self._replica.caught_up()
+        if (refusal := self._peers.leader_unreachable()) is not None:
+            raise refusal
+
+    def settings(self) -> dict[str, str]:
+        """Digests of what must be the same at all gateways, and whose difference would show only now and then."""
+        file, stores = self._config.auth.tokens_file, self._config.stores
+        tokens = b""
+        with suppress(OSError):
+            tokens = b"" if file is None else file.read_bytes()
+        kinds = sorted((one.name, one.zone or "", type(one).__name__, getattr(one, "shared", False)) for one in stores)
+        found = {"the tokens files": tokens, "the [[stores]]": repr(kinds).encode()}
+        return {what: sha256(content).hexdigest() for what, content in found.items()}
 
     def document(self) -> dict[str, Any]:
         role, report = self._roles.current, self._reports.document
         document = role.core.status.document()
         group = self._replica.status() | {"leads": role.leads}
-        errors = document["errors"] | {"group": self._replica.problem()}
+        problems = filter(None, [self._replica.problem(), *self._peers.problems(self.settings())])
+        errors = document["errors"] | {"group": "; ".join(problems)}
         document |= {"state": self.state, "staleness_s": self.staleness_s(), "group": group, "copies_missing": None}
         if role.leads:
             document["copies_missing"], errors["copies"] = self._repair.missing, self._repair.problem

@@ -50,21 +50,32 @@ class Log(Protocol):
 
     def refusal(self) -> str | None: ...
 
+    def damaged(self, table: str) -> None:
+        """A row of this table was changed on this disk. Raises, unless the row is to be used as it is."""
+
 
 class Rows(Txn):
     """The replicated state, for reading: all of it is on the disks of a majority."""
 
-    __slots__ = ("_view",)
+    __slots__ = ("_log",)
 
     def __init__(
-        self, view: Callable[[], View], on_damage: Callable[[DamagedRow], None] = lambda _row: None,
+        self, log: Log, on_damage: Callable[[DamagedRow], None] = lambda _row: None,
         callbacks: Callbacks | None = None,
     ) -> None:  # fmt: skip
         super().__init__(on_damage, callbacks)
-        self._view = view
+        self._log = log
 
     def get(self, table: str, key: bytes) -> bytes | None:
-        return self._view().get(CODES[table] + key)
+        coded = CODES[table] + key
+        row = self._log.view().get(coded)
+        return None if row is None else self._value(table, coded, row)
+
+    def _value(self, table: str, coded: bytes, row: bytes) -> bytes:
+        value = row[state.CHECKSUM_BYTES :]
+        if row != state.sealed(coded, value):
+            self._log.damaged(table)
+        return value
 
     def put(self, table: str, key: bytes, value: bytes) -> None:
         raise AssertionError("a view is for reading")
@@ -75,12 +86,12 @@ class Rows(Txn):
     def scan(
         self, table: str, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        code = CODES[table]
-        for key, value in self._view().scan(code + start, _ENDS[table] if end is None else code + end, reverse=reverse):
-            yield key[1:], value
+        first, last = CODES[table] + start, _ENDS[table] if end is None else CODES[table] + end
+        for coded, row in self._log.view().scan(first, last, reverse=reverse):
+            yield coded[1:], self._value(table, coded, row)
 
     def count(self, table: str) -> int:
-        return state.read_head(self._view()).counts[_PLACES[table]]
+        return state.read_head(self._log.view()).counts[_PLACES[table]]
 
 
 class _Pending(Rows):
@@ -89,10 +100,10 @@ class _Pending(Rows):
     __slots__ = ("_counts", "_layers")
 
     def __init__(
-        self, view: Callable[[], View], on_damage: Callable[[DamagedRow], None], layers: list[Tables],
+        self, log: Log, on_damage: Callable[[DamagedRow], None], layers: list[Tables],
         counts: list[int], callbacks: Callbacks | None = None,
     ) -> None:  # fmt: skip
-        super().__init__(view, on_damage, callbacks)
+        super().__init__(log, on_damage, callbacks)
         self._layers, self._counts = layers, counts
 
     def get(self, table: str, key: bytes) -> bytes | None:
@@ -100,7 +111,7 @@ class _Pending(Rows):
             rows = layer.get(table)
             if rows is not None and key in rows:
                 return rows[key]
-        return self._view().get(CODES[table] + key)
+        return super().get(table, key)
 
     def put(self, table: str, key: bytes, value: bytes) -> None:
         # Refused now, as LMDB does. In the log, such a key would stop every gateway.
@@ -165,7 +176,7 @@ class ReplicatedStore(Store):
         super().__init__(directory, limits)
         head = state.read_head(log.view())
         self._log = log
-        self._rows = Rows(log.view, self._report)
+        self._rows = Rows(log, self._report)
         self._leads, self._has_led, self._is_copy = leads, leads, is_copy
         self._base, self._counts = head.commit, head.counts
         self._open: _Commit | None = None
@@ -183,7 +194,7 @@ class ReplicatedStore(Store):
 
     def read(self) -> Txn:
         layers = [commit.tables for commit in self._commits()]
-        return _Pending(self._log.view, self._report, layers, self._counts) if layers else self._rows
+        return _Pending(self._log, self._report, layers, self._counts) if layers else self._rows
 
     def committed(self) -> Txn:
         return self._rows
@@ -191,13 +202,14 @@ class ReplicatedStore(Store):
     @contextmanager
     def transaction(self, *, grows: bool = False, reserved: bool = False) -> Iterator[Txn]:
         if not self._leads:
-            raise NotLeader("this gateway does not lead its zone now; try again")
+            advice = "`zonegw leader transfer NAME` chooses the leader"
+            raise NotLeader("this gateway does not lead its zone now; try again", cause=advice)
         if grows or reserved:
             self.check_room(self.limits.store_reserve_bytes if reserved else 0)
         own: Tables = {}
         callbacks: Callbacks = {}
         counts, layers = self._counts.copy(), [own, *(commit.tables for commit in self._commits())]
-        yield _Pending(self._log.view, self._report, layers, counts, callbacks)
+        yield _Pending(self._log, self._report, layers, counts, callbacks)
         if not own and not callbacks:
             return
         self._counts[:] = counts

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any, cast
 from uuid import uuid4
 
+from raftreg.backoff import Backoff
 from raftreg.listeners.shares import Shares, has_share
 from zonegw.access.identity import Identity
 from zonegw.config.imports import COPY_IMAGE, GLANCE_DIRECT, LOCATION, WEB_DOWNLOAD, ImportRules
@@ -30,6 +31,7 @@ from zonegw.errors import (
     Conflict,
     DataUnavailable,
     GatewayError,
+    GatewaysAway,
     NotFound,
     NotLeader,
     StorageFull,
@@ -205,7 +207,7 @@ class Imports:
         message = ""
         try:
             await self._begin(job)
-            await self._carry_out(job)
+            await self._carry_out_patiently(job)
         except asyncio.CancelledError:
             with suppress(StorageFull, NotLeader):
                 self._save(job, starts=job.starts - 1)  # a planned restart is no failure of the import
@@ -229,6 +231,19 @@ class Imports:
         with self._images.store.transaction() as txn:
             self._jobs.save(txn, job, updated_us=self._images.catalogue.now_us(), **changes)
 
+    async def _carry_out_patiently(self, job: Job) -> None:
+        """A failure would discard the staged data, so the restart of another gateway of the group is waited for."""
+        limits, clock = self._limits, asyncio.get_running_loop().time
+        backoff, end = Backoff(limits.retry_delay_min_s, limits.retry_delay_max_s), clock() + limits.import_wait_max_s
+        while True:
+            try:
+                return await self._carry_out(job)
+            except GatewaysAway:
+                if clock() >= end:
+                    raise
+            await asyncio.sleep(backoff.next_s())
+            self._check_wanted(job)
+
     async def _carry_out(self, job: Job) -> None:
         if job.uri is not None and not self._has_bytes(job):
             await self._download(job)
@@ -238,7 +253,7 @@ class Imports:
             try:
                 await self._place(job, store)
             except GatewayError as error:
-                if job.must_succeed:
+                if job.must_succeed or isinstance(error, GatewaysAway):
                     raise
                 problem = error
                 self._note_failure(job, store, error)

@@ -20,12 +20,12 @@ from zonegw.config.limits import Limits
 from zonegw.data.file_response import send_file, send_stream
 from zonegw.database import zone_end
 from zonegw.database.store import Txn
-from zonegw.errors import DataUnavailable, Forbidden, GatewayError, ZoneRetired
+from zonegw.errors import DataUnavailable, Forbidden, GatewayError, Unavailable, ZoneRetired
 from zonegw.interzone import tls
 from zonegw.interzone.remote_uploads import RemoteUploads
 from zonegw.stores.disk import File
 from zonegw.stores.interface import is_key
-from zonegw.stores.own import OwnStores
+from zonegw.stores.own import OwnStores, RemoteData
 
 DATA_PATH = "/zonegw/v1/data"
 READY_PATH = "/zonegw/v1/ready"
@@ -113,9 +113,11 @@ class InterzoneHandlers:
 
     async def read(self, request: web.Request) -> web.StreamResponse:
         key = _key(request)
-        found = await self._own.find(key)
-        if found is None and (cached := self._cache.path(key)) is not None:
-            found = File(cached, self._cache.disk)
+        try:
+            found = await self._own.find(key) or await self._cached(key)
+        except Unavailable:
+            if (found := await self._cached(key)) is None:
+                raise
         if found is None:
             raise web.HTTPNotFound(text="no such data here")
         with self._stream(request):
@@ -123,6 +125,11 @@ class InterzoneHandlers:
             if isinstance(found, File):
                 return await send_file(request, found, headers, self._limits)
             return await send_stream(request, found.size, headers, found.read, self._limits)
+
+    async def _cached(self, key: str) -> File | RemoteData | None:
+        """The zone that the data came from may have lost them."""
+        path = self._cache.path(key)
+        return await self._own.find_cached(key) if path is None else File(path, self._cache.disk)
 
     async def put(self, request: web.Request) -> web.Response:
         with self._stream(request):

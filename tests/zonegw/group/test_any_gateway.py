@@ -72,6 +72,10 @@ async def test_a_follower_answers_as_the_leader_does(three: Group) -> None:
         ("PUT", f"{queued['self']}/file", {"data": b"x", "headers": {"Content-Type": "text/plain"}}),
         ("PUT", f"{image['self']}/tags/a%2Fb%20%25ü", {}),
         ("PUT", "/v1/images/1", {"headers": {"x-image-meta-property-note": "größe"}}),
+        ("PUT", "/v1/images/1/members/other", {"json": {"member": {"can_share": True}}}),
+        ("PUT", "/v1/images/2", {"headers": {f"x-image-meta-property-{n}": "x" for n in range(119)}}),
+        ("DELETE", "/v2/images/" + "x" * 8160, {}),
+        ("DELETE", image["self"], {"user": "bob", "headers": {"Host": "h" * 13_000}}),
         ("HEAD", "/v1/images/1", {}),
         ("GET", "/v2/info/usage", {}),
         ("GET", image["self"], {}),
@@ -83,6 +87,7 @@ async def test_a_follower_answers_as_the_leader_does(three: Group) -> None:
                 body = await answer.read() if method != "PUT" or answer.status >= 400 else b""
                 answers.append((answer.status, answer.headers.get("Content-Type"), body))
         assert answers[0] == answers[1], (method, path)
+    assert (await three["c"].get("/v1/images/1/members"))["members"] == [{"member_id": "other", "can_share": True}]
     shown = await three["c"].get(image["self"])
     assert (shown["tags"], shown["note"]) == (["a/b %ü"], "größe")
     async with three["b"].ask("POST", "/v2/images", json={}) as answer:
@@ -161,6 +166,10 @@ async def test_the_group_is_one_gateway_for_the_registry_and_for_other_zones(tmp
         await ams.drained()
         await status_becomes_visible(fra["b"], theirs)
         assert await fra["b"].data(theirs) == DATA
+        await until(lambda: bool(fra.gateway("b").machine.cache.files()), "the data to be cached")
+        (key,) = fra.gateway("b").machine.cache.files()
+        await ams.gateway.zones.refresh()  # that zone can have them back, through the leader c
+        assert b"".join([piece async for piece in ams.gateway.interzone.read("fra", key, 0)]) == DATA
         await ams.gateway.listeners.runners[1].cleanup()
         assert await fra["a"].data(theirs) == DATA
         assert await ams.status("DELETE", theirs["self"]) == 204

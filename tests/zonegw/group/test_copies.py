@@ -10,6 +10,7 @@ import pytest
 
 from tests.harness.gateway import FORMATS, OCTETS, until
 from tests.harness.group import Group, group
+from tests.zonegw.group.test_any_gateway import DIRECT, status_becomes
 from zonegw.database.garbage import COPIES_TABLE
 
 DATA = random.Random(2).randbytes(2_000_000)
@@ -20,16 +21,11 @@ async def uploaded(zone: Group, count: int) -> dict[bytes, dict[str, Any]]:
     return {data: await zone["a"].create_active(data) for data in (b"image %d" % number for number in range(count))}
 
 
-async def away(zone: Group, name: str) -> None:
-    await zone.stop(name)
-    await until(lambda: all(name not in zone.gateway(other).peers.linked() for other in zone.gateways), "its end")
-
-
 async def test_with_any_one_gateway_away_all_images_download_and_uploads_go_on(three: Group) -> None:
     images = await uploaded(three, 12)
     assert {tuple(three.holders(data)) for data in images} == {("a", "b"), ("a", "c")}
     for name in "abc":
-        await away(three, name)
+        await three.away(name)
         for other in three.gateways:
             assert [await three[other].data(image) for image in images.values()] == list(images)
             await three[other].create_active(f"{name} {other}".encode())
@@ -41,7 +37,7 @@ async def test_with_any_one_gateway_away_all_images_download_and_uploads_go_on(t
 @pytest.mark.parametrize(("rules", "status"), [("", 503), ("copies_min = 1", 204)])
 async def test_an_upload_is_acknowledged_only_with_enough_copies(tmp_path: Path, rules: str, status: int) -> None:
     async with group(tmp_path, "abW", rules=rules) as zone:
-        await away(zone, "b")
+        await zone.away("b")
         image = await zone["a"].create(**FORMATS)
         assert await zone["a"].status("PUT", f"{image['self']}/file", data=DATA, headers=OCTETS) == status
         assert (await zone["a"].get(image["self"]))["status"] == ("active" if status == 204 else "queued")
@@ -89,7 +85,7 @@ async def test_a_wiped_gateway_says_so_and_is_filled_again(three: Group) -> None
     images = await uploaded(three, 8)
     staged = await three["a"].create(**FORMATS)
     assert await three["a"].status("PUT", f"{staged['self']}/stage", data=DATA, headers=OCTETS) == 204
-    await away(three, "a")  # it has a copy of each
+    await three.away("a")  # it has a copy of each
     three.wipe("a")
     with pytest.raises(Exception, match=r"is empty: this disk is new or was wiped.*`zonegw rejoin`"):
         await three.start("a")
@@ -107,7 +103,7 @@ async def test_a_wiped_gateway_says_so_and_is_filled_again(three: Group) -> None
 async def test_the_copies_of_a_gateway_that_stays_away_are_made_again_elsewhere(tmp_path: Path) -> None:
     async with group(tmp_path, rules="repair_after_s = 0.01") as zone:
         images = await uploaded(zone, 8)
-        await away(zone, "c")
+        await zone.away("c")
         await until(lambda: all({"a", "b"} <= set(zone.holders(data)) for data in images), "copies at a and b")
 
 
@@ -132,7 +128,7 @@ async def test_a_damaged_copy_is_not_spread_and_a_short_one_is_replaced(three: G
 async def test_a_gateway_that_was_away_during_a_delete_removes_its_copy_later(tmp_path: Path) -> None:
     async with group(tmp_path, retry_delay_max_s=0.2) as zone:
         images = await uploaded(zone, 8)
-        await away(zone, "c")
+        await zone.away("c")
         for image in images.values():
             assert await zone["b"].status("DELETE", image["self"]) == 204
         rows = zone.gateway("a").replica.rows
@@ -146,9 +142,11 @@ async def test_a_gateway_that_was_away_during_a_delete_removes_its_copy_later(tm
 async def test_data_whose_gateway_is_away_do_not_count_as_lost(tmp_path: Path) -> None:
     async with group(tmp_path, rules="copies = 1") as zone:
         image = await zone["a"].create_active(DATA)
-        with pytest.raises(RuntimeError, match="a has the only copy"):
+        with pytest.raises(RuntimeError, match="some image data that a may have"):
             await zone.command("b", "peer", "remove", "a")
-        await away(zone, "a")
+        await zone.away("a")
+        with pytest.raises(RuntimeError, match="some image data that a may have"):
+            await zone.command("b", "peer", "remove", "a")
         async with zone["b"].ask("GET", f"{image['self']}/file") as answer:
             assert (answer.status, "a gateway of this zone that is away" in await answer.text()) == (
                 503,
@@ -175,3 +173,30 @@ async def test_a_shared_directory_has_each_file_once_and_a_start_disturbs_no_upl
         assert (len(list(zone.directory.parent.glob("nfs/??/*"))), zone.holders(DATA)) == (1, [])
         assert await zone["c"].status("DELETE", image["self"]) == 204
         await until(lambda: not list(tmp_path.glob("nfs/??/*")), "the file to go")
+
+
+async def test_the_status_counts_missing_copies_while_they_are_made(tmp_path: Path) -> None:
+    async with group(tmp_path, rules="repair_bytes_per_s = 1") as zone:
+        await uploaded(zone, 5)
+        await zone.away("a")
+        repair = zone.gateway(await zone.leader()).repair
+        assert repair.missing is None
+        zone.wipe("a")
+        await zone.command("a", "rejoin")
+        await zone.start("a")
+        await until(lambda: repair.missing is not None, "a count")
+        assert repair.missing in (4, 5)  # the first one passes at once
+
+
+async def test_an_import_waits_for_the_restart_of_the_gateway_that_must_take_its_copy(tmp_path: Path) -> None:
+    more = '[[stores]]\nname = "fast"\ntype = "filesystem"\ndirectory = "fast"\n'
+    async with group(tmp_path, "abW", more=more) as zone:
+        image = await zone["a"].create(**FORMATS)
+        assert await zone["a"].status("PUT", f"{image['self']}/stage", data=b"staged", headers=OCTETS) == 204
+        await zone.away("b")
+        assert "uploads are refused" in (await zone["a"].get("/zonegw/v1/status"))["errors"]["copies"]
+        assert await zone["a"].status("POST", f"{image['self']}/import", json=DIRECT) == 202
+        rows = zone.gateway("a").replica.rows
+        await until(lambda: rows.count(COPIES_TABLE) > 0, "an attempt to fail")
+        await zone.start("b")
+        await status_becomes(zone["a"], image, "active")

@@ -13,10 +13,10 @@ from raftreg import certificates
 from raftreg.offline.joining import Token
 from tests.harness.gateway import FORMATS, OCTETS, running, until
 from tests.harness.group import Group, group
-from tests.harness.registry import Registry
+from tests.harness.registry import Registry, free_ports
 from tests.zonegw.identity import test_keystone_answers as keystones
-from zonegw.errors import ConfigError
-from zonegw.group import offline
+from zonegw.errors import ConfigError, DiskDamaged
+from zonegw.group import offline, state
 from zonegw.group.directory import PeerDirectory
 
 
@@ -178,7 +178,7 @@ async def test_a_survivor_goes_on_alone_and_gives_up_the_numbers_that_others_may
     async with group(tmp_path, rules="leader_wait_s = 0.1") as zone:
         await zone["a"].create(name="kept")
         assert await zone["c"].names() == ["kept"]
-        await zone.stop("c")
+        await zone.away("c")
         assert await number_of_new(zone, "a") == 2
         with pytest.raises(ConfigError, match="a peer answers at"):
             await zone.command("c", "recover", "--yes")
@@ -200,7 +200,7 @@ async def test_a_survivor_goes_on_alone_and_gives_up_the_numbers_that_others_may
         await zone.add("d")
         assert len(await zone["d"].names()) == 2
         await zone.start("b")
-        await until(lambda: "epoch" in (zone.running["b"].replica.problem() or ""), "b to be refused")
+        await until(zone.running["b"].failed.done, "b to stop")
 
 
 async def test_a_copy_of_a_groups_disk_gives_up_its_numbers(tmp_path: Path) -> None:
@@ -225,7 +225,7 @@ async def test_mistakes_of_an_operator_are_refused_with_what_to_do(tmp_path: Pat
             (("peer", "move", "a", "--raft", "h:1"), "needs --api"),
             (("peer", "remove", "z"), "there are a, b"),
             (("leader", "transfer", "z"), "the gateways that vote are a, b"),
-            (("rejoin",), "another gateway uses"),
+            (("rejoin",), "is running on .*: stop it first"),
         ]:
             with pytest.raises((RuntimeError, ConfigError), match=advice):
                 await zone.command("b", *arguments)
@@ -254,3 +254,68 @@ async def test_a_token_that_one_gateway_has_seen_is_good_at_all_while_keystone_i
         keystone.tokens = working | {"known": (404, "")}
         assert await keystones.status(zone["b"], "known") == 401
         await until(lambda: rows.count("tokens") == 0, "its revocation to reach c")
+
+
+async def test_a_write_that_waits_for_the_registry_holds_up_no_other_during_a_transfer(three: Group) -> None:
+    leader = three.gateway("a").roles
+    waiting = asyncio.ensure_future(three["b"].status("POST", "/v2/images?wait=registry", json={}))
+    await until(lambda: leader._busy[True] > 0, "the write to wait")
+    transfer = asyncio.ensure_future(leader.hand_over("c"))
+    await until(lambda: leader.holds, "the transfer to begin")
+    await three["b"].create(user="bob")
+    assert not transfer.done()
+    (verdict,) = leader.current.core.drainer._verdicts.values()
+    verdict.set_result(None)
+    assert (await waiting, await transfer) == (201, "c")
+
+
+async def test_a_leader_is_moved_by_its_successor_and_a_wrong_address_is_named(three: Group) -> None:
+    raft, wrong = three.gateway("a").replica.addresses.own(), f"127.0.0.1:{free_ports(1)[0]}"
+    await three.command("a", "peer", "move", "a", "--raft", raft, "--api", wrong)
+    leader = await three.leader()
+    assert leader != "a"
+    await three["b"].create()
+    await until(lambda: not three.gateway(leader).replica.works("a"), "a probe to fail")
+    assert f"no answer at https://{wrong} from a" in (await three.command(leader, "peer", "list"))["errors"][0]
+    with pytest.raises(RuntimeError, match="a can't be reached"):
+        await three.command(leader, "leader", "transfer", "a")
+
+    await three.crash(leader)
+    await three.elect("a")
+    (follower,) = set(three.gateways) - {"a"}
+    await until(lambda: three.gateway(follower).peers.leader_unreachable() is not None, "the follower to know")
+    assert [await three[name].status("GET", "/healthcheck") for name in ("a", follower)] == [200, 503]
+
+
+async def test_a_learner_whose_api_cannot_be_reached_gets_no_vote(tmp_path: Path) -> None:
+    async with group(tmp_path, "a") as zone:
+        zone.configure("b")
+        (raft, api), leader = zone._addresses["b"], zone.gateway("a")
+        added = await zone.command("a", "peer", "add", "b", "--raft", raft, "--api", f"127.0.0.1:{free_ports(1)[0]}")
+        assert (await zone.command("a", "peer", "list"))["errors"] == [f"b has not joined at {raft}"]
+        await zone.command("b", "join", added["token"])
+        (zone.directory / "b" / "tokens.json").write_text((zone.directory / "a" / "tokens.json").read_text() + " ")
+        await zone.start("b")
+        await until(lambda: bool(leader.peers.problems({})), "a probe to fail")
+        await zone.gateway("b").replica.caught_up()
+        assert leader.replica.raft.members.effect.learners == {"b"}
+        await zone.command("a", "peer", "move", "b", "--raft", raft, "--api", api)
+        await zone.settled()
+        (error,) = (await zone.command("a", "peer", "list"))["errors"]
+        assert error.startswith("the tokens files of b and a differ")
+
+
+@pytest.mark.parametrize("table", ["queue", "overlay"])
+async def test_a_row_that_is_damaged_on_the_leaders_disk_stays_intact_at_the_others(three: Group, table: str) -> None:
+    image, leader, ended = await three["a"].create(), three.gateway("a"), list[str]()
+    leader.replica.raft.damage._end_process = ended.append
+    view = leader.replica.view()
+    key, row = next(view.scan(state.CODES[table], state.PARTS))
+    view.put(key, row[:-1] + b"\xc1")
+    with pytest.raises(DiskDamaged):
+        leader.roles.current.core.quarantine.sweep(table, lambda _row: None)
+    await until(lambda: bool(ended), "the gateway to stop")
+    assert "`raftreg rejoin`" in ended[0]
+    await three.crash("a")
+    assert await three["b"].status("GET", image["self"]) == 200
+    assert [three.gateway(name).replica.rows.count(table) for name in "bc"] == [1, 1]

@@ -39,6 +39,9 @@ class Log:
 
     def refusal(self) -> None: ...
 
+    def damaged(self, table: str) -> None:
+        raise AssertionError(table)
+
     def apply(self, payload: bytes | None) -> state.Changes | None:
         self._index += 1
         return state.apply(self._view, self._index, payload)
@@ -139,7 +142,7 @@ async def test_an_entry_that_was_computed_on_another_state_is_skipped(log: Log, 
     durable = former.durable()
     while log.waiting:
         log.commit_one()
-    assert [key for key, _ in Rows(log.view).scan("queue")] == [b"first"]
+    assert [key for key, _ in Rows(log).scan("queue")] == [b"first"]
     assert isinstance(durable.exception(), OutcomeUnknown)
 
 

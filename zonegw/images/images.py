@@ -265,8 +265,14 @@ class Images:
             await self.store.durable()
             return self.readable(request.who, image)
         self.check_update(request.who, image, changes)
-        await self.change(request, uuid, changes, "modify_image")
-        return self.show(request.who, uuid)
+        with self.store.transaction(grows=True) as txn:
+            position = self.append_update(txn, request, image, changes)
+            updated = self.catalogue.get(txn, image["uuid"]) or image
+        await self.settle(image, position, request)
+        try:
+            return self.show(request.who, uuid)
+        except (NotFound, Unavailable):  # deleted meanwhile; a refusal would deny an update that took effect
+            return self.readable(request.who, self.present(updated))
 
     async def change(self, request: Request, uuid: str, changes: Changes, action: str) -> None:
         """Apply changes that were checked, if the client may do `action` with the image."""

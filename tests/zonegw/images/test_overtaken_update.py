@@ -1,0 +1,16 @@
+"""An update whose image is deleted before the update is answered."""
+
+import asyncio
+
+from tests.harness.gateway import Zone
+from zonegw.access.identity import Identity
+from zonegw.identity.static_tokens import with_implied
+from zonegw.images.images import Changes, Request
+
+
+async def test_an_update_that_took_effect_is_not_refused_because_a_delete_shares_its_commit(fra: Zone) -> None:
+    images, request = fra.gateway.images, Request(Identity("alice", "demo", with_implied(["member"])))
+    uuid = (await images.create(request, None, {"name": "before"}, {}, []))["uuid"]
+    update = images.update(request, uuid, Changes({"name": "after", "properties.kind": "test"}))
+    updated, _ = await asyncio.gather(update, images.delete(request, uuid))
+    assert (updated["name"], updated["properties"]) == ("after", {"kind": "test"})

@@ -140,7 +140,7 @@ class VoterChanges:
         member = self._member(name)
         if member.votes:
             return
-        if not self._connected(name):
+        if not self._connected(name) or self._raft.status.is_namesake(name):
             links = self._peer.links
             unreachable = links.unreachable(name) if isinstance(links, PeerLinks) else None
             where = f" ({self._raft.name} can't reach it at {unreachable})" if unreachable else ""

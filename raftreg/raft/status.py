@@ -86,10 +86,13 @@ class Status:
 
     def is_voter(self, peer: str) -> bool:
         member = self.members.effect.members.get(peer)
-        if member is None or not member.votes or peer == self.name:
-            return False
-        # Otherwise the machine is another one, which has the name of a voter that was removed meanwhile.
-        return self.incarnations.get(peer, member.incarnation) == member.incarnation
+        return member is not None and member.votes and peer != self.name and not self.is_namesake(peer)
+
+    def is_namesake(self, peer: str) -> bool:
+        """Whether the machine that was last linked under the name of this voter or learner is another one: one of the
+        two was removed."""
+        incarnation = self.members.effect.members[peer].incarnation
+        return self.incarnations.get(peer, incarnation) != incarnation
 
     def may_stand(self) -> bool:
         """Whether this node may ask for votes: it counts itself, as a voter whose promises are complete."""

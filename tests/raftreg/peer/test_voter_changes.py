@@ -12,7 +12,14 @@ from raftreg.links.addresses import Addresses
 from raftreg.peer.voter_changes import VoterChanges
 from tests.raftreg.raft.conftest import make_cluster  # noqa: F401 - a fixture
 from tests.raftreg.raft.harness import write
-from tests.raftreg.raft.test_voter_changes import GrowingCluster, MakeGrowing, done, learner, make_growing  # noqa: F401
+from tests.raftreg.raft.test_voter_changes import (
+    GrowingCluster,
+    MakeGrowing,
+    done,
+    learner,
+    make_growing,  # noqa: F401 - a fixture
+    without,
+)
 
 
 def changes_of(cluster: GrowingCluster, name: str) -> VoterChanges:
@@ -42,3 +49,13 @@ async def test_a_new_leader_first_hears_from_the_others(make_growing: MakeGrowin
     cluster.isolate("B")
     with pytest.raises(Conflict, match="Start B"):
         await changes_of(cluster, "A").remove("C")
+
+
+async def test_a_learner_is_not_promoted_for_the_log_of_a_removed_namesake(make_growing: MakeGrowing) -> None:  # noqa: F811
+    """The link to the removed peer lasts a moment longer. The new one has nothing yet, and would have to recover."""
+    cluster = make_growing("ABC")
+    done(cluster, "A", without("C"))
+    done(cluster, "A", learner("C"))
+    assert cluster.nodes["A"].match_index("C") == cluster.nodes["A"].journal.last_index
+    with pytest.raises(Unavailable, match="C is not connected yet"):
+        await changes_of(cluster, "A").promote("C")

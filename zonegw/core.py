@@ -85,7 +85,7 @@ class Core:
         self.store.on_lack(machine.cache.give_way)
         self.catalogue = Catalogue(shows=uplink.shows, now_us=now_us)
         self.quarantine = Quarantine(self.store, limits, now_us)
-        self.queue = WriteQueue(limits, now_us=now_us)
+        self.queue = WriteQueue(limits, now_us=now_us, clock=clock)
         self.ids = IdPool(limits, clock=clock)
         self.garbage = Garbage(zone, now_us, lambda: self.feed.has_caught_up)
 

@@ -23,6 +23,7 @@ class Stream:
 
     def __init__(self, number: int, source: Process, target: Process) -> None:
         self.number, self.source, self.target = number, source, target
+        self.certificate = source.certificate  # the machine may get a new one while bytes are in transit
         self.chunks: deque[bytes] = deque()
         self.size = 0
         self.protocol: asyncio.Protocol | None = None  # of the reader
@@ -100,7 +101,7 @@ class SimulatedTransport(asyncio.Transport):
         return self._closing
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        return self._theirs.source.certificate if name == "peercert" else default
+        return self._theirs.certificate if name == "peercert" else default
 
     def close(self) -> None:
         self._close(lose=False)

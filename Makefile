@@ -18,7 +18,7 @@ help:
 	@echo 'make test      all tests but the slow ones (six minutes)'
 	@echo 'make test-all  all tests, and many of them again with the clock 400 days ahead'
 	@echo 'make check     lint, format, types, import rules, locks'
-	@echo 'make sim       random faults on simulated clusters: SEEDS=50 BASE=0 PEERS=3|5'
+	@echo 'make sim       random faults on simulated clusters: SEEDS=50 BASE=0 PEERS=3|5; GROUPS=1: on the gateways of a zone'
 	@echo 'make chaos     faults on a real cluster under load, whose history is checked: TIME=60 SEED= FAULTS=kill,pause WORKLOAD=register,set'
 	@echo 'make bench     benchmarks'
 	@echo 'make soak      long measured runs: kills, restarts, a million images and others (ARGS: which ones)'
@@ -40,7 +40,7 @@ check:
 	$(GO) check $(ARGS)
 
 sim:
-	$(GO) sim $(if $(SEEDS),--seeds $(SEEDS)) $(if $(BASE),--base $(BASE)) $(if $(PEERS),--peers $(PEERS)) $(ARGS)
+	$(GO) sim $(if $(SEEDS),--seeds $(SEEDS)) $(if $(BASE),--base $(BASE)) $(if $(PEERS),--peers $(PEERS)) $(if $(GROUPS),--groups) $(ARGS)
 
 chaos:
 	$(GO) chaos $(if $(TIME),--time $(TIME)) $(if $(SEED),--seed $(SEED)) $(if $(FAULTS),--faults $(FAULTS)) $(if $(WORKLOAD),--workload $(WORKLOAD)) $(ARGS)

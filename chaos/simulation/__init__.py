@@ -11,5 +11,6 @@ ablations  rules that can be switched off; schedules must notice
 world      clock, random numbers, processes, trace
 network    byte streams between processes; `rpc`: requests to a peer's API
 processes  registry peers and their disks; `clients` and `gateways` use them
+group      schedules of a zone's group of gateways, in the same world
 loop       the event loop of one simulated process
 """

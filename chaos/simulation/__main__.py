@@ -19,10 +19,13 @@ from rich.table import Table
 
 from chaos.simulation.ablations import RULES
 from chaos.simulation.faults import FAULTS
+from chaos.simulation.group.faults import FAULTS as GROUP_FAULTS
 from chaos.simulation.runs import Job, Totals, run_all
 from chaos.simulation.schedule import Outcome
 
 DIRECTORY = Path(".run") / "sim"
+# Schedules of groups make and remove many small stores. On a disk, that takes a third of their time.
+MEMORY = Path("/dev/shm")
 TRACE_LINES_SHOWN = 40
 # More failures usually have the same cause.
 FAILURES_SHOWN_MAX = 5
@@ -32,10 +35,10 @@ BOTH = (3, 5)
 
 
 def main(arguments: list[str]) -> int:
-    options = _parser().parse_args(arguments)
+    options = _options(arguments)
     peers = BOTH if options.peers is None else (options.peers,)
     jobs = [
-        Job(seed, peers[seed % len(peers)], options.observers, tuple(options.faults), options.without)
+        Job(seed, peers[seed % len(peers)], options.observers, tuple(options.faults), options.without, options.groups)
         for seed in range(options.base, options.base + options.seeds)
     ]
     DIRECTORY.mkdir(parents=True, exist_ok=True)
@@ -52,15 +55,27 @@ def main(arguments: list[str]) -> int:
     return _verdict_without(options.without, totals) if options.without else _verdict(totals)
 
 
+def _options(arguments: list[str]) -> argparse.Namespace:
+    parser = _parser()
+    options = parser.parse_args(arguments)
+    if options.groups and (options.peers, options.observers) != (None, None):
+        parser.error("--peers and --observers are for the registry: the seed draws the peers of a zone group")
+    kinds = GROUP_FAULTS if options.groups else FAULTS
+    if unknown := sorted(set(options.faults) - set(kinds)):
+        parser.error(f"no such faults: {', '.join(unknown)}; there are {', '.join(sorted(kinds))}")
+    return options
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m chaos.simulation", description="Schedules of faults on simulated clusters of the real code."
     )
     parser.add_argument("--seeds", type=_count, default=50, help="how many schedules (default %(default)s)")
     parser.add_argument("--base", type=int, default=0, help="the first seed (default %(default)s)")
+    parser.add_argument("--groups", action="store_true", help="schedules of a zone's group of gateways")
     parser.add_argument("--peers", type=int, choices=BOTH, help="voters; default: by seed, one after the other")
     parser.add_argument("--observers", type=int, help="how many observers beside them; default: drawn by the seed")
-    parser.add_argument("--faults", nargs="*", default=[], choices=sorted(FAULTS), metavar="KIND", help="only these")
+    parser.add_argument("--faults", nargs="*", default=[], metavar="KIND", help="only these")
     parser.add_argument("--without", choices=sorted(RULES), metavar="RULE", help="switch off a rule until a seed fails")
     parser.add_argument("--trace", action="store_true", help="print a hash of each seed's events, to compare runs")
     parser.add_argument("--jobs", type=_count, help="processes at a time (default: one per core)")
@@ -77,7 +92,8 @@ def _run(jobs: list[Job], options: argparse.Namespace, totals: Totals) -> None:
     columns = (TextColumn("schedules"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
     with Progress(*columns, console=Console(stderr=True), disable=not sys.stderr.isatty()) as bar:
         task = bar.add_task("schedules", total=len(jobs))
-        for job, outcome in run_all(jobs, DIRECTORY, options.jobs):
+        directory = MEMORY if options.groups and os.access(MEMORY, os.W_OK) else DIRECTORY
+        for job, outcome in run_all(jobs, directory, options.jobs):
             totals.add(job, outcome)
             if outcome.violation is not None and not options.without:
                 print(f"violation: {_command(job)}", file=sys.stderr, flush=True)
@@ -97,7 +113,7 @@ def _print_table(totals: Totals, seconds: float) -> None:
     rows = [
         ("events", totals.steps), ("writes acknowledged under faults", totals.under_faults),
         ("and after them", totals.acknowledged - totals.under_faults), ("answered reads", totals.reads),
-        ("snapshots installed", totals.installs),
+        ("snapshots installed", totals.installs), *sorted(totals.counts.items()),
     ]  # fmt: skip
     for name, count in [*rows, *(("fault: " + kind, count) for kind, count in sorted(totals.faults.items()))]:
         table.add_row(name, f"{count:,}")
@@ -108,13 +124,14 @@ def _print_table(totals: Totals, seconds: float) -> None:
 def _print_failure(job: Job, outcome: Outcome) -> None:
     path = DIRECTORY / f"seed-{job.seed}.txt"
     path.write_text("\n".join([*outcome.trace, outcome.violation or ""]) + "\n", encoding="utf-8")
-    print(f"\nseed {job.seed}, {job.voters} voters: {outcome.violation}")
+    cluster = "a zone group" if job.groups else f"{job.voters} voters"
+    print(f"\nseed {job.seed}, {cluster}: {outcome.violation}")
     print("\n".join(outcome.trace[-TRACE_LINES_SHOWN:]))
     print(f"the last {len(outcome.trace)} events: {path}\nto repeat it: {_command(job)}")
 
 
 def _command(job: Job) -> str:
-    parts = [f"make sim SEEDS=1 BASE={job.seed} PEERS={job.voters}"]
+    parts = [f"make sim SEEDS=1 BASE={job.seed} " + ("GROUPS=1" if job.groups else f"PEERS={job.voters}")]
     more = [] if job.observers is None else [f"--observers {job.observers}"]
     more += ["--faults " + " ".join(job.kinds)] if job.kinds else []
     more += [f"--without {job.without}"] if job.without else []
@@ -122,10 +139,11 @@ def _command(job: Job) -> str:
 
 
 def _verdict(totals: Totals) -> int:
+    counts = "".join(f"{count:,} {what}, " for what, count in sorted(totals.counts.items()))
     said = (
         f"sim: {totals.schedules} schedules, {totals.acknowledged:,} acknowledged writes "
         f"({totals.under_faults:,} under faults, {totals.acknowledged - totals.under_faults:,} after them), "
-        f"{totals.installs:,} installs, "
+        f"{totals.installs:,} installs, {counts}"
         f"{sum(totals.faults.values()):,} faults of {len(totals.faults)} kinds, {totals.stuck} stuck, "
         f"{len(totals.failed)} violations"
     )

@@ -6,6 +6,7 @@ the consensus that random ones find too rarely; chaos/README.md has the table.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import Callable
 from typing import Any
@@ -28,6 +29,10 @@ from raftreg.state import idempotency, machine, sessions
 from raftreg.state.context import Context, outcome
 from raftreg.state.queries import get_image
 from raftreg.storage.store import Store
+from zonegw.group import state
+from zonegw.group.replica import Replica
+from zonegw.group.roles import Roles
+from zonegw.group.store import ReplicatedStore
 
 
 def _forget_the_hidden_tail(journal: Journal) -> None:
@@ -35,7 +40,7 @@ def _forget_the_hidden_tail(journal: Journal) -> None:
     journal._stash = []
 
 
-async def _no_barrier(_reads: Reads, *_: object) -> None:
+async def _no_barrier(*_: object) -> None:
     return None
 
 
@@ -58,6 +63,26 @@ def _continue_numbers(epoch: int, _id_floor: int | None, now_us: int) -> bytes:
 def _invented(view: Any, ref: Any) -> Any:
     image = get_image(view, ref)
     return image and {**image, "name": "invented"}
+
+
+def _durable_at_once(_store: ReplicatedStore) -> asyncio.Future[None]:
+    future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    future.set_result(None)
+    return future
+
+
+def _leaders_begin_at_once() -> Patches:
+    """Entries that such a leader computes would be skipped, so that check is switched off too."""
+    take = state._take
+
+    def on_any_base(view: Any, head: state.Head, entry: Any) -> Any:
+        entry.base = head.commit
+        return take(view, head, entry)
+
+    def is_elected(roles: Roles) -> bool:
+        return roles._replica.raft.is_leader and not roles._is_handing_over
+
+    return [(Roles, "_may_lead", is_elected), (state, "_take", on_any_base)]
 
 
 RULES: dict[str, Callable[[], Patches]] = {
@@ -84,6 +109,12 @@ RULES: dict[str, Callable[[], Patches]] = {
     "stores-appear-complete": lambda: [(recovery, "new_store", contextlib.nullcontext)],
     "stuck-voters-name-the-way-out": lambda: [(leadership, "why_no_leader", lambda _raft: "none is elected yet")],
     "timeouts-grow-with-commits": lambda: [(Pace, "extra_s", property(lambda _pace: 0.0))],
+    # With --groups.
+    "groups-acknowledge-commits": lambda: [(ReplicatedStore, "durable", _durable_at_once)],
+    "group-reads-catch-up": lambda: [(Replica, "caught_up", _no_barrier)],
+    "group-leaders-apply-their-log": _leaders_begin_at_once,
+    "recovered-groups-give-up-numbers": lambda: [(ReplicatedStore, "was_copied", lambda *_: False)],
+    "group-refusals-are-confirmed": lambda: [(Roles, "_confirm", _no_barrier)],
 }
 
 

@@ -35,22 +35,32 @@ if TYPE_CHECKING:
 
 Document = dict[str, Any]
 REQUEST = Request(Identity("backup", "demo", with_implied(["member"])))
-_LIMITS = Limits(
+LIMITS = Limits(
     id_block_min=8, id_block_max=32, session_window=3, uplink_deadline_s=6, heartbeat_interval_s=1.0,
     heartbeat_deadline_s=3.0, store_map_size_bytes=1 << 26, store_soft_limit_bytes=1 << 25,
 )  # fmt: skip
 
 
-class _RegistryClient(Client):
+class RegistryClient(Client):
     """Sends the requests of uplink and drainer to simulated peers. All others fail: no simulated loop has sockets."""
 
-    def __init__(self, gateway: GatewayProcess) -> None:
-        super().__init__(gateway.config.endpoints)
-        self._gateway = gateway
+    # Commands that pass the API's check for delayed requests. Without it, the state machine meets them itself.
+    IN_SESSION: tuple[str, ...] = ()
+
+    def __init__(self, gateway: Caller, config: Config) -> None:
+        super().__init__(config.endpoints)
+        self._gateway, self._config = gateway, config
+
+    async def _ask(self, commands: list[Document], deadline_s: float | None = None) -> list[Result]:
+        method = "propose-in-session" if commands[0]["op"] in self.IN_SESSION else "propose"
+        results: list[Result] = await self._gateway.ask(
+            method, {"commands": commands}, deadline_s=deadline_s or LIMITS.uplink_deadline_s
+        )
+        return results
 
     async def _propose(self, command: Document) -> Any:
-        command["actor"] = {"zone": self._gateway.zone, "gateway": self._gateway.name}
-        (result,) = await self._gateway.ask("propose", {"commands": [command]}, deadline_s=_LIMITS.uplink_deadline_s)
+        command["actor"] = {"zone": self._config.zone, "gateway": self._config.gateway}
+        (result,) = await self._ask([command])
         if "error" in result:
             raise errors.refusal(result["error"])
         return result["ok"]
@@ -63,7 +73,7 @@ class _RegistryClient(Client):
 
     async def heartbeat(self, zone: str, gateway: str, *, level: int = 1, deadline_s: float | None = None) -> Any:
         body = {"zone": zone, "gateway": gateway, "level": level}
-        return await self._gateway.ask("heartbeat", body, deadline_s=deadline_s or _LIMITS.uplink_deadline_s)
+        return await self._gateway.ask("heartbeat", body, deadline_s=deadline_s or LIMITS.uplink_deadline_s)
 
     async def open_session(self, **fields: Any) -> Any:
         return await self._propose({"op": "open_session", **fields})
@@ -77,18 +87,15 @@ class _RegistryClient(Client):
         self, session: str, operations: Sequence[Mapping[str, Any]], *, gateway: str | None = None,
         deadline_s: float | None = None,
     ) -> list[Result]:  # fmt: skip
-        actor = {"zone": self._gateway.zone, "gateway": gateway}
+        actor = {"zone": self._config.zone, "gateway": gateway}
         commands = [
             {"op": "session_operation", "actor": actor, "gateway": gateway, "session": session, **operation}
             for operation in operations
         ]
-        results: list[Result] = await self._gateway.ask(
-            "propose", {"commands": commands}, deadline_s=deadline_s or _LIMITS.uplink_deadline_s
-        )
-        return results
+        return await self._ask(commands, deadline_s)
 
 
-def _new_uuid() -> uuid.UUID:
+def new_uuid() -> uuid.UUID:
     """From the seeded source: the registry sorts sessions by UUID, so others would change the run."""
     return uuid.UUID(int=random.getrandbits(128), version=4)
 
@@ -102,7 +109,7 @@ class GatewayProcess(Caller):
         self.directory = world.directory / name
         self.config = Config(
             zone=zone, gateway=name, data_dir=self.directory, listen=("127.0.0.1", 0),
-            endpoints=("http://registry:1",), auth=Auth(("none",)), limits=_LIMITS,
+            endpoints=("http://registry:1",), auth=Auth(("none",)), limits=LIMITS,
         )  # fmt: skip
         self.acknowledged: dict[str, int | None] = {}
         self.deleted: set[str] = set()
@@ -117,8 +124,8 @@ class GatewayProcess(Caller):
         with self.world.inside(self), self.loop.running():
             machine = Machine(self.config, open_store(self.config, sync=False), now_us=self.now_us, clock=self.clock)
             self.core = Core(
-                self.config, Uplink(self.config, _RegistryClient(self)), machine, now_us=self.now_us,
-                clock=self.clock, new_uuid=_new_uuid,
+                self.config, Uplink(self.config, RegistryClient(self, self.config)), machine, now_us=self.now_us,
+                clock=self.clock, new_uuid=new_uuid,
             )  # fmt: skip
             background = self.core.tasks()
             for run in (background["uplink"], background["drainer"], self._work):

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, Protocol
 
 from chaos.simulation.checker import Violation
 from chaos.simulation.loop import SimulatedLoop
@@ -22,6 +22,7 @@ from raftreg.peer.peer import Peer, Runtime
 from raftreg.peer.state_checks import STATE_CHECKS
 from raftreg.peer.voter_changes import VoterChanges
 from raftreg.raft.clock import now
+from raftreg.raft.node import RaftNode
 from raftreg.state import machine, queries
 from raftreg.state.tables import View
 from raftreg.storage.errors import StoreError
@@ -67,7 +68,7 @@ class Process:
         self.clock_ahead_s = self.slept_s = 0.0
         self.wall_ahead_us = 0
         self.writing_s = 0.0  # what its disk has taken in this run; the world's time passes afterwards
-        self.certificate = {"subject": ((("commonName", name),), (("organizationalUnitName", role),))}
+        self.certificate: dict[str, Any] = {"subject": ((("commonName", name),), (("organizationalUnitName", role),))}
         self.loop = self._new_loop()
 
     def _new_loop(self) -> SimulatedLoop:
@@ -84,6 +85,11 @@ class Process:
     def now_us(self) -> int:
         """The wall clock of the process, in microseconds since 1970."""
         return self.world.wall_us() + int(self.writing_s * 1e6) + self.wall_ahead_us
+
+    @property
+    def raft(self) -> RaftNode | None:
+        """Its Raft node, if it runs one."""
+        return None
 
     def begin(self) -> None:
         """Start with a new event loop."""
@@ -134,10 +140,18 @@ class Shape:
     append_batch_bytes: int
 
 
+class Disk(Protocol):
+    """A process whose commits may fail or be slow."""
+
+    disk_is_full: bool
+
+    def commit(self, commit: Callable[[], None]) -> None: ...
+
+
 class SimulatedStore(Store):
     """The product's store on the simulated disk of a process."""
 
-    def __init__(self, process: RegistryProcess, *arguments: Any, **options: Any) -> None:
+    def __init__(self, process: Disk, *arguments: Any, **options: Any) -> None:
         self._process = process
         super().__init__(*arguments, **options)
 
@@ -191,6 +205,10 @@ class RegistryProcess(Process):
     def running(self) -> Peer:
         assert self.peer is not None
         return self.peer
+
+    @property
+    def raft(self) -> RaftNode | None:
+        return None if self.peer is None else self.peer.raft
 
     def start(self) -> None:
         self.begin()
@@ -362,9 +380,14 @@ class Templates:
         self._directory = directory
 
     def copy(self, name: str, voters: tuple[str, ...], target: Path) -> None:
-        source = self._directory / f"{len(voters)}-{name}"
+        make = partial(initialise, cluster_id=CLUSTER_ID, peer=name, peers=voters, observer=name not in voters)
+        self.copy_made(f"{len(voters)}-{name}", make, target)
+
+    def copy_made(self, name: str, make: Callable[[Path], object], target: Path) -> None:
+        """Copy the directory that `make` fills, which is called only the first time for this name."""
+        source = self._directory / name
         if not source.exists():
-            initialise(source, cluster_id=CLUSTER_ID, peer=name, peers=voters, observer=name not in voters)
+            make(source)
         shutil.copytree(source, target, ignore=shutil.ignore_patterns("lock.mdb"))
 
 

@@ -7,11 +7,16 @@ outcome is unknown to the client.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+import msgpack
+
 from raftreg import errors
+from raftreg.api.changefeed import Feed
+from raftreg.protocol import wire
 from raftreg.state import commands, queries
 from raftreg.state.queries import get_image
 from raftreg.state.schema import Result
@@ -22,6 +27,7 @@ if TYPE_CHECKING:
 
 Document = dict[str, Any]
 _SERVER_DEADLINE_S = 30.0
+_BOOTSTRAP_ROWS = 8
 
 
 class Call:
@@ -52,6 +58,11 @@ class Call:
         )
 
     @property
+    def receiver(self) -> Process:
+        """Where the request or answer arrives next."""
+        return self.client if self._arrived else self.server
+
+    @property
     def over(self) -> bool:
         return self.answered.done() or not self.client.alive
 
@@ -68,6 +79,15 @@ class Call:
     def lose(self) -> None:
         """Break the connection. The outcome is unknown to the client."""
         self._finish(errors.Unreachable(f"the connection to {self.server.name} broke"))
+
+    def arrive_again(self) -> None:
+        """Deliver a delayed copy of the request, whose sender may have ended. Its answer is lost."""
+
+        async def serve() -> None:
+            with contextlib.suppress(errors.RegistryError):
+                await _METHODS[self._method](self.server, self._body)
+
+        self.server.spawn(serve())
 
     def _finish(self, result: Any) -> None:
         if self.over:
@@ -89,6 +109,38 @@ class Call:
 async def _propose(server: RegistryProcess, body: Document) -> list[Result]:
     proposed = [commands.validate(command) for command in body["commands"]]
     return await server.running.proposer.propose(proposed, deadline_s=_SERVER_DEADLINE_S)
+
+
+async def _propose_in_session(server: RegistryProcess, body: Document) -> list[Result]:
+    """A handshake or operations. As the API does, it refuses a delayed request, which would end the session."""
+    first, reads = body["commands"][0], server.running.reads
+    if first["op"] == "open_session":
+        await reads.barrier("linearizable")
+        beyond = first["highest_sequence"] + 1
+    else:
+        beyond = first["sequence"] + commands.SESSION_WINDOW
+    if queries.is_passed(reads.view(), first["session"], beyond):
+        raise errors.SessionDiverged(f"the session has reached operation {beyond}")
+    return await _propose(server, body)
+
+
+async def _bootstrap(server: RegistryProcess, body: Document) -> Document:
+    reads = server.running.reads
+    await reads.barrier("linearizable")
+    images, after = queries.state_chunk(reads.view(), body["after"], _BOOTSTRAP_ROWS)
+    start = wire.Cursor(server.running.store.identity.epoch, queries.revision(reads.view()))
+    return {"images": images, "next": after, "start": str(start)}
+
+
+async def _changes(server: RegistryProcess, body: Document) -> list[Document]:
+    """The messages that a connection to the changefeed gets first: some changes, and a heartbeat."""
+    peer, after = server.running, wire.parse_cursor(body["after"])
+    feed = Feed(peer.reads, epoch=peer.store.identity.epoch, limits=peer.limits)
+    feed.check(after)
+    changes, revision = feed.chunk(after.revision, as_msgpack=True)
+    messages = msgpack.Unpacker()
+    messages.feed(changes + feed.heartbeat(revision, as_msgpack=True))
+    return list(messages)
 
 
 async def _heartbeat(server: RegistryProcess, body: Document) -> Document:
@@ -128,6 +180,9 @@ async def _change_voters(server: RegistryProcess, body: Document) -> tuple[Ident
 
 _METHODS: dict[str, Callable[[RegistryProcess, Document], Awaitable[Any]]] = {
     "propose": _propose,
+    "propose-in-session": _propose_in_session,
+    "bootstrap": _bootstrap,
+    "changes": _changes,
     "heartbeat": _heartbeat,
     "read": _read,
     "change-voters": _change_voters,

@@ -17,6 +17,7 @@ from multiprocessing.synchronize import Event
 from pathlib import Path
 
 from chaos.simulation import ablations
+from chaos.simulation.group.schedule import GroupSchedule
 from chaos.simulation.network import Connections
 from chaos.simulation.patches import replaced
 from chaos.simulation.processes import Templates
@@ -33,13 +34,14 @@ GARBAGE_MAX = 100_000
 
 @dataclass(frozen=True)
 class Job:
-    """One seed with its parameters."""
+    """One seed with its parameters. With `groups` the schedule is of a zone group, and the seed draws its peers."""
 
     seed: int
     voters: int
     observers: int | None = None
     kinds: tuple[str, ...] = ()
     without: str | None = None
+    groups: bool = False
 
 
 @dataclass
@@ -53,6 +55,7 @@ class Totals:
     steps: int = 0
     installs: int = 0
     faults: Counter[str] = field(default_factory=Counter)
+    counts: Counter[str] = field(default_factory=Counter)
     stuck: int = 0
     failed: list[tuple[Job, Outcome]] = field(default_factory=list)
 
@@ -64,6 +67,7 @@ class Totals:
         self.steps += outcome.steps
         self.installs += outcome.installs
         self.faults.update(outcome.faults)
+        self.counts.update(outcome.counts)
         self.stuck += outcome.stuck
         if outcome.violation is not None:
             self.failed.append((job, outcome))
@@ -89,14 +93,19 @@ class Bench:
         """Run one schedule, determined by its seed."""
         place = self.directory / "run"
         with ablations.without(job.without):
-            schedule = Schedule(
-                place, job.seed, job.voters, self._templates, self._tls, observers=job.observers, kinds=job.kinds
-            )
+            schedule = self._schedule(job, place)
             try:
                 return schedule.run()
             finally:
                 schedule.close()
                 shutil.rmtree(place, ignore_errors=True)
+
+    def _schedule(self, job: Job, place: Path) -> Schedule | GroupSchedule:
+        if job.groups:
+            return GroupSchedule(place, job.seed, self._templates, self._tls, kinds=job.kinds)
+        return Schedule(
+            place, job.seed, job.voters, self._templates, self._tls, observers=job.observers, kinds=job.kinds
+        )
 
     def close(self) -> None:
         self._patches.close()

@@ -109,6 +109,7 @@ class Outcome:
     reads: int = 0
     installs: int = 0
     faults: Counter[str] = field(default_factory=Counter)
+    counts: Counter[str] = field(default_factory=Counter)  # of what only some kinds of schedules have
     violation: str | None = None
     stuck: bool = False
     trace: list[str] = field(default_factory=list)

@@ -148,7 +148,7 @@ class World:
 
     def note(self, event: str, about: Process | None = None) -> None:
         """Add a line to the trace, with the new state of a peer. It is formatted only for a violation."""
-        raft = about.peer.raft if isinstance(about, RegistryProcess) and about.peer is not None else None
+        raft = None if about is None else about.raft
         seen = () if raft is None else (raft.is_leader, raft.recovering, raft.term, raft.journal.last_index)
         line = (self.steps, self.now, event, seen)
         self._trace.append(line)

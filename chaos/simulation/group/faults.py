@@ -1,0 +1,186 @@
+"""The kinds of faults of a zone group. Each function injects one if that is possible now, and returns whether it did.
+
+Most of them prefer the leader. Only `recover` goes beyond the promise that a majority keeps its disks.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from zonegw.errors import GatewayError
+from zonegw.group import offline
+
+if TYPE_CHECKING:
+    from chaos.simulation.group.schedule import GroupSchedule
+
+Fault = Callable[["GroupSchedule"], bool]
+# Seconds in which every request to the registry gets a delayed copy.
+DELAYING_S = 2.0
+
+
+def kill(schedule: GroupSchedule) -> bool:
+    """SIGKILL of a peer; it starts again later."""
+    victim = schedule.victim()
+    if victim is None:
+        return False
+    victim.crash()
+    schedule.world.note(f"{victim.name} is killed")
+    return True
+
+
+def power_cut(schedule: GroupSchedule) -> bool:
+    """SIGKILL of all peers at once."""
+    for peer in schedule.peers:
+        peer.crash()
+    schedule.world.note("all peers are killed")
+    return True
+
+
+def pause(schedule: GroupSchedule) -> bool:
+    """A peer stands still, as after SIGSTOP."""
+    victim = schedule.victim()
+    if victim is None:
+        return False
+    seconds = schedule.duration_s()
+    victim.paused_until = schedule.world.now + seconds
+    schedule.world.note(f"{victim.name} stands still for {seconds} s")
+    return True
+
+
+def failing_disk(schedule: GroupSchedule) -> bool:
+    """The next commit of a peer fails, before or after it has reached the disk."""
+    victim = schedule.victim()
+    if victim is None:
+        return False
+    victim.commit_fails = schedule.random.choice(("before", "after"))
+    schedule.world.note(f"the next commit of {victim.name} will fail {victim.commit_fails} it is on the disk")
+    return True
+
+
+def flap(schedule: GroupSchedule) -> bool:
+    """A connection breaks, at one end first or at both."""
+    if not schedule.world.network.connections:
+        return False
+    connection = schedule.random.choice(schedule.world.network.connections)
+    schedule.world.reset(connection, schedule.random.choice(("dialler", "listener", "both")))
+    return True
+
+
+def one_way(schedule: GroupSchedule) -> bool:
+    """Nothing from one peer arrives at another one."""
+    names = [peer.name for peer in schedule.members()]
+    if len(names) < 2:
+        return False
+    a, b = schedule.random.sample(names, 2)
+    schedule.block({(a, b)})
+    return True
+
+
+def partition(schedule: GroupSchedule) -> bool:
+    """Up to half of the peers can't reach the others. Clients and the registry can be reached by all."""
+    victim, members = schedule.victim(), schedule.members()
+    if victim is None:
+        return False
+    side = [victim, *schedule.random.sample(members, schedule.random.randrange(max(1, len(members) // 2)))]
+    schedule.block({(a.name, b.name) for a in schedule.peers for b in schedule.peers if (a in side) != (b in side)})
+    return True
+
+
+def isolation(schedule: GroupSchedule) -> bool:
+    """One peer receives nothing, can send nothing, or both. That includes the registry."""
+    victim = schedule.victim()
+    if victim is None:
+        return False
+    others = [name for name in schedule.world.processes if name != victim.name]
+    deaf, mute = {(other, victim.name) for other in others}, {(victim.name, other) for other in others}
+    schedule.block(schedule.random.choice((deaf, mute, deaf | mute)))
+    return True
+
+
+def zone_cut(schedule: GroupSchedule) -> bool:
+    """The zone is cut off from the registry, or only from its answers, for the time of several other faults."""
+    answers = {(schedule.registry.name, peer.name) for peer in schedule.peers}
+    requests = {(b, a) for a, b in answers}
+    schedule.block(schedule.random.choice((answers, answers | requests)), times=4)
+    return True
+
+
+def late_requests(schedule: GroupSchedule) -> bool:
+    """Requests to the registry arrive a second time, seconds later. Another gateway may lead by then."""
+    schedule.delays_requests_until = schedule.world.now + DELAYING_S
+    schedule.world.note("requests to the registry get delayed copies")
+    return True
+
+
+def hand_over(schedule: GroupSchedule) -> bool:
+    """An operator transfers leadership, to a certain gateway or to any."""
+    leader = next((peer for peer in schedule.peers if peer.leads), None)
+    if leader is None or (roles := leader.roles) is None:
+        return False
+    to = schedule.random.choice((None, None, schedule.random.choice(schedule.members()).name))
+
+    async def transfer() -> None:
+        with contextlib.suppress(GatewayError):
+            schedule.outcome.counts["transfers"] += await roles.hand_over(to) != leader.name
+
+    leader.spawn(transfer())
+    schedule.world.note(f"{leader.name} transfers leadership to {to or 'any'}")
+    return True
+
+
+def wiped_disk(schedule: GroupSchedule) -> bool:
+    """A peer loses its data directory and rejoins, if a majority keeps its data."""
+    victim, members = schedule.victim(), schedule.members()
+    if victim is None or not victim.is_member or schedule.operator.plan:
+        return False
+    if 2 * sum(peer.lacks_data or peer is victim for peer in members) >= len(members):
+        return False
+    victim.wipe()
+    schedule.outcome.counts["wipes"] += 1
+    schedule.world.note(f"{victim.name} gets an empty disk and rejoins")
+    return True
+
+
+def replaced_peer(schedule: GroupSchedule) -> bool:
+    """An operator removes a peer and adds it again, or adds another one first. Other faults happen meanwhile."""
+    victim, members = schedule.victim(), schedule.members()
+    if victim is None or not victim.is_member or schedule.operator.plan or any(peer.lacks_data for peer in members):
+        return False
+    spares = [peer for peer in schedule.peers if not peer.is_member and peer.is_witness == victim.is_witness]
+    if spares and schedule.random.random() < 0.5:
+        schedule.operator.add(spares[0])
+        schedule.operator.remove(victim)
+    else:
+        schedule.operator.remove(victim)
+        schedule.operator.add(victim)
+    schedule.world.note(f"an operator begins to replace {victim.name}")
+    return True
+
+
+def recover(schedule: GroupSchedule) -> bool:
+    """All peers but one gateway are lost. It goes on alone (`zonegw recover`), and the others are added again."""
+    members = schedule.members()
+    able = [peer for peer in members if not peer.is_witness and not peer.lacks_data]
+    if schedule.operator.plan or not able or not schedule.clients.history.is_exact:
+        return False
+    schedule.random.shuffle(able)
+    survivor = min(able, key=lambda peer: peer.raft.journal.last_index if peer.raft else 0)  # the worst choice
+    for peer in schedule.peers:
+        peer.crash()
+        peer.is_member = peer is survivor
+    offline.recover(survivor.config)
+    schedule.clients.history.is_exact = False
+    schedule.world.note(f"{survivor.name} recovers the group alone")
+    schedule.begin_with(survivor, [peer for peer in members if peer is not survivor])
+    return True
+
+
+FAULTS: dict[str, Fault] = {
+    kind.__name__.replace("_", "-"): kind
+    for kind in (
+        kill, power_cut, pause, failing_disk, flap, one_way, partition, isolation, zone_cut, late_requests, hand_over,
+        wiped_disk, replaced_peer, recover,
+    )
+}  # fmt: skip

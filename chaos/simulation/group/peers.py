@@ -1,0 +1,267 @@
+"""The machines of a simulated zone: the product's `Replica`, and at a gateway also its `Machine` and `Roles`.
+
+Of a leader's background tasks, uplink, drainer and changefeed run. The others work on image data.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import shutil
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from functools import cache, partial
+from pathlib import Path
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, Literal, cast
+
+import lmdb
+import msgspec
+
+from chaos.simulation.checker import Violation
+from chaos.simulation.clients import Caller
+from chaos.simulation.gateways import LIMITS, new_uuid
+from chaos.simulation.group.uplink import FollowingClient
+from chaos.simulation.network import Connections
+from chaos.simulation.patches import Patches
+from chaos.simulation.processes import DISK_BYTES, DiskFailure, SimulatedStore
+from raftreg.config import Limits, Timing
+from raftreg.listeners import connections
+from raftreg.peer.peer import Runtime
+from raftreg.raft import clock
+from raftreg.raft.node import RaftNode
+from raftreg.storage.view import View
+from zonegw.background import Background, Run
+from zonegw.config.gateway import Auth, Config
+from zonegw.config.group import GroupRules
+from zonegw.core import Core
+from zonegw.database import store
+from zonegw.errors import ConfigError, NotLeader, OutcomeUnknown
+from zonegw.group import offline, state
+from zonegw.group.directory import PeerDirectory, PeerRecord, replica_directory
+from zonegw.group.replica import Replica
+from zonegw.group.roles import Roles
+from zonegw.machine import Machine, open_store
+from zonegw.sync import sessions, uplink
+from zonegw.sync.uplink import Uplink
+
+if TYPE_CHECKING:
+    from chaos.simulation.world import World
+
+# Few ticks between two elections: an idle tick costs as much as one that replicates a write.
+TIMING = Timing(
+    raft_min_timeout_s=1.0, raft_max_timeout_s=2.0, heartbeat_s=0.33, leader_fallback_s=2.0, tick_s=0.33,
+    link_silence_s=2.5, link_ping_s=1.2, transfer_max_s=3.0,
+)  # fmt: skip
+GATEWAY_LIMITS = replace(
+    LIMITS, heartbeat_interval_s=2.0, retry_delay_max_s=1.0, retired_look_s=60, disk_ballast_bytes=4096
+)
+TASKS = ("uplink", "drainer", "feed")
+
+Applied = Callable[[str, int, state.Changes | None, View], None]
+
+
+def patches(world: World) -> Patches:
+    """What the gateways would take from the real machine, and a violation for a background task that fails."""
+
+    async def none_answers(_addresses: object) -> list[str]:
+        return []
+
+    def failed(_background: Background, name: str, error: Exception, _delay_s: float) -> None:
+        world.failures.append(Violation(f"the background task {name} failed: {error!r}"))
+
+    return [
+        (lmdb, "open", partial(lmdb.open, sync=False)),
+        (store, "free_bytes", lambda _directory: DISK_BYTES),
+        (clock, "_clock", lambda: world.now),  # no clock is wrong here; this one is read faster
+        (uplink, "age_now", clock.now),
+        (sessions, "time", SimpleNamespace(**{**vars(time), "time_ns": lambda: world.wall_us() * 1000})),
+        (offline, "secrets", SimpleNamespace(**{**vars(secrets), "token_hex": lambda _bytes: "simulated"})),
+        (offline, "answering", none_answers),
+        (Background, "_note", failed),
+    ]
+
+
+@cache
+def _shared_config() -> Config:
+    """Made once, because it parses the policy."""
+    return Config(
+        zone="zone", gateway="gateway", data_dir=Path(), listen=("127.0.0.1", 0), endpoints=("http://registry:1",),
+        auth=Auth(("none",)), limits=GATEWAY_LIMITS,
+    )  # fmt: skip
+
+
+class _CheckedReplica(Replica):
+    """Reports every entry that it applies."""
+
+    def __init__(self, applied: Applied, *arguments: Any, **options: Any) -> None:
+        self._report_applied = applied
+        super().__init__(*arguments, **options)
+
+    def _apply(self, view: View, index: int, payload: bytes | None) -> state.Changes | None:
+        changes = super()._apply(view, index, payload)
+        self._report_applied(self.name, index, changes, view)
+        return changes
+
+
+class GroupPeer(Caller):
+    """A machine for a gateway or a witness. It `is_member` from the operator's `add` until the `remove`."""
+
+    def __init__(self, world: World, name: str, limits: Limits, applied: Applied, *, is_witness: bool) -> None:
+        super().__init__(world, name, "peer")
+        self.is_witness, self.is_member, self.incarnation = is_witness, False, 1
+        self.raft_address, self.api_url = f"{name}:1", "" if is_witness else f"https://{name}:2"
+        self.directory = world.directory / name
+        self.config = self._config_in(self.directory)
+        self._limits, self._applied, self._subject = limits, applied, self.certificate["subject"]
+        self.replica: Replica | None = None
+        self.roles: Roles | None = None
+        self._machine: Machine | None = None
+        self.commit_fails: Literal["", "before", "after"] = ""  # it has reached the disk
+        self.disk_is_full = False
+        self.lacks_data = False  # its disk was wiped, and the others have not filled it yet
+        self._ended: str | None = None
+        self._is_removed = False
+
+    def _config_in(self, directory: Path) -> Config:
+        rules = GroupRules(directory / "group", (self.name, 1), (self.name, 2), drain_max_s=3, timing=TIMING)
+        return replace(_shared_config(), data_dir=directory / "data", group=rules)
+
+    @property
+    def running(self) -> Replica:
+        assert self.replica is not None
+        return self.replica
+
+    @property
+    def raft(self) -> RaftNode | None:
+        return None if self.replica is None else self.replica.raft
+
+    @property
+    def leads(self) -> bool:
+        """Whether it is a gateway that takes itself for the leader."""
+        return self.roles is not None and self.roles.current.leads
+
+    # -- life -----------------------------------------------------------------------------------------------------
+
+    def start(self) -> None:
+        self.begin()
+        self._ended, self._is_removed = None, False
+        try:
+            with self.world.inside(self), self.loop.running():
+                self._build()
+        except ConfigError as error:
+            raise Violation(f"{self.name} does not start: {error}") from error
+
+    def _build(self) -> None:
+        """As `zonegw.group.gateway` does, without listeners."""
+        config, rules = self.config, self.config.group
+        assert rules is not None
+        runtime = Runtime(threads=False, sync=False, now_us=self.now_us, store=partial(SimulatedStore, self))
+        listeners = cast("connections.Connections", Connections(None))
+        replica = _CheckedReplica(
+            self._applied, config.data_dir, rules, self._limits, listeners, fatal=self._fatal, runtime=runtime
+        )
+        self.replica = replica
+        replica.on_removed(lambda: setattr(self, "_is_removed", True))
+        if not self.is_witness:
+            self._machine = Machine(
+                config, open_store(config, sync=False), now_us=self.now_us, clock=self.clock,
+                zone_rows=lambda: replica.rows,
+            )  # fmt: skip
+            self.roles = Roles(
+                config, rules, replica, self._machine, new_uplink=self._new_uplink, tasks=_tasks_of,
+                fail=lambda error: self._fatal(repr(error)), now_us=self.now_us, clock=self.clock, new_uuid=new_uuid,
+            )  # fmt: skip
+            self.roles.start()
+        self.loop.create_task(replica.start())
+
+    def _new_uplink(self) -> Uplink:
+        return Uplink(self.config, FollowingClient(self, self.config), was_up=self.world.random.random() < 0.5)
+
+    def _fatal(self, reason: str) -> None:
+        self._ended = self._ended or reason
+        self.loop.halt()
+
+    def commit(self, commit: Callable[[], None]) -> None:
+        """Carry out a commit of the group's log and state on a disk that may fail."""
+        if self.commit_fails != "before":
+            commit()
+        if self.commit_fails:
+            raise DiskFailure(self.name)
+
+    def run(self) -> None:
+        super().run()
+        if self.alive and self._ended is not None:
+            is_explained = self.commit_fails and DiskFailure.__name__ in self._ended
+            self.crash()
+            self.world.note(f"{self.name} ended itself: {self._ended}")
+            if not is_explained:
+                raise Violation(f"{self.name} ended itself: {self._ended}")
+        elif self.alive and self._is_removed:
+            self.crash()
+            self.is_member = False
+            self.world.note(f"{self.name} has learnt that it was removed, and stops")
+
+    def crash(self) -> None:
+        """SIGKILL or a power failure, if it runs: everything uncommitted is lost."""
+        if self.alive:
+            self.end()
+        if self._machine is not None:
+            self._machine.store.close(commit=False)
+        if self.replica is not None:
+            self.replica.close()
+        self.replica = self.roles = self._machine = None
+        self.commit_fails = ""
+
+    # -- disks ----------------------------------------------------------------------------------------------------
+
+    def found(self) -> None:
+        """`zonegw group init`."""
+
+        def make(directory: Path) -> None:
+            offline.found(self._config_in(directory), self.name, self.raft_address, f"{self.name}:2")
+
+        self.world.templates.copy_made(f"group-of-{self.name}", make, self.directory)
+        self.is_member = True
+
+    def invite(self, peer: GroupPeer) -> PeerRecord:
+        """What this leader puts into the invitation of a peer that it has added (`zonegw.group.control`)."""
+        replica = self.running
+        identity, members = replica.store.identity, replica.raft.members.effect.members
+        return msgspec.structs.replace(
+            replica.record, name=peer.name, raft={name: member.raft for name, member in members.items()},
+            incarnation=replica.changes.incarnation(peer.name), is_witness=peer.is_witness, epoch=identity.epoch,
+            founders=list(identity.peers),
+        )  # fmt: skip
+
+    def join(self, record: PeerRecord) -> None:
+        """What `zonegw join` does with an invitation, on an empty disk."""
+        self.crash()
+        shutil.rmtree(self.directory, ignore_errors=True)
+        PeerDirectory(self.directory / "group").create(record, {})
+        record.make_store(replica_directory(self.config.data_dir))
+        self.certificate = {"subject": (*self._subject, (("serialNumber", str(record.incarnation)),))}
+        self.is_member, self.lacks_data, self.incarnation = True, False, record.incarnation
+
+    def wipe(self) -> None:
+        """Lose the data directory, and run `zonegw rejoin`."""
+        self.crash()
+        shutil.rmtree(self.config.data_dir)
+        offline.rejoin(self.config)
+        self.lacks_data = True
+
+
+def _tasks_of(core: Core) -> dict[str, Run]:
+    return {name: partial(_within_role, core, run) for name, run in core.tasks().items() if name in TASKS}
+
+
+async def _within_role(core: Core, run: Run) -> None:
+    """The end of a role fails the commits that its tasks wait for, just before it cancels them. The simulated loop
+    would report that, although the product takes the exception."""
+    try:
+        await run()
+    except (OutcomeUnknown, NotLeader):
+        if core.store.is_writable:
+            raise
+        await asyncio.Event().wait()

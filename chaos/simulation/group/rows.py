@@ -1,0 +1,65 @@
+"""Checks of a group's replicated state: all peers have the same rows at the same applied index.
+
+The first peer that applies an entry changes a model, of which a digest is kept for each index. So the rows of any peer
+can be compared at any time, also after a restart or a snapshot.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+
+from chaos.simulation.checker import Violation
+from raftreg.storage.view import View
+from zonegw.group import state
+
+_CODES = sorted(code[0] for code in state.CODES.values())
+
+
+def _rows(view: View) -> dict[bytes, bytes]:
+    return dict(view.scan(bytes(_CODES[:1]), state.PARTS))
+
+
+def _digest(rows: Iterable[tuple[bytes, bytes]]) -> int:
+    return sum(map(hash, rows))
+
+
+def _check_counts(name: str, head: state.Head, counts: Mapping[int, int]) -> None:
+    if head.counts != (found := [counts[code] for code in _CODES]):
+        raise Violation(f"{name} counts {head.counts} rows at index {head.applied}, and has {found}")
+
+
+class RowChecker:
+    """Begins with the state of the only peer of a group. Its methods raise Violation."""
+
+    def __init__(self, view: View) -> None:
+        self._rows = _rows(view)
+        self._counts = Counter(key[0] for key in self._rows)
+        self._applied = state.applied_index(view)
+        self._digests = {self._applied: _digest(self._rows.items())}
+        self._entries: dict[int, int] = {}
+
+    def applied(self, name: str, index: int, changes: state.Changes | None, view: View) -> None:
+        """A peer has applied an entry, with these changes."""
+        entry = hash((view.get(state.HEAD), *(changes or ())))
+        if self._entries.setdefault(index, entry) != entry:
+            raise Violation(f"{name} applied other changes at index {index} than others did")
+        if index > self._applied:
+            self._digests[index] = self._digests[self._applied] + sum(self._change(*row) for row in changes or ())
+            self._applied = index
+            _check_counts(name, state.read_head(view), self._counts)
+
+    def _change(self, key: bytes, value: bytes | None) -> int:
+        """Returns by how much the digest changes."""
+        before = self._rows.pop(key, None)
+        if value is not None:
+            self._rows[key] = value
+        self._counts[key[0]] += (value is not None) - (before is not None)
+        return (0 if value is None else hash((key, value))) - (0 if before is None else hash((key, before)))
+
+    def compare(self, name: str, view: View) -> None:
+        """Read all rows of a peer. One that has not received the state yet has none."""
+        head, rows = state.read_head(view), _rows(view)
+        if _digest(rows.items()) != self._digests.get(head.applied, 0):
+            raise Violation(f"{name} has other rows at index {head.applied} than the log gives")
+        _check_counts(name, head, Counter(key[0] for key in rows))

@@ -83,7 +83,7 @@ class Timing:
 
     def __post_init__(self) -> None:
         require(
-            (self.heartbeat_s * 2 < self.raft_min_timeout_s, "timing.heartbeat_s must be less than half of "
+            (self.heartbeat_s * 3 < self.raft_min_timeout_s, "timing.heartbeat_s must be less than a third of "
              f"timing.raft_min_timeout_s ({self.raft_min_timeout_s}), not {self.heartbeat_s}"),
             (self.raft_min_timeout_s < self.raft_max_timeout_s, "timing.raft_min_timeout_s must be less than "
              f"timing.raft_max_timeout_s ({self.raft_max_timeout_s}), not {self.raft_min_timeout_s}"),

@@ -104,7 +104,7 @@ def test_an_observer_lists_the_voters_and_has_no_raft_listener(tmp_path: Path) -
         (("[tls]", "[limits]\npage_rows_max = 1.5\n[tls]"), "must be a whole number"),
         (("[tls]", "[limits]\npage_rows_max = true\n[tls]"), "must be a whole number"),
         (("[tls]", "[timing]\ntick_s = nan\n[tls]"), "timing.tick_s must be a number above 0"),
-        (("[tls]", "[timing]\nheartbeat_s = 0.2\n[tls]"), "half of timing.raft_min_timeout_s"),
+        (("[tls]", "[timing]\nheartbeat_s = 0.12\n[tls]"), "a third of timing.raft_min_timeout_s"),
         (("[tls]", "[limits]\nbody_bytes_max = 99999999\n[tls]"), "body_bytes_max"),
         (('listen = "127.0.0.1:9591"', 'listen = "9591"'), "HOST:PORT"),
         (('listen = "127.0.0.1:9591"', 'listen = "127.0.0.1:99999"'), "HOST:PORT"),

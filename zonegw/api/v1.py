@@ -119,8 +119,8 @@ class ImagesV1:
         if body is None:
             return _answer(await self.images.update(caller(request), image["uuid"], changes))
         size = _announced_size(request, meta)
-        await self.data.upload(caller(request), image["uuid"], body, size, meta.checksum, meta.store, changes)
-        return _answer(self.images.show(identity(request), image["uuid"]))
+        image = await self.data.upload(caller(request), image["uuid"], body, size, meta.checksum, meta.store, changes)
+        return _answer(self.images.show_written(identity(request), image))
 
     async def delete(self, request: web.Request) -> web.StreamResponse:
         await self.images.delete(caller(request), (await self._image(request))["uuid"])

@@ -35,9 +35,7 @@ def add(commands: Commands) -> None:
     adding = add_verb(verbs, "add", "add a peer, and print the token with which its machine joins", _add)
     _add_addresses(adding)
     adding.add_argument("--witness", action="store_true", help="it only votes, and has no --api")
-    _add_addresses(
-        add_verb(verbs, "move", "change the addresses of a peer; restart it afterwards", _move)
-    )
+    _add_addresses(add_verb(verbs, "move", "change the addresses of a peer; restart it afterwards", _move))
     removing = add_verb(verbs, "remove", "remove a peer for good, which may be dead", _remove)
     removing.add_argument("name", metavar="NAME")
     removing.add_argument("--force", action="store_true", help="also if it has the only copy of image data")

@@ -57,9 +57,9 @@ class ImageData:
     async def upload(
         self, request: Request, uuid: str, body: AsyncIterator[bytes], size: int | None, md5: str | None = None,
         store: str | None = None, changes: Changes | None = None,
-    ) -> None:  # fmt: skip
-        """Write `body` to the store and make the image active. `size` and `md5` are what the client announced.
-        `changes` of the image are made with that, and not at all if the upload fails."""
+    ) -> Image:  # fmt: skip
+        """Write `body` to the store and make the image active; returns it as written. `size` and `md5` are what the
+        client announced. `changes` of the image are made with that, and not at all if the upload fails."""
         uuid = uuid.lower()
         image = self._images.writable(self._images.store.read(), request.who, uuid, "upload_image")
         if changes:
@@ -73,6 +73,7 @@ class ImageData:
             with self._placement.discarded_on_failure([placed["key"]]):
                 image, position = self._activate(request, image, placed, inspection, changes)
         await self._images.settle(image, position, request)
+        return image
 
     async def create(
         self, request: Request, attributes: dict[str, Any], properties: dict[str, str], body: AsyncIterator[bytes],
@@ -96,7 +97,7 @@ class ImageData:
             with self._placement.discarded_on_failure([placed["key"]]):
                 image, position = self._create_active(request, uuid, checked, properties, placed, inspection)
         await images.settle(image, position, request)
-        return images.show(request.who, uuid)
+        return images.show_written(request.who, image)
 
     def _room(self, owner: str | None, body: AsyncIterator[bytes], size: int | None) -> AsyncIterator[bytes]:
         """The body, limited to the rest of the owner's quota. Raises QuotaExceeded."""
@@ -140,7 +141,8 @@ class ImageData:
             image = self._images.writable(txn, request.who, uuid, "upload_image")
             self._check_uploadable(image, status="saving")  # another gateway's upload may have been first
             inspection.check_same(image)
-            return image, self._append_data(txn, request, image, placed, inspection)
+            position = self._append_data(txn, request, image, placed, inspection)
+            return self._images.written(txn, image), position
 
     def _create_active(
         self,
@@ -153,7 +155,8 @@ class ImageData:
     ) -> tuple[Image, int]:
         with self._images.store.transaction(grows=True) as txn:
             image = self._images.append_create(txn, request, uuid, attributes, properties, [], numbered=True)
-            return image, self._append_data(txn, request, image, placed, inspection)
+            position = self._append_data(txn, request, image, placed, inspection)
+            return self._images.written(txn, image), position
 
     def _append_data(
         self, txn: Txn, request: Request, image: Image, placed: StoredLocation, inspection: Inspection

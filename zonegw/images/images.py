@@ -190,7 +190,7 @@ class Images:
             image = self.append_create(txn, request, uuid or str(uuid4()), checked, properties, tags, numbered=numbered)
             position = self.queue.highest_position(txn)
         await self.settle(image, position, request)
-        return image if request.wait_s is None else self.show(request.who, image["uuid"])
+        return image if request.wait_s is None else self.show_written(request.who, image)
 
     def check_create(
         self, who: Identity, attributes: dict[str, Any], properties: dict[str, str], tags: list[str]
@@ -265,21 +265,28 @@ class Images:
             await self.store.durable()
             return self.readable(request.who, image)
         self.check_update(request.who, image, changes)
-        with self.store.transaction(grows=True) as txn:
-            position = self.append_update(txn, request, image, changes)
-            updated = self.catalogue.get(txn, image["uuid"]) or image
-        await self.settle(image, position, request)
-        try:
-            return self.show(request.who, uuid)
-        except (NotFound, Unavailable):  # deleted meanwhile; a refusal would deny an update that took effect
-            return self.readable(request.who, self.present(updated))
+        return self.show_written(request.who, await self.change(request, uuid, changes, "modify_image"))
 
-    async def change(self, request: Request, uuid: str, changes: Changes, action: str) -> None:
-        """Apply changes that were checked, if the client may do `action` with the image."""
+    async def change(self, request: Request, uuid: str, changes: Changes, action: str) -> Image:
+        """Apply changes that were checked, if the client may do `action` with the image; returns it as `written`."""
         with self.store.transaction(grows=True) as txn:
             image = self.writable(txn, request.who, uuid, action)
             position = self.append_update(txn, request, image, changes)
+            written = self.written(txn, image)
         await self.settle(image, position, request)
+        return written
+
+    def written(self, txn: Txn, image: Image) -> Image:
+        """The image as this transaction leaves it."""
+        return self.catalogue.get(txn, image["uuid"]) or image
+
+    def show_written(self, who: Identity, written: Image) -> Image:
+        """The answer to a write: the image as it is now, or as it was `written` if it has been deleted or hidden since.
+        A refusal would deny a write that has taken effect."""
+        try:
+            return self.show(who, written["uuid"])
+        except (NotFound, Unavailable):
+            return self.readable(who, self.present(written))
 
     def check_update(self, who: Identity, image: Image, changes: Changes) -> Image:
         """The image with its new attributes. Raises BadRequest, Forbidden if the client may not change it so."""
@@ -328,7 +335,8 @@ class Images:
             return await self.store.durable()
         if image["status"] != other:
             raise Forbidden(f"Image status transition from {image['status']} to {wanted} is not allowed")
-        return await self.change(request, uuid, Changes({"status": wanted}), action)
+        await self.change(request, uuid, Changes({"status": wanted}), action)
+        return None
 
     async def add_tag(self, request: Request, uuid: str, tag: str) -> None:
         """Add a tag, unless the image has it."""
@@ -337,7 +345,8 @@ class Images:
             return await self.store.durable()
         changes = Changes({"tags": [*image["tags"], tag]})
         self.check_update(request.who, image, changes)
-        return await self.change(request, uuid, changes, "modify_image")
+        await self.change(request, uuid, changes, "modify_image")
+        return None
 
     async def remove_tag(self, request: Request, uuid: str, tag: str) -> None:
         """Remove a tag. Raises NotFound if the image doesn't have it."""

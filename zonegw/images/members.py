@@ -50,8 +50,8 @@ class Members:
         if project in image["members"]:
             raise Conflict(f"Image {uuid} is shared with {project} already")
         self._check_projects(image, [project])
-        await self._images.change(request, uuid, Changes(set_members={project: {"can_share": can_share}}), "add_member")
-        return _member(self._images.find(self._images.store.read(), request.who, uuid), project)
+        changes = Changes(set_members={project: {"can_share": can_share}})
+        return _member(await self._images.change(request, uuid, changes, "add_member"), project)
 
     async def answer(self, request: Request, uuid: str, project: str, status: str) -> SharedMember:
         """Set the status of a member, as the member itself."""
@@ -63,8 +63,8 @@ class Members:
             raise NotFound(f"{project} is not a member of image {uuid}")
         if project != who.project and not who.is_admin:
             raise Forbidden("Only the member itself can change its status")
-        await self._images.change(request, uuid, Changes(set_members={project: {"status": status}}), "modify_member")
-        return _member(self._images.find(self._images.store.read(), who, uuid), project)
+        changes = Changes(set_members={project: {"status": status}})
+        return _member(await self._images.change(request, uuid, changes, "modify_member"), project)
 
     async def remove(self, request: Request, uuid: str, project: str) -> None:
         image = self._shareable(request, uuid, "delete_member")
@@ -92,7 +92,8 @@ class Members:
             return await self._images.store.durable()
         self._check_projects(image, [project])
         changes = Changes(set_members={project: {"can_share": bool(can_share)}})
-        return await self._images.change(request, uuid, changes, "add_member")
+        await self._images.change(request, uuid, changes, "add_member")
+        return None
 
     async def shared_with(self, who: Identity, project: str) -> list[tuple[int, bool]]:
         """(image number, can_share) of images shared with a project, whatever its status, newest first; at most
@@ -158,6 +159,4 @@ class Members:
 
 
 def _member(image: Image, project: str) -> SharedMember:
-    if project not in image["members"]:  # removed since
-        raise NotFound(f"{project} is not a member of image {image['uuid']}")
     return {"member_id": project, "image_id": image["uuid"], **image["members"][project]}

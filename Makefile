@@ -19,7 +19,7 @@ help:
 	@echo 'make test-all  all tests, and many of them again with the clock 400 days ahead'
 	@echo 'make check     lint, format, types, import rules, locks'
 	@echo 'make sim       random faults on simulated clusters: SEEDS=50 BASE=0 PEERS=3|5; GROUPS=1: on the gateways of a zone'
-	@echo 'make chaos     faults on a real cluster under load, whose history is checked: TIME=60 SEED= FAULTS=kill,pause WORKLOAD=register,set'
+	@echo 'make chaos     faults on a real cluster under load, whose history is checked: TIME=60 SEED= FAULTS=kill,pause WORKLOAD=register,set; GROUPS=1: three gateways in fra'
 	@echo 'make bench     benchmarks'
 	@echo 'make soak      long measured runs: kills, restarts, a million images and others (ARGS: which ones)'
 	@echo 'make backup-load  daily backups of many servers, with outages (ARGS=--help lists the options)'
@@ -43,7 +43,7 @@ sim:
 	$(GO) sim $(if $(SEEDS),--seeds $(SEEDS)) $(if $(BASE),--base $(BASE)) $(if $(PEERS),--peers $(PEERS)) $(if $(GROUPS),--groups) $(ARGS)
 
 chaos:
-	$(GO) chaos $(if $(TIME),--time $(TIME)) $(if $(SEED),--seed $(SEED)) $(if $(FAULTS),--faults $(FAULTS)) $(if $(WORKLOAD),--workload $(WORKLOAD)) $(ARGS)
+	$(GO) chaos $(if $(TIME),--time $(TIME)) $(if $(SEED),--seed $(SEED)) $(if $(FAULTS),--faults $(FAULTS)) $(if $(WORKLOAD),--workload $(WORKLOAD)) $(if $(GROUPS),--groups fra) $(ARGS)
 
 bench:
 	$(GO) bench $(ARGS)

@@ -1,4 +1,4 @@
-"""`make chaos TIME=60 SEED= FAULTS= WORKLOAD=`: break a real cluster under load, heal it, and check the results.
+"""`make chaos TIME=60 SEED= FAULTS= WORKLOAD= GROUPS=`: break a real cluster under load, heal it, and check it.
 
 FAULTS and WORKLOAD are comma-separated lists; the default is everything that can run. The last line is the verdict.
 Exit status: 0 no violation, 1 violations or undecided checks, 2 wrong usage, 3 the run could not be completed.
@@ -63,12 +63,17 @@ def _plan(arguments: Sequence[str]) -> Plan:
     parser.add_argument("--peers", type=int, choices=(3, 5), default=3, help="voters of the registry")
     parser.add_argument("--observers", type=int, choices=(0, 1, 2), default=1)
     parser.add_argument("--zones", default="ams,fra", help="a gateway in each")
+    parser.add_argument("--groups", default="", metavar="ZONES", help="zones with three gateways behind a balancer")
+    parser.add_argument("--cut-off", metavar="ZONE", help="a zone that is isolated for as long as faults last")
     parser.add_argument("--each-once", action="store_true", help="continue until every fault was injected")
     parser.add_argument("--directory", type=Path, default=RUN_DIR / "chaos", help="directory for the results")
     given = parser.parse_args(arguments)
     zones = _names(given.zones)
     if not zones or len(set(zones)) < len(zones):
         parser.error(f"--zones needs one zone or more, each once, such as ams,fra; not {given.zones!r}")
+    groups = _names(given.groups)
+    if unknown := {*groups, *filter(None, [given.cut_off])} - {*zones}:
+        parser.error(f"--groups and --cut-off need zones of {','.join(zones)}; not {','.join(sorted(unknown))}")
     seed = secrets.randbelow(10**9) if given.seed is None else given.seed
     return Plan(
         directory=given.directory / f"{time.strftime('%Y%m%dT%H%M%S')}-{seed}",
@@ -76,7 +81,7 @@ def _plan(arguments: Sequence[str]) -> Plan:
         time_s=given.time,
         faults=faults(_names(given.faults)),
         workloads=workloads(_names(given.workload)),
-        shape=Shape(given.peers, given.observers, tuple(zones)),
+        shape=Shape(given.peers, given.observers, tuple(zones), tuple(groups), given.cut_off),
         each_once=given.each_once,
     )
 
@@ -100,8 +105,8 @@ def _print_results(ran: Ran) -> int:
     """Print the results and write the report; returns the exit status."""
     acknowledged = sum(operation.acknowledged for operation in ran.operations)
     print(f"{len(ran.operations)} operations, {acknowledged} acknowledged; {len(ran.faults)} faults; {ran.proxy}")
-    for name, reason in ran.left_out.items():
-        print(f"fault {name} was left out: {reason}")
+    for reason in dict.fromkeys(ran.left_out.values()):
+        print(f"left out, since {reason}: {', '.join(name for name, why in ran.left_out.items() if why == reason)}")
     Console().print(table(ran.checks))
     for check in ran.checks:
         for sentence in [*(violation.sentence for violation in check.shown), *check.unknown]:
@@ -121,6 +126,7 @@ def _facts(ran: Ran) -> Facts:
     shape = ran.plan.shape
     details = {
         "cluster": f"{shape.peers} peers, {shape.observers} observers, zones {', '.join(shape.zones)}",
+        "zones with three gateways": ", ".join(shape.groups) or "none",
         "links through": ran.proxy,
         "workloads": ", ".join(workload.name for workload in ran.plan.workloads),
         "faults": ", ".join(f"{name} {count}" for name, count in Counter(one.name for one in ran.faults).items()),
@@ -136,6 +142,8 @@ def command_of(plan: Plan) -> str:
     chosen = ",".join(fault.name for fault in plan.faults)
     work = ",".join(workload.name for workload in plan.workloads)
     shape = f"--peers {plan.shape.peers} --observers {plan.shape.observers} --zones {','.join(plan.shape.zones)}"
+    shape += f" --groups {','.join(plan.shape.groups)}" if plan.shape.groups else ""
+    shape += f" --cut-off {plan.shape.cut_off}" if plan.shape.cut_off else ""
     shape += " --each-once" if plan.each_once else ""
     return f'make chaos TIME={plan.time_s:g} SEED={plan.seed} FAULTS={chosen} WORKLOAD={work} ARGS="{shape}"'
 

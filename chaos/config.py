@@ -96,6 +96,8 @@ DRAIN_MAX_S = 180.0
 ROUND_MAX_S = 400.0
 # Between two status requests to every process of a cluster.
 LOOK_S = 0.1
+# Between two readings of all files of a group.
+FILES_LOOK_S = 1.0
 # One request of a client: longer than an election, shorter than a fault.
 REQUEST_MAX_S = 5.0
 # Pause of a client: two cores run the whole cluster, its proxy and all clients, and must not become the limit.
@@ -108,6 +110,10 @@ FEED_STRETCH_S = 1.0
 FEED_CHANGES_MAX = 2_000
 # Images with data of one client: at the end, all are read in the other zone.
 IMAGES_WITH_DATA_MAX = 400
+# Gateways of a zone that is a group, and how many of them keep each file (the default of group.copies).
+GROUP_SIZE, GROUP_COPIES = 3, 2
+# Image numbers of a zone that stays cut off: enough for hours, so that every create has one for the checker.
+ID_BLOCK_CUT_OFF = 500_000
 # Blocks of image numbers so small that every zone uses several of them.
 ID_BLOCK, ID_RUNWAY_H = 100, 0.02
 # Peers keep so little log that one which was down gets a snapshot.

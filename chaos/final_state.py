@@ -4,12 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Mapping
+import hashlib
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from chaos import config
 from chaos.checker.changes import FIRST_EPOCH, ImageChange, change_of, revision_of, seen_by
 from chaos.checker.checks import Evidence
+from chaos.checker.results import Check, Image
+from chaos.checker.validators.groups import Files, GroupEvidence, check_files
+from chaos.cluster.cluster import Zone
+from chaos.cluster.groups import disks
+from chaos.cluster.groups.group import Group
+from chaos.cluster.processes import wait_until
 from chaos.cluster.readout import registry_images
 from chaos.workloads.images_api import ImagesApi
 from chaos.workloads.workload import Site
@@ -36,7 +43,48 @@ async def read(site: Site, troubles: list[str]) -> Evidence:
         digests=await _digests(site),
         processes=cluster.voters_and_observers,
         troubles=troubles,
+        groups=[await _group(site, zone, images) for zone in cluster.groups],
     )
+
+
+async def _group(site: Site, zone: str, registry: Sequence[Image]) -> GroupEvidence:
+    """Ask each gateway of a group by itself, without the balancer."""
+    cluster, group = site.cluster, site.cluster.groups[zone]
+    found: GroupEvidence = {
+        "zone": zone, "gateway": group.gateway, "listings": {}, "downloads": {}, "sessions_lost": 0,
+        "files": await asyncio.to_thread(_settled_files, group, zone, registry),
+        "parked": await asyncio.to_thread(cluster.parked_at, group.gateway),
+    }  # fmt: skip
+
+    async def ask(peer: str) -> None:
+        async with ImagesApi(Zone(group.url(peer), cluster.zones[zone].token)) as api:
+            images = await api.images()
+            active = [image["id"] for image in images if image["status"] == "active"]
+            found["listings"][peer] = [*images]
+            found["downloads"][peer] = {one: await _served(api, one) for one in active}
+            found["sessions_lost"] = max(len((await api.status())["sessions_lost"]), found["sessions_lost"])
+
+    await asyncio.gather(*map(ask, group.peers))
+    return found
+
+
+async def _served(api: ImagesApi, one: str) -> str:
+    answer = await api.ask("GET", f"/v2/images/{one}/file")
+    return hashlib.sha512(answer.body).hexdigest() if answer.status == 200 else f"{answer.status} {answer.body!r:.300}"
+
+
+def _settled_files(group: Group, zone: str, registry: Sequence[Image]) -> Files:
+    """The files of all gateways when repair and garbage removal have done their work, or after RECOVERY_MAX_S."""
+    files: dict[str, dict[str, str]] = {}
+
+    def are_right() -> bool:
+        files.update({peer: disks.checksums(group.data_dir(peer)) for peer in group.peers})
+        check = Check("", "")
+        check_files(check, zone, files, registry)
+        return not check.violations
+
+    wait_until(are_right, config.RECOVERY_MAX_S, config.FILES_LOOK_S)
+    return files
 
 
 async def _changes(registry: Client) -> list[ImageChange]:

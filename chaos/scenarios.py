@@ -76,7 +76,8 @@ async def run(
     `made_by` creates the cluster. Tests of the suite pass one with a defect, which the run must find.
     """
     plan.directory.mkdir(parents=True)
-    limits = {"id_block_min": config.ID_BLOCK, "runway_h": config.ID_RUNWAY_H}
+    block = config.ID_BLOCK_CUT_OFF if plan.shape.cut_off else config.ID_BLOCK
+    limits = {"id_block_min": block, "runway_h": config.ID_RUNWAY_H}
     cluster = made_by(
         plan.directory / "cluster",
         plan.shape,
@@ -116,7 +117,7 @@ async def _run(plan: Plan, cluster: ClusterUnderTest, now: Now) -> Ran:
         now(what, plan.time_s - max(0.0, until - time.monotonic()))
 
     sequence = FaultSequence(site, fitting, plan.directory / FAULTS_FILE, progress)
-    troubles = await _worked(site, workloads, sequence.run(until, each_once=plan.each_once))
+    troubles = await _worked(site, workloads, sequence.run(until, each_once=plan.each_once, cut_off=plan.shape.cut_off))
     now("draining", plan.time_s)
     troubles += sequence.troubles
     troubles += await asyncio.to_thread(cluster.mend)
@@ -124,6 +125,8 @@ async def _run(plan: Plan, cluster: ClusterUnderTest, now: Now) -> Ran:
     for workload in workloads:
         now(f"the end of {workload.name}", plan.time_s)
         await _noting(f"the end of {workload.name}", workload.finish(site), troubles)
+    if not troubles:  # the end of a workload may have written
+        troubles += await asyncio.to_thread(cluster.settle, config.DRAIN_MAX_S)
     site.history.close()
     now("reading the final state", plan.time_s)
     evidence = await _evidence(site, troubles)
@@ -131,7 +134,8 @@ async def _run(plan: Plan, cluster: ClusterUnderTest, now: Now) -> Ran:
     now("checking", plan.time_s)
     operations = history.read(site.history.path)
     checks = await asyncio.to_thread(check_run, operations, evidence)
-    return Ran(plan, cluster.proxy, operations, sequence.injected, checks, evidence, left_out)
+    between = " and ".join([cluster.proxy, *{group.balancer.kind for group in cluster.groups.values()}])
+    return Ran(plan, between, operations, sequence.injected, checks, evidence, left_out)
 
 
 async def _evidence(site: Site, troubles: list[str]) -> Evidence:
@@ -184,6 +188,8 @@ def fitting_faults(plan: Plan, cluster: ClusterUnderTest) -> tuple[list[type[Fau
     for kind in plan.faults:
         spoilt = sorted(running.intersection(kind.spoils))
         reason = f"it would spoil {', '.join(spoilt)}" if spoilt else kind().available(cluster)
+        if plan.shape.cut_off and not kind.within_zone:
+            reason = f"{plan.shape.cut_off} stays cut off"
         if reason is None:
             fitting.append(kind)
         else:

@@ -10,11 +10,13 @@ import json
 import os
 import random
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from chaos.checker.results import PASS, overall
+from chaos.cluster.groups.balancer import NO_HAPROXY, haproxy
 from chaos.cluster.processes import wait_until
 from chaos.cluster.under_test import ClusterUnderTest, Shape
 from chaos.faults.fault import Fault
@@ -24,12 +26,23 @@ from chaos.workloads.known import WORKLOADS, workloads
 
 BASIC = ["kill", "pause", "partition-leader", "partition-zone", "latency-peer", "latency-zone"]
 GROUPS = (("register", "images", "ids", "feed", "set"), ("life", "conflict", "sharing", "data", "backup"))
+OF_GROUPS = ("group",)
+ONE_GROUP = Shape(observers=0, zones=("fra",), groups=("fra",))
 SOON_S = 60.0
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterUnderTest]:
-    made = ClusterUnderTest(tmp_path_factory.mktemp("chaos") / "cluster", Shape(observers=1))
+def singles(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterUnderTest]:
+    yield from _running(tmp_path_factory, Shape(observers=1))
+
+
+@pytest.fixture(scope="module")
+def one_group(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterUnderTest]:
+    yield from _running(tmp_path_factory, ONE_GROUP)
+
+
+def _running(directories: pytest.TempPathFactory, shape: Shape) -> Iterator[ClusterUnderTest]:
+    made = ClusterUnderTest(directories.mktemp("chaos") / "cluster", shape)
     made.start()
     yield made
     made.stop()
@@ -38,7 +51,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterUnderTe
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("kind", FAULTS.values(), ids=FAULTS.keys())
-def test_a_fault_heals_what_it_broke(cluster: ClusterUnderTest, kind: type[Fault]) -> None:
+def test_a_fault_heals_what_it_broke(request: pytest.FixtureRequest, kind: type[Fault]) -> None:
+    cluster: ClusterUnderTest = request.getfixturevalue("one_group" if kind.within_zone else "singles")
     fault = kind()
     if reason := fault.available(cluster):
         pytest.skip(reason)
@@ -72,5 +86,23 @@ def test_every_basic_fault_once_leaves_all_promises_kept(tmp_path: Path, names: 
     )
 
 
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.skipif(haproxy() is None, reason=NO_HAPROXY)
+def test_a_group_that_is_cut_off_loses_nothing_with_its_leaders(tmp_path: Path) -> None:
+    seed = int(os.environ.get("SEED", "0")) or int.from_bytes(os.urandom(4))
+    names = ["group-partition-leader", "group-wipe-leader"]
+    shape = replace(ONE_GROUP, cut_off="fra")
+    ran = asyncio.run(
+        run(Plan(tmp_path / "run", seed, 1.0, faults(names), workloads(OF_GROUPS), shape, each_once=True))
+    )
+    broken = [violation.sentence for check in ran.checks for violation in check.shown]
+    assert overall(ran.checks) == PASS, f"seed {seed}: {broken}"
+    assert {one.name for one in ran.faults} == set(names)
+    assert all(check.verified for check in ran.checks if check.promise == "data")
+    done = {one.asked.get("staged", one.kind) for one in ran.operations if one.acknowledged}
+    assert done >= {"create", "upload", "stage", "import", "update", "delete", "download"}
+
+
 def test_every_workload_is_in_a_short_run() -> None:
-    assert sorted(name for group in GROUPS for name in group) == sorted(WORKLOADS)
+    assert sorted(name for group in (*GROUPS, OF_GROUPS) for name in group) == sorted(WORKLOADS)

@@ -21,6 +21,7 @@ from chaos.checker.linearizability import UNKNOWN, VIOLATION, Linearizability
 from chaos.checker.parked import ParkedWrite, as_readers_saw
 from chaos.checker.results import FAIL, Check, Image, Result, Violation, overall
 from chaos.checker.validators.feeds import check_feeds
+from chaos.checker.validators.groups import GroupEvidence, check_groups
 from chaos.checker.validators.offline import check_cut_off
 from chaos.checker.validators.peers import check_digests
 from chaos.checker.validators.privacy import check_privacy
@@ -38,6 +39,7 @@ class Evidence:
     `changes`: all image changes of the feed, or nothing if the feed was not read.
     `digests`: process -> applied index -> digest. `processes`: those that must have a digest.
     `parked`: the writes in dead-letter queues.
+    `groups`: the zones with several gateways.
     `troubles`: a sentence for each process that did not recover, and for other failures of the run.
     """
 
@@ -49,6 +51,7 @@ class Evidence:
     digests: dict[str, dict[str, str]] = field(default_factory=dict)
     processes: list[str] = field(default_factory=list)
     troubles: list[str] = field(default_factory=list)
+    groups: list[GroupEvidence] = field(default_factory=list)
 
     def save(self, directory: Path) -> None:
         (directory / EVIDENCE_FILE).write_text(json.dumps(asdict(self)), encoding="utf-8")
@@ -63,7 +66,8 @@ def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check
     """All checks, the most important ones first."""
     once = merged(operations)
     histories = histories_of(once)
-    final = check_acknowledged(once, evidence.registry, evidence.zones, known=evidence.known, parked=evidence.parked)
+    listings = evidence.zones | {peer: rows for group in evidence.groups for peer, rows in group["listings"].items()}
+    final = check_acknowledged(once, evidence.registry, listings, known=evidence.known, parked=evidence.parked)
     checks = [
         _recovered(evidence),
         _linearizable("registers are linearizable", once, models.Register(), _register),
@@ -78,6 +82,7 @@ def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check
         check_staleness(operations),
         check_feeds(operations, evidence.changes),
         check_digests(evidence.digests, evidence.processes),
+        *check_groups(evidence.groups, evidence.registry, histories, operations),
     ]
     if evidence.changes:
         checks.append(check_applied_once(histories, evidence.changes))

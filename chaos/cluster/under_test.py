@@ -6,7 +6,6 @@ import contextlib
 import json
 import shutil
 import signal
-import sys
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -27,11 +26,14 @@ GUEST_USER, GUEST_PROJECT = "guest", "guest"
 
 @dataclass(frozen=True)
 class Shape:
-    """The number of voters (3 or 5) and observers, and the zones with one gateway each."""
+    """The number of voters (3 or 5) and observers, and the zones. `groups`: the zones with three gateways instead of
+    one. `cut_off`: the zone that is isolated for as long as faults are injected."""
 
     peers: int = 3
     observers: int = 1
     zones: tuple[str, ...] = ("ams", "fra")
+    groups: tuple[str, ...] = ()
+    cut_off: str | None = None
 
 
 class ClusterUnderTest(Cluster):
@@ -44,8 +46,10 @@ class ClusterUnderTest(Cluster):
             peers=tuple("abcde"[: shape.peers]),
             observers=tuple(f"o{number}" for number in range(1, shape.observers + 1)),
             gateways={f"{zone}-1": zone for zone in shape.zones},
+            groups=dict.fromkeys(shape.groups, config.GROUP_SIZE),
             **options,
         )
+        self.stays_cut_off: str | None = None
         self.guest_tokens: dict[str, str] = {}
         self.disturbances = Disturbances(base / "disturbances")
         self.small_disks = SmallDisks(base / "disks")
@@ -61,8 +65,30 @@ class ClusterUnderTest(Cluster):
     def voters_and_observers(self) -> list[str]:
         return [*self.peers, *self.observers]
 
+    @property
+    def servers(self) -> list[str]:
+        """The processes of the product."""
+        return [*self.voters_and_observers, *self.gateway_processes]
+
+    @property
+    def single_gateways(self) -> list[str]:
+        """The gateways that are no group."""
+        return [gateway for gateway in self.gateways if self.zone_of(gateway) not in self.wiring.groups]
+
     def zone_of(self, gateway: str) -> str:
-        return self.wiring.gateways[gateway]
+        return self.wiring.gateways[self.wiring.gateway_of(gateway)]
+
+    def affected_by(self, name: str) -> tuple[str, ...]:
+        """A process, and its group if it has one: requests to that may fail with it."""
+        return (name, self.wiring.gateway_of(name)) if name in self.wiring.group_peers else (name,)
+
+    def keep_cut_off(self, zone: str | None) -> None:
+        """Isolate a zone until this is called with None. Meanwhile it counts as ready although it is degraded."""
+        if self.stays_cut_off is not None:
+            self.reconnect(self.stays_cut_off)
+        self.stays_cut_off = zone
+        if zone is not None:
+            self.isolate(zone)
 
     def prepare(self) -> None:
         """As in Cluster. Also creates the tokens of the second tenant."""
@@ -90,7 +116,7 @@ class ClusterUnderTest(Cluster):
 
     def answers(self, name: str) -> bool:
         """Whether the process returns its status, ready or not."""
-        if name in self.gateways:
+        if name in self.gateway_processes:
             return self.gateway_status(name) is not None
         return self.ask_peer(name) is not None
 
@@ -116,8 +142,9 @@ class ClusterUnderTest(Cluster):
 
     def mend(self) -> list[str]:
         """Heal every link, resume every process and start those that are down; returns a sentence for each of these."""
+        self.stays_cut_off = None
         self.links.heal(self.links.broken())
-        names = [*self.voters_and_observers, *self.gateways]
+        names = [*self.servers, *(group.balancer.process.name for group in self.groups.values())]
         down = [name for name in names if not self.processes[name].running]
         found = [f"{name} was down without a fault: {self.processes[name].ending()}" for name in down]
         for name in names:
@@ -130,22 +157,23 @@ class ClusterUnderTest(Cluster):
         return not self.away()
 
     def away(self) -> list[str]:
-        """The processes that are not ready, and voters that are still recovering."""
+        """The processes that are not ready, voters that are still recovering, and groups that are not whole."""
         peers = [name for name in self.voters_and_observers if not self.is_ready(name)]
         recovering = [name for name in self.peers if name not in peers and self.is_recovering(name)]
-        return [*peers, *recovering, *(name for name in self.gateways if not self._is_linked(name))]
+        gateways = [name for name in self.gateway_processes if not self._is_linked(name)]
+        return [*peers, *recovering, *gateways, *(one.gateway for one in self.groups.values() if not one.is_whole())]
 
     def _is_linked(self, gateway: str) -> bool:
         status = self.gateway_status(gateway)
-        return status is not None and status["state"] != "degraded"
+        return status is not None and (status["state"] != "degraded" or self.zone_of(gateway) == self.stays_cut_off)
 
     def is_settled(self) -> bool:
         """Whether all are ready, every queue is drained and every zone has the newest revision."""
-        if not all(map(self.is_ready, [*self.voters_and_observers, *self.gateways])):
+        if not all(map(self.is_ready, self.servers)) or not all(group.is_whole() for group in self.groups.values()):
             return False
         leader = self.leader()
         head = self.ask_peer(leader) if leader else None
-        statuses = [self.gateway_status(gateway) for gateway in self.gateways]
+        statuses = [self.gateway_status(gateway) for gateway in self.gateway_processes]
         return head is not None and all(
             status is not None
             and status["queue_depth"] == 0
@@ -161,7 +189,7 @@ class ClusterUnderTest(Cluster):
             f"{name} is not ready {timeout_s:.0f} s after healing; see {self.processes[name].log}"
             for name in self.away()
         ]
-        for gateway in self.gateways:
+        for gateway in self.gateway_processes:
             status = self.gateway_status(gateway) or {}
             troubles.append(
                 f"{gateway} has {status.get('queue_depth')} pending writes at {status.get('feed_position')}"
@@ -216,18 +244,19 @@ class ClusterUnderTest(Cluster):
 
     def parked(self) -> list[ParkedWrite]:
         """The writes in the zones' dead-letter queues, and those that a fault has destroyed there."""
-        return [write for gateway in self.gateways for write in self._parked_at(gateway)] + self._parked_on_lost_disks
+        return [write for gateway in self.gateways for write in self.parked_at(gateway)] + self._parked_on_lost_disks
 
     def replace_store(self, gateway: str, older: Path) -> None:
         """Put the directory `older` in the place of a stopped gateway's store. What was parked since is destroyed."""
-        before = self._parked_at(gateway)
+        before = self.parked_at(gateway)
         shutil.rmtree(self.store_of(gateway))
         older.rename(self.store_of(gateway))
-        left = self._parked_at(gateway)
+        left = self.parked_at(gateway)
         self._parked_on_lost_disks += [write for write in before if write not in left]
 
-    def _parked_at(self, gateway: str) -> list[ParkedWrite]:
-        configuration = self.wiring.gateway_dir(gateway) / "zonegw.toml"
-        arguments = ("parked", "list", "--limit", sys.maxsize, "--json", "--config", configuration)
+    def parked_at(self, gateway: str) -> list[ParkedWrite]:
+        """The dead-letter queue of one gateway or group."""
+        configuration = self.wiring.gateway_dir(self.wiring.processes_of(gateway)[0]) / "zonegw.toml"
+        arguments = ("parked", "list", "--limit", config.HISTORY_EVENTS_MAX, "--json", "--config", configuration)
         rows = run_module("zonegw.cli.main", *arguments, timeout_s=config.COMMAND_TIMEOUT_S)
         return [parked_write(row) for row in json.loads(rows)]

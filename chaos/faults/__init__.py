@@ -12,4 +12,5 @@ stores            wiped, rolled-back and damaged stores of peers
 rolled_back_zone  a rolled-back store of a gateway
 rebuilds          the registry restored from a backup, or with other voters
 operations        stops, leadership transfers and backups
+group             one gateway of a zone that has several
 """

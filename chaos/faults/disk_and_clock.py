@@ -21,9 +21,11 @@ class Disturbance(Fault):
         return cluster.disturbances.missing
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
-        self._victim = chance.choice([*cluster.peers, *cluster.observers, *cluster.gateways])
+        self._victim = chance.choice(cluster.servers)
         words, self._how = self._choose(chance)
-        return Aim(f"{self._victim}: {words}")
+        # A slow disk costs a gateway its leadership, and with it the requests under way.
+        down = cluster.affected_by(self._victim) if self._victim in cluster.wiring.group_peers else ()
+        return Aim(f"{self._victim}: {words}", down=down)
 
     @abstractmethod
     def _choose(self, chance: random.Random) -> tuple[str, dict[str, Any]]:

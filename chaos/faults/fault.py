@@ -12,7 +12,7 @@ from chaos.cluster.under_test import ClusterUnderTest
 
 @dataclass(frozen=True)
 class Aim:
-    """The target of a fault: a description, the processes that will be down, the zones that will be isolated."""
+    """The target of a fault: a description, the processes and groups that fail, the zones that will be isolated."""
 
     target: str
     down: tuple[str, ...] = ()
@@ -31,6 +31,10 @@ class Fault(ABC):
     """Removes data or votes: together with another fault it could break more than the promises cover."""
     spoils: ClassVar[tuple[str, ...]] = ()
     """Workloads whose promises do not hold under this fault, such as writes to a registry that is restored."""
+    within_zone: ClassVar[bool] = False
+    """Needs no link between a zone and the registry, and heals none."""
+    longer_s: ClassVar[float] = 0.0
+    """How much longer than other faults it stays in force."""
 
     def available(self, cluster: ClusterUnderTest) -> str | None:
         """None if the fault can be injected in this cluster, or else the reason."""
@@ -55,6 +59,6 @@ class OfOneProcess(Fault):
     _victim = ""
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
-        other = chance.choice([*cluster.peers, *cluster.observers, *cluster.gateways])
+        other = chance.choice(cluster.servers)
         self._victim = cluster.wait_leader() if chance.random() < 0.5 else other
-        return Aim(self._victim, down=(self._victim,))
+        return Aim(self._victim, down=cluster.affected_by(self._victim))

@@ -34,14 +34,13 @@ class RestartAll(Fault):
     alone = True
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
-        everything = (*cluster.peers, *cluster.observers, *cluster.gateways)
-        return Aim("all processes", down=everything)
+        return Aim("all processes", down=tuple(dict.fromkeys((*cluster.servers, *cluster.gateways))))
 
     def inject(self, cluster: ClusterUnderTest) -> None:
-        cluster.kill(*cluster.peers, *cluster.observers, *cluster.gateways)
+        cluster.kill(*cluster.servers)
 
     def heal(self, cluster: ClusterUnderTest) -> None:
-        cluster.restart(*cluster.peers, *cluster.observers, *cluster.gateways)
+        cluster.restart(*cluster.servers)
 
 
 @dataclass(frozen=True)

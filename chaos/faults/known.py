@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from chaos.faults import group
 from chaos.faults.disk_and_clock import ClockAhead, ClockOffset, SlowSync
 from chaos.faults.fault import Fault
 from chaos.faults.full_disk import FullDisk
@@ -22,6 +23,8 @@ _ALL: tuple[type[Fault], ...] = (
     Kill, Pause, LeaderAlone, MajorityRing, OneWay, ZoneAlone, ZoneFromPeer, FarPeer, FarZone, Bandwidth, Flapping,
     RestartAll, Stop, Transfer, BackupUnderLoad, SlowSync, ClockOffset, ClockAhead, PoisonedMessage, FullDisk,
     WipedDisk, RolledBackDisk, CorruptedFile, RolledBackZone, Restore, VoterChange,
+    group.KillLeader, group.KillFollower, group.PauseLeader, group.PauseFollower, group.IsolateLeader,
+    group.IsolateFollower, group.WipeLeader, group.WipeFollower, group.RollingRestart, group.TransferLeadership,
 )  # fmt: skip
 FAULTS = {fault.name: fault for fault in _ALL}
 

@@ -34,8 +34,8 @@ class Stop(Fault):
     _victim = ""
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
-        self._victim = chance.choice([*cluster.peers, *cluster.observers, *cluster.gateways])
-        return Aim(self._victim, down=(self._victim,))
+        self._victim = chance.choice(cluster.servers)
+        return Aim(self._victim, down=cluster.affected_by(self._victim))
 
     def inject(self, cluster: ClusterUnderTest) -> None:
         cluster.stop_process(self._victim)

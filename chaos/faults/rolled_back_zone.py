@@ -30,8 +30,11 @@ class RolledBackZone(Fault):
     alone = True
     _victim = ""
 
+    def available(self, cluster: ClusterUnderTest) -> str | None:
+        return None if cluster.single_gateways else "no zone has a single gateway"
+
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
-        self._victim = chance.choice(cluster.gateways)
+        self._victim = chance.choice(cluster.single_gateways)
         return Aim(self._victim, down=(self._victim,))
 
     def inject(self, cluster: ClusterUnderTest) -> None:

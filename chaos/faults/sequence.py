@@ -48,12 +48,22 @@ class FaultSequence:
         self.troubles: list[str] = []
         self._progress = progress
 
-    async def run(self, until: float, *, each_once: bool = False) -> None:
+    async def run(self, until: float, *, each_once: bool = False, cut_off: str | None = None) -> None:
         """Inject faults until `until`, a time of the monotonic clock. The last one is healed before this returns.
 
-        With `each_once`, the run continues for up to ROUND_MAX_S until each fault was injected. Raises
-        HealingFailed as soon as a fault could not be healed.
+        With `each_once`, the run continues for up to ROUND_MAX_S until each fault was injected. The zone `cut_off` is
+        isolated all the time. Raises HealingFailed as soon as a fault could not be healed.
         """
+        if cut_off is None:
+            return await self._steps(until, each_once)
+        cluster, history = self._site.cluster, self._site.history
+        await asyncio.to_thread(cluster.keep_cut_off, cut_off)
+        cut = history.invoke(PROCESS, KIND, name="cut-off", detail=f"zone {cut_off}", down=(), cut=(cut_off,))
+        await self._steps(until, each_once)
+        history.ok(cut)
+        return await asyncio.to_thread(cluster.keep_cut_off, None)
+
+    async def _steps(self, until: float, each_once: bool) -> None:
         together = [name for name, kind in self._kinds.items() if not kind.alone]
         alone = [name for name, kind in self._kinds.items() if kind.alone]
         least, latest = (len(self._kinds), until + config.ROUND_MAX_S) if each_once else (0, until)
@@ -78,6 +88,7 @@ class FaultSequence:
                 await _sleep_until(
                     min(max(until, time.monotonic() + config.FAULT_MIN_S), time.monotonic() + step.lasts_s)
                 )
+                await asyncio.sleep(max(fault.longer_s for fault, _ in aimed))
             except (LinkError, ProcessError, ClusterError) as error:
                 self.troubles.append(f"step {step.number} ({', '.join(step.faults)}): {error}")
         await self._heal([fault for fault, _ in aimed])

@@ -39,6 +39,11 @@ class Answer:
     headers: Mapping[str, str]
     body: bytes
 
+    @property
+    def is_indefinite(self) -> bool:
+        """Whether a failed request may have taken effect. A gateway's 503 is definite, a balancer's own is not."""
+        return self.status in (500, 502, 504) or (self.status == 503 and "X-Zonegw-State" not in self.headers)
+
     def document(self) -> Any:
         return json.loads(self.body) if self.body else {}
 
@@ -115,7 +120,7 @@ class ImagesApi:
                         return dict(answer.document()) if answer.status < 300 else {}
                     if answer.status not in retried and not in_conflict:
                         raise self._refusal(method, path, answer)
-                    unanswered |= answer.status == 504
+                    unanswered |= answer.is_indefinite
                 await asyncio.sleep(RETRY_PAUSE_S)
 
     async def _image(self, uuid: str) -> Image | None:

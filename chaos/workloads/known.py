@@ -9,6 +9,7 @@ from chaos.workloads.backup import Backup
 from chaos.workloads.conflict import Conflict
 from chaos.workloads.data import Data
 from chaos.workloads.feed import Feed
+from chaos.workloads.group import GroupLife
 from chaos.workloads.ids import Ids
 from chaos.workloads.image_set import ImageSet
 from chaos.workloads.life import Life
@@ -18,7 +19,7 @@ from chaos.workloads.sharing import Sharing
 from chaos.workloads.workload import Workload
 
 _ALL: tuple[type[Workload], ...] = (
-    Register, RegistryImages, ImageSet, Ids, Life, Conflict, Sharing, Feed, Data, Backup,
+    Register, RegistryImages, ImageSet, Ids, Life, Conflict, Sharing, Feed, Data, Backup, GroupLife,
 )  # fmt: skip
 WORKLOADS = {workload.name: workload for workload in _ALL}
 

@@ -59,7 +59,7 @@ class ZoneClient(ImagesApi):
             self._history.info(operation, code=type(error).__name__, gave_up=time.monotonic())
             return None
         if answer.status not in good:
-            note = self._history.info if answer.status in (500, 502, 504) else self._history.fail
+            note = self._history.info if answer.is_indefinite else self._history.fail
             note(operation, code=answer.status, gave_up=time.monotonic())
             return None
         self._history.ok(operation, **values(answer), **_freshness(answer))

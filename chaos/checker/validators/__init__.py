@@ -9,4 +9,5 @@ offline     P6: an isolated zone answers requests
 feeds       the changefeed is complete, in order and filtered
 staleness   the reported staleness is correct
 peers       all peers hold the same state
+groups      each gateway of a zone has everything, and files have their copies
 """

@@ -6,9 +6,11 @@ import json
 import shutil
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 from chaos import config
+from chaos.cluster.groups import disks
 from chaos.cluster.groups.balancer import Balancer
 from chaos.cluster.processes import Process, run_module, wait_until
 from chaos.cluster.readout import gateway_status
@@ -37,6 +39,9 @@ class Group:
         """The Images API of one gateway, without the balancer."""
         return f"http://{self._wiring.listen(f'images-{peer}')}"
 
+    def data_dir(self, peer: str) -> Path:
+        return self._wiring.gateway_dir(peer) / "data"
+
     def zonegw(self, peer: str, *arguments: object) -> Any:
         """Run a `zonegw` command on the machine of one gateway, and return its JSON document."""
         options = ("--json", "--config", self._wiring.gateway_dir(peer) / "zonegw.toml")
@@ -64,7 +69,7 @@ class Group:
 
     def wipe(self, peer: str) -> None:
         """Give a stopped gateway an empty disk, and run `zonegw rejoin`. Once started, it recovers from the others."""
-        shutil.rmtree(self._wiring.gateway_dir(peer) / "data")
+        shutil.rmtree(self.data_dir(peer))
         self.zonegw(peer, "rejoin")
 
     def view(self, peer: str) -> dict[str, Any] | None:
@@ -112,6 +117,16 @@ class Group:
             )
         if endings := self._endings():
             raise ClusterError(endings)
+
+    def wait_refilled(self, timeout_s: float = WAIT_MAX_S) -> None:
+        """Wait until all data that the zone keeps are on two disks, so that one more may be lost."""
+
+        def lacking() -> list[str]:
+            leader = self.data_dir(self.wait_leader())
+            return disks.with_too_few_copies(leader, map(self.data_dir, self.peers), config.GROUP_COPIES)
+
+        if not wait_until(lambda: not lacking(), timeout_s, config.LOOK_S):
+            raise ClusterError(f"data of {self.gateway} have too few copies after {timeout_s:.0f} s: {lacking()[:5]}")
 
     def _endings(self) -> str:
         processes = [*(self._processes[peer] for peer in self.peers), self.balancer.process]

@@ -1,0 +1,122 @@
+"""A zone of several gateways: each of them shows and serves everything, files have their copies, and a failover costs
+neither a write nor the session with the registry."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TypedDict
+
+from chaos import config
+from chaos.checker.history import Operation
+from chaos.checker.image_histories import ImageHistory, rows
+from chaos.checker.parked import ParkedWrite
+from chaos.checker.results import Check, Image
+
+Files = Mapping[str, Mapping[str, str]]
+"""Peer -> data key -> SHA-512 of the file."""
+_COMPARED = ("name", "status", "size", "os_hash_value")
+
+
+class GroupEvidence(TypedDict):
+    """The final state of one group, which the history knows as `gateway`. The mappings are by peer. `downloads`: UUID
+    -> SHA-512 of what the peer served, or its refusal."""
+
+    zone: str
+    gateway: str
+    listings: dict[str, list[Image]]
+    downloads: dict[str, dict[str, str]]
+    files: Files
+    parked: list[ParkedWrite]
+    sessions_lost: int
+
+
+def check_groups(
+    groups: Sequence[GroupEvidence],
+    registry: Sequence[Image],
+    histories: Mapping[str, ImageHistory],
+    operations: Iterable[Operation],
+) -> list[Check]:
+    """The checks of groups; none for a run without groups."""
+    if not groups:
+        return []
+    same = Check("each gateway of a group lists what the registry has", "P5")
+    served = Check("each gateway of a group serves all image data", "data")
+    copies = Check("files have their copies, and none is left over", "data")
+    kept = Check("failovers park no write and lose no session", "P5")
+    visible = Check("uploads can be read through the balancer at once", "P7")
+    is_restored = any(one.kind == "fault" and one.asked.get("name") == "restore" for one in operations)
+    for group in groups:
+        _check_listings(same, group, registry)
+        _check_downloads(served, group, registry)
+        check_files(copies, group["zone"], group["files"], registry)
+        _check_parked(kept, group, histories)
+        if not is_restored:  # a restored registry has forgotten the end of every session
+            kept.verify(not group["sessions_lost"], f"{group['zone']} has lost {group['sessions_lost']} sessions")
+        for history in histories.values():
+            _check_visible(visible, group["gateway"], history)
+    return [same, served, copies, kept, visible]
+
+
+def _check_listings(check: Check, group: GroupEvidence, registry: Sequence[Image]) -> None:
+    """That no image is missing is checked for these listings as for those of all zones."""
+    registered = rows(registry)
+    for peer, listing in group["listings"].items():
+        for uuid, image in rows(listing).items():
+            if uuid not in registered:
+                check.reject(f"{peer} lists image {uuid}, which the registry does not have")
+                continue
+            here, there = ([row.get(name) for name in _COMPARED] for row in (image, registered[uuid]))
+            check.verify(here == there, f"image {uuid} is {here} at {peer} and {there} in the registry")
+
+
+def _check_downloads(check: Check, group: GroupEvidence, registry: Sequence[Image]) -> None:
+    """That the registry's hash is that of an upload is checked for all images."""
+    active = {uuid: image for uuid, image in rows(registry).items() if image.get("status") == "active"}
+    for peer, listing in group["listings"].items():
+        for uuid in rows(listing).keys() & active.keys():
+            got = group["downloads"][peer].get(uuid, "nothing")
+            check.verify(got == active[uuid]["os_hash_value"], f"{peer} served {got:.200} for image {uuid}")
+
+
+def check_files(check: Check, zone: str, files: Files, registry: Sequence[Image]) -> None:
+    """The data of every image in this zone are intact on GROUP_COPIES gateways, and no other file exists."""
+    wanted = {
+        location["key"]: (uuid, location["sha512"])
+        for uuid, image in rows(registry).items()
+        for location in image.get("locations", ())
+        if location["zone"] == zone
+    }
+    for key, (uuid, sha512) in wanted.items():
+        holders = [peer for peer, held in files.items() if held.get(key) == sha512]
+        check.verify(len(holders) >= config.GROUP_COPIES, f"data {key} of image {uuid} are only at {holders}")
+    for peer, held in files.items():
+        for key, sha512 in held.items():
+            if key not in wanted:
+                check.reject(f"{peer} keeps file {key} (sha512 {sha512:.16}...), which belongs to no image")
+            elif sha512 != wanted[key][1]:
+                check.reject(f"{peer} has a damaged copy of data {key} of image {wanted[key][0]}")
+
+
+def _check_parked(check: Check, group: GroupEvidence, histories: Mapping[str, ImageHistory]) -> None:
+    """Only a write from another zone is a reason to park one."""
+    for write in group["parked"]:
+        history = histories.get(write["uuid"], ImageHistory(write["uuid"]))
+        writers = {one.value("gateway") for kind in ("create", "update", "delete") for one in history.possible(kind)}
+        check.verify(
+            bool(writers - {group["gateway"]}),
+            f"{group['zone']} has parked {write['op']} of image {write['uuid']} ({write['reason']}) without a conflict",
+        )
+
+
+def _check_visible(check: Check, gateway: str, history: ImageHistory) -> None:
+    """After an acknowledged upload, no gateway answers that the image has no data (204) or does not exist (404)."""
+    uploads = [one for one in history.acknowledged("upload") if not one.asked.get("staged")]
+    for read in history.by_kind.get("download", ()):
+        before = [one for one in uploads if one.precedes(read) and one.value("gateway") == gateway]
+        if not before or read.value("gateway") != gateway:
+            continue
+        if read.acknowledged:
+            check.verified += 1
+        elif read.answered.get("code") in (204, 404) and all(read.precedes(one) for one in history.possible("delete")):
+            sentence = f"image {history.uuid}: {gateway} answered {read.answered['code']} after the upload"
+            check.reject(sentence, before[0].number, read.number)

@@ -1,0 +1,47 @@
+"""What the disks of a group's gateways hold. They are read from outside, while the gateways run."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+from collections import Counter
+from collections.abc import Iterable
+from pathlib import Path
+
+from raftreg.storage.store import committed_state
+from raftreg.storage.view import View
+from zonegw.database import owners
+from zonegw.database.store import unpack
+from zonegw.group.directory import replica_directory
+from zonegw.group.state import CHECKSUM_BYTES, CODES
+
+
+def _files(data_dir: Path) -> list[Path]:
+    """The files of the default data store, with those of unfinished uploads."""
+    return [*data_dir.glob("data/??/*"), *data_dir.glob("data/incoming/*")]
+
+
+def checksums(data_dir: Path) -> dict[str, str]:
+    """The SHA-512 of every file in a gateway's data store, by data key."""
+    found = {}
+    for file in _files(data_dir):
+        with contextlib.suppress(FileNotFoundError):
+            found[file.name] = hashlib.sha512(file.read_bytes()).hexdigest()
+    return found
+
+
+def _rows(view: View, table: str) -> list[tuple[bytes, bytes]]:
+    code = CODES[table]
+    return [(key[1:], row[CHECKSUM_BYTES:]) for key, row in view.scan(code, bytes((code[0] + 1,)))]
+
+
+def with_too_few_copies(leader: Path, data_dirs: Iterable[Path], copies: int) -> list[str]:
+    """The keys of data that the zone keeps, staged or of an image, and that fewer than `copies` gateways have.
+
+    The status can't tell: its `copies_missing` is as old as the last comparison.
+    """
+    with committed_state(replica_directory(leader)) as reader:
+        kept = [unpack(row)["key"] for _, row in _rows(reader.view(), "staged")]
+        kept += [key.decode() for key, _ in _rows(reader.view(), owners.TABLE)]
+    there = Counter(file.name for data_dir in data_dirs for file in data_dir.glob("data/??/*"))
+    return [key for key in kept if there[key] < copies]

@@ -1,0 +1,172 @@
+"""Faults of one gateway of a group, its leader or a follower, and what operators do to a group in use."""
+
+from __future__ import annotations
+
+import contextlib
+import random
+from typing import ClassVar
+
+from chaos import config
+from chaos.cluster.groups.group import Group
+from chaos.cluster.links import Mode
+from chaos.cluster.processes import ProcessError, wait_until
+from chaos.cluster.state_file import ClusterError
+from chaos.cluster.under_test import ClusterUnderTest
+from chaos.faults.fault import Aim, Fault
+
+# Before the balancer drops a silent gateway, every client has sent it a request. They write again when that has ended.
+_STUCK_S = config.REQUEST_MAX_S
+
+
+class OfGroup(Fault):
+    """A fault within one group. It uses no link between zones and registry, so it fits a zone that stays cut off."""
+
+    within_zone = True
+    _group: Group
+
+    def available(self, cluster: ClusterUnderTest) -> str | None:
+        return None if cluster.wiring.groups else "no zone has several gateways (GROUPS=1 makes one)"
+
+    def _choose_group(self, cluster: ClusterUnderTest, chance: random.Random) -> Group:
+        self._group = chance.choice([*cluster.groups.values()])
+        return self._group
+
+
+class OfOneGateway(OfGroup):
+    """One gateway fails. The fault's time begins when the zone goes on without it, so that clients write meanwhile."""
+
+    hits_leader: ClassVar[bool] = True
+    _victim = ""
+
+    def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
+        group = self._choose_group(cluster, chance)
+        leader = group.wait_leader()
+        follower = chance.choice([peer for peer in group.peers if peer != leader])
+        self._victim = leader if self.hits_leader else follower
+        return Aim(self._victim, down=cluster.affected_by(self._victim))
+
+    def _wait_replaced(self) -> None:
+        """Wait until the balancer finds exactly the other gateways healthy, and one of them leads."""
+        group, others = self._group, [peer for peer in self._group.peers if peer != self._victim]
+
+        def is_replaced() -> bool:
+            return group.balancer.serving() == others and any((group.view(one) or {}).get("leads") for one in others)
+
+        if not wait_until(is_replaced, config.RECOVERY_MAX_S, config.LOOK_S):
+            raise ClusterError(f"{group.gateway} does not serve without {self._victim} after {config.RECOVERY_MAX_S} s")
+
+
+class KillLeader(OfOneGateway):
+    name = "group-kill-leader"
+
+    def inject(self, cluster: ClusterUnderTest) -> None:
+        cluster.kill(self._victim)
+        self._wait_replaced()
+
+    def heal(self, cluster: ClusterUnderTest) -> None:
+        cluster.restart(self._victim)
+
+
+class KillFollower(KillLeader):
+    name, hits_leader = "group-kill-follower", False
+
+
+class PauseLeader(OfOneGateway):
+    """SIGSTOP. When it continues, the gateway finds the requests that the balancer had sent to it meanwhile."""
+
+    name = "group-pause-leader"
+    longer_s = _STUCK_S
+
+    def inject(self, cluster: ClusterUnderTest) -> None:
+        cluster.pause(self._victim)
+        self._wait_replaced()
+
+    def heal(self, cluster: ClusterUnderTest) -> None:
+        cluster.resume(self._victim)
+
+
+class PauseFollower(PauseLeader):
+    name, hits_leader = "group-pause-follower", False
+
+
+class IsolateLeader(OfOneGateway):
+    """The gateway has no Raft link. The balancer still reaches it, and it reaches the registry and the others' APIs."""
+
+    name = "group-partition-leader"
+    longer_s = _STUCK_S
+    _mode: Mode = "blackhole"
+
+    def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
+        aim, self._mode = super().aim(cluster, chance), chance.choice(("blackhole", "reset"))
+        return Aim(f"{aim.target} ({self._mode})", down=aim.down)
+
+    def inject(self, cluster: ClusterUnderTest) -> None:
+        cluster.isolate(self._victim, self._mode)
+        self._wait_replaced()
+
+    def heal(self, cluster: ClusterUnderTest) -> None:
+        cluster.reconnect(self._victim)
+
+
+class IsolateFollower(IsolateLeader):
+    name, hits_leader = "group-partition-follower", False
+
+
+class WipeLeader(KillLeader):
+    """SIGKILL and an empty disk. Healing lasts until all data have their copies again; then another may fail."""
+
+    name = "group-wipe-leader"
+
+    def inject(self, cluster: ClusterUnderTest) -> None:
+        super().inject(cluster)
+        self._group.wipe(self._victim)
+
+    def heal(self, cluster: ClusterUnderTest) -> None:
+        super().heal(cluster)
+        self._group.wait_whole()
+        self._group.wait_refilled()
+
+
+class WipeFollower(WipeLeader):
+    name, hits_leader = "group-wipe-follower", False
+
+
+class RollingRestart(OfGroup):
+    """SIGTERM and a start of one gateway after another, each when the balancer uses the one before again."""
+
+    name = "group-rolling-restart"
+
+    def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
+        group = self._choose_group(cluster, chance)
+        self._order = chance.sample(group.peers, len(group.peers))
+        return Aim(", ".join(self._order), down=(*self._order, group.gateway))
+
+    def inject(self, cluster: ClusterUnderTest) -> None:
+        for peer in self._order:
+            cluster.stop_process(peer)
+            if cluster.processes[peer].exit_status != 0:
+                raise ProcessError(f"SIGTERM was not enough: {cluster.processes[peer].ending()}")
+            cluster.restart(peer)
+            self._group.wait_whole()
+
+    def heal(self, cluster: ClusterUnderTest) -> None:
+        cluster.restart(*self._order)
+
+
+class TransferLeadership(OfGroup):
+    """`zonegw leader transfer` at any gateway, to one that the leader chooses."""
+
+    name = "group-transfer"
+
+    def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
+        group = self._choose_group(cluster, chance)
+        self._asked = chance.choice(group.peers)
+        return Aim(f"leadership of {group.wait_leader()}, at {self._asked}")
+
+    def inject(self, cluster: ClusterUnderTest) -> None:
+        # During another fault the gateway may be down, or there may be no successor.
+        with contextlib.suppress(ProcessError):
+            self._group.zonegw(self._asked, "leader", "transfer")
+
+    def heal(self, cluster: ClusterUnderTest) -> None:
+        return

@@ -1,0 +1,104 @@
+"""The whole life of images with data, through the balancer of each zone that is a group.
+
+Each request reaches another gateway than the one before, and each write is read back at once. Staged data wait for
+their import over several turns, so that faults find some.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import random
+from collections import deque
+from collections.abc import Coroutine, Sequence
+from typing import Any, ClassVar
+
+from chaos import config
+from chaos.cluster.processes import until
+from chaos.workloads.data import BYTES_MAX, BYTES_MIN, download
+from chaos.workloads.image_set import create, show
+from chaos.workloads.images_api import OCTETS
+from chaos.workloads.life import rename
+from chaos.workloads.recording import Values, ZoneClient
+from chaos.workloads.workload import Site, Workload, new_uuid
+
+CLIENTS_PER_ZONE = 4
+STAGED_AT_ONCE = 3
+IMPORT = {"method": {"name": "glance-direct"}}
+
+
+class GroupLife(Workload):
+    """For the checker, a stage and an import are both an `upload` that is `staged`: every staged image is imported in
+    the end, so an acknowledgement of either means that the image must become active with these data."""
+
+    name: ClassVar[str] = "group"
+
+    def __init__(self) -> None:
+        self._staged: dict[str, Values] = {}
+
+    def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
+        return [
+            self._client(site, group.gateway, f"group-{group.gateway}-{number}")
+            for group in site.cluster.groups.values()
+            for number in range(CLIENTS_PER_ZONE)
+        ]
+
+    async def _client(self, site: Site, gateway: str, process: str) -> None:
+        chance, alive, waiting = site.chance(process), list[str](), deque[str]()
+        async with ZoneClient(site.cluster, gateway, site.history, process) as zone:
+            while await site.pace():
+                drawn = chance.random()
+                if len(waiting) > STAGED_AT_ONCE:
+                    alive.append(waiting.popleft())
+                    await self._import(zone, alive[-1])
+                elif not alive or (drawn < 0.35 and len(alive) < config.IMAGES_WITH_DATA_MAX):
+                    await self._add(zone, chance, alive, waiting)
+                else:
+                    await _use(zone, chance, alive)
+
+    async def _add(self, zone: ZoneClient, chance: random.Random, alive: list[str], waiting: deque[str]) -> None:
+        made: list[str] = []
+        await create(zone, new_uuid(chance), made)
+        for one in made:
+            data = chance.randbytes(chance.randint(BYTES_MIN, BYTES_MAX))
+            asked = {"uuid": one, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
+            if chance.random() < 0.5:
+                alive.append(one)
+                if await zone.noted("upload", asked, "PUT", f"/v2/images/{one}/file", data=data, headers=OCTETS):
+                    await download(zone, one)
+            else:
+                waiting.append(one)
+                self._staged[one] = asked = asked | {"staged": "stage"}
+                await zone.noted("upload", asked, "PUT", f"/v2/images/{one}/stage", data=data, headers=OCTETS)
+
+    async def _import(self, zone: ZoneClient, one: str) -> None:
+        asked = self._staged[one] | {"staged": "import"}
+        await zone.noted("upload", asked, "POST", f"/v2/images/{one}/import", good=(202,), json=IMPORT)
+
+    async def finish(self, site: Site) -> None:
+        """Import what is still staged, and wait for all imports."""
+        for group in site.cluster.groups.values():
+            async with ZoneClient(site.cluster, group.gateway, site.history, "group-importer") as zone:
+                await self._import_the_rest(zone)
+
+    async def _import_the_rest(self, zone: ZoneClient) -> None:
+        async def is_done() -> bool:
+            busy = {image["id"]: image["status"] for image in await zone.images() if image["id"] in self._staged}
+            for one in [one for one, status in busy.items() if status == "uploading"]:
+                await self._import(zone, one)
+            return {"uploading", "importing"}.isdisjoint(busy.values())
+
+        await until(is_done, config.RECOVERY_MAX_S)
+
+
+async def _use(zone: ZoneClient, chance: random.Random, alive: list[str]) -> None:
+    one, drawn = chance.choice(alive), chance.random()
+    if drawn < 0.45:
+        await rename(zone, one, f"name-{chance.getrandbits(32):08x}")
+        await show(zone, one)
+    elif drawn < 0.7:
+        # Whatever the answer, the client does not use the image again.
+        alive.remove(one)
+        await zone.noted("delete", {"uuid": one}, "DELETE", f"/v2/images/{one}")
+        await show(zone, one)
+    else:
+        await download(zone, one, promised=False)  # its import may be under way, or its upload have failed

@@ -1,7 +1,7 @@
 """`make run`: a registry and two zones, with faults and recovery. With ONCE=1 it ends after the table.
 
-It runs real processes: three peers, two gateways, the OpenStack client and a backup job. The checker counts lost and
-duplicated images. Exit status 0 means that there were none.
+It runs real processes: three peers, a zone with one gateway, a zone with three behind a balancer, the OpenStack client
+and a backup job. The checker counts lost and duplicated images. Exit status 0 means that there were none.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+import aiohttp
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
@@ -30,7 +31,7 @@ from chaos.checker.history import History
 from chaos.checker.results import Result
 from chaos.checkout import RUN_DIR
 from chaos.cluster import environment
-from chaos.cluster.cluster import Cluster
+from chaos.cluster.cluster import Cluster, Zone
 from chaos.cluster.links import LinkError
 from chaos.cluster.processes import ProcessError, until
 from chaos.cluster.readout import registry_images
@@ -50,7 +51,10 @@ STEP_TIMEOUT_S = 45.0
 GLANCE_TIMEOUT_S = 60.0
 # Pause between two status requests.
 LOOK_EVERY_S = 0.1
+# Pause between two attempts of the write that shows when a zone accepts writes again.
+PROBE_EVERY_S = 0.01
 HOME, AWAY = "ams", "fra"
+AWAY_GATEWAYS = 3
 
 
 class StoryError(Exception):
@@ -61,6 +65,7 @@ class StoryError(Exception):
 class Numbers:
     """Times for the closing table, in seconds."""
 
+    gateway_failover_s: float = 0.0
     failover_s: float = 0.0
     registry_away_s: float = 0.0
     degraded_s: float = 0.0
@@ -77,6 +82,7 @@ class Story:
         self.history = History(cluster.base / "history.jsonl")
         self.numbers = Numbers()
         self.home, self.away = ImagesApi(cluster.zones[HOME]), ImagesApi(cluster.zones[AWAY])
+        self.group = cluster.groups[AWAY]
         self.base_uuid = str(uuid.uuid4())
         self._base_file = cluster.base / "base.img"
         self._progress = Progress(
@@ -133,11 +139,39 @@ class Story:
             watching = tasks.create_task(self._watch_degraded())
             async with asyncio.TaskGroup() as job:
                 job.create_task(self.job.run())
+                await self._gateway_dies()
                 await self._leader_dies()
+                await self._gateway_returns()
                 await self._registry_goes_away()
                 await self._zone_is_cut_off()
             await self._heal_and_drain()
             watching.cancel()
+
+    async def _gateway_dies(self) -> None:
+        """Kill the zone's leading gateway at one sixth of the job. The other two go on."""
+        leader = await asyncio.to_thread(self.group.wait_leader, STEP_TIMEOUT_S)
+        await self.job.allow(self.job.count // 4)
+        await self.job.reached(self.job.count // 6, STEP_TIMEOUT_S)
+        self._say(f"One sixth: {AWAY}'s [bold red]leading gateway, {leader}, is killed[/] (SIGKILL).")
+        killed = time.monotonic()
+        await asyncio.to_thread(self.cluster.kill, leader)
+        await self._until(f"{AWAY} to accept a write", self._accepts_a_write, PROBE_EVERY_S)
+        self.numbers.gateway_failover_s = pause_s = time.monotonic() - killed
+        successor = await asyncio.to_thread(self.group.wait_leader, STEP_TIMEOUT_S)
+        self._say(f"Gateway {successor} leads. {AWAY} accepted no write for {pause_s:.2f} s; the backups go on.")
+
+    async def _accepts_a_write(self) -> bool:
+        try:
+            return (await self.away.ask("PUT", f"/v2/images/{self.job.uuids[0]}/tags/first")).status == 204
+        except aiohttp.ClientError:
+            return False
+
+    async def _gateway_returns(self) -> None:
+        """Before the zone is cut off: each gateway has its own cache, and this one's may have the base image."""
+        dead = [peer for peer in self.group.peers if not self.cluster.processes[peer].running]
+        await asyncio.to_thread(self.cluster.start_processes, dead)
+        await asyncio.to_thread(self.group.wait_whole, STEP_TIMEOUT_S)
+        self._say(f"Gateway {', '.join(dead)} is started again and has caught up.")
 
     async def _leader_dies(self) -> None:
         """Kill the leader at one third of the job, and start it again at half."""
@@ -220,10 +254,13 @@ class Story:
         self._say(f"{HOME} lists every backup; it downloaded one from {AWAY}, and its sha512 is right.")
 
     async def _check_acknowledged(self) -> Result:
-        """Compare the history with the registry and both zones."""
+        """Compare the history with the registry and every gateway."""
         async with self.cluster.client(STEP_TIMEOUT_S) as registry:
             images = await registry_images(registry)
-        zones = {HOME: await self.home.images(), AWAY: await self.away.images()}
+        zones = {HOME: await self.home.images()}
+        for peer in self.group.peers:
+            async with ImagesApi(Zone(self.group.url(peer), self.cluster.zones[AWAY].token)) as gateway:
+                zones[peer] = await gateway.images()
         self.history.close()
         return check_acknowledged(history.read(self.history.path), images, zones)
 
@@ -266,12 +303,15 @@ class Story:
         return int((await self.away.status())["queue_depth"])
 
     async def _is_state(self, api: ImagesApi, state: str) -> bool:
-        return bool((await api.status())["state"] == state)
+        try:
+            return bool((await api.status())["state"] == state)
+        except (aiohttp.ClientError, ImagesApiError):  # the gateway that was asked has just been killed
+            return False
 
-    async def _until(self, what: str, condition: Callable[[], Awaitable[bool]]) -> None:
+    async def _until(self, what: str, condition: Callable[[], Awaitable[bool]], every_s: float = LOOK_EVERY_S) -> None:
         """Wait for a condition. Raises StoryError after STEP_TIMEOUT_S."""
         try:
-            await until(condition, STEP_TIMEOUT_S, LOOK_EVERY_S)
+            await until(condition, STEP_TIMEOUT_S, every_s)
         except TimeoutError:
             raise StoryError(f"Waited {STEP_TIMEOUT_S:.0f} s for {what} without success.") from None
 
@@ -306,7 +346,8 @@ def table_of(result: Result, numbers: Numbers, longest_pause_s: float) -> Table:
         "other broken guarantees": f"[{good}]{result.violations - result.lost - doubled}",
         "checksums verified": str(result.checksums_verified),
         "longest pause of a backup client": f"{longest_pause_s:.2f} s",
-        "failover after the leader's death": f"{numbers.failover_s:.2f} s",
+        f"failover of a gateway in {AWAY}": f"{numbers.gateway_failover_s:.2f} s",
+        "failover of the registry": f"{numbers.failover_s:.2f} s",
         "registry away": f"{numbers.registry_away_s:.1f} s",
         f"{AWAY} degraded": f"{numbers.degraded_s:.1f} s",
         "time to drain": f"{numbers.drain_s:.2f} s",
@@ -319,14 +360,15 @@ def table_of(result: Result, numbers: Numbers, longest_pause_s: float) -> Table:
 
 async def run(base: Path, console: Console, once: bool) -> int:
     """Start the cluster, run the story and print the table. Without `once`, keep the cluster running until Ctrl-C."""
-    cluster = Cluster(base, proxied=True)
+    cluster = Cluster(base, proxied=True, groups={AWAY: AWAY_GATEWAYS})
     began = time.monotonic()
     if task := asyncio.current_task():
         # asyncio handles Ctrl-C. SIGTERM ends the story in the same way.
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     try:
-        console.print("Starting three registry peers, two zones, and a proxy on every link ...")
+        console.print(f"Starting three registry peers, one gateway in {HOME}, three in {AWAY}, and proxies ...")
         await asyncio.to_thread(cluster.start)
+        console.print(f"The clients of {AWAY} connect to {cluster.groups[AWAY].balancer.kind}.")
         story = Story(cluster, console)
         result = await story.tell()
         console.print(table_of(result, story.numbers, story.job.longest_pause_s))

@@ -142,10 +142,20 @@ class Cluster:
 
     def start_gateways(self, timeout_s: float = READY_TIMEOUT_S) -> None:
         """Start the gateways for the first time, found the groups, and wait until all are ready."""
+        if self.groups and not wait_until(self._raise_level, timeout_s):
+            raise ClusterError(f"`raftreg level raise`, which groups need, was refused for {timeout_s:.0f} s")
         self.start_processes(name for name in self.gateways if name in self.processes)
         for group in self.groups.values():
             group.found(self._links.addresses() if self._links else self.wiring.link_upstreams())
         self.wait_ready(self.gateway_processes, timeout_s)
+
+    def _raise_level(self) -> bool:
+        """It is refused until the leader is connected with all voters."""
+        try:
+            self.raftreg("level", "raise", "--config", self.wiring.registry)
+        except ProcessError:
+            return False
+        return True
 
     def start_process(self, name: str, extra_env: Mapping[str, str] | None = None) -> None:
         """Start one stopped process, without waiting until it is ready."""

@@ -21,6 +21,15 @@ Address = Annotated[
 ]
 
 
+@dataclass(frozen=True)
+class GroupTiming(Timing):
+    """Clocks of the consensus, as in the registry."""
+
+    tick_s: Amount = 0.025
+    """Longest time between two iterations of the Raft loop. Requests don't wait for it, and idle gateways need less of
+    the processor."""
+
+
 @dataclass(frozen=True, slots=True)
 class GroupRules:
     """How this gateway works with the others of its zone."""
@@ -49,8 +58,8 @@ class GroupRules:
     """How long a request waits for a leader. An election takes about half a second."""
     answer_max_s: Amount = 300
     """How long another gateway that is connected may take for a forwarded request, after its last byte."""
-    timing: Timing = field(default_factory=Timing)
-    """Clocks of the consensus, as in the registry."""
+    timing: GroupTiming = field(default_factory=GroupTiming)
+    """Clocks of the consensus."""
 
     def __post_init__(self) -> None:
         require(

@@ -26,7 +26,7 @@ from chaos.simulation.group.uplink import FollowingClient
 from chaos.simulation.network import Connections
 from chaos.simulation.patches import Patches
 from chaos.simulation.processes import DISK_BYTES, DiskFailure, SimulatedStore
-from raftreg.config import Limits, Timing
+from raftreg.config import Limits
 from raftreg.listeners import connections
 from raftreg.peer.peer import Runtime
 from raftreg.raft import clock
@@ -34,7 +34,7 @@ from raftreg.raft.node import RaftNode
 from raftreg.storage.view import View
 from zonegw.background import Background, Run
 from zonegw.config.gateway import Auth, Config
-from zonegw.config.group import GroupRules
+from zonegw.config.group import GroupRules, GroupTiming
 from zonegw.core import Core
 from zonegw.database import store
 from zonegw.errors import ConfigError, NotLeader, OutcomeUnknown
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from chaos.simulation.world import World
 
 # Few ticks between two elections: an idle tick costs as much as one that replicates a write.
-TIMING = Timing(
+TIMING = GroupTiming(
     raft_min_timeout_s=1.0, raft_max_timeout_s=2.0, heartbeat_s=0.33, leader_fallback_s=2.0, tick_s=0.33,
     link_silence_s=2.5, link_ping_s=1.2, transfer_max_s=3.0,
 )  # fmt: skip

@@ -1,8 +1,7 @@
-"""`group-speed`: a zone of three gateways against a zone of one in the same run, without a balancer.
+"""`group-speed`: a zone of three gateways against a zone of one, in turns in the same run, without a balancer.
 
 Reads: each gateway gets the same number of busy connections. With a core for each gateway, a zone serves as many reads
 as its busiest process allows, so the ratio is computed from processor time per request. Target: 2.5 times.
-That time is taken while all four gateways are busy: on shared cores it rises with the number of running processes.
 
 Creates: N (300) at each gateway, one at a time. Target: the median of the group, whose requests are spread over its
 gateways as by a balancer, is at most twice that of the single gateway. All share this machine's disk and cores.
@@ -25,7 +24,8 @@ from ops.soak.outcome import Outcome
 CREATES = 300
 READS_RATIO_MIN, CREATE_RATIO_MAX = 2.5, 2.0
 CONNECTIONS = 64
-ROUNDS, ROUND_S = 5, 2.0
+# Long enough that opening the connections doesn't count.
+ROUNDS, ROUND_S = 3, 8.0
 # Between two creates, in which the first one is sent to the registry.
 _GAP_S = 0.025
 SINGLE, GROUP = "ams-1", "fra"
@@ -70,31 +70,23 @@ async def _creates(apis: dict[str, ImagesApi], leader: str, count: int, outcome:
 
 async def _reads(cluster: Cluster, zones: dict[str, Zone], images: dict[str, str], outcome: Outcome) -> None:
     group = cluster.groups[GROUP].peers
-    phases = {"single": [SINGLE], "group": group, "together": [SINGLE, *group]}
-    answered: Counter[tuple[str, str]] = Counter()
-    cpu_s: dict[tuple[str, str], float] = defaultdict(float)
-
-    async def load(phase: str, name: str, ends: float) -> None:
-        before = cluster.processes[name].cpu_s
-        counts = await asyncio.gather(*(_read(zones[name], images[name], ends) for _ in range(CONNECTIONS)))
-        answered[phase, name] += sum(counts)
-        cpu_s[phase, name] += cluster.processes[name].cpu_s - before
-
+    answered: Counter[str] = Counter()
+    cpu_s: dict[str, float] = defaultdict(float)
     for _ in range(ROUNDS):
-        for phase, names in phases.items():
-            ends = time.monotonic() + ROUND_S
-            await asyncio.gather(*(load(phase, name, ends) for name in names))
-
-    def cost_us(phase: str, names: list[str]) -> float:
-        """Of the dearest gateway: the leader also works for the reads of the others."""
-        return max(cpu_s[phase, name] / answered[phase, name] for name in names) * 1e6
-
-    single_us, group_us = cost_us("together", [SINGLE]), cost_us("together", group)
-    ratio = len(group) * single_us / group_us
+        for names in ([SINGLE], group):
+            before, ends = {name: cluster.processes[name].cpu_s for name in names}, time.monotonic() + ROUND_S
+            readers = [_read(zones[name], images[name], ends) for name in names for _ in range(CONNECTIONS)]
+            answered[names[0]] += sum(await asyncio.gather(*readers))
+            for name in names:
+                cpu_s[name] += cluster.processes[name].cpu_s - before[name]
+    single_us = cpu_s[SINGLE] / answered[SINGLE] * 1e6
+    # What the leader does for the reads of the others is in its time.
+    group_us = sum(cpu_s[name] for name in group) / answered[group[0]] * 1e6
+    busiest_us = max(cpu_s[name] for name in group) / answered[group[0]] * 1e6
+    ratio = single_us / busiest_us
     outcome.figures |= {
-        "read_cpu_single_us": round(single_us), "read_cpu_group_us": round(group_us), "reads_ratio": round(ratio, 2),
-        "reads_ratio_from_turns": round(len(group) * cost_us("single", [SINGLE]) / cost_us("group", group), 2),
-        "reads_ratio_on_this_machine": round(sum(answered["group", n] for n in group) / answered["single", SINGLE], 2),
+        "read_cpu_single_us": round(single_us), "read_cpu_group_us": round(group_us),
+        "reads_ratio_computed": round(ratio, 2), "reads_ratio_here": round(answered[group[0]] / answered[SINGLE], 2),
     }  # fmt: skip
     outcome.within(ratio >= READS_RATIO_MIN, f"three gateways serve only {ratio:.2f} times the reads of one")
 

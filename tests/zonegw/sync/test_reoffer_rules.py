@@ -361,7 +361,7 @@ async def test_sessions_that_began_after_the_backup_are_rewound_completely(zone:
         await fence(client)
     zone.gateway.drainer._link_changed(True)
     await until(lambda: bool(zone.gateway.status.document()["sessions_lost"]), "the session to be lost")
-    await until(lambda: zone.gateway.ids.on_hand(zone.gateway.store.committed()) > 0, "IDs of the next session")
+    await until(lambda: zone.gateway.ids.on_hand(zone.gateway.store.read()) > 0, "IDs of the next session")
     assert await zone.rename(image, "2") == 200
     newer = await zone.create(name="newer")
     await zone.drained()

@@ -2,7 +2,7 @@
 
     python -m ops.dev.test [--slow-too | --slow-only | --ahead] [PYTEST ARGUMENT...]
 
-Without a choice: all tests but those marked slow, in six minutes on two idle cores. `--slow-only` takes ten more.
+Without a choice: all tests but those marked slow, in under ten minutes on two cores. `--slow-only` takes about 30.
 `--ahead` runs the tests outside of AHEAD_LEFT_OUT with the clock 400 days ahead, in three minutes. `--slow-too` is all
 of this. If there are several choices, the last one counts.
 
@@ -24,9 +24,9 @@ from pathlib import Path
 
 import pytest
 
-# Four times what the tests take on two idle cores. A run that takes longer hangs.
+# About twice what the tests take on two idle cores. A run that takes longer hangs.
 SESSION_TIMEOUT_S = 24 * 60
-SLOW_SESSION_TIMEOUT_S = 40 * 60
+SLOW_SESSION_TIMEOUT_S = 55 * 60
 SLOWEST_SHOWN_MAX = 10
 # Each test may start a dozen processes of its own, and waits for them a third of the time.
 PROCESSES_MAX = 4

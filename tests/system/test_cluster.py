@@ -10,6 +10,7 @@ import stat
 import subprocess
 import sys
 import uuid
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -22,7 +23,7 @@ from chaos.cluster.state_file import ClusterError
 from tests.system.conftest import MakeCluster
 
 ROOT = Path(__file__).resolve().parents[2]
-STORY_TIMEOUT_S = 170
+STORY_TIMEOUT_S = 420  # against hangs: the story has nine processes, and other tests share the cores
 
 
 @pytest.mark.slow
@@ -105,22 +106,21 @@ def test_an_interrupted_init_is_done_again(make_cluster: MakeCluster) -> None:
 
 
 @pytest.mark.slow
-def test_the_story_runs_and_succeeds() -> None:
-    story = run_story("ONCE=1")
+@pytest.mark.timeout(2 * STORY_TIMEOUT_S)
+def test_the_story_runs_and_succeeds(story: subprocess.Popen[bytes]) -> None:
     output, _ = story.communicate(timeout=STORY_TIMEOUT_S)
     assert story.returncode == 0, output.decode()
     assert "images acknowledged" in output.decode()
 
 
 @pytest.mark.slow
-def test_a_story_that_is_ended_early_leaves_nothing_running() -> None:
-    story = run_story("ONCE=1")
-
+@pytest.mark.timeout(2 * STORY_TIMEOUT_S)
+def test_a_story_that_is_ended_early_leaves_nothing_running(story: subprocess.Popen[bytes]) -> None:
     saved = RUN_DIR / "story" / "cluster.json"
 
     def is_up() -> bool:
         state = state_file.read_state(saved)
-        return state is not None and len(state_file.running_processes(state)) == 6
+        return state is not None and len(state_file.running_processes(state)) >= 8  # peers, gateways, links
 
     assert processes.wait_until(is_up, STORY_TIMEOUT_S)
     state = state_file.read_state(saved)
@@ -131,13 +131,16 @@ def test_a_story_that_is_ended_early_leaves_nothing_running() -> None:
     assert state_file.running_processes(state) == []
 
 
-def run_story(*settings: str) -> subprocess.Popen[bytes]:
-    env = environment.clean(os.environ) | dict(setting.split("=") for setting in settings)
-    return subprocess.Popen(
+@pytest.fixture
+def story() -> Iterator[subprocess.Popen[bytes]]:
+    """The story under way. It is ended with the test, since it holds a lock that the next one needs."""
+    with subprocess.Popen(
         [sys.executable, "-m", "ops.story.__main__"],
         cwd=ROOT,
-        env=env,
+        env=environment.clean(os.environ) | {"ONCE": "1"},
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
-    )
+    ) as process:
+        yield process
+        process.terminate()

@@ -1,0 +1,58 @@
+"""Every command of the operator's guide is run by a test, and the runner does what it says."""
+
+from __future__ import annotations
+
+import ast
+from pathlib import Path
+
+import pytest
+
+from chaos.checkout import ROOT
+from tests.harness.guide import PAGES, Guide, blocks_of, commands_of
+
+ALL_PAGES = sorted(str(page.relative_to(PAGES)) for page in PAGES.rglob("*.md"))
+
+
+@pytest.fixture(scope="module")
+def runs() -> list[list[str]]:
+    """The page and the headings of each call of `Guide.run` in the tests."""
+    sources = [text for file in (ROOT / "tests").rglob("*.py") if '.md"' in (text := file.read_text())]
+    calls = [node for text in sources for node in ast.walk(ast.parse(text)) if isinstance(node, ast.Call)]
+    return [
+        [str(argument.value) if isinstance(argument, ast.Constant) else "?" for argument in call.args]
+        for call in calls
+        if isinstance(call.func, ast.Attribute) and call.func.attr == "run" and call.args
+    ]
+
+
+@pytest.mark.parametrize("page", ALL_PAGES)
+def test_a_test_runs_every_sh_block_of_a_page(page: str, runs: list[list[str]]) -> None:
+    chosen = [set(headings) for name, *headings in runs if name == page]
+    left_out = [
+        block.headings[-1]
+        for block in blocks_of(page)
+        if block.language == "sh" and not any(not some or some & set(block.headings) for some in chosen)
+    ]
+    assert left_out == [], f'no test has guide.run("{page}") or guide.run("{page}", HEADING) for these'
+
+
+def test_a_command_may_have_several_lines() -> None:
+    commands = ["a \\\n  b", "c |\n  d", "cat >f <<'EOF'\n# kept\n\nEOF", "for x in 1; do\n  e\ndone", "f  # why"]
+    assert list(commands_of("# on 10.0.0.1\n" + "\n\n".join(commands))) == commands
+
+
+def test_machines_have_their_own_files_variables_and_addresses(tmp_path: Path) -> None:
+    with Guide(tmp_path) as guide:
+        guide.carried["WORD"] = r"copy (\w+)"
+        guide.sh("cd /etc; WORD=kept; echo copy this")
+        guide.sh("echo WORD $WORD https://10.0.0.2:9591/var >file; scp file 10.0.0.2:/srv/")
+        assert guide.sh("cat /srv/file; echo $WORD", on="10.0.0.2").split() == [
+            "this", "kept", f"https://{guide.address('10.0.0.2')}:9591/var",
+        ]  # fmt: skip
+        assert guide.sh("echo 127.0.0.1") != guide.sh("echo 127.0.0.1", on="10.0.0.2")
+
+
+@pytest.mark.parametrize("command", ["false | true", "false && true", "false; true", "systemctl start zonegw"])
+def test_a_failed_command_or_start_fails_the_test(tmp_path: Path, command: str) -> None:
+    with pytest.raises(AssertionError, match="ended with"), Guide(tmp_path) as guide:
+        guide.sh(command)

@@ -47,7 +47,7 @@ _PRIVATE_FIELDS = (
 )
 _REGULAR = b"\0"
 _NEVER = 1 << 62
-__all__ = ["APPEND_BATCH_BYTES", "ENTRY_BYTES_MAX", "Core", "assert_engine", "regular_entry"]
+__all__ = ["APPEND_BATCH_BYTES", "ENTRY_BYTES_MAX", "Core", "assert_engine", "payload_of", "regular_entry"]
 
 Send = Callable[[str, Any], bool]
 
@@ -57,6 +57,11 @@ engine.monotonicTime = now  # SEAM: pysyncobj reads the clock of all consensus c
 def regular_entry(payload: bytes) -> bytes:
     """A log entry as the core stores one that carries a command of ours."""
     return _REGULAR + payload
+
+
+def payload_of(command: bytes) -> bytes | None:
+    """What `regular_entry` was given; None for the other entries, which pysyncobj would unpickle."""
+    return command[1:] if command[:1] == _REGULAR else None
 
 
 class _Port(Transport):  # type: ignore[misc]
@@ -146,11 +151,9 @@ class Core(SyncObj):  # type: ignore[misc]
     # -- what pysyncobj calls -------------------------------------------------------------------------------------
 
     def _SyncObj__doApplyCommand(self, command: bytes) -> Any:
-        # Only a regular entry carries a command; pysyncobj would unpickle the others.
-        payload = command[1:] if command[:1] == _REGULAR else None
         if command[:1] == MEMBERS:
             self._members(self.raftLastApplied + 1, command)
-        return self._apply(self.raftLastApplied + 1, payload)
+        return self._apply(self.raftLastApplied + 1, payload_of(command))
 
     def _SyncObj__connectedToAnyone(self) -> bool:
         # pysyncobj asks this right before it stands for election.

@@ -511,6 +511,11 @@ class RaftNode:
         if self.membership_changes.none_pending():
             self.recovery.set_goals(self.reads.round + 1, self.reads.committed())
 
+    def save_applied(self) -> None:
+        """Write now what is applied and not on disk yet; between ticks, before an orderly stop."""
+        if self._failed is None and self.applied > self._applied_on_disk:
+            self._commit()
+
     def close(self) -> None:
         """Stop for good; what is not committed is dropped."""
         self.snapshots.close()

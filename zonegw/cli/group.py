@@ -141,6 +141,10 @@ def _recover(arguments: argparse.Namespace) -> int:
     found = (offline.recover if arguments.yes else offline.survivor)(configured(arguments))
     others = ", ".join(found.others) or "none"
     document = {"name": found.name, "term": found.term, "index": found.index, "others": list(found.others)}
+    dropped = (
+        f"The last {found.doubtful} log entries are dropped: they are not known to be committed, and their image "
+        "numbers may belong to other images. Writes of the last moment before the failure may be missing.\n"
+    ) * bool(found.doubtful)
     if arguments.yes:
         said = (
             f"{found.name} is a group of one. Start it, then add peers with `zonegw peer add`.\n"
@@ -153,4 +157,4 @@ def _recover(arguments: argparse.Namespace) -> int:
             "that had not reached the registry are lost, and so are image data that only the others have.\n"
             "Nothing was changed: add --yes to go on with this gateway alone."
         )
-    return show(arguments, document | {"recovered": arguments.yes}, said)
+    return show(arguments, document | {"dropped": found.doubtful, "recovered": arguments.yes}, dropped + said)

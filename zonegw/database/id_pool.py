@@ -20,7 +20,7 @@ from zonegw.records import IdBlock
 logger = logging.getLogger(__name__)
 
 NUMBER_MAX = 2**53 - 1
-_KEY = b"ids"
+POOL_ROW = b"ids"
 
 
 class _State(TypedDict):
@@ -77,7 +77,7 @@ class IdPool:
                 block["next"] += 1
                 state["highest"] = max(state["highest"], number)
                 self._drop_used(state)
-                txn.put_row("meta", _KEY, state)
+                txn.put_row("meta", POOL_ROW, state)
                 self._count_take(again=again)
                 self._warn(_left(state))
                 return number
@@ -115,7 +115,7 @@ class IdPool:
             raise ValueError(f"the registry granted {first}..{last}, but {state['highest']} was handed out already")
         state["blocks"].append({"first": first, "last": last, "next": first, "token": token, "sealed": None})
         state["blocks"].sort(key=lambda b: b["first"])
-        txn.put_row("meta", _KEY, state)
+        txn.put_row("meta", POOL_ROW, state)
 
     def seal(self, txn: Txn, reason: str) -> int:
         """Seal all blocks; returns how many free numbers are lost."""
@@ -127,7 +127,7 @@ class IdPool:
                 block["sealed"] = reason
                 state["highest"] = max(state["highest"], block["last"])
         state["blocks"] = state["blocks"][-self._limits.id_blocks_max :]
-        txn.put_row("meta", _KEY, state)
+        txn.put_row("meta", POOL_ROW, state)
         return lost
 
     def highest(self, txn: Txn) -> int:
@@ -179,7 +179,7 @@ class IdPool:
 
     @staticmethod
     def _state(txn: Txn) -> _State:
-        state: _State | None = txn.row("meta", _KEY)
+        state: _State | None = txn.row("meta", POOL_ROW)
         return state or {"highest": 0, "blocks": []}
 
     @staticmethod

@@ -9,7 +9,7 @@ import secrets
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
-from itertools import islice
+from itertools import dropwhile, islice
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -21,16 +21,18 @@ from raftreg.certificates import Subject
 from raftreg.offline.init import InitError, answering
 from raftreg.offline.joining import Token
 from raftreg.raft import membership
-from raftreg.raft.engine import regular_entry
+from raftreg.raft.engine import payload_of, regular_entry
 from raftreg.raft.journal import Journal
 from raftreg.raft.membership import Member, Members, Membership
 from raftreg.settings import split_address
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import has_store, new_store
+from raftreg.storage.records import LogEntry
 from raftreg.storage.store import Store as PeerStore
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.config.group import GroupRules
 from zonegw.database import store_identity
+from zonegw.database.id_pool import POOL_ROW
 from zonegw.database.local_store import InUse, LocalStore
 from zonegw.database.store import TABLES, Txn
 from zonegw.errors import ConfigError
@@ -237,12 +239,14 @@ def rejoin(config: Config | WitnessConfig) -> PeerRecord:
 
 @dataclass(frozen=True, slots=True)
 class Survivor:
-    """What a stopped gateway holds: its log ends at `term` and `index`. `others` are the Raft addresses by name."""
+    """What a stopped gateway holds: its log ends at `term` and `index`. `others` are the Raft addresses by name.
+    Recovery drops the last `doubtful` entries."""
 
     name: str
     term: int
     index: int
     others: dict[str, str]
+    doubtful: int
 
 
 def survivor(config: Config) -> Survivor:
@@ -265,12 +269,28 @@ def _survivor(replica: PeerStore) -> Survivor:
     if last is None or state.applied_index(replica.view()) < _FOUNDED_AT or name not in members:
         raise ConfigError(f"{name} has not received the zone's database yet: choose another gateway")
     others = {other: member.raft for other, member in members.items() if other != name}
-    return Survivor(name, last.term, last.log_index, others)
+    return Survivor(name, last.term, last.log_index, others, len(_doubtful(replica)))
+
+
+def _doubtful(replica: PeerStore) -> list[LogEntry]:
+    """The end of the log, from the first entry that issues an image number and is not known to be committed. Another
+    leader may have replaced that entry, and given the number to another image."""
+    committed = max(replica.commit_index(), state.applied_index(replica.view()))
+    tail = replica.log_after(committed)
+    return list(dropwhile(lambda entry: not state.may_change(payload_of(entry.command) or b"", "meta", POOL_ROW), tail))
+
+
+def _drop_doubtful(replica: PeerStore) -> None:
+    """Empty entries take their place: the incarnations of later peers are log indexes, and must rise."""
+    if entries := _doubtful(replica):
+        replica.delete_log(entries[0].log_index, entries[-1].log_index)
+    for command, index, term in entries:
+        replica.put_log(index, term, command if payload_of(command) is None else regular_entry(b""))
 
 
 def recover(config: Config) -> Survivor:
-    """Make this gateway the only peer of its group, with everything that its log holds, after a majority is lost for
-    good. The others can never connect again. The zone gives up its image numbers: they may have issued more."""
+    """Make this gateway the only peer of its group, with its log but for `_doubtful` entries, after a majority is lost
+    for good. The others can never connect again. The zone gives up its image numbers: they may have issued more."""
     with (
         _stopped(config) as (store, rules, directory),
         _opened(config, rules, _store_of(config, directory)) as replica,
@@ -288,6 +308,7 @@ def recover(config: Config) -> Survivor:
         own = before.members[found.name]._replace(votes=True)
         removed = before.removed_with({name: max(found.index, before.incarnation(name)) for name in found.others})
         identity = replace(replica.identity, epoch=replica.identity.epoch + 1, peers=(found.name,), joined=False)
+        _drop_doubtful(replica)
         replica.put_identity(identity)
         replica.put_members(membership.encode(Membership(found.index, {found.name: own}, removed), identity))
         replica.put_recovering(False)

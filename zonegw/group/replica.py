@@ -134,6 +134,7 @@ class Replica:
     async def stop(self) -> None:
         """Break the links and stop the ticks. Rows can be read until `close`."""
         self._ticks.stop()
+        self.raft.save_applied()  # `zonegw recover` needs to know what is committed
         tasks = [task for task in (self._confirming, self._promoting) if task is not None]
         for task in tasks:
             task.cancel()

@@ -107,11 +107,20 @@ def entries(
         yield _encode(_Entry(FORMAT, base, commit, part, changes[start:end], last))
 
 
+def may_change(payload: bytes, table: str, key: bytes) -> bool:
+    """Whether an entry changes this row. One part of a large commit can't be read alone, so it may."""
+    if not payload:
+        return False
+    entry = _entry(payload)
+    is_whole = entry.part == 0 and entry.counts is not None
+    return not is_whole or any(coded == CODES[table] + key for coded, _ in _changes(entry.changes))
+
+
 def apply(view: View, index: int, payload: bytes | None) -> Changes | None:
     """Apply a committed entry. Returns the changes that took effect; None for an entry that is skipped."""
     head = read_head(view)
     head.applied = index
-    changes = [] if payload is None else _take(view, head, _entry(payload))
+    changes = _take(view, head, _entry(payload)) if payload else []
     for key, value in changes or ():
         if value is None:
             view.delete(key)

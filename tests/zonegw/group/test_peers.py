@@ -203,6 +203,33 @@ async def test_a_survivor_goes_on_alone_and_gives_up_the_numbers_that_others_may
         await until(zone.running["b"].failed.done, "b to stop")
 
 
+async def test_a_survivor_drops_a_create_whose_number_another_leader_has_issued_again(tmp_path: Path) -> None:
+    async with group(tmp_path) as zone:
+        await zone["a"].create(name="kept")
+        for name in "bc":
+            await zone.crash(name)
+        raft = zone.gateway("a").replica.raft
+        creating = asyncio.create_task(zone["a"].status("POST", "/v2/images", json={"name": "doubtful"}))
+        await until(lambda: b"doubtful" in raft.journal[-1].command, "the create to be in the log")
+        zone.gateway("a").roles.current.store.end()
+        assert await creating == 504
+        await zone.crash("a")
+        for name in "bc":
+            await zone.start(name)
+        await zone.elect("b")
+        assert await number_of_new(zone, "b") == 2
+        for name in "bc":
+            await zone.crash(name)
+
+        assert (await zone.command("a", "recover"))["dropped"] > 0
+        await zone.command("a", "recover", "--yes")
+        assert (await zone.command("a", "recover", "--yes"))["dropped"] == 0
+        await zone.start("a")
+        assert (await zone["a"].names(), await number_of_new(zone, "a")) == (["kept"], None)
+        await zone.add("d")
+        assert len(await zone["d"].names()) == 2
+
+
 async def test_a_copy_of_a_groups_disk_gives_up_its_numbers(tmp_path: Path) -> None:
     async with group(tmp_path, "a") as zone:
         assert await number_of_new(zone, "a") == 1

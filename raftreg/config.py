@@ -372,6 +372,9 @@ class PeerConfig:
     """Whether the API uses TLS. `false` needs a loopback address."""
     api_peers: Annotated[dict[str, Text], Key("api.peers")]
     """API URLs of the voters by name. A follower forwards writes to the leader's; an observer sends clients there."""
+    monitoring_listen: Annotated[Address, Key("monitoring.listen")] = ""
+    """Address at which /metrics, /livez and /readyz answer in plain HTTP and without a certificate. Let only monitoring
+    reach it."""
     tls: TlsFiles
     """Certificate of this peer."""
     limits: Limits = field(default_factory=Limits)

@@ -19,20 +19,24 @@ from raftreg.api import app as api
 from raftreg.api.changefeed import Feed
 from raftreg.api.drain import drain
 from raftreg.api.metrics import PeerMetrics
+from raftreg.api.status import Status
 from raftreg.backup.schedule import BackupKeeper
 from raftreg.config import PeerConfig
 from raftreg.listeners import garbage
 from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import raise_open_files_limit
 from raftreg.listeners.metrics import ConnectionMetrics
+from raftreg.listeners.monitoring import serve_monitoring
 from raftreg.peer.compaction import ChangeCompactor
 from raftreg.peer.failed_commands import FailedCommands
 from raftreg.peer.id_forecast import IdForecast
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.peer.levels import Levels, admit
 from raftreg.peer.peer import Peer
+from raftreg.peer.readiness import readiness
 from raftreg.peer.state_checks import STATE_CHECKS
 from raftreg.peer.voter_changes import VoterChanges
+from raftreg.settings import split_address
 from raftreg.state import machine, queries
 from raftreg.storage.errors import StoreError
 
@@ -100,7 +104,9 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
     backups = _backups(config, identity.cluster_id, peer, metrics)
     metrics.registry.register(ConnectionMetrics("raftreg", peer.connections))
     metrics.before_render(lambda: _fill(metrics, peer, backups, ids, failed))
+    checks = readiness(peer)
     app = api.build_app(
+        checks=checks,
         proposer=peer.proposer,
         reads=peer.reads,
         leadership=peer.leadership,
@@ -124,6 +130,10 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
     await peer.start()
     tls = certificates.server_context(config.tls) if config.api_tls else None
     runner = await api.serve(app, config, tls, peer.connections)
+    monitoring = None
+    if config.monitoring_listen:
+        routes = Status(app[api.CONTEXT], checks).monitoring_routes()
+        monitoring = await serve_monitoring(routes, split_address(config.monitoring_listen), peer.connections)
     # An observer never leads, and only a leader has anything to do there.
     tasks = [asyncio.create_task(each.run()) for each in ((leases, compactor) if not config.observer else ())]
     if backups is not None:
@@ -142,6 +152,8 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
         await peer.leadership.leave()
         await drain(runner, app[api.CONTEXT])
         await runner.cleanup()
+        if monitoring is not None:
+            await monitoring.cleanup()
         await peer.stop()
 
 

@@ -8,8 +8,10 @@ from aiohttp import web
 from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import Connections, Site
 from raftreg.listeners.metrics import ConnectionMetrics
+from raftreg.listeners.monitoring import serve_monitoring
 from zonegw.api.app import Status, build_images_app, images_routes
 from zonegw.api.data_transfer import Downloads
+from zonegw.api.monitoring import Monitoring
 from zonegw.api.v2_cache import CacheV2
 from zonegw.config.gateway import Config
 from zonegw.core import Core
@@ -81,13 +83,16 @@ class Listeners:
     # Start and stop.
 
     async def start(self, status: Status, *, images: Routes, interzone: Routes, operators: Routes) -> None:
-        """Listen to clients, to other zones if that is configured, and to operators on a Unix socket in the data
-        directory. Raises OSError."""
+        """Listen to clients, to other zones and to monitoring if that is configured, and to operators on a Unix socket
+        in the data directory. Raises OSError."""
         config = self._config
         self.address = await self.listen(self.images_app(status, images), config.listen, None)
         if config.interzone_listen and config.tls:
             app = build_interzone_app(interzone, self.connections, self.answers, config.zone, self._machine.zone_rows)
             self.interzone_address = await self.listen(app, config.interzone_listen, tls.server_context(config.tls))
+        if config.monitoring_listen:
+            routes = Monitoring(status, self._machine.metrics).routes()
+            self.runners.append(await serve_monitoring(routes, config.monitoring_listen, self.connections))
         runner = web.AppRunner(build_operators_app(operators, config.limits), access_log=None)
         await runner.setup()
         self.runners.append(runner)

@@ -3,10 +3,12 @@
 import asyncio
 import re
 import time
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any
 
 from raftreg import certificates
+from raftreg.listeners.monitoring import Check, failing_if
 from zonegw.background import Background
 from zonegw.cache.data_cache import DataCache
 from zonegw.config.gateway import Config
@@ -17,7 +19,7 @@ from zonegw.database.id_pool import IdPool
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store, free_bytes
 from zonegw.database.write_queue import WriteQueue
-from zonegw.errors import BadRequest, Unavailable
+from zonegw.errors import BadRequest, GatewayError, Unavailable
 from zonegw.identity.authenticator import Authenticator
 from zonegw.identity.unified_limits import UnifiedLimits
 from zonegw.stores.filesystem import FilesystemStore
@@ -88,6 +90,10 @@ class Status:
         """Healthy means that the metadata store commits; the registry is not needed for that."""
         await self.store.durable()
 
+    def checks(self) -> dict[str, Check]:
+        """The checks of /readyz."""
+        return readiness(lambda: self) | {"database": refused_by(self.check_health)}
+
     # Documents.
 
     def document(self) -> dict[str, Any]:
@@ -151,3 +157,26 @@ class Status:
             "reoffered": sum(reoffer["writes"] for reoffer in document["reoffers"]),
             "reoffers_missing": sum(reoffer["missing"] for reoffer in document["reoffers"]),
         }  # fmt: skip
+
+
+def readiness(status: Callable[[], Status]) -> dict[str, Check]:
+    """The checks of /readyz that every gateway has. None needs the registry: a zone that is cut off is ready."""
+    return {
+        "zone": failing_if(lambda: status().state == zone_end.RETIRED, "this zone is retired"),
+        "catalogue": failing_if(
+            lambda: status().cursor() == "none", "this zone has not received the images from the registry yet"
+        ),
+    }
+
+
+def refused_by(attempt: Callable[[], Awaitable[None]]) -> Check:
+    """A check that fails if `attempt` is refused, with the message that clients get."""
+
+    async def check() -> str | None:
+        try:
+            await attempt()
+        except GatewayError as error:
+            return error.message
+        return None
+
+    return check

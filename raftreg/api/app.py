@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 import ssl
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 
 from aiohttp import web
 from aiohttp.typedefs import Middleware
@@ -40,6 +40,7 @@ from raftreg.config import PeerConfig
 from raftreg.links.addresses import Addresses
 from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import Connections, Site
+from raftreg.listeners.monitoring import Check
 from raftreg.listeners.shares import Shares
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.protocol import wire
@@ -59,6 +60,7 @@ def build_app(
     reads: Reads,
     leadership: Leadership,
     status: Callable[[], Document],
+    checks: Mapping[str, Check],
     cluster_id: str,
     epoch: int,
     peer_name: str,
@@ -105,7 +107,7 @@ def build_app(
     for handlers in (
         Images(context), Deletions(context), Projects(context), Metadefs(context), Zones(context), Changes(context),
         Leader(context), Voters(context, voters), Joins(context), Level(context, levels), Integrity(context, integrity),
-        Retirement(context), OpenApi(context), Status(context),
+        Retirement(context), OpenApi(context), Status(context, checks),
     ):  # fmt: skip
         app.add_routes(handlers.routes())
     metrics.before_render(lambda: _fill(context))

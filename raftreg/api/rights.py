@@ -32,6 +32,8 @@ _INTERNAL: Rights = {}
 _V1 = wire.PREFIX
 ROUTES: Mapping[str, Rights] = {
     "GET /healthcheck": _ALL,
+    "GET /livez": _ALL,
+    "GET /readyz": _ALL,
     "GET /metrics": _ALL,
     f"GET {_V1}/openapi.json": _ALL,
     f"GET {_V1}/status": _ALL,

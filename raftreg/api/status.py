@@ -2,24 +2,32 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.context import Context
 from raftreg.api.metrics import CONTENT_TYPE
+from raftreg.listeners.monitoring import Check, failing_if, probe_routes
 from raftreg.protocol import wire
 
 
 class Status:
-    """Handlers of /healthcheck, /metrics and /registry/v1/status."""
+    """Handlers of /healthcheck, /livez, /readyz, /metrics and /registry/v1/status. `checks` are those of /readyz."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, checks: Mapping[str, Check]) -> None:
         self._context = context
+        self._checks = {"shutdown": failing_if(lambda: context.stopping, "this peer is stopping"), **checks}
+
+    def monitoring_routes(self) -> list[web.RouteDef]:
+        """The routes that `monitoring.listen` has too."""
+        return [*probe_routes(self._checks), web.get("/metrics", self.metrics, allow_head=False)]
 
     def routes(self) -> list[web.RouteDef]:
         return [
             web.get("/healthcheck", self.health),
-            web.get("/metrics", self.metrics, allow_head=False),
+            *self.monitoring_routes(),
             web.get(f"{wire.PREFIX}/status", self.status, allow_head=False),
         ]
 

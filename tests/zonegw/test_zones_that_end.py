@@ -224,6 +224,7 @@ async def test_a_retired_zone_that_comes_back_serves_nothing_and_its_writes_can_
             assert (answer.status, "zone fra is retired" in await answer.text()) == (503, True)
         assert await fra.status("GET", "/healthcheck") == 503
         assert await fra.status("GET", "/metrics") == 200
+        assert [await fra.status("GET", path) for path in ("/livez", "/readyz")] == [200, 503]
         assert "zonegw queue export DIR" in await status_table(fra)
         for _ in range(2):
             result = await export(fra, saved, status=1)

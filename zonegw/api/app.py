@@ -7,7 +7,7 @@ import logging
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
-from typing import Any, Protocol
+from typing import Protocol
 from uuid import uuid4
 
 import orjson
@@ -17,6 +17,7 @@ from aiohttp.typedefs import Handler, Middleware
 from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.decoding import Decoding
+from raftreg.listeners.monitoring import PROBE_PATHS
 from raftreg.listeners.shares import Shares
 from raftreg.listeners.turns import Turns
 from zonegw.access.policy import Policy
@@ -24,8 +25,9 @@ from zonegw.api import v1
 from zonegw.api.context import DECODING, IDENTITY, REQUEST_ID, WAIT_S, Links
 from zonegw.api.cors import Cors
 from zonegw.api.data_transfer import Downloads
-from zonegw.api.discovery import CURRENT, PROBES, SUPPORTED, Discovery
+from zonegw.api.discovery import CURRENT, SUPPORTED, Discovery
 from zonegw.api.metadefs import MetadefsV2
+from zonegw.api.monitoring import OPERATORS_ROUTES, Monitored, Monitoring, is_from_this_machine
 from zonegw.api.retired import refusing_when_retired
 from zonegw.api.v1 import ImagesV1
 from zonegw.api.v2 import ImagesV2
@@ -40,6 +42,7 @@ from zonegw.data.store_names import StoreNames
 from zonegw.errors import (
     BadRequest,
     BodyTooLarge,
+    Forbidden,
     GatewayError,
     RangeUnsatisfiable,
     Unauthenticated,
@@ -66,11 +69,11 @@ IS_CACHED = web.RequestKey("is_cached", bool)
 _HEALTH_CHECKS_AT_ONCE = 4
 # Canonical paths that need no token.
 OPEN_ROUTES = frozenset({
-    "/", "/versions", "/v2", "/healthcheck", "/metrics", "/zonegw/v1/status", "/zonegw/v1/openapi.json", "/{other}",
+    "/", "/versions", "/v2", "/healthcheck", *PROBE_PATHS, "/zonegw/v1/openapi.json", "/{other}",
 })  # fmt: skip
 
 
-class Status(Protocol):
+class Status(Monitored, Protocol):
     """State of the gateway, and how current its catalogue is."""
 
     @property
@@ -81,12 +84,6 @@ class Status(Protocol):
     def cursor(self) -> str: ...
 
     async def reached(self, cursor: str) -> None: ...
-
-    async def check_health(self) -> None: ...
-
-    def document(self) -> dict[str, Any]: ...
-
-    def gauges(self) -> dict[str, Any]: ...
 
 
 def images_routes(
@@ -131,7 +128,8 @@ def build_images_app(
     app.on_response_prepare.extend([stamp, cors.stamp])
     app.add_routes(routes)
     app.add_routes(Discovery(links, v1.VERSIONS if config.v1 else ()).routes())
-    app.add_routes(_Monitoring(status, metrics).routes())
+    monitoring = Monitoring(status, metrics)
+    app.add_routes([*monitoring.routes(), *monitoring.healthcheck_routes()])
     return app
 
 
@@ -146,29 +144,6 @@ def build_forwarded_images_app(routes: list[web.RouteDef], limits: Limits) -> we
     app[DECODING] = Decoding()
     app.add_routes(routes)
     return app
-
-
-class _Monitoring:
-    def __init__(self, status: Status, metrics: GatewayMetrics) -> None:
-        self._status = status
-        self._metrics = metrics
-
-    def routes(self) -> list[web.RouteDef]:
-        return [
-            *(web.route(method, "/healthcheck", self.healthcheck) for method in PROBES),
-            web.get("/metrics", self.metrics),
-            web.get("/zonegw/v1/status", self.status),
-        ]
-
-    async def healthcheck(self, request: web.Request) -> web.Response:
-        await self._status.check_health()
-        return web.Response(text="OK")
-
-    async def metrics(self, request: web.Request) -> web.Response:
-        return web.Response(body=self._metrics.render(self._status.gauges()), content_type="text/plain")
-
-    async def status(self, request: web.Request) -> web.Response:
-        return web.Response(body=orjson.dumps(self._status.document()), content_type="application/json")
 
 
 # Middlewares.
@@ -264,7 +239,8 @@ def _identifying(
     links: Links,
     limits: Limits,
 ) -> Middleware:
-    """Requires a valid token for all but OPEN_ROUTES. No request costs more than a few headers before that."""
+    """Requires a valid token for all but OPEN_ROUTES, and for OPERATORS_ROUTES an administrator's unless the client is
+    on this machine. No request costs more than a few headers before that."""
     running, health_checks = Shares(limits.requests_max), Turns(_HEALTH_CHECKS_AT_ONCE)
 
     def place(caller: str) -> AbstractContextManager[None]:
@@ -275,7 +251,8 @@ def _identifying(
     @web.middleware
     async def identify(request: web.Request, handler: Handler) -> web.StreamResponse:
         resource = request.match_info.route.resource
-        if resource is None or resource.canonical not in OPEN_ROUTES:
+        path = None if resource is None else resource.canonical
+        if path not in OPEN_ROUTES and not (path in OPERATORS_ROUTES and is_from_this_machine(request, links)):
             headers = request.headers
             sender = links.client(request) or connections.owner(request.protocol)
             credentials = Credentials(
@@ -291,10 +268,12 @@ def _identifying(
             if client.is_cached:
                 metrics.cached_identities.inc()
             connections.identified(request.protocol, f"project {client.identity.project}")
+            if path in OPERATORS_ROUTES and not request[IDENTITY].is_admin:
+                raise Forbidden(f"{path} is for administrators; monitoring reads it at the address monitoring.listen")
             if request.headers.get("Content-Encoding", "identity") != "identity":
                 raise UnsupportedMediaType("send the body without Content-Encoding")
         with place(connections.owner(request.protocol)):
-            if resource is None or resource.canonical != "/healthcheck":
+            if path != "/healthcheck" and path not in PROBE_PATHS:
                 await connections.turn(request.protocol)
             else:  # a balancer shares its address with everybody
                 await health_checks.begin(connections.owner(request.protocol))

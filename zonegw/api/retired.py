@@ -5,10 +5,11 @@ from collections.abc import Callable
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
+from raftreg.listeners.monitoring import PROBE_PATHS
 from zonegw.database.zone_end import RETIRED
 from zonegw.errors import ZoneRetired
 
-_STILL_SERVED = frozenset({"/metrics", "/zonegw/v1/status", "/zonegw/v1/openapi.json"})
+_STILL_SERVED = frozenset({*PROBE_PATHS, "/metrics", "/zonegw/v1/status", "/zonegw/v1/openapi.json"})
 
 
 def refusing_when_retired(state: Callable[[], str], zone: str) -> Middleware:

@@ -115,6 +115,9 @@ class Config:
     """Address at which gateways of other zones fetch image data."""
     advertise: Annotated[Text | None, Key("interzone.advertise")] = None
     """URL of that address as other zones reach it."""
+    monitoring_listen: Annotated[Address | None, Key("monitoring.listen")] = None
+    """Address at which /metrics, /livez, /readyz and the status answer in plain HTTP and without a token. Let only
+    monitoring reach it."""
     tls: Tls | None = None
     """Certificate of this gateway, for the registry and other zones."""
     auth: Auth = field(default_factory=Auth)
@@ -193,13 +196,15 @@ class WitnessConfig:
     """Directory of the group's log and metadata."""
     group: GroupRules
     """Its directory and `raft_listen`."""
+    monitoring_listen: Annotated[Address | None, Key("monitoring.listen")] = None
+    """Address at which /metrics, /livez and /readyz answer in plain HTTP and without a token."""
     limits: Limits = field(default_factory=Limits)
     """Bounds."""
 
 
 def load_witness(path: Path) -> WitnessConfig:
     """As `load`. The file may be a copy of a gateway's: other keys are not looked at."""
-    raw = {key: value for key, value in read_toml(path).items() if key in ("data_dir", "group", "limits")}
+    raw = {key: value for key, value in read_toml(path).items() if key in ("data_dir", "group", "monitoring", "limits")}
     return read(WitnessConfig, raw, path.resolve().parent)
 
 
@@ -230,12 +235,14 @@ def render(
     trusted_proxies: list[str] | None = None,
     limits: dict[str, int | float] | None = None,
     group: dict[str, Any] | None = None,
+    monitoring_listen: str | None = None,
 ) -> str:
     """The text of a zonegw.toml. Without `tokens_file` the method is "none", which `listen` must then allow."""
     tables: dict[str, dict[str, Any]] = {
         "images": {"listen": listen, "public_url": public_url, "trusted_proxies": trusted_proxies},
         "interzone": {"listen": interzone_listen, "advertise": advertise} if interzone_listen else {},
         "registry": {"endpoints": endpoints, "tenants": tenants},
+        "monitoring": {"listen": monitoring_listen},
         "tls": tls or {},
         "auth": {"methods": ["tokens" if tokens_file else "none"], "tokens_file": tokens_file},
         "limits": limits or {},

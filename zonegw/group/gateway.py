@@ -6,9 +6,11 @@ from contextlib import suppress
 from functools import partial
 
 import msgspec
+from aiohttp import web
 
 from raftreg import certificates
 from raftreg.listeners.connections import Connections
+from raftreg.listeners.monitoring import probe_routes, serve_monitoring
 from zonegw.api.app import build_forwarded_images_app
 from zonegw.background import Background, Run
 from zonegw.config.gateway import Config, WitnessConfig
@@ -26,7 +28,7 @@ from zonegw.group.repair import Repair
 from zonegw.group.replica import Replica, engine_limits
 from zonegw.group.roles import Roles
 from zonegw.group.routing import Router, Surface
-from zonegw.group.status import GroupStatus, LeaderReports
+from zonegw.group.status import GroupStatus, LeaderReports, checks_of_peer
 from zonegw.interzone.app import build_forwarded_interzone_app
 from zonegw.listeners import Address, Listeners
 from zonegw.machine import Machine, open_store
@@ -185,6 +187,8 @@ class Witness:
         if not record.is_witness:
             raise ConfigError(f"{record.name} was added as a gateway: start it without --witness")
         self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._monitoring_listen = config.monitoring_listen
+        self._monitoring: web.AppRunner | None = None
         self._store = open_store(config)  # for its lock
         self._connections = Connections(config.limits)
         try:
@@ -196,10 +200,15 @@ class Witness:
         self.replica.on_removed(partial(_end, self.failed))
 
     async def __aenter__(self) -> "Witness":
+        if self._monitoring_listen:
+            routes = probe_routes(checks_of_peer(self.replica))
+            self._monitoring = await serve_monitoring(routes, self._monitoring_listen, self._connections)
         await self.replica.start()
         return self
 
     async def __aexit__(self, *exc: object) -> None:
+        if self._monitoring is not None:
+            await self._monitoring.cleanup()
         await self.replica.stop()
         self._connections.close()
         self.replica.close()

@@ -8,6 +8,8 @@ from typing import Any
 import orjson
 
 from raftreg.age_clock import age_now
+from raftreg.listeners.monitoring import Check, failing_if
+from raftreg.peer.readiness import votes
 from zonegw.config.gateway import Config
 from zonegw.database.zone_end import RETIRED
 from zonegw.errors import Unavailable
@@ -15,7 +17,7 @@ from zonegw.group.peers import PeerAway, Peers
 from zonegw.group.repair import Repair
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
-from zonegw.status import DEGRADED
+from zonegw.status import DEGRADED, readiness, refused_by
 
 STATUS_PATH = "/status"
 _ASK_EVERY_S = 0.5
@@ -24,6 +26,11 @@ _VALID_S = 3.0
 # Of the leader's status document, and of its errors: what is about the zone, and not in the database.
 _OF_ZONE = ("feed_resyncs", "images_lacking_data", "runway_s", "id_rate_per_s", "ids_low", "copies_missing")
 _ERRORS_OF_ZONE = ("uplink", "drain", "feed", "ids", "unified limits", "copies")
+
+
+def checks_of_peer(replica: Replica) -> dict[str, Check]:
+    """The checks of /readyz that gateways and witnesses of a group have."""
+    return {"voting": votes(replica.raft), "quorum": refused_by(replica.caught_up)}
 
 
 class LeaderReports:
@@ -113,6 +120,17 @@ class GroupStatus:
         await self._replica.caught_up()
         if (refusal := self._peers.leader_unreachable()) is not None:
             raise refusal
+
+    def checks(self) -> dict[str, Check]:
+        """The checks of /readyz."""
+        return {
+            "shutdown": failing_if(lambda: self.is_stopping, "this gateway is stopping"),
+            **readiness(lambda: self._roles.current.core.status),
+            **checks_of_peer(self._replica),
+            "forwarding": failing_if(
+                lambda: self._peers.leader_unreachable() is not None, "the API of the leading gateway can't be reached"
+            ),
+        }
 
     def settings(self) -> dict[str, str]:
         """Digests of what must be the same at all gateways, and whose difference would show only now and then."""

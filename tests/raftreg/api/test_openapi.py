@@ -77,7 +77,7 @@ def test_every_operation_is_named_once_and_says_what_it_does_and_answers() -> No
 def test_every_body_comes_in_json_and_msgpack_and_every_answer_says_which_state_it_is_from() -> None:
     only_one = {f"{wire.PREFIX}/openapi.json": {wire.JSON}, f"{wire.PREFIX}/changes": {wire.NDJSON, wire.MSGPACK}}
     for (method, path), operation in operations().items():
-        if path == "/metrics" or method == "HEAD":
+        if path in ("/metrics", "/livez", "/readyz") or method == "HEAD":
             continue
         for status, response in operation["responses"].items():
             answer = resolved(response)
@@ -387,7 +387,8 @@ async def test_every_answer_of_a_running_registry_is_as_documented(checked: Chec
     await checked("POST", "compact", {"floor": 3}, accept=accept)
     await checked("POST", "compact", {"age_s": 3600}, accept=accept)
     assert (await checked("GET", "changes?after=1.0")).error["code"] == "compacted"
-    await checked("GET", "/metrics")
+    for path in ("/metrics", "/livez", "/readyz?verbose"):
+        await checked("GET", path)
     async with checked.http.session.head(checked.http.url + "/healthcheck") as head:
         check_headers(head.headers, operations()["HEAD", "/healthcheck"]["responses"]["200"])
         checked.seen.add(("HEAD", "/healthcheck", str(head.status)))

@@ -99,7 +99,7 @@ async def test_a_patch_can_name_neither_single_tags_nor_locations(zone: Zone) ->
 
 
 async def test_a_wrong_method_for_a_path_of_the_api_gets_405_and_not_the_versions(zone: Zone) -> None:
-    for path in ("/versions", "/healthcheck", "/metrics", "/zonegw/v1/status"):
+    for path in ("/versions", "/healthcheck", "/livez", "/readyz", "/metrics", "/zonegw/v1/status"):
         assert await zone.status("POST", path) == 405
     for method in ("HEAD", "PUT", "DELETE"):
         assert await zone.status(method, "/v1/images/detail") == 405

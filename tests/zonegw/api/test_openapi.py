@@ -71,7 +71,8 @@ def test_every_answer_says_how_current_it_is_and_every_refusal_comes_as_html_or_
             assert answer["description"]
             assert set(answer["headers"]) >= STATE_HEADERS, (method, path, status)
             if status >= "400":
-                assert set(answer["content"]) == {"text/html", JSON}
+                failed_check = {"text/plain"} if (path, status) == ("/readyz", "503") else set()
+                assert set(answer["content"]) == {"text/html", JSON, *failed_check}
 
 
 # -- the document and the code ------------------------------------------------------------------------------------
@@ -341,6 +342,8 @@ async def exercise_descriptions(described_api: DescribedApi) -> None:
             await described_api(method, path, 200, user=None)
     for path in ("/metrics", "/zonegw/v1/status"):
         await described_api("HEAD", path, 200, user=None)
+    for path in ("/livez", "/readyz?verbose"):
+        await described_api("GET", path, 200, user=None)
     await described_api("GET", "/v2", 302, user=None)
     for name in (*images_schema.SCHEMAS, *METADEF_SCHEMAS):
         await described_api("GET", f"/v2/schemas/{name.replace('/', '%2F')}", 200)

@@ -1,0 +1,103 @@
+"""Who may read metrics and status, and what /livez and /readyz say of single gateways, groups and witnesses."""
+
+from __future__ import annotations
+
+import socket
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+from tests.harness.gateway import Zone, running
+from tests.harness.group import group
+from tests.harness.registry import free_ports
+
+OF_OPERATORS = ("/metrics", "/zonegw/v1/status", "//metrics")
+ELSEWHERE = "192.0.2.7"
+
+
+async def said(http: aiohttp.ClientSession, url: str) -> tuple[int, list[str]]:
+    async with http.get(url) as answer:
+        return answer.status, (await answer.text()).splitlines()
+
+
+async def statuses(zone: Zone, user: str | None, headers: dict[str, str]) -> set[int]:
+    return {await zone.status("GET", path, user=user, headers=headers) for path in OF_OPERATORS}
+
+
+async def test_behind_a_trusted_proxy_only_administrators_and_this_machine_read_metrics_and_status(
+    tmp_path: Path,
+) -> None:
+    async with running(tmp_path, images='trusted_proxies = ["127.0.0.1"]') as zone:
+        for claimed in (ELSEWHERE, f"127.0.0.1, {ELSEWHERE}", "no address"):
+            far = {"X-Forwarded-For": claimed}
+            assert [await statuses(zone, user, far) for user in (None, "alice", "root")] == [{401}, {403}, {200}]
+            assert await zone.status("GET", "/readyz", user=None, headers=far) == 200
+        assert await statuses(zone, None, {"X-Forwarded-For": "127.0.0.1"}) == {200}
+        assert await statuses(zone, None, {}) == {200}
+
+
+@pytest.mark.parametrize("header", ["X-Forwarded-For", "X-Forwarded-Proto", "X-Real-IP", "Forwarded", "Via"])
+async def test_a_proxy_on_this_machine_that_is_not_trusted_does_not_count_as_this_machine(
+    zone: Zone, header: str
+) -> None:
+    assert await statuses(zone, None, {header: "127.0.0.1"}) == {401}
+
+
+async def test_a_client_with_another_address_needs_a_token_except_at_the_monitoring_address(tmp_path: Path) -> None:
+    with socket.socket(type=socket.SOCK_DGRAM) as routed:
+        try:
+            routed.connect((ELSEWHERE, 9))  # sends nothing
+        except OSError:
+            pytest.skip("this machine has no address but loopback")
+        outer = routed.getsockname()[0]
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    async with (
+        running(tmp_path, more=f'[monitoring]\nlisten = "{address}"') as zone,
+        aiohttp.ClientSession(connector=aiohttp.TCPConnector(local_addr=(outer, 0))) as http,
+    ):
+        assert await statuses(Zone(zone.gateway, http, zone.tokens), None, {}) == {401}
+        for path in ("/metrics", "/zonegw/v1/status", "/livez", "/readyz"):
+            assert (await said(http, f"http://{address}{path}"))[0] == 200
+        assert (await said(http, f"http://{address}/v2/images"))[0] == 404
+
+
+async def test_a_zone_that_is_cut_off_is_ready(zone: Zone) -> None:
+    await zone.cut_off()
+    assert await said(zone.http, f"{zone.url}/readyz") == (200, ["ok"])
+    lines = ["[+]ping ok", "[+]zone ok", "[+]catalogue ok", "[+]database ok", "readyz check passed"]
+    assert await said(zone.http, f"{zone.url}/readyz?verbose") == (200, lines)
+
+
+async def test_a_gateway_that_has_never_reached_the_registry_is_live_and_not_ready(tmp_path: Path) -> None:
+    async with running(tmp_path, endpoint="http://127.0.0.1:2") as zone:
+        assert await said(zone.http, f"{zone.url}/livez?verbose") == (200, ["[+]ping ok", "livez check passed"])
+        status, lines = await said(zone.http, f"{zone.url}/readyz")
+        assert (status, lines[-1]) == (503, "readyz check failed")
+        assert "[-]catalogue failed: this zone has not received the images from the registry yet" in lines
+        status, lines = await said(zone.http, f"{zone.url}/readyz?verbose&exclude=catalogue&exclude=misspelt")
+        assert (status, lines[2], lines[-2][:5]) == (200, "[+]catalogue excluded: ok", "warn:")
+
+
+async def test_the_peers_of_a_group_are_ready_while_they_have_a_majority(tmp_path: Path) -> None:
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    async with group(tmp_path, "ab", rules="leader_wait_s = 0.2") as zone:
+        token = await zone.invite("W")
+        zone.file("W").write_text(f'{zone.file("W").read_text()}\n[monitoring]\nlisten = "{address}"')
+        await zone.command("W", "join", token, "--witness")
+        await zone.start("W")
+        await zone.settled()
+        http, witness = zone["a"].http, f"http://{address}"
+        lines = ["[+]ping ok", "[+]voting ok", "[+]quorum ok", "readyz check passed"]
+        await zone.running["W"].replica.caught_up()
+        assert await said(http, f"{witness}/readyz?verbose") == (200, lines)
+        for name in "ab":
+            assert await said(http, f"{zone[name].url}/readyz") == (200, ["ok"])
+
+        zone.gateway("b").status.is_stopping = True
+        assert "[-]shutdown failed: this gateway is stopping" in (await said(http, f"{zone['b'].url}/readyz"))[1]
+        await zone.crash("a")
+        await zone.crash("b")
+        status, lines = await said(http, f"{witness}/readyz")
+        assert (status, lines[2][:17]) == (503, "[-]quorum failed:")
+        assert await said(http, f"{witness}/livez") == (200, ["ok"])

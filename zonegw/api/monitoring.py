@@ -1,0 +1,71 @@
+"""Health, metrics and status of a gateway over HTTP."""
+
+from collections.abc import Mapping
+from ipaddress import ip_address
+from typing import Any, Protocol
+
+import orjson
+from aiohttp import web
+
+from raftreg.listeners.monitoring import Check, probe_routes
+from zonegw.api.context import Links
+from zonegw.api.discovery import PROBES
+from zonegw.metrics import GatewayMetrics
+
+# They name addresses, other zones and the load of all projects: for administrators, and for the gateway's own machine.
+OPERATORS_ROUTES = frozenset({"/metrics", "/zonegw/v1/status"})
+_OF_PROXIES = ("X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Real-IP", "Forwarded", "Via")
+
+
+class Monitored(Protocol):
+    """What a gateway reports about itself."""
+
+    async def check_health(self) -> None: ...
+
+    def checks(self) -> Mapping[str, Check]: ...
+
+    def document(self) -> dict[str, Any]: ...
+
+    def gauges(self) -> dict[str, Any]: ...
+
+
+def is_from_this_machine(request: web.Request, links: Links) -> bool:
+    """Whether the client runs where the gateway does. A proxy is not the client: a trusted one names it."""
+    client = links.client(request)
+    if client is None and any(name in request.headers for name in _OF_PROXIES):
+        return False
+    own = request.transport.get_extra_info("sockname") if request.transport else None
+    try:
+        address = ip_address(client or request.remote or "")
+    except ValueError:
+        return False
+    return address.is_loopback or (own is not None and str(address) == own[0])
+
+
+class Monitoring:
+    """Handlers, for the listener of the Images API and for that of `monitoring.listen`."""
+
+    def __init__(self, status: Monitored, metrics: GatewayMetrics) -> None:
+        self._status = status
+        self._metrics = metrics
+
+    def routes(self) -> list[web.RouteDef]:
+        return [
+            *probe_routes(self._status.checks()),
+            web.get("/metrics", self.metrics),
+            web.get("/zonegw/v1/status", self.status),
+        ]
+
+    def healthcheck_routes(self) -> list[web.RouteDef]:
+        """Glance's health check, which only the Images API has."""
+        return [web.route(method, "/healthcheck", self.healthcheck) for method in PROBES]
+
+    async def healthcheck(self, request: web.Request) -> web.Response:
+        await self._status.check_health()
+        return web.Response(text="OK")
+
+    async def metrics(self, request: web.Request) -> web.Response:
+        return web.Response(body=self._metrics.render(self._status.gauges()), content_type="text/plain")
+
+    async def status(self, request: web.Request) -> web.Response:
+        return web.Response(body=orjson.dumps(self._status.document()), content_type="application/json")

@@ -14,7 +14,7 @@ from typing import Any
 
 import uvloop
 
-from raftreg import certificates
+from raftreg import certificates, service_manager
 from raftreg.api import app as api
 from raftreg.api.changefeed import Feed
 from raftreg.api.drain import drain
@@ -71,7 +71,9 @@ async def _serve(config: PeerConfig) -> int:
     async with running(config) as (peer, _):
         peer.on_removed(stop.set)
         garbage.spare_long_lived()
+        service_manager.ready(f"{config.name} listens on {config.api_listen}")
         await stop.wait()
+        service_manager.stopping()
         logger.info("stopping")
     return 0
 

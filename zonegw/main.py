@@ -5,6 +5,7 @@ import os
 import signal
 from typing import Any
 
+from raftreg import service_manager
 from raftreg.listeners import garbage
 from raftreg.listeners.connections import Connections, raise_open_files_limit
 from zonegw.config.gateway import Config, WitnessConfig
@@ -73,10 +74,12 @@ async def serve(config: Config | WitnessConfig) -> None:
     async with running:
         print(_announcement(running), flush=True)
         garbage.spare_long_lived()
+        service_manager.ready(_announcement(running))
         stopping = asyncio.create_task(stop.wait())
         waiting: set[asyncio.Future[Any]] = {stopping, running.failed}
         await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
         stopping.cancel()
+        service_manager.stopping()
         if running.failed.done():
             running.failed.result()
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 
 from raftreg import config, logs
-from raftreg.cli.connection import Commands, add_command, add_peer_config, config_path
+from raftreg.cli.connection import Commands, WrongUsage, add_command, add_peer_config, config_path
 from raftreg.config import ConfigError
 
 _EXAMPLES = """\
@@ -22,9 +22,13 @@ def add(commands: Commands) -> None:
 
 
 def _serve(arguments: argparse.Namespace) -> int:
-    settings = config.load(config_path(arguments))
+    try:
+        settings = config.load(config_path(arguments))
+    except ConfigError as error:
+        # Its exit status tells a service manager that another start would fail too.
+        raise WrongUsage(str(error)) from error
     if settings.observer != arguments.observer:
-        raise ConfigError(_wrong_role(settings))
+        raise WrongUsage(_wrong_role(settings))
     logs.set_up(arguments.log_level, f"{settings.name} ")
     # The help of all commands needs this module, but not the event loop and consensus.
     from raftreg.main import run

@@ -169,10 +169,10 @@ def test_without_a_configuration_every_command_says_how_to_set_one(
 ) -> None:
     monkeypatch.delenv("RAFTREG_CONFIG", raising=False)
     for command in (["serve"], ["status"], ["rejoin"], ["image", "list"]):
-        assert "--config" in raftreg(*command, status=1)
-    assert "raftreg init" in raftreg("serve", tmp_path, status=1)
+        assert "--config" in raftreg(*command, status=2 if command == ["serve"] else 1)
+    assert "raftreg init" in raftreg("serve", tmp_path, status=2)
     monkeypatch.setenv("RAFTREG_CONFIG", str(tmp_path / "nowhere"))
-    assert "nowhere" in raftreg("serve", status=1)
+    assert "nowhere" in raftreg("serve", status=2)
 
 
 def parsers(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:

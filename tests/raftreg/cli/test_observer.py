@@ -103,8 +103,8 @@ def test_init_creates_observers_and_rejoin_replaces_a_wiped_one(directory: Path)
 
 def test_a_voter_can_not_be_started_as_an_observer_or_vice_versa(directory: Path) -> None:
     raftreg("init", directory, *peer_arguments("a"), "--observer", f"ams={address()}")
-    assert f"raftreg serve --observer {directory / 'ams'}" in raftreg("serve", directory / "ams", status=1)
-    assert "is a voter" in raftreg("serve", "--observer", directory / "a", status=1)
+    assert f"raftreg serve --observer {directory / 'ams'}" in raftreg("serve", directory / "ams", status=2)
+    assert "is a voter" in raftreg("serve", "--observer", directory / "a", status=2)
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ override PYTHON =
 endif
 GO = @RAFTREG_SETUP_PYTHON='$(PYTHON)' /bin/sh ops/dev/start.sh
 
-.PHONY: help run test test-all check sim chaos bench soak backup-load up down deps lock clean
+.PHONY: help run test test-all check sim chaos bench soak backup-load package up down deps lock clean
 
 help:
 	@echo 'make run       demonstration: a registry and two zones, with failures and recovery (one minute)'
@@ -23,6 +23,7 @@ help:
 	@echo 'make bench     benchmarks'
 	@echo 'make soak      long measured runs: kills, restarts, a million images and others (ARGS: which ones)'
 	@echo 'make backup-load  daily backups of many servers, with outages (ARGS=--help lists the options)'
+	@echo 'make package   build the wheel, the Debian package and the container image into dist/'
 	@echo 'make deps      install what tests need beyond Python packages (the only target that uses apt-get)'
 	@echo 'make lock      renew the lock files in ops/locks from pyproject.toml (needs uv and the network)'
 	@echo 'make clean     stop the development cluster, remove environments and caches'
@@ -53,6 +54,9 @@ soak:
 
 backup-load:
 	$(GO) backup-load $(ARGS)
+
+package:
+	$(GO) package $(ARGS)
 
 up:
 	$(GO) up $(ARGS)

@@ -53,6 +53,7 @@ TARGETS = {
     "bench": Target("ops.bench"),
     "soak": Target("ops.soak"),
     "backup-load": Target("ops.backup_load.__main__"),
+    "package": Target("ops.package", many_files=False),
 }
 
 

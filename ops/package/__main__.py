@@ -1,0 +1,50 @@
+"""`python -m ops.package` (`make package`): build the wheel, the Debian package and the container image.
+
+What this machine can't build is skipped, with the reason. The exit status is 1 if a build fails.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+from chaos.checkout import ROOT
+from ops.package import deb, image, release
+
+STEPS = ("wheel", "deb", "image")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("last", nargs="?", choices=STEPS, default=STEPS[-1], help="stop after this one")
+    parser.add_argument("--base", metavar="IMAGE", help="base image; default: that of this machine's distribution")
+    parser.add_argument("--into", type=Path, default=ROOT / "dist", metavar="DIR", help="default: dist")
+    options = parser.parse_args()
+    into, steps = options.into.resolve(), STEPS[: STEPS.index(options.last) + 1]
+    # The guide installs raftreg_*.deb, so there must be only one.
+    for old in [file for pattern in ("raftreg-*.whl", "raftreg_*.deb", "raftreg_*.tar") for file in into.glob(pattern)]:
+        old.unlink()
+    # Each is made of the one before.
+    builds: dict[str, Callable[[Path], Path]] = {
+        "wheel": lambda source: release.build_wheel(source, into),
+        "deb": lambda wheel: deb.build(wheel, into),
+        "image": lambda package: image.build(package, options.base),
+    }
+    built = ROOT
+    for number, step in enumerate(steps):
+        try:
+            built = builds[step](built)
+        except release.Skipped as reason:
+            print(f"package: skipped {' and '.join(steps[number:])}: {reason}")
+            break
+        except release.BuildError as error:
+            print(f"package: {error}", file=sys.stderr)
+            return 1
+        print(f"package: {built} ({built.stat().st_size / 1e6:.1f} MB)", flush=True)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

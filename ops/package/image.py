@@ -1,0 +1,57 @@
+"""The container image: the Debian package on a Debian base image, as an archive for `docker load` or `podman load`."""
+
+from __future__ import annotations
+
+import platform
+import shutil
+import tempfile
+from pathlib import Path
+
+from ops.package.deb import DEPLOY
+from ops.package.release import BuildError, Skipped, run
+
+CONTAINERFILE = DEPLOY / "container" / "Containerfile"
+_BUILDERS = ("docker", "podman", "buildah")
+
+
+def build(package: Path, base: str | None = None) -> Path:
+    """Build the image beside the package, and return the archive. Raises Skipped and BuildError.
+
+    The default of `base` is the official image of this machine's distribution, for which the package was built.
+    """
+    builder = next(filter(_works, _BUILDERS), None)
+    if builder is None:
+        raise Skipped(f"none of {', '.join(_BUILDERS)} is installed and works")
+    system = platform.freedesktop_os_release()
+    base = base or f"{system['ID']}:{system.get('VERSION_CODENAME', 'latest')}"
+    _must_have(builder, base)
+    name, archive = f"raftreg:{package.stem.split('_')[1]}", package.with_suffix(".image.tar")
+    with tempfile.TemporaryDirectory(prefix="raftreg-image-") as context:
+        shutil.copy(package, Path(context, "raftreg.deb"))
+        run(builder, "build", "--file", CONTAINERFILE, "--build-arg", f"BASE={base}", "--tag", name, context)
+    archive.unlink(missing_ok=True)
+    if builder == "buildah":
+        run(builder, "push", name, f"docker-archive:{archive}:{name}")
+    else:
+        run(builder, "save", "--output", archive, name)
+    return archive
+
+
+def _works(builder: str) -> bool:
+    """The command `docker` may be there without an engine."""
+    try:
+        run(builder, "info")
+    except BuildError:
+        return False
+    return True
+
+
+def _must_have(builder: str, base: str) -> None:
+    try:
+        run(builder, "inspect", "--type", "image", base)
+    except BuildError:
+        try:
+            run(builder, "pull", base)
+        except BuildError as error:
+            reason = str(error).splitlines()[-1]
+            raise Skipped(f"{builder} can't get the base image {base}; name another with --base. {reason}") from error

@@ -1,0 +1,57 @@
+"""Man pages and shell completion, generated from the parsers of `raftreg` and `zonegw`."""
+
+from __future__ import annotations
+
+import argparse
+import importlib.metadata
+from collections.abc import Iterator
+from pathlib import Path
+
+import shtab
+from argparse_manpage.manpage import Manpage
+
+from raftreg.cli import main as raftreg
+from zonegw.cli import main as zonegw
+
+PARSERS = {"raftreg": raftreg.parser, "zonegw": zonegw.parser}
+_COMPLETION_FILES = {"bash": "bash-completion/completions/{}", "zsh": "zsh/vendor-completions/_{}"}
+
+
+def files(date: str) -> Iterator[tuple[str, str]]:
+    """Each file with its path below /usr/share. There is a page for each program and for each of its commands."""
+    for program, parser in PARSERS.items():
+        commands = commands_of(parser())
+        pages = [f"{program}-{name}" for name in commands]
+        yield f"man/man1/{program}.1", _page(program, parser(), date, [*pages, *PARSERS.keys() - {program}])
+        for name, command in zip(pages, commands.values(), strict=True):
+            yield f"man/man1/{name}.1", _page(name, command, date, [program])
+        for shell, path in _COMPLETION_FILES.items():
+            yield path.format(program), shtab.complete(_with_file_names(parser()), shell)
+
+
+def commands_of(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
+    """The parsers of the next word, by that word."""
+    nested = (action for action in parser._actions if isinstance(action, argparse._SubParsersAction))
+    return {name: command for action in nested for name, command in action.choices.items()}
+
+
+def _page(name: str, parser: argparse.ArgumentParser, date: str, related: list[str]) -> str:
+    # The library would fill the lines of the examples like a paragraph.
+    examples, parser.epilog = (parser.epilog or "").removeprefix("examples:\n"), None
+    page = Manpage(parser, format="single-commands-section")
+    page.prog, page.date, page.manual = name, date, "User Commands"
+    page.source = f"raftreg {importlib.metadata.version('raftreg')}"
+    page.description = " ".join((parser.description or parser.prog).split()).partition(". ")[0].rstrip(".")
+    if examples:
+        page.add_section("examples", "=", f".nf\n{page.mf.format_text(examples)}\n.fi")
+    page.add_section("see also", "=", "\n".join([".ad l", ".nh", *(f".BR {other} (1)" for other in related)]))
+    return str(page)
+
+
+def _with_file_names(parser: argparse.ArgumentParser) -> argparse.ArgumentParser:
+    for action in parser._actions:
+        if action.type is Path:
+            vars(action)["complete"] = shtab.FILE
+    for command in commands_of(parser).values():
+        _with_file_names(command)
+    return parser

@@ -100,7 +100,8 @@ class Reads:
                 confirmed.set_result(index)
 
         self._raft.read_index(complete)
-        self._wake()
+        if self._raft.is_leader:  # any other peer has sent its request already
+            self._wake()
         return await confirmed
 
     async def _applied(self, index: int, deadline: float) -> None:

@@ -5,6 +5,7 @@ Handlers raise the errors of `zonegw.errors`; the middleware in `zonegw.api.app`
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
 from ipaddress import ip_address
 from typing import Any, TypeVar
 
@@ -120,12 +121,17 @@ def page(
     return rows[: int(limit)], 0 < int(limit) < len(rows)
 
 
+# Peers of connections for which it is remembered whether they are trusted proxies: parsing an address is slow.
+_ADDRESSES_KEPT_MAX = 256
+
+
 class Links:
     """The address under which clients reach this API, for links in answers."""
 
     def __init__(self, public_url: str | None, trusted_proxies: Sequence[Network]) -> None:
         self._public_url = public_url
         self._trusted = trusted_proxies
+        self._is_trusted = lru_cache(_ADDRESSES_KEPT_MAX)(self._is_in_networks)
 
     def base(self, request: web.Request) -> str:
         """Base URL without a trailing slash: the configured one, else that of a trusted proxy's headers, else that of
@@ -146,7 +152,7 @@ class Links:
             return None
         return ",".join(request.headers.getall("X-Forwarded-For", ())).rpartition(",")[2].strip() or None
 
-    def _is_trusted(self, address: str | None) -> bool:
+    def _is_in_networks(self, address: str | None) -> bool:
         if not self._trusted or not address:  # a client of the operator's socket has an empty one
             return False
         return any(ip_address(address) in network for network in self._trusted)

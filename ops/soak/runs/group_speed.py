@@ -2,6 +2,9 @@
 
 Reads: each gateway gets the same number of busy connections. With a core for each gateway, a zone serves as many reads
 as its busiest process allows, so the ratio is computed from processor time per request. Target: 2.5 times.
+Three busy processes that share fewer cores need more time for the same work, whether they are a group or not. So three
+single gateways are loaded at once too: `reads_ratio_computed` compares with them, `reads_ratio_against_lone` with one
+that has the machine to itself.
 
 Creates: N (300) at each gateway, one at a time. Target: the median of the group, whose requests are spread over its
 gateways as by a balancer, is at most twice that of the single gateway. All share this machine's disk and cores.
@@ -28,34 +31,38 @@ CONNECTIONS = 64
 ROUNDS, ROUND_S = 3, 8.0
 # Between two creates, in which the first one is sent to the registry.
 _GAP_S = 0.025
+SINGLES = {"ams-1": "ams", "lon-1": "lon", "par-1": "par"}
 SINGLE, GROUP = "ams-1", "fra"
 
 
 async def run(count: int = CREATES) -> Outcome:
     outcome = Outcome("group-speed")
     async with (
-        peers.running(peers=("a",), gateways={SINGLE: "ams", "fra-1": GROUP}, groups={GROUP: 3}) as cluster,
+        peers.running(peers=("a",), gateways=SINGLES | {"fra-1": GROUP}, groups={GROUP: 3}) as cluster,
         AsyncExitStack() as clients,
     ):
         group, token = cluster.groups[GROUP], cluster.zones[GROUP].token
-        zones = {SINGLE: cluster.zones["ams"]} | {peer: Zone(group.url(peer), token) for peer in group.peers}
+        zones = {name: cluster.zones[zone] for name, zone in SINGLES.items()}
+        zones |= {peer: Zone(group.url(peer), token) for peer in group.peers}
         apis = {name: await clients.enter_async_context(ImagesApi(zone)) for name, zone in zones.items()}
         leader = await asyncio.to_thread(group.wait_leader)
-        images = await _creates(apis, leader, count, outcome)
+        await _creates({name: apis[name] for name in (SINGLE, *group.peers)}, leader, count, outcome)
+        images = {name: await _create(api) for name, api in apis.items()}
         await _reads(cluster, zones, images, outcome)
     return outcome
 
 
-async def _creates(apis: dict[str, ImagesApi], leader: str, count: int, outcome: Outcome) -> dict[str, str]:
-    """Returns an image of each gateway."""
+async def _create(api: ImagesApi) -> str:
+    return str((await api.expect(201, "POST", "/v2/images", json={"name": "backup"})).document()["id"])
+
+
+async def _creates(apis: dict[str, ImagesApi], leader: str, count: int, outcome: Outcome) -> None:
     took: dict[str, list[float]] = defaultdict(list)
-    images = {}
     for _ in range(count):
         for name, api in apis.items():
             began = time.perf_counter()
-            answer = await api.expect(201, "POST", "/v2/images", json={"name": "backup"})
+            await _create(api)
             took[name].append(time.perf_counter() - began)
-            images[name] = answer.document()["id"]
             await asyncio.sleep(_GAP_S)
     followers = [seconds for name in apis if name not in (SINGLE, leader) for seconds in took[name]]
     sides = {"single": took[SINGLE], "leader": took[leader], "follower": followers, "group": took[leader] + followers}
@@ -65,28 +72,26 @@ async def _creates(apis: dict[str, ImagesApi], leader: str, count: int, outcome:
     outcome.figures |= {"create_ratio_at_leader": round(p50_ms["leader"] / p50_ms["single"], 2)}
     outcome.figures |= {"create_ratio": round(ratio, 2)}
     outcome.within(ratio <= CREATE_RATIO_MAX, f"a create in the group took {ratio:.2f} times as long")
-    return images
 
 
 async def _reads(cluster: Cluster, zones: dict[str, Zone], images: dict[str, str], outcome: Outcome) -> None:
-    group = cluster.groups[GROUP].peers
+    sides = {"lone": [SINGLE], "singles": list(SINGLES), "group": list(cluster.groups[GROUP].peers)}
     answered: Counter[str] = Counter()
-    cpu_s: dict[str, float] = defaultdict(float)
+    cpu_s: dict[str, dict[str, float]] = {side: dict.fromkeys(names, 0.0) for side, names in sides.items()}
     for _ in range(ROUNDS):
-        for names in ([SINGLE], group):
+        for side, names in sides.items():
             before, ends = {name: cluster.processes[name].cpu_s for name in names}, time.monotonic() + ROUND_S
             readers = [_read(zones[name], images[name], ends) for name in names for _ in range(CONNECTIONS)]
-            answered[names[0]] += sum(await asyncio.gather(*readers))
+            answered[side] += sum(await asyncio.gather(*readers))
             for name in names:
-                cpu_s[name] += cluster.processes[name].cpu_s - before[name]
-    single_us = cpu_s[SINGLE] / answered[SINGLE] * 1e6
+                cpu_s[side][name] += cluster.processes[name].cpu_s - before[name]
+    read_us = {side: sum(cpu_s[side].values()) / answered[side] * 1e6 for side in sides}
     # What the leader does for the reads of the others is in its time.
-    group_us = sum(cpu_s[name] for name in group) / answered[group[0]] * 1e6
-    busiest_us = max(cpu_s[name] for name in group) / answered[group[0]] * 1e6
-    ratio = single_us / busiest_us
-    outcome.figures |= {
-        "read_cpu_single_us": round(single_us), "read_cpu_group_us": round(group_us),
-        "reads_ratio_computed": round(ratio, 2), "reads_ratio_here": round(answered[group[0]] / answered[SINGLE], 2),
+    busiest_us = max(cpu_s["group"].values()) / answered["group"] * 1e6
+    ratio = read_us["singles"] / busiest_us
+    outcome.figures |= {f"read_cpu_{side}_us": round(us) for side, us in read_us.items()} | {
+        "reads_ratio_computed": round(ratio, 2), "reads_ratio_against_lone": round(read_us["lone"] / busiest_us, 2),
+        "reads_ratio_here": round(answered["group"] / answered["lone"], 2),
     }  # fmt: skip
     outcome.within(ratio >= READS_RATIO_MIN, f"three gateways serve only {ratio:.2f} times the reads of one")
 

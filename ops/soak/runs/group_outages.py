@@ -2,6 +2,7 @@
 retry. All three are restarted one after the other, then the leader is killed N times (10).
 
 No request may fail during the restarts. Target after a kill: a write that is sent after it succeeds within a second.
+The registry has one peer, since it shares the cores with the zone.
 """
 
 from __future__ import annotations
@@ -85,7 +86,7 @@ class _Load:
 async def run(count: int = KILLS) -> Outcome:
     outcome = Outcome("group-outages")
     async with (
-        peers.running(gateways={f"{ZONE}-1": ZONE}, groups={ZONE: 3}) as cluster,
+        peers.running(peers=("a",), gateways={f"{ZONE}-1": ZONE}, groups={ZONE: 3}) as cluster,
         ImagesApi(cluster.zones[ZONE]) as api,
     ):
         group, load = cluster.groups[ZONE], _Load(api)

@@ -13,12 +13,13 @@ from pathlib import Path
 from typing import Any
 
 import uvloop
+from prometheus_client.metrics_core import Metric
 
 from raftreg import certificates, service_manager
 from raftreg.api import app as api
 from raftreg.api.changefeed import Feed
 from raftreg.api.drain import drain
-from raftreg.api.metrics import PeerMetrics
+from raftreg.api.metrics import PeerMetrics, named, of_census, of_status
 from raftreg.api.status import Status
 from raftreg.backup.schedule import BackupKeeper
 from raftreg.config import PeerConfig
@@ -27,6 +28,7 @@ from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import raise_open_files_limit
 from raftreg.listeners.metrics import ConnectionMetrics
 from raftreg.listeners.monitoring import serve_monitoring
+from raftreg.peer.census import Census, count_lost, count_zones
 from raftreg.peer.compaction import ChangeCompactor
 from raftreg.peer.failed_commands import FailedCommands
 from raftreg.peer.id_forecast import IdForecast
@@ -105,14 +107,21 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
     )
     backups = _backups(config, identity.cluster_id, peer, metrics)
     metrics.registry.register(ConnectionMetrics("raftreg", peer.connections))
-    metrics.before_render(lambda: _fill(metrics, peer, backups, ids, failed))
+    zones, lost = Census(peer.reads.view, count_zones), Census(peer.reads.view, count_lost)
+
+    def status() -> dict[str, Any]:
+        return _status(peer, backups, ids, failed, levels)
+
+    metrics.at_scrape(lambda: of_status(status()))
+    metrics.at_scrape(lambda: _metrics_of(peer, failed))
+    metrics.at_scrape(lambda: of_census(zones.latest(), lost.latest()))
     checks = readiness(peer)
     app = api.build_app(
         checks=checks,
         proposer=peer.proposer,
         reads=peer.reads,
         leadership=peer.leadership,
-        status=lambda: _with_levels(_status(peer, backups, ids, failed), levels),
+        status=lambda: {**status(), "level": levels.status()},  # that reads all zones: too much for each scrape
         cluster_id=identity.cluster_id,
         epoch=identity.epoch,
         peer_name=config.name,
@@ -138,6 +147,7 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
         monitoring = await serve_monitoring(routes, split_address(config.monitoring_listen), peer.connections)
     # An observer never leads, and only a leader has anything to do there.
     tasks = [asyncio.create_task(each.run()) for each in ((leases, compactor) if not config.observer else ())]
+    tasks += [asyncio.create_task(zones.run()), asyncio.create_task(lost.run())]
     if backups is not None:
         tasks.append(asyncio.create_task(backups.run()))
     logger.info("peer %s of cluster %s listens on %s", config.name, identity.cluster_id, config.api_listen)
@@ -162,41 +172,38 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
 def _backups(config: PeerConfig, cluster_id: str, peer: Peer, metrics: PeerMetrics) -> BackupKeeper | None:
     if not config.backup.every_s:
         return None
-    return BackupKeeper(config, cluster_id, applied=lambda: peer.raft.applied, failed=metrics.backups.failed)
+    return BackupKeeper(config, cluster_id, applied=lambda: peer.raft.applied, failed=metrics.backup_failed)
 
 
-def _with_levels(status: dict[str, Any], levels: Levels) -> dict[str, Any]:
-    unfinished = levels.trouble()
-    errors = status["errors"] if unfinished is None else [*status["errors"], unfinished]
-    return {**status, "errors": errors, "level": levels.status()}
-
-
-def _status(peer: Peer, backups: BackupKeeper | None, ids: IdForecast, failed: FailedCommands) -> dict[str, Any]:
+def _status(
+    peer: Peer, backups: BackupKeeper | None, ids: IdForecast, failed: FailedCommands, levels: Levels
+) -> dict[str, Any]:
     status = peer.status()
     status["errors"] += failed.errors()
     if problem := certificates.problem_of(peer.config.tls.cert):
         status["errors"].append(problem)
     if backups is not None:
         status["errors"] += backups.errors()
+    if unfinished := levels.trouble():
+        status["errors"].append(unfinished)
     return {**status, "ids": ids.status(), "backup": None if backups is None else backups.status()}
 
 
-def _fill(
-    metrics: PeerMetrics, peer: Peer, backups: BackupKeeper | None, ids: IdForecast, failed: FailedCommands
-) -> None:
-    """Set the gauges whose values come from consensus and from scheduled backups."""
-    status = _status(peer, backups, ids, failed)
-    metrics.term.set(status["term"])
-    metrics.commit_index.set(status["commit"])
-    metrics.commands_failed.set(failed.count)
-    metrics.proposals_pending.set(status["proposals_pending"])
-    metrics.observers.set(len(status["observers"]))
-    metrics.log_entries.set(status["db"]["log_entries"])
-    metrics.log_bytes.set(status["db"]["log_bytes"])
-    metrics.db_used_bytes.set(status["db"]["used_bytes"])
-    metrics.db_file_bytes.set(status["db"]["file_bytes"])
-    metrics.oldest_reader_s.set(peer.readers.oldest_s)
-    metrics.fill_clock(status["clock"])
-    metrics.backups.fill(status["backup"])
-    metrics.ids.fill(status["ids"])
-    metrics.integrity.fill(status["integrity"])
+def _metrics_of(peer: Peer, failed: FailedCommands) -> Iterator[Metric]:
+    """The metrics whose values the status document does not have."""
+    view, limits = peer.reads.view(), peer.config.limits
+    return named(
+        ("epoch", "Epoch of the registry; each restore or recovery begins a new one.", peer.store.identity.epoch),
+        ("feature_level", "Feature level in force.", queries.level(view)),
+        ("revision", "Registry-wide revision of this peer's state.", queries.revision(view)),
+        ("images", "Images that are not deleted.", queries.counts(view)["images"]),
+        ("commands_failed_total", "Commands refused because of a defect.", failed.count),
+        ("oldest_reader_seconds", "Age of the oldest read transaction of any process.", peer.readers.oldest_s),
+        (
+            "db_soft_limit_bytes",
+            "Used bytes beyond which writes are refused.",
+            limits.db_soft_limit_bytes,
+        ),
+        ("disk_free_bytes", "Free bytes on the disk of the database.", peer.store.free_disk_bytes()),
+        ("disk_reserve_bytes", "Free bytes below which writes are refused.", limits.disk_reserve_bytes),
+    )

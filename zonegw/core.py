@@ -171,7 +171,7 @@ class Core:
         )
         self.status = Status(
             config, self.store, self.queue, self.ids, self.catalogue, self.feed, uplink, self.sessions,
-            self.drainer, self.own_stores.local, self.cache, machine.authenticator, self.quarantine, self.background,
+            self.drainer, self.own_stores, self.cache, machine.authenticator, self.quarantine, self.background,
             self.lost_data, self.unified_limits,
         )  # fmt: skip
 

@@ -80,6 +80,7 @@ class Machine:
             config.data_dir / "cache", nearer(Origins(self.own_stores.shared, self.interzone)), self.cached,
             Bandwidth(config.cache.bandwidth_max_bytes_per_s), limits,
         )  # fmt: skip
+        self.cache.on_fetch(self.metrics.count_fetch)
         for files in self.own_stores.files():
             files.on_lack(self.cache.give_way_to_upload)
 

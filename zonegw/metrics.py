@@ -1,15 +1,20 @@
-"""Prometheus metrics of a gateway. Gauges are set from its status at each scrape."""
+"""Prometheus metrics of a gateway or witness. Gauges are read from its status at each scrape; an unknown value is
+NaN."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, generate_latest
+from prometheus_client import Counter, Histogram, generate_latest
+from prometheus_client.metrics_core import Metric
+
+from raftreg.listeners.metrics import AtScrape, RequestMetrics, process_registry, reading, readings
 
 _GAUGES = {
-    "online": "1 while the registry answers",
-    "staleness_seconds": "Age of the catalogue; -1 when unknown",
+    "online": "1 in the state online",
+    "staleness_seconds": "Age of the catalogue; NaN until the registry has answered",
     "queue_depth": "Pending writes",
+    "queue_depth_limit": "Pending writes beyond which writes are refused (limits.queue_depth_max)",
     "queue_oldest_seconds": "Age of the oldest pending write",
     "parked": "Parked writes",
     "quarantined": "Records that could not be processed and are set aside",
@@ -17,13 +22,14 @@ _GAUGES = {
     "tasks_failed": "Background tasks that failed and are started again",
     "ids_on_hand": "Image numbers on hand",
     "ids_low": "1 while few image numbers are on hand for the rate at which they are used",
-    "runway_seconds": "How long the image numbers last at the current rate; -1 when nothing was taken",
+    "runway_seconds": "How long the image numbers last at the current rate; NaN when none was taken",
     "feed_revision": "Revision that the catalogue has reached",
     "catalogue_images": "Images in the catalogue",
     "storage_full": "1 while writes that add data or metadata are refused for lack of room",
     "disk_free_bytes": "Free bytes on the disk of the metadata store",
+    "disk_reserve_bytes": "Free bytes of a disk below which writes are refused",
     "store_used_bytes": "Used bytes of the metadata store",
-    "data_used_bytes": "Bytes of image data held for this zone",
+    "store_soft_limit_bytes": "Used bytes of the metadata store beyond which writes are refused",
     "cache_used_bytes": "Bytes of other zones' image data",
     "cache_pinned_bytes": "Size of all pinned images, including those that are not fetched yet",
     "staged_images": "Images with staged data that wait for their import",
@@ -32,31 +38,71 @@ _GAUGES = {
     "unseen_images": "Images with data here that a resync did not find and whose deletion is not confirmed",
     "deletions_to_confirm": "Deletions that are still to be confirmed to the registry",
     "deleted_images_kept": "Deleted images in the trash",
-    "sessions_lost": "Sessions that the registry fenced or found diverged",
-    "reoffered": "Drained writes that a new epoch of the registry lacked and that were sent again",
-    "reoffers_missing": "Upper bound of the operations that a new epoch lacked and that were no longer retained",
-    # These are -1 at a single gateway.
+    # Only in a group.
     "group_leads": "1 while this gateway leads its group",
-    "group_has_leader": "1 while this gateway knows a leader of its group",
+    "group_has_leader": "1 while this peer knows a leader of its group",
+    "group_recovering": "1 while this peer has no vote because its disk is new or old",
     "group_term": "Raft term of the group",
-    "group_applied_index": "Index of the group's log that this gateway has applied",
+    "group_applied_index": "Index of the group's log that this peer has applied",
     "group_voters": "Gateways and witnesses that vote",
-    "group_voters_connected": "Voters that this gateway is connected with, itself included",
-    "copies_missing": "Files of image data that are on fewer gateways than group.copies; -1 until counted",
+    "group_voters_connected": "Voters that this peer is connected with, itself included",
+    "copies_missing": "Files of image data that are on fewer gateways than group.copies; NaN until counted",
 }
-
-
+# With their label.
+_LABELLED = {
+    "state": ("state", "1 for the state of this gateway, 0 for the others"),
+    "error": ("part", "1 for each part that has an error in the status"),
+    "data_used_bytes": ("store", "Bytes of image data in a data store in files"),
+    "data_limit_bytes": ("store", "Bytes in that data store beyond which uploads are refused"),
+    "data_free_bytes": ("store", "Free bytes on the disk of that data store"),
+    "group_peer_connected": ("peer", "1 while the link to this voter of the group is open"),
+}
+TRANSFERS = frozenset({
+    "GET /v2/images/{id}/file", "PUT /v2/images/{id}/file", "PUT /v2/images/{id}/stage",
+    "POST /v1/images", "GET /v1/images/{id}", "PUT /v1/images/{id}",
+})  # fmt: skip
+"""Routes that may carry image data."""
+FETCH_ZONES_MAX = 100
+"""Zones with a time series of their own for failed fetches. The others are counted together."""
 # The program's name at the beginning of a User-Agent header.
 _PRODUCT = re.compile(r"[A-Za-z0-9._-]{1,40}")
 
 
-class GatewayMetrics:
+class PeerMetrics:
+    """The metrics of the process and the gauges: all that a witness has."""
+
+    def __init__(self) -> None:
+        self._values: Mapping[str, Any] = {}
+        self.registry = process_registry("zonegw")
+        self.registry.register(AtScrape(self._gauges))
+
+    def render(self, values: Mapping[str, Any]) -> bytes:
+        """The metrics in Prometheus' text format. `values` are the gauges by name; one that is missing is left out."""
+        self._values = values
+        return generate_latest(self.registry)
+
+    def _gauges(self) -> Iterator[Metric]:
+        values = self._values
+        for name, text in _GAUGES.items():
+            if name in values:
+                yield reading(f"zonegw_{name}", text, values[name])
+        for name, (label, text) in _LABELLED.items():
+            if name in values:
+                yield readings(f"zonegw_{name}", text, label, values[name])
+
+
+class GatewayMetrics(PeerMetrics):
     """The metrics of one gateway."""
 
     def __init__(self) -> None:
+        super().__init__()
+        own = self.registry
         self._user_agents: set[str] = set()
-        self.registry = own = CollectorRegistry()
-        self.requests = Counter("zonegw_requests", "Requests by route and status", ["route", "status"], registry=own)
+        self._fetch_zones: set[str] = set()
+        # When the rows were written that the counters below include.
+        self._counted_us: set[int] = set()
+        self.requests = RequestMetrics("zonegw", TRANSFERS)
+        own.register(self.requests)
         self.v1_requests = Counter(
             "zonegw_images_v1_requests", "Requests to the Images API v1 by client program", ["user_agent"], registry=own
         )
@@ -69,21 +115,56 @@ class GatewayMetrics:
             registry=own,
         )  # fmt: skip
         self.drained = Counter("zonegw_drained", "Pending writes by the registry's verdict", ["verdict"], registry=own)
-        self._gauges = {name: Gauge(f"zonegw_{name}", text, registry=own) for name, text in _GAUGES.items()}
+        self._fetches = Counter("zonegw_fetches", "Fetches of other zones' data by outcome", ["outcome"], registry=own)
+        self._fetch_failures = Counter(
+            "zonegw_fetch_failures", "Failed fetches by the zone that was asked first", ["from_zone"], registry=own
+        )
+        self._fetched = Counter("zonegw_fetched_bytes", "Bytes that fetches have received", registry=own)
+        self._sessions_lost = Counter(
+            "zonegw_sessions_lost", "Sessions that the registry fenced or found diverged", registry=own
+        )
+        self._reoffered = Counter(
+            "zonegw_reoffered", "Drained writes that a new epoch of the registry lacked and that were sent again",
+            registry=own,
+        )  # fmt: skip
+        self._reoffers_missing = Counter(
+            "zonegw_reoffers_missing", "At most so many operations a new epoch lacked that were no longer retained",
+            registry=own,
+        )  # fmt: skip
+        # The first increase of a series that did not exist before can't be seen.
+        for verdict in ("acked", "refused"):
+            self.drained.labels(verdict)
+        for outcome in ("ok", "failed"):
+            self._fetches.labels(outcome)
 
     def count_v1(self, user_agent: str, programs_max: int) -> None:
         """Count a request to the Images API v1 by client program; after `programs_max` programs the others share one
         label."""
         product = _PRODUCT.match(user_agent)
-        name = product[0] if product else "unknown"
-        if name not in self._user_agents and len(self._user_agents) >= programs_max:
-            name = "other"
-        self._user_agents.add(name)
-        self.v1_requests.labels(name).inc()
+        self.v1_requests.labels(_bounded(product[0] if product else "unknown", self._user_agents, programs_max)).inc()
+
+    def count_fetch(self, zone: str, received_bytes: int, has_failed: bool) -> None:
+        """Count a fetch that has ended."""
+        self._fetches.labels("failed" if has_failed else "ok").inc()
+        self._fetched.inc(received_bytes)
+        if has_failed:
+            self._fetch_failures.labels(_bounded(zone, self._fetch_zones, FETCH_ZONES_MAX)).inc()
 
     def render(self, values: Mapping[str, Any]) -> bytes:
-        """The metrics in Prometheus' text format. `values` are the gauges by name."""
-        for name, gauge in self._gauges.items():
-            value = values.get(name)
-            gauge.set(-1 if value is None else value)
-        return generate_latest(self.registry)
+        self._count_new(values["sessions_lost"], values["reoffers"])
+        return super().render(values)
+
+    def _count_new(self, losses: Sequence[Mapping[str, Any]], reoffers: Sequence[Mapping[str, Any]]) -> None:
+        """The status lists only the latest of these events, so their sums alone could fall."""
+        counted, self._counted_us = self._counted_us, {row["at_us"] for row in (*losses, *reoffers)}
+        self._sessions_lost.inc(sum(row["at_us"] not in counted for row in losses))
+        self._reoffered.inc(sum(row["writes"] for row in reoffers if row["at_us"] not in counted))
+        self._reoffers_missing.inc(sum(row["missing"] for row in reoffers if row["at_us"] not in counted))
+
+
+def _bounded(label: str, used: set[str], labels_max: int) -> str:
+    """The label, or "other" after `labels_max` different ones."""
+    if label not in used and len(used) >= labels_max:
+        return "other"
+    used.add(label)
+    return label

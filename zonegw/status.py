@@ -22,7 +22,7 @@ from zonegw.database.write_queue import WriteQueue
 from zonegw.errors import BadRequest, GatewayError, Unavailable
 from zonegw.identity.authenticator import Authenticator
 from zonegw.identity.unified_limits import UnifiedLimits
-from zonegw.stores.filesystem import FilesystemStore
+from zonegw.stores.own import OwnStores
 from zonegw.sync.drainer import Drainer
 from zonegw.sync.feed_consumer import FeedConsumer
 from zonegw.sync.sessions import Sessions
@@ -45,7 +45,7 @@ class Status:
     uplink: Uplink
     sessions: Sessions
     drainer: Drainer
-    data: FilesystemStore
+    stores: OwnStores
     cache: DataCache
     authenticator: Authenticator
     quarantine: Quarantine
@@ -117,9 +117,9 @@ class Status:
             "session": session.uuid if session else None, "acked_sequence": session.acked_sequence if session else 0,
             "sessions_lost": losses, "reoffers": self.sessions.rewind.reoffers(read),
             "began_empty": zone_end.began_empty(read),
-            "storage_full": int(bool(self.store.problem() or self.data.problem())),
+            "storage_full": int(bool(self.store.problem() or self.stores.local.problem())),
             "disk_free_bytes": free_bytes(self.store.directory), "store_used_bytes": self.store.used_bytes(),
-            "data_used_bytes": self.data.used_bytes,
+            "data_used_bytes": self.stores.local.used_bytes,
             "cache_used_bytes": self.cache.used_bytes, "cache_pinned_bytes": self.cache.pinned_bytes,
             "staged_images": read.count("staged"),
             "deposits": read.count("deposits"), "far_garbage": read.count("far_garbage"),
@@ -135,7 +135,7 @@ class Status:
                     ("keystone", self.authenticator.problem), ("unified limits", self.unified_limits.problem),
                     ("certificate", certificates.problem_of(self.config.tls.cert) if self.config.tls else None),
                     ("data", self.lost_data.problem),
-                    ("metadata room", self.store.problem()), ("data room", self.data.problem()),
+                    ("metadata room", self.store.problem()), ("data room", self.stores.local.problem()),
                     ("quarantine", self.quarantine.problem(read)), *self.background.failures().items(),
                 )
                 if error
@@ -149,13 +149,17 @@ class Status:
     def gauges(self, document: dict[str, Any] | None = None) -> dict[str, Any]:
         """Values of the gauges in `zonegw.metrics`, by default for the present `document`."""
         document = document or self.document()
-        position = self.catalogue.position(self.store.read())
+        position, limits, files = self.catalogue.position(self.store.read()), self.config.limits, self.stores.files()
         return document | {
-            "online": int(document["state"] == ONLINE), "staleness_seconds": document["staleness_s"],
+            "online": document["state"] == ONLINE, "staleness_seconds": document["staleness_s"],
+            "state": {state: state == document["state"] for state in (ONLINE, CATCHING_UP, DEGRADED, zone_end.RETIRED)},
+            "error": dict.fromkeys(document["errors"], 1),
             "queue_oldest_seconds": document["queue_oldest_s"] or 0, "runway_seconds": document["runway_s"],
-            "feed_revision": position[1] if position else 0, "sessions_lost": len(document["sessions_lost"]),
-            "reoffered": sum(reoffer["writes"] for reoffer in document["reoffers"]),
-            "reoffers_missing": sum(reoffer["missing"] for reoffer in document["reoffers"]),
+            "feed_revision": position[1] if position else 0, "queue_depth_limit": limits.queue_depth_max,
+            "store_soft_limit_bytes": limits.store_soft_limit_bytes, "disk_reserve_bytes": limits.disk_reserve_bytes,
+            "data_used_bytes": {store.name: store.used_bytes for store in files},
+            "data_limit_bytes": {store.name: store.max_bytes for store in files},
+            "data_free_bytes": {store.name: store.free_bytes for store in files},
         }  # fmt: skip
 
 

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import logging
 import ssl
-from collections.abc import Awaitable, Callable, Mapping
+import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 
 from aiohttp import web
 from aiohttp.typedefs import Middleware
+from prometheus_client.metrics_core import Metric
 
 from raftreg import config as configuration
 from raftreg import errors
@@ -28,7 +30,7 @@ from raftreg.api.joins import Joins
 from raftreg.api.leader import Leader
 from raftreg.api.level import Level, Raising
 from raftreg.api.metadefs import Metadefs
-from raftreg.api.metrics import PeerMetrics
+from raftreg.api.metrics import PeerMetrics, named
 from raftreg.api.openapi import OpenApi
 from raftreg.api.projects import Projects
 from raftreg.api.retirement import Retirement
@@ -110,7 +112,7 @@ def build_app(
         Retirement(context), OpenApi(context), Status(context, checks),
     ):  # fmt: skip
         app.add_routes(handlers.routes())
-    metrics.before_render(lambda: _fill(context))
+    metrics.at_scrape(lambda: _metrics_of(context))
 
     async def end_feeds(_app: web.Application) -> None:
         feed.close()
@@ -175,6 +177,7 @@ def _edge(context: Context, forwarder: Forwarder, connections: Connections) -> M
 
     @web.middleware
     async def edge(request: web.Request, handler: _Handler) -> web.StreamResponse:
+        began = time.perf_counter()
         context.running += 1
         context.served += 1
         try:
@@ -188,7 +191,7 @@ def _edge(context: Context, forwarder: Forwarder, connections: Connections) -> M
         finally:
             context.running -= 1
             context.free_room(request)
-        context.metrics.count_request(_route(request), response.status)
+        context.metrics.requests.count(_route(request), response.status, time.perf_counter() - began)
         if context.stopping and not response.prepared:
             response.force_close()
         return response
@@ -270,14 +273,9 @@ def _route(request: web.Request) -> str:
     return f"{request.method} {resource.canonical}" if resource is not None else rights.UNKNOWN
 
 
-def _fill(context: Context) -> None:
-    """Set the gauges that the API knows; `raftreg.main` sets the others."""
-    metrics, freshness = context.metrics, context.reads.freshness()
-    metrics.requests_running.set(context.running)
-    metrics.feed_consumers.set(context.feed.consumers)
-    metrics.has_leader.set(freshness["leader"] is not None)
-    metrics.is_leader.set(freshness["leader"] == context.peer_name)
-    metrics.applied_index.set(freshness["applied"])
-    metrics.revision.set(int(context.headers()[wire.HEADER_REVISION]))
-    if freshness["staleness_s"] is not None:
-        metrics.staleness_s.set(freshness["staleness_s"])
+def _metrics_of(context: Context) -> Iterator[Metric]:
+    """The gauges that the API knows; `raftreg.main` adds the others."""
+    return named(
+        ("http_requests_running", "Requests in progress.", context.running),
+        ("feed_consumers", "Connected feed consumers.", context.feed.consumers),
+    )

@@ -1,168 +1,37 @@
-"""The metrics of a registry peer, for GET /metrics.
+"""The metrics of a registry peer, for GET /metrics. An unknown value is NaN.
 
-Requests are counted in plain integers, since that is on the hot path. Gauges are set when the metrics
-are read, by functions that register with `before_render`.
+`PeerMetrics` counts events. All other values are read at each scrape, most of them from the status document.
 """
 
 from __future__ import annotations
 
 import math
-from collections import Counter as Tally
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
-from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, generate_latest
-from prometheus_client.core import CounterMetricFamily
+from prometheus_client import Counter, Histogram, generate_latest
 from prometheus_client.metrics_core import Metric
-from prometheus_client.registry import Collector
 
 from raftreg.backup.run import REASONS
+from raftreg.listeners.metrics import AtScrape, RequestMetrics, process_registry, reading, readings
+from raftreg.peer.census import Zones
+from raftreg.protocol import wire
 
-CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+Document = Mapping[str, Any]
 
 _DAY_S = 86_400
 # From the sync of a fast NVMe drive to that of a disk on which a peer should not lead.
 _SYNC_BUCKETS_S = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
-
-
-class _Requests(Collector):
-    """Answers by route and status."""
-
-    def __init__(self) -> None:
-        self.tally: Tally[tuple[str, int]] = Tally()
-
-    def collect(self) -> Iterator[Metric]:
-        family = CounterMetricFamily(
-            "raftreg_http_requests", "Answers by route and HTTP status.", labels=["route", "status"]
-        )
-        for (route, status), count in self.tally.items():
-            family.add_metric([route, str(status)], count)
-        yield family
-
-
-class _Integrity:
-    """Results of digest comparisons and scrubs."""
-
-    def __init__(self, gauge: Callable[[str, str], Gauge]) -> None:
-        self._mismatches = gauge("digest_mismatches", "Digest comparisons that differed, since the start.")
-        self._compared_index = gauge(
-            "digest_compared_index", "Log index at which the digest of this peer last matched the others."
-        )
-        self._compared_age_s = gauge(
-            "digest_compared_age_seconds", "Age of that comparison; NaN: none since the start."
-        )
-        self._progress = gauge("scrub_progress_ratio", "Progress of the running scrub; 1 without one.")
-        self._passes = gauge("scrub_passes", "Scrubs finished since the start.")
-        self._pass_age_s = gauge("scrub_pass_age_seconds", "Age of the last finished scrub; NaN: none since the start.")
-        self._damage = gauge("damage_found", "1 if this peer has found damage in its data.")
-
-    def fill(self, integrity: dict[str, Any]) -> None:
-        digests, scrub = integrity["digest"], integrity["scrub"]
-        self._mismatches.set(digests["mismatches"])
-        self._compared_index.set(digests["compared_index"])
-        self._compared_age_s.set(_or_nan(digests["compared_age_s"]))
-        self._damage.set(integrity["damage"] is not None)
-        if scrub is not None:
-            self._progress.set(min(1.0, scrub["rows"] / max(1, scrub["rows_total"])) if scrub["running"] else 1.0)
-            self._passes.set(scrub["finished"])
-            self._pass_age_s.set(_or_nan(scrub["finished_age_s"]))
-
-
-class _Backups:
-    """Scheduled backups; all values are NaN or 0 without a schedule."""
-
-    def __init__(self, gauge: Callable[[str, str], Gauge], registry: CollectorRegistry) -> None:
-        text = "Time of the state in the newest backup; NaN: no backup is known."
-        self._last_time_s = gauge("backup_last_success_timestamp_seconds", text)
-        self._last_bytes = gauge("backup_last_size_bytes", "Size of the newest backup.")
-        self._last_took_s = gauge(
-            "backup_last_duration_seconds", "Duration of the newest backup; NaN: it was made before this start."
-        )
-        self._failing = gauge("backup_failing", "1 if the last backup failed; the status has the reason.")
-        self._failures = Counter(
-            "raftreg_backup_failures", "Scheduled backups that failed, by reason.", ["reason"], registry=registry
-        )
-        for reason in REASONS:
-            self._failures.labels(reason)
-
-    def failed(self, reason: str) -> None:
-        self._failures.labels(reason).inc()
-
-    def fill(self, backup: dict[str, Any] | None) -> None:
-        last = None if backup is None else backup["last"]
-        self._last_time_s.set(math.nan if last is None else last["created_us"] / 1e6)
-        self._last_bytes.set(math.nan if last is None else last["bytes"])
-        self._last_took_s.set(math.nan if last is None else _or_nan(last["seconds"]))
-        self._failing.set(backup is not None and backup["trouble"] is not None)
-
-
-class _Ids:
-    """How many image numbers remain, and for how long. `predict_linear` on `remaining` uses another time window."""
-
-    def __init__(self, registry: CollectorRegistry) -> None:
-        self._next = Gauge("raftreg_ids_next", "The next image number to be issued.", registry=registry)
-        self._remaining = Gauge(
-            "raftreg_ids_remaining",
-            "Numbers left up to 2^31-1, the last for clients with 32-bit integers (int32), and up to 2^53-1 (int53).",
-            ["limit"],
-            registry=registry,
-        )
-        self._runway_s = Gauge(
-            "raftreg_ids_runway_seconds",
-            "How long these numbers last at the rate of the last day; NaN: this process has not seen enough.",
-            ["limit"],
-            registry=registry,
-        )
-
-    def fill(self, ids: dict[str, Any]) -> None:
-        self._next.set(ids["next"])
-        for limit, left in ids["remaining"].items():
-            self._remaining.labels(limit).set(left)
-            per_day = ids["per_day"]
-            runway_s = math.nan if per_day is None else left / per_day * _DAY_S if per_day else math.inf
-            self._runway_s.labels(limit).set(runway_s)
-
-
-def _or_nan(value: float | None) -> float:
-    return math.nan if value is None else value
+STREAMS = frozenset({f"GET {wire.PREFIX}/changes", f"GET {wire.PREFIX}/bootstrap"})
 
 
 class PeerMetrics:
     """One attribute per metric; names carry their unit."""
 
     def __init__(self) -> None:
-        registry = self.registry = CollectorRegistry()
-        self._before_render: list[Callable[[], None]] = []
-        self._requests = _Requests()
-        registry.register(self._requests)
-
-        def gauge(name: str, text: str) -> Gauge:
-            return Gauge(f"raftreg_{name}", text, registry=registry)
-
-        self.has_leader = gauge("has_leader", "1 while this peer knows a leader.")
-        self.is_leader = gauge("is_leader", "1 while this peer is the leader.")
-        self.term = gauge("term", "Raft term.")
-        self.commit_index = gauge("commit_index", "Highest log index known to be committed.")
-        self.applied_index = gauge("applied_index", "Highest log index applied to the state.")
-        self.revision = gauge("revision", "Registry-wide revision of this peer's state.")
-        self.staleness_s = gauge("staleness_seconds", "Time since a quorum last confirmed the leader.")
-        self.commands_failed = gauge("commands_failed", "Commands refused because of a defect, since the start.")
-        self.proposals_pending = gauge("proposals_pending", "Commands that wait for their result.")
-        self.observers = gauge("observers", "Observers that are connected to this peer.")
-        self.log_entries = gauge("log_entries", "Entries in the log.")
-        self.log_bytes = gauge("log_bytes", "Bytes of the entries in the log.")
-        self.db_used_bytes = gauge("db_used_bytes", "Used pages of the database; db_soft_limit_bytes limits them.")
-        self.db_file_bytes = gauge("db_file_bytes", "Size of the database file; it never shrinks.")
-        self.oldest_reader_s = gauge("oldest_reader_seconds", "Age of the oldest read transaction of any process.")
-        self._clock_ahead_s = gauge(
-            "clock_ahead_seconds",
-            "How far this peer's clock is ahead of the majority of the voters' clocks; NaN: not compared.",
-        )
-        self.feed_consumers = gauge("feed_consumers", "Connected feed consumers.")
-        self.requests_running = gauge("http_requests_running", "Requests in progress.")
-        self.integrity = _Integrity(gauge)
-        self.backups = _Backups(gauge, registry)
-        self.ids = _Ids(registry)
+        registry = self.registry = process_registry("raftreg")
+        self.requests = RequestMetrics("raftreg_http", STREAMS)
+        registry.register(self.requests)
         self.proposals = Counter("raftreg_proposals", "Proposed commands by outcome.", ["outcome"], registry=registry)
         self.feed_cut_off = Counter(
             "raftreg_feed_cut_off",
@@ -175,20 +44,130 @@ class PeerMetrics:
         self.turn_s = Histogram(
             "raftreg_turn_seconds", "Duration of a loop iteration.", buckets=_SYNC_BUCKETS_S, registry=registry
         )
+        self._backup_failures = Counter(
+            "raftreg_backup_failures", "Scheduled backups that failed, by reason.", ["reason"], registry=registry
+        )
+        for reason in REASONS:
+            self._backup_failures.labels(reason)
 
-    def fill_clock(self, clock: dict[str, Any]) -> None:
-        self._clock_ahead_s.set(_or_nan(clock["ahead_s"]))
+    def backup_failed(self, reason: str) -> None:
+        self._backup_failures.labels(reason).inc()
 
-    def count_request(self, route: str, status: int) -> None:
-        """Count an answer. `route` is the pattern, not the path, so that the number of series is bounded."""
-        self._requests.tally[route, status] += 1
-
-    def before_render(self, fill: Callable[[], None]) -> None:
-        """Call `fill`, which sets gauges, whenever the metrics are read."""
-        self._before_render.append(fill)
+    def at_scrape(self, read: Callable[[], Iterable[Metric]]) -> None:
+        """Add the metrics that `read` returns to each scrape."""
+        self.registry.register(AtScrape(read))
 
     def render(self) -> bytes:
         """Return the metrics in the Prometheus text format."""
-        for fill in self._before_render:
-            fill()
         return generate_latest(self.registry)
+
+
+def named(*rows: tuple[str, str, float | None]) -> Iterator[Metric]:
+    """A metric for each name without the prefix, description and value."""
+    return (reading(f"raftreg_{name}", text, value) for name, text, value in rows)
+
+
+def of_status(status: Document) -> Iterator[Metric]:
+    """The metrics of a peer's status document."""
+    db = status["db"]
+    yield from named(
+        ("errors", "Sentences in `errors` of this peer's status.", len(status["errors"])),
+        ("log_entries", "Entries in the log.", db["log_entries"]),
+        ("log_bytes", "Bytes of the entries in the log.", db["log_bytes"]),
+        ("db_used_bytes", "Used pages of the database; db_soft_limit_bytes limits them.", db["used_bytes"]),
+        ("db_file_bytes", "Size of the database file; it never shrinks.", db["file_bytes"]),
+    )
+    yield from _of_consensus(status)
+    yield from _of_clocks(status["clock"])
+    yield from _of_integrity(status["integrity"])
+    yield from _of_backups(status["backup"])
+    yield from of_ids(status["ids"])
+
+
+def _of_consensus(status: Document) -> Iterator[Metric]:
+    voters, peers = status["voters"]["names"], status["peers"]
+    yield from named(
+        ("has_leader", "1 while this peer knows a leader.", status["leader"] is not None),
+        ("is_leader", "1 while this peer is the leader.", status["leader"] == status["name"]),
+        ("is_voter", "1 at a voter, 0 at an observer or learner.", status["name"] in voters),
+        ("recovering", "1 while this voter has no vote because its disk is new or old.", status["recovering"]),
+        ("voters", "Voters of the registry.", len(voters)),
+        ("observers", "Observers that are connected to this peer.", len(status["observers"])),
+        ("term", "Raft term.", status["term"]),
+        ("commit_index", "Highest log index known to be committed.", status["commit"]),
+        ("applied_index", "Highest log index applied to the state.", status["applied"]),
+        ("staleness_seconds", "Time since a quorum last confirmed this peer's state.", status["staleness_s"]),
+        ("proposals_pending", "Commands that wait for their result.", status["proposals_pending"]),
+    )
+    connected = {name: peer["connected"] for name, peer in peers.items()}
+    yield readings("raftreg_peer_connected", "1 while the link to this voter is open.", "peer", connected)
+    lags = {name: status["last_index"] - peer["match"] for name, peer in peers.items() if peer["match"] is not None}
+    yield readings("raftreg_peer_lag_entries", "At the leader: log entries that this voter lacks.", "peer", lags)
+
+
+def _of_clocks(clock: Document) -> Iterator[Metric]:
+    text = "How far this peer's clock is ahead of the majority of the voters' clocks; NaN: not compared."
+    yield reading("raftreg_clock_ahead_seconds", text, clock["ahead_s"])
+    ahead = {voter: skew["ahead_s"] for voter, skew in clock["voters"].items()}
+    text = "How far the clock of this voter is ahead of this peer's."
+    yield readings("raftreg_peer_clock_ahead_seconds", text, "peer", ahead)
+
+
+def _of_integrity(integrity: Document) -> Iterator[Metric]:
+    digests, scrub = integrity["digest"], integrity["scrub"]
+    progress = min(1.0, scrub["rows"] / max(1, scrub["rows_total"])) if scrub["running"] else 1.0
+    return named(
+        ("damage_found", "1 if this peer has found damage in its data.", integrity["damage"] is not None),
+        ("digest_mismatches_total", "Digest comparisons that differed.", digests["mismatches"]),
+        ("digest_compared_index", "Log index at which the digest last matched the others.", digests["compared_index"]),
+        (
+            "digest_compared_age_seconds",
+            "Age of that comparison; NaN: none yet.",
+            digests["compared_age_s"],
+        ),
+        ("scrub_progress_ratio", "Progress of the running scrub; 1 without one.", progress),
+        ("scrub_passes_total", "Finished scrubs.", scrub["finished"]),
+        ("scrub_pass_age_seconds", "Age of the last finished scrub; NaN: none yet.", scrub["finished_age_s"]),
+    )
+
+
+def _of_backups(backup: Document | None) -> Iterator[Metric]:
+    """All values are NaN or 0 without a schedule."""
+    last = backup and backup["last"]
+    time_s, size, took_s = (last["created_us"] / 1e6, last["bytes"], last["seconds"]) if last else (None, None, None)
+    is_failing = backup is not None and backup["trouble"] is not None
+    return named(
+        (
+            "backup_last_success_timestamp_seconds",
+            "Time of the state in the newest backup; NaN: none.",
+            time_s,
+        ),
+        ("backup_last_size_bytes", "Size of the newest backup.", size),
+        ("backup_last_duration_seconds", "Duration of the newest backup; NaN: it was made before this start.", took_s),
+        ("backup_failing", "1 if the last backup failed; the status has the reason.", is_failing),
+    )
+
+
+def of_ids(ids: Document) -> Iterator[Metric]:
+    """How many image numbers remain, and for how long."""
+    yield reading("raftreg_ids_next", "The next image number to be issued.", ids["next"])
+    text = "Numbers left up to 2^31-1, the last for clients with 32-bit integers (int32), and up to 2^53-1 (int53)."
+    yield readings("raftreg_ids_remaining", text, "limit", ids["remaining"])
+    per_day = ids["per_day"]
+    runways_s = {
+        limit: None if per_day is None else left / per_day * _DAY_S if per_day else math.inf
+        for limit, left in ids["remaining"].items()
+    }
+    text = "How long these numbers last at the rate of the last day; NaN: this process has not seen enough."
+    yield readings("raftreg_ids_runway_seconds", text, "limit", runways_s)
+
+
+def of_census(zones: Zones | None, lost: Mapping[str, int] | None) -> Iterator[Metric]:
+    """The metrics of `raftreg.peer.census`. They have no series before the first count has ended."""
+    text = "Zones that send heartbeats (live), that don't (away), and that are retired."
+    yield readings("raftreg_zones", text, "state", zones.by_state if zones else {})
+    away = {zone: since_us / 1e6 for zone, since_us in zones.away_since_us.items()} if zones else {}
+    text = "Since when this zone is away; only the first 100 zones by name."
+    yield readings("raftreg_zone_away_since_timestamp_seconds", text, "zone", away)
+    text = "Images whose data are only in zones that are away (zone_away), or nowhere (no_copy)."
+    yield readings("raftreg_images_lost", text, "reason", lost or {})

@@ -8,7 +8,7 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.context import Context
-from raftreg.api.metrics import CONTENT_TYPE
+from raftreg.listeners.metrics import CONTENT_TYPE
 from raftreg.listeners.monitoring import Check, failing_if, probe_routes
 from raftreg.protocol import wire
 

@@ -1,14 +1,97 @@
-"""Metrics of connections, with the names of the package that listens."""
+"""The metrics that peers and gateways have in common, with the names of the package that listens."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import importlib.metadata
+import math
+import platform
+import time
+from bisect import bisect_left
+from collections import Counter as Tally
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from itertools import accumulate
 
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+from prometheus_client import CollectorRegistry, Gauge, Info, ProcessCollector, disable_created_metrics
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from raftreg.listeners.connections import Connections
+
+CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+# From a read in memory to a write that waits for a distant registry.
+REQUEST_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, math.inf)
+
+
+def process_registry(package: str) -> CollectorRegistry:
+    """A registry with the release, the clock and, on Linux, `process_*`."""
+    disable_created_metrics()  # type: ignore[no-untyped-call]
+    registry = CollectorRegistry()
+    ProcessCollector(registry=registry)
+    release = {"version": importlib.metadata.version("raftreg"), "python": platform.python_version()}
+    Info(f"{package}_build", "The release that this process runs.", registry=registry).info(release)
+    clock = Gauge(f"{package}_clock_timestamp_seconds", "Time by this machine's clock.", registry=registry)
+    clock.set_function(time.time)
+    return registry
+
+
+def reading(name: str, text: str, value: float | None) -> Metric:
+    """A gauge, or a counter if the name ends in `_total`. An unknown value is NaN."""
+    family = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
+    return family(name, text, math.nan if value is None else value)
+
+
+def readings(name: str, text: str, label: str, values: Mapping[str, float | None]) -> Metric:
+    """As `reading`, with one series for each value of a label."""
+    family = (CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily)(name, text, labels=[label])
+    for key, value in values.items():
+        family.add_metric([key], math.nan if value is None else value)
+    return family
+
+
+class AtScrape(Collector):
+    """The metrics that `read` returns whenever they are scraped."""
+
+    def __init__(self, read: Callable[[], Iterable[Metric]]) -> None:
+        self._read = read
+
+    def collect(self) -> Iterable[Metric]:
+        return self._read()
+
+
+class RequestMetrics(Collector):
+    """Answers by route and status, and their durations, in plain numbers: this is on the path of every request.
+
+    `streams` are the routes that take as long as their caller wants or their data need. They are not timed.
+    """
+
+    def __init__(self, prefix: str, streams: Collection[str]) -> None:
+        self._prefix, self._streams = prefix, streams
+        self._answers: Tally[tuple[str, int]] = Tally()
+        self._buckets: dict[str, list[int]] = {}
+        self._sums_s: dict[str, float] = {}
+
+    def count(self, route: str, status: int, seconds: float) -> None:
+        """`route` is the method and the pattern, not the path, so that the number of series is bounded."""
+        self._answers[route, status] += 1
+        if route in self._streams:
+            return
+        if route not in self._buckets:
+            self._buckets[route], self._sums_s[route] = [0] * len(REQUEST_BUCKETS_S), 0.0
+        self._buckets[route][bisect_left(REQUEST_BUCKETS_S, seconds)] += 1
+        self._sums_s[route] += seconds
+
+    def collect(self) -> Iterator[Metric]:
+        text = "Answers by route and HTTP status."
+        answers = CounterMetricFamily(f"{self._prefix}_requests", text, labels=["route", "status"])
+        for (route, status), count in self._answers.items():
+            answers.add_metric([route, str(status)], count)
+        text = "Time until the answer was ready, without transfers of image data and feeds."
+        durations = HistogramMetricFamily(f"{self._prefix}_request_duration_seconds", text, labels=["route"])
+        bounds = ["+Inf" if bound == math.inf else str(bound) for bound in REQUEST_BUCKETS_S]
+        for route, counts in self._buckets.items():
+            durations.add_metric([route], list(zip(bounds, accumulate(counts), strict=True)), self._sums_s[route])
+        yield from (answers, durations)
 
 
 class ConnectionMetrics(Collector):
@@ -19,9 +102,6 @@ class ConnectionMetrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Return the values of now."""
-        yield GaugeMetricFamily(f"{self._package}_connections_open", "Open connections.", self._connections.open)
+        yield reading(f"{self._package}_connections_open", "Open connections.", self._connections.open)
         text = "Connections that this process closed, by the limit or the reason."
-        closed = CounterMetricFamily(f"{self._package}_connections_closed", text, labels=["reason"])
-        for reason, count in self._connections.closed.items():
-            closed.add_metric([reason], count)
-        yield closed
+        yield readings(f"{self._package}_connections_closed_total", text, "reason", self._connections.closed)

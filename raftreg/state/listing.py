@@ -279,7 +279,7 @@ def _bounds(wanted: _Wanted, sort: str) -> tuple[bytes, bytes]:
 
 def _wanted(view: View, filters: dict[str, Any]) -> _Wanted:
     given = dict(filters)
-    reach = _Reach(view) if given.pop("lost", False) else None
+    reach = Reach(view) if given.pop("lost", False) else None
     tags, properties = list(given.pop("tags", ())), dict(given.pop("properties", {}))
     between = {name: (given.pop(f"{name}_min", None), given.pop(f"{name}_max", None)) for name in BETWEEN}
     if "member_status" in given:
@@ -303,7 +303,7 @@ def _wanted(view: View, filters: dict[str, Any]) -> _Wanted:
     return _Wanted(tuple(equal), between, matches)
 
 
-class _Reach:
+class Reach:
     """Whether data is in a live zone. Each zone is read once."""
 
     def __init__(self, view: View) -> None:

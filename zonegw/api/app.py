@@ -5,6 +5,7 @@ import asyncio
 import html
 import logging
 import re
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from typing import Protocol
@@ -174,12 +175,13 @@ def _answering(
 
     @web.middleware
     async def answer(request: web.Request, handler: Handler) -> web.StreamResponse:
+        began = time.perf_counter()
         with connections.serving(request.protocol):
             response = await _answered(request, handler, limits)
             if not answers.has_room(request, response):
                 error = Unavailable("too many answers that were not read (limits.answers_max_bytes)", retry_after_s=1)
                 response = _refusal(request, error)
-            metrics.requests.labels(_route(request), str(response.status)).inc()
+            metrics.requests.count(_route(request), response.status, time.perf_counter() - began)
             await answers.send(request, response)
         return response
 
@@ -226,8 +228,8 @@ async def _answered(request: web.Request, handler: Handler, limits: Limits) -> w
 
 def _route(request: web.Request) -> str:
     """Method and pattern of the route: a metrics label must not contain IDs."""
-    resource = request.match_info.route.resource
-    return f"{request.method} {resource.canonical}" if resource is not None else "unknown"
+    route = request.match_info.route
+    return f"{route.method} {route.resource.canonical}" if route.resource is not None else "unknown"
 
 
 def _identifying(

@@ -7,10 +7,11 @@ from typing import Any, Protocol
 import orjson
 from aiohttp import web
 
+from raftreg.listeners.metrics import CONTENT_TYPE
 from raftreg.listeners.monitoring import Check, probe_routes
 from zonegw.api.context import Links
 from zonegw.api.discovery import PROBES
-from zonegw.metrics import GatewayMetrics
+from zonegw.metrics import GatewayMetrics, PeerMetrics
 
 # They name addresses, other zones and the load of all projects: for administrators, and for the gateway's own machine.
 OPERATORS_ROUTES = frozenset({"/metrics", "/zonegw/v1/status"})
@@ -42,6 +43,10 @@ def is_from_this_machine(request: web.Request, links: Links) -> bool:
     return address.is_loopback or (own is not None and str(address) == own[0])
 
 
+def metrics_response(metrics: PeerMetrics, gauges: Mapping[str, Any]) -> web.Response:
+    return web.Response(body=metrics.render(gauges), headers={"Content-Type": CONTENT_TYPE})
+
+
 class Monitoring:
     """Handlers, for the listener of the Images API and for that of `monitoring.listen`."""
 
@@ -65,7 +70,7 @@ class Monitoring:
         return web.Response(text="OK")
 
     async def metrics(self, request: web.Request) -> web.Response:
-        return web.Response(body=self._metrics.render(self._status.gauges()), content_type="text/plain")
+        return metrics_response(self._metrics, self._status.gauges())
 
     async def status(self, request: web.Request) -> web.Response:
         return web.Response(body=orjson.dumps(self._status.document()), content_type="application/json")

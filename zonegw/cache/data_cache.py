@@ -12,7 +12,7 @@ import asyncio
 import logging
 import os
 from collections import Counter, OrderedDict
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TypeGuard
@@ -111,6 +111,11 @@ class DataCache:
         images.found(self._files.keys())
         self._hits: Counter[str] = Counter()
         self.misses = 0
+        self._fetch_listeners: list[Callable[[str, int, bool], None]] = []
+
+    def on_fetch(self, listener: Callable[[str, int, bool], None]) -> None:
+        """Call `listener(zone, received_bytes, has_failed)` after each fetch, with the zone that was asked first."""
+        self._fetch_listeners.append(listener)
 
     def _found(self) -> OrderedDict[str, int]:
         """Sizes by key, least recently used first."""
@@ -339,6 +344,8 @@ class DataCache:
         finally:
             del self._fetches[key]
             fetch.moved()
+        for listener in self._fetch_listeners:
+            listener(locations[0]["zone"], fetch.received, not fetch.verified)
 
     def _keep(self, fetch: Fetch, key: str) -> None:
         """Put complete data into the cache, unless the image was deleted or lost this location during the fetch.

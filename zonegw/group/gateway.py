@@ -10,8 +10,10 @@ from aiohttp import web
 
 from raftreg import certificates
 from raftreg.listeners.connections import Connections
+from raftreg.listeners.metrics import ConnectionMetrics
 from raftreg.listeners.monitoring import probe_routes, serve_monitoring
 from zonegw.api.app import build_forwarded_images_app
+from zonegw.api.monitoring import metrics_response
 from zonegw.background import Background, Run
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.config.group import GroupRules
@@ -28,10 +30,11 @@ from zonegw.group.repair import Repair
 from zonegw.group.replica import Replica, engine_limits
 from zonegw.group.roles import Roles
 from zonegw.group.routing import Router, Surface
-from zonegw.group.status import GroupStatus, LeaderReports, checks_of_peer
+from zonegw.group.status import GroupStatus, LeaderReports, checks_of_peer, gauges_of_witness
 from zonegw.interzone.app import build_forwarded_interzone_app
 from zonegw.listeners import Address, Listeners
 from zonegw.machine import Machine, open_store
+from zonegw.metrics import PeerMetrics
 from zonegw.operators.app import build_operators_app
 from zonegw.status import DEGRADED
 from zonegw.sync.uplink import Uplink
@@ -191,6 +194,8 @@ class Witness:
         self._monitoring: web.AppRunner | None = None
         self._store = open_store(config)  # for its lock
         self._connections = Connections(config.limits)
+        self.metrics = PeerMetrics()
+        self.metrics.registry.register(ConnectionMetrics("zonegw", self._connections))
         try:
             limits = engine_limits(config.limits, config.group)
             self.replica = Replica(config.data_dir, config.group, limits, self._connections)
@@ -199,9 +204,12 @@ class Witness:
             raise
         self.replica.on_removed(partial(_end, self.failed))
 
+    async def _scraped(self, _request: web.Request) -> web.Response:
+        return metrics_response(self.metrics, gauges_of_witness(self.replica))
+
     async def __aenter__(self) -> "Witness":
         if self._monitoring_listen:
-            routes = probe_routes(checks_of_peer(self.replica))
+            routes = [*probe_routes(checks_of_peer(self.replica)), web.get("/metrics", self._scraped)]
             self._monitoring = await serve_monitoring(routes, self._monitoring_listen, self._connections)
         await self.replica.start()
         return self

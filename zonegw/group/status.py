@@ -33,6 +33,25 @@ def checks_of_peer(replica: Replica) -> dict[str, Check]:
     return {"voting": votes(replica.raft), "quorum": refused_by(replica.caught_up)}
 
 
+def gauges_of_peer(replica: Replica) -> dict[str, Any]:
+    """Values of the gauges in `zonegw.metrics` that gateways and witnesses of a group have."""
+    raft = replica.raft
+    connected = {name: raft.is_connected(name) for name in raft.others}
+    return {
+        "group_has_leader": raft.leader is not None, "group_recovering": raft.recovering, "group_term": raft.term,
+        "group_applied_index": raft.applied, "group_voters": len(raft.status.voters),
+        "group_voters_connected": 1 + sum(connected.values()), "group_peer_connected": connected,
+    }  # fmt: skip
+
+
+def gauges_of_witness(replica: Replica) -> dict[str, Any]:
+    """All gauges of a witness."""
+    return gauges_of_peer(replica) | {
+        "error": {"group": 1} if replica.problem() else {}, "disk_free_bytes": replica.store.free_disk_bytes(),
+        "disk_reserve_bytes": replica.limits.disk_reserve_bytes,
+    }  # fmt: skip
+
+
 class LeaderReports:
     """The last status document of a leader, which may have been this gateway."""
 
@@ -159,10 +178,5 @@ class GroupStatus:
         return document | {"errors": {name: error for name, error in errors.items() if error}}
 
     def gauges(self) -> dict[str, Any]:
-        document = self.document()
-        group = document["group"]
-        return self._roles.current.core.status.gauges(document) | {
-            "group_leads": int(group["leads"]), "group_has_leader": int(group["leader"] is not None),
-            "group_term": group["term"], "group_applied_index": group["applied"], "group_voters": group["voters"],
-            "group_voters_connected": group["voters_connected"],
-        }  # fmt: skip
+        role = self._roles.current
+        return role.core.status.gauges(self.document()) | gauges_of_peer(self._replica) | {"group_leads": role.leads}

@@ -48,7 +48,7 @@ class FilesystemStore:
         self.is_shared = is_shared
         self.directory = directory
         self._incoming = directory / "incoming"
-        self._max_bytes = max_bytes
+        self.max_bytes = max_bytes
         self._disk_reserve_bytes = disk_reserve_bytes
         self._chunk_bytes = chunk_bytes
         self._limits = limits or Limits()
@@ -64,7 +64,7 @@ class FilesystemStore:
         for leftover in () if is_shared else self._incoming.iterdir():
             leftover.unlink()
         self.used_bytes = self._measured("??")
-        self._free_bytes = free_bytes(directory)
+        self.free_bytes = free_bytes(directory)
 
     def on_lack(self, make_room: Callable[[int, int], None]) -> None:
         """`make_room(device, size)` frees so many bytes on the file system of this store, if it can."""
@@ -74,7 +74,7 @@ class FilesystemStore:
         return sum(file.stat().st_size for file in self.directory.glob(f"{directories}/*") if file.is_file())
 
     def _measure_free(self) -> None:
-        self._free_bytes = free_bytes(self.directory)
+        self.free_bytes = free_bytes(self.directory)
 
     def _count(self, size: int) -> None:
         with self._counting:
@@ -187,10 +187,10 @@ class FilesystemStore:
         if self.is_absent:
             raise DataUnavailable(f"data store {self.name} can't be used now", cause=f"{self.directory} is not mounted")
         wanted = size + self._disk_reserve_bytes
-        if measure or self._free_bytes < wanted:
+        if measure or self.free_bytes < wanted:
             with self._translated():
                 await self.disk.call(self._measure_free)
-                if self._free_bytes < wanted and self.used_bytes + size <= self._max_bytes:
+                if self.free_bytes < wanted and self.used_bytes + size <= self.max_bytes:
                     self._make_room((await self.disk.call(self.directory.stat)).st_dev, wanted)
                     await self.disk.call(self._measure_free)
         if (lack := self._lack(size)) is not None:
@@ -198,9 +198,9 @@ class FilesystemStore:
             raise StorageFull(lack)
 
     def _lack(self, size: int) -> str | None:
-        if self.used_bytes + size > self._max_bytes:
+        if self.used_bytes + size > self.max_bytes:
             return "the data store's quota is used up (limits.data_store_max_bytes); delete images"
-        if self._free_bytes < size + self._disk_reserve_bytes:
+        if self.free_bytes < size + self._disk_reserve_bytes:
             return "the data store's disk is nearly full; delete images to make room"
         return None
 

@@ -1,17 +1,27 @@
-"""/livez, /readyz and the monitoring address of voters and observers."""
+"""/livez, /readyz, /metrics and the monitoring address of voters and observers."""
 
 from __future__ import annotations
 
 import asyncio
 import dataclasses
+import math
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import aiohttp
+import pytest
 
 from chaos.cluster.processes import run_module
 from raftreg import config, main
+from raftreg.api import rights
+from raftreg.api.metrics import STREAMS, PeerMetrics
+from raftreg.client.client import Client
 from raftreg.config import Limits
+from raftreg.peer import census
+from raftreg.storage.view import View
 from tests.harness.registry import READY_S, Http, free_ports, registry, until
+from tests.harness.scrapes import samples
 
 
 async def test_peers_are_ready_while_they_have_a_quorum_and_live_without_one(tmp_path: Path) -> None:
@@ -32,7 +42,8 @@ async def test_peers_are_ready_while_they_have_a_quorum_and_live_without_one(tmp
             checks = ["[+]ping ok", "[+]shutdown ok", "[+]data ok", "[+]voting ok", "[+]linearizable_read ok"]
             assert (await voter("GET", "/readyz?verbose")).body.splitlines() == [*checks, "readyz check passed"]
             assert "voting" not in (await observer("GET", "/readyz?verbose")).body
-            assert "raftreg_has_leader 1.0" in (await observer("GET", "/metrics")).body
+            seen = samples((await observer("GET", "/metrics")).body)
+            assert (seen["raftreg_has_leader"], seen["raftreg_is_voter"], seen["raftreg_voters"]) == (1, 0, 3)
             assert (await observer("GET", "images")).status == 404
 
             for name in "ab":
@@ -43,4 +54,57 @@ async def test_peers_are_ready_while_they_have_a_quorum_and_live_without_one(tmp
                 answer = await http("GET", "/readyz")
                 assert (answer.status, "[-]linearizable_read failed: " in answer.body) == (503, True)
                 assert (await http("GET", "/livez")).body == "ok\n"
+            seen = samples((await voter("GET", "/metrics")).body)
+            assert (seen['raftreg_peer_connected{peer="a"}'], seen["raftreg_recovering"]) == (0, 1)
+            assert seen["raftreg_errors"] == len((await voter("GET", "status")).body["errors"]) > 0
             assert (await observer("GET", "/readyz?exclude=linearizable_read")).status == 200
+
+
+async def test_requests_are_timed_by_route_and_feeds_are_not(http: Http) -> None:
+    for path in ("images/1", "images/2", "bootstrap", "no/such/route"):
+        await http("GET", path)
+    seen = samples((await http("GET", "/metrics")).body)
+    timed = {name: count for name, count in seen.items() if name.startswith("raftreg_http_request_duration_seconds_co")}
+    assert timed == {
+        'raftreg_http_request_duration_seconds_count{route="GET /registry/v1/images/{image}"}': 2,
+        'raftreg_http_request_duration_seconds_count{route="unknown"}': 1,
+    }
+    assert 0 < seen['raftreg_http_request_duration_seconds_sum{route="unknown"}'] < math.inf
+    assert seen['raftreg_http_requests_total{route="GET /registry/v1/bootstrap",status="200"}'] == 1
+    assert rights.ROUTES.keys() >= STREAMS
+
+
+async def test_a_scrape_reads_no_more_rows_with_many_zones_and_they_are_counted_afterwards(
+    http: Http, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rows_read: list[int] = []
+    render, scan = PeerMetrics.render, View.scan
+
+    def counted_scan(*arguments: Any, **options: Any) -> Iterator[tuple[bytes, bytes]]:
+        for row in scan(*arguments, **options):
+            rows_read[-1] += 1
+            yield row
+
+    def counted_render(metrics: PeerMetrics) -> bytes:
+        rows_read.append(0)
+        with monkeypatch.context() as patch:
+            patch.setattr(View, "scan", counted_scan)
+            return render(metrics)
+
+    monkeypatch.setattr(PeerMetrics, "render", counted_render)
+    await http("GET", "/metrics")
+    monkeypatch.setattr(census, "STEP_ROWS", 3)
+    monkeypatch.setattr(census, "AWAY_NAMED_MAX", 4)
+    zones = 10
+    for number in range(zones):
+        await client.register_zone(f"z{number}")
+    await client.heartbeat("z0", "none")
+    seen: dict[str, float] = {}
+
+    async def are_counted() -> bool:
+        seen.update(samples((await http("GET", "/metrics")).body))
+        return (seen.get('raftreg_zones{state="live"}'), seen.get('raftreg_zones{state="away"}')) == (1, zones - 1)
+
+    await until(are_counted)
+    assert sum(name.startswith("raftreg_zone_away_since") for name in seen) == census.AWAY_NAMED_MAX
+    assert len(set(rows_read)) == 1

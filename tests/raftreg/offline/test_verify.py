@@ -187,9 +187,9 @@ async def test_a_scrub_that_was_asked_for_is_over_soon_and_shows_in_status_and_m
     assert status["errors"] == []
     metrics = (await http("GET", "/metrics")).body
     assert "raftreg_damage_found 0.0" in metrics
-    assert f"raftreg_scrub_passes {float(number)}" in metrics
+    assert f"raftreg_scrub_passes_total {float(number)}" in metrics
     assert "raftreg_scrub_progress_ratio 1.0" in metrics
-    assert "raftreg_digest_mismatches 0.0" in metrics
+    assert "raftreg_digest_mismatches_total 0.0" in metrics
     assert "raftreg_digest_compared_age_seconds NaN" in metrics
 
 

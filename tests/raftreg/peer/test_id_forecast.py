@@ -8,7 +8,7 @@ import re
 import pytest
 
 from chaos.simulation.clock import Clock
-from raftreg.api.metrics import PeerMetrics
+from raftreg.api.metrics import PeerMetrics, of_ids
 from raftreg.cli.status import numbers_left
 from raftreg.client.client import Client
 from raftreg.peer import id_forecast
@@ -87,7 +87,7 @@ def rendered(metrics: PeerMetrics) -> dict[str, float]:
 
 def test_gauges_tell_the_same_in_seconds(life: Life, forecast: IdForecast, clock: Clock) -> None:
     metrics = PeerMetrics()
-    metrics.before_render(lambda: metrics.ids.fill(forecast.status()))
+    metrics.at_scrape(lambda: of_ids(forecast.status()))
     assert math.isnan(rendered(metrics)['runway_seconds{limit="int32"}'])
     forecast.sample()
     clock.now += 24 * HOUR

@@ -1,7 +1,8 @@
-"""Who may read metrics and status, and what /livez and /readyz say of single gateways, groups and witnesses."""
+"""Who may read metrics and status; what metrics, /livez and /readyz say of single gateways, groups and witnesses."""
 
 from __future__ import annotations
 
+import math
 import socket
 from pathlib import Path
 
@@ -11,6 +12,8 @@ import pytest
 from tests.harness.gateway import Zone, running
 from tests.harness.group import group
 from tests.harness.registry import free_ports
+from tests.harness.scrapes import samples
+from zonegw.metrics import TRANSFERS
 
 OF_OPERATORS = ("/metrics", "/zonegw/v1/status", "//metrics")
 ELSEWHERE = "192.0.2.7"
@@ -19,6 +22,10 @@ ELSEWHERE = "192.0.2.7"
 async def said(http: aiohttp.ClientSession, url: str) -> tuple[int, list[str]]:
     async with http.get(url) as answer:
         return answer.status, (await answer.text()).splitlines()
+
+
+async def scraped(http: aiohttp.ClientSession, url: str) -> dict[str, float]:
+    return samples("\n".join((await said(http, f"{url}/metrics"))[1]))
 
 
 async def statuses(zone: Zone, user: str | None, headers: dict[str, str]) -> set[int]:
@@ -101,3 +108,43 @@ async def test_the_peers_of_a_group_are_ready_while_they_have_a_majority(tmp_pat
         status, lines = await said(http, f"{witness}/readyz")
         assert (status, lines[2][:17]) == (503, "[-]quorum failed:")
         assert await said(http, f"{witness}/livez") == (200, ["ok"])
+        seen = await scraped(http, witness)
+        assert (seen["zonegw_group_voters"], seen['zonegw_group_peer_connected{peer="a"}']) == (3, 0)
+        assert (seen['zonegw_error{part="group"}'], "zonegw_queue_depth" in seen) == (1, False)
+
+
+async def test_metrics_show_the_state_and_its_errors_and_what_is_unknown_as_nan(zone: Zone) -> None:
+    await zone.cut_off()
+    seen = await scraped(zone.http, zone.url)
+    assert (seen['zonegw_state{state="degraded"}'], seen['zonegw_state{state="online"}']) == (1, 0)
+    assert seen['zonegw_error{part="uplink"}'] == 1
+    assert math.isnan(seen["zonegw_staleness_seconds"])
+    assert [name for name, value in seen.items() if value == -1 or "_created" in name or "_group_" in name] == []
+
+
+async def test_requests_are_timed_by_route_and_transfers_are_not(zone: Zone) -> None:
+    await zone.data(await zone.create_active(b"data"))
+    for method in ("GET", "PURGE", "MKCOL"):
+        await zone.status(method, f"/{method}")
+    seen = await scraped(zone.http, zone.url)
+    assert {name: count for name, count in seen.items() if "request_duration_seconds_count" in name} == {
+        'zonegw_request_duration_seconds_count{route="POST /v2/images"}': 1,
+        'zonegw_request_duration_seconds_count{route="* /{other}"}': 3,
+    }
+    assert seen['zonegw_requests_total{route="PUT /v2/images/{id}/file",status="204"}'] == 1
+    routes = zone.gateway.listeners.runners[0].app.router.routes()
+    assert {f"{route.method} {route.resource.canonical}" for route in routes if route.resource} >= TRANSFERS
+
+
+async def test_fetches_from_another_zone_are_counted_with_their_outcome(fra: Zone, ams: Zone) -> None:
+    images = [await fra.create_active(data) for data in (b"first", b"second")]
+    for image in images:
+        await ams.seen(image, status="active")
+    assert await ams.data(images[0]) == b"first"
+    await fra.close()
+    assert await ams.status("GET", f"{images[1]['self']}/file") == 503
+    seen = await scraped(ams.http, ams.url)
+    assert {name: count for name, count in seen.items() if name.startswith("zonegw_fetch")} == {
+        'zonegw_fetches_total{outcome="ok"}': 1, 'zonegw_fetches_total{outcome="failed"}': 1,
+        'zonegw_fetch_failures_total{from_zone="fra"}': 1, "zonegw_fetched_bytes_total": 5,
+    }  # fmt: skip

@@ -72,11 +72,11 @@ async def test_an_upload_outlives_the_gateway_that_was_to_get_its_copy(three: Gr
 
 async def test_gateways_without_room_refuse_the_upload_and_keep_nothing(three: Group) -> None:
     for name in "bc":
-        three.gateway(name).stores.local._max_bytes = 10
+        three.gateway(name).stores.local.max_bytes = 10
     image = await three["a"].create(**FORMATS)
     assert await three["b"].status("PUT", f"{image['self']}/file", data=DATA, headers=OCTETS) == 507
     await until(lambda: not three.holders(DATA), "the leader's copy to go")
-    three.gateway("c").stores.local._max_bytes = 1 << 30
+    three.gateway("c").stores.local.max_bytes = 1 << 30
     await three["b"].upload(image, DATA)
     assert three.holders(DATA) == ["a", "c"]
 

@@ -432,8 +432,7 @@ async def test_writes_no_longer_retained_are_reported_and_the_others_return(
         assert sorted(image["name"] for image in (await registry.images()).values()) == ["3", "4"]
         (reoffer,) = zone.gateway.status.document()["reoffers"]
         assert (reoffer["writes"], reoffer["missing"]) == (2, 3)
-        gauges = zone.gateway.status.gauges()
-        assert (gauges["reoffered"], gauges["reoffers_missing"]) == (2, 3)
-        metrics = zone.gateway.metrics.render(gauges).decode()
-        assert "zonegw_reoffered 2.0" in metrics
-        assert "zonegw_reoffers_missing 3.0" in metrics
+        for _ in range(2):  # a second scrape counts nothing again
+            metrics = zone.gateway.metrics.render(zone.gateway.status.gauges()).decode()
+            assert "zonegw_reoffered_total 2.0" in metrics
+            assert "zonegw_reoffers_missing_total 3.0" in metrics

@@ -1,0 +1,74 @@
+"""Lost images are counted in steps, as `raftreg image lost` lists them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from raftreg.peer import census
+from raftreg.state.listing import list_images
+from raftreg.state.tables import View, image_key
+from tests.harness.registry import until
+from tests.harness.state_life import Life, create, location, update
+
+COPIES: list[list[dict[str, Any]]] = [
+    [location("a", "fra")],
+    [location("a", "ber")],
+    [location("a", "ber"), location("b", "fra")],
+    [{**location("a", "fra"), "status": "pending"}],
+    [{**location("a", "fra"), "status": "pending"}, location("b", "ber")],
+]
+
+
+@pytest.fixture(autouse=True)
+def images(life: Life, monkeypatch: pytest.MonkeyPatch) -> None:
+    """One for each of COPIES, and one without data. Only fra is live."""
+    monkeypatch.setattr(census, "STEP_ROWS", 2)
+    for zone in ("fra", "ber"):
+        life.ok({"op": "register_zone", "zone": zone})
+    life.ok({"op": "set_zone_lease", "zone": "fra", "live": True})
+    for number, copies in enumerate(COPIES, 1):
+        locations = [{**copy, "key": f"{copy['key']}{number}"} for copy in copies]
+        life.ok(create(str(number), disk_format="raw", container_format="bare", size=1))
+        life.ok(update(number, set={"status": "active"}, add_locations=locations))
+    life.ok(create("queued"))
+
+
+def test_the_count_is_that_of_the_list(life: Life) -> None:
+    steps = census.count_lost(lambda: life.view)
+    assert [next(steps), next(steps)] == [None, None]
+    with pytest.raises(StopIteration) as end:
+        next(steps)
+    assert end.value.value == {"zone_away": 2, "no_copy": 1}
+    assert len(list_images(life.view, limit=10, lost=True)[0]) == 3
+
+
+async def test_a_count_is_repeated_only_after_a_change_and_survives_a_damaged_row(life: Life) -> None:
+    counts = 0
+
+    def count(view: Callable[[], View]) -> census.Steps[dict[str, int]]:
+        nonlocal counts
+        counts += 1
+        return census.count_lost(view)
+
+    async def becomes(expected: dict[str, int] | None) -> None:
+        async def is_so() -> bool:
+            return lost.latest() == expected
+
+        await until(is_so)
+
+    lost = census.Census(lambda: life.view, count)
+    running = asyncio.create_task(lost.run())
+    await becomes({"zone_away": 2, "no_copy": 1})
+    await asyncio.sleep(0)  # it has been asked again
+    life.ok({"op": "set_zone_lease", "zone": "ber", "live": True})
+    await becomes({"zone_away": 0, "no_copy": 1})
+    assert counts == 2
+    life.ok({"op": "register_zone", "zone": "lon"})
+    life.view.put(image_key(1), b"\xc1")
+    await becomes(None)
+    assert not running.done()
+    running.cancel()

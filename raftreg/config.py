@@ -14,6 +14,7 @@ from typing import Annotated, Any
 from msgspec import Meta
 
 from raftreg.listener_limits import ListenerLimits
+from raftreg.logs import LogRules
 from raftreg.settings import (
     Amount,
     Count,
@@ -385,6 +386,8 @@ class PeerConfig:
     """Whether this peer is an observer."""
     backup: BackupSchedule = field(default_factory=BackupSchedule)
     """Scheduled backups."""
+    log: LogRules = field(default_factory=LogRules)
+    """The log."""
 
     @property
     def cluster_peers(self) -> tuple[str, ...]:

@@ -5,11 +5,12 @@ import os
 import signal
 from typing import Any
 
-from raftreg import service_manager
+from raftreg import logs, service_manager
 from raftreg.listeners import garbage
 from raftreg.listeners.connections import Connections, raise_open_files_limit
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.core import Core
+from zonegw.group.directory import PeerDirectory
 from zonegw.group.gateway import GroupGateway, Witness
 from zonegw.group.wording import reword_log
 from zonegw.listeners import Address, Listeners
@@ -72,7 +73,7 @@ async def serve(config: Config | WitnessConfig) -> None:
         reword_log()
     running = _made(config)
     async with running:
-        print(_announcement(running), flush=True)
+        print(logs.formatted(__name__, _announcement(running)), flush=True)
         garbage.spare_long_lived()
         service_manager.ready(_announcement(running))
         stopping = asyncio.create_task(stop.wait())
@@ -82,6 +83,14 @@ async def serve(config: Config | WitnessConfig) -> None:
         service_manager.stopping()
         if running.failed.done():
             running.failed.result()
+
+
+def process_name(config: Config | WitnessConfig) -> str:
+    """The name in each line of the log. In a group it is that of the peer: its gateways share the other one."""
+    if isinstance(config, Config) and config.group is None:
+        return config.gateway
+    assert config.group is not None
+    return PeerDirectory(config.group.directory).read().name
 
 
 def _made(config: Config | WitnessConfig) -> Gateway | GroupGateway | Witness:

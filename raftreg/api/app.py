@@ -43,6 +43,7 @@ from raftreg.links.addresses import Addresses
 from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import Connections, Site
 from raftreg.listeners.monitoring import Check
+from raftreg.listeners.request_log import logged, note, request_id
 from raftreg.listeners.shares import Shares
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.protocol import wire
@@ -53,6 +54,7 @@ _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 # How long a stopping peer waits for running requests; changefeeds end at once.
 _SHUTDOWN_S = 2.0
 _NO_FORWARD = frozenset({"GET", "HEAD"})
+_CHANGE_NOTHING = [f"{wire.PREFIX}/{path}" for path in ("images/fates", "images/by-data", "zones/{zone}/heartbeat")]
 CONTEXT = web.AppKey("context", Context)
 
 
@@ -102,7 +104,11 @@ def build_app(
     )
     forwarder = Forwarder(context, forward_tls)
     app = web.Application(
-        middlewares=[_answering(context, connections, answers), _edge(context, forwarder, connections)],
+        middlewares=[
+            logged("registry", reads=_CHANGE_NOTHING),
+            _answering(context, connections, answers),
+            _edge(context, forwarder, connections),
+        ],
         client_max_size=config.limits.body_bytes_max,
     )
     app[CONTEXT] = context
@@ -209,7 +215,7 @@ def _edge(context: Context, forwarder: Forwarder, connections: Connections) -> M
         except ConnectionError:
             raise  # The client has disconnected.
         except Exception as error:
-            logger.exception("%s %s failed", request.method, request.path)
+            logger.exception("%s %s failed (%s)", request.method, request.path, request_id(request))
             raise errors.InternalError(
                 f"{type(error).__name__}; the log of peer {context.peer_name} has the details"
             ) from None
@@ -260,6 +266,7 @@ class _MethodNotAllowed(errors.RegistryError):
 
 
 def _failure(context: Context, request: web.Request, error: errors.RegistryError) -> web.Response:
+    note(request, code=error.code, reason=error.message)
     headers = {}
     if error.http_status in (429, 503):
         headers["Retry-After"] = str(errors.RETRY_AFTER_S)

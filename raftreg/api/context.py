@@ -24,6 +24,7 @@ from raftreg.certificates import Subject
 from raftreg.config import Limits, PeerConfig
 from raftreg.links.addresses import Addresses
 from raftreg.listeners.decoding import Decoding
+from raftreg.listeners.request_log import note, request_id
 from raftreg.listeners.shares import Shares
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.peer.proposer import weight_of
@@ -149,6 +150,13 @@ class Context:
         Every request passes here before anything else is done for it.
         """
         caller = self._caller(request)
+        actor = caller.actor
+        note(
+            request, request_id=actor.get("request_id"), user=actor.get("user"), project=actor.get("project"),
+            certificate=actor["certificate"], forwarded_by=actor.get("peer"),
+        )  # fmt: skip
+        if request.method != "GET":
+            actor["request_id"] = request_id(request)
         rights.check_route(caller.subject, route, request.match_info)
         request[CALLER] = caller
         self._refuse_retired(caller)
@@ -324,6 +332,7 @@ class Context:
             counter.labels(error.code).inc(len(proposed))
             raise
         counter.labels("answered").inc(len(proposed))
+        _note_results(request, results)
         return results
 
     def _places_in_queue(self, caller: str, proposed: Sequence[Command]) -> AbstractContextManager[None]:
@@ -379,6 +388,8 @@ class Context:
     ) -> web.Response:
         """Return an answer with `value` in the encoding that the caller accepts."""
         as_msgpack = wants_msgpack(request)
+        if status >= 400 or request.method != "GET":
+            headers = {**(headers or {}), wire.HEADER_REQUEST_ID: request_id(request)}
         return self.encoded(wire.encode(value, as_msgpack=as_msgpack), as_msgpack, status, headers)
 
     def encoded(
@@ -390,6 +401,19 @@ class Context:
         if headers:
             fields.update(headers)
         return web.Response(body=body, status=status, headers=fields)
+
+
+def _note_results(request: web.Request, results: Sequence[Any]) -> None:
+    """A batch, and the operations of a session, are answered with 200 even if they are refused."""
+    inner = [result["ok"].get("result", result) if "ok" in result else result for result in results]
+    refusals = [result["error"] for result in inner if "error" in result]
+    if len(results) > 1:
+        note(request, operations=len(results), refused=len(refusals) or None)
+    elif not refusals:
+        note(request, image=inner[0]["ok"].get("uuid"))
+    if refusals:
+        outcome = "refused" if len(refusals) == len(results) else "changed"
+        note(request, outcome=outcome, code=refusals[0]["code"], reason=refusals[0]["message"])
 
 
 @functools.lru_cache(maxsize=4096)

@@ -16,6 +16,7 @@ from raftreg import errors
 from raftreg.api import rights
 from raftreg.api.context import Context, format_subject
 from raftreg.causes import cause_of
+from raftreg.listeners.request_log import note, request_id
 from raftreg.protocol import wire
 from raftreg.protocol.http_once import send_once
 
@@ -26,7 +27,6 @@ _REQUEST_HEADERS = (
     wire.HEADER_KEY,
     wire.HEADER_USER,
     wire.HEADER_PROJECT,
-    wire.HEADER_REQUEST_ID,
     wire.HEADER_ZONE,
     wire.HEADER_GATEWAY,
 )
@@ -34,6 +34,7 @@ _ANSWER_HEADERS = (
     "Content-Type",
     "Location",
     "Retry-After",
+    wire.HEADER_REQUEST_ID,
     wire.HEADER_CLUSTER,
     wire.HEADER_EPOCH,
     wire.HEADER_REVISION,
@@ -96,6 +97,7 @@ class Forwarder:
         leader, url = not_leader.leader or "", self._url(request, not_leader)
         deadline_s = self._context.deadline_s(request)
         body = await request.read()
+        note(request, forwarded_to=leader)
         try:
             async with asyncio.timeout(deadline_s + self._context.limits.forward_grace_s) as patience:
                 self._waits[patience] = leader, patience.when()
@@ -114,15 +116,18 @@ class Forwarder:
 
     async def _send(self, request: web.Request, url: str, body: bytes, deadline_s: float) -> web.Response:
         headers = {name: request.headers[name] for name in _REQUEST_HEADERS if name in request.headers}
-        headers[wire.HEADER_HOP] = "1"
+        headers[wire.HEADER_HOP], headers[wire.HEADER_REQUEST_ID] = "1", request_id(request)
         headers[wire.HEADER_DEADLINE_MS] = str(max(1, int(deadline_s * 1000)))
         if self._context.config.api_tls:
             headers[wire.HEADER_FORWARDED_SUBJECT] = format_subject(self._context.caller(request).subject)
         async with self._client().request(request.method, url, data=body, headers=headers) as answer:
             back = {name: answer.headers[name] for name in _ANSWER_HEADERS if name in answer.headers}
             data = await answer.read()
-            if answer.status == 503:
-                _raise_if_not_leader(data, answer.headers.get("Content-Type", ""))
+            if answer.status >= 400 and (refused := _refusal(data, answer.content_type, answer.status)):
+                if isinstance(refused, errors.NotLeader | errors.NoQuorum):  # it has not applied the request
+                    note(request, forwarded_to=None)
+                    raise refused
+                note(request, code=refused.code, reason=refused.message)
             # Clients take this for the name of the peer at the URL that they asked.
             back[wire.HEADER_PEER] = self._context.peer_name
             return web.Response(body=data, status=answer.status, headers=back)
@@ -155,11 +160,9 @@ class Forwarder:
             await self._session.close()
 
 
-def _raise_if_not_leader(data: bytes, content_type: str) -> None:
-    """Raise the refusal of a peer that is not the leader: it has not applied the request."""
+def _refusal(data: bytes, content_type: str, status: int) -> errors.RegistryError | None:
+    """Return the error in an answer, if it has one."""
     try:
-        refused = errors.from_fields(wire.decode(data, content_type)["error"], 503)
+        return errors.from_fields(wire.decode(data, content_type)["error"], status)
     except (errors.BadRequest, KeyError, TypeError):
-        return
-    if isinstance(refused, errors.NotLeader | errors.NoQuorum):
-        raise refused
+        return None

@@ -18,7 +18,7 @@ def add(commands: Commands) -> None:
     parser = add_command(commands, "serve", "run a peer until SIGTERM", _serve, examples=_EXAMPLES, connected=False)
     add_peer_config(parser)
     parser.add_argument("--observer", action="store_true", help="the directory belongs to an observer")
-    parser.add_argument("--log-level", default="info", choices=("debug", "info", "warning", "error"))
+    logs.add_options(parser)
 
 
 def _serve(arguments: argparse.Namespace) -> int:
@@ -29,7 +29,7 @@ def _serve(arguments: argparse.Namespace) -> int:
         raise WrongUsage(str(error)) from error
     if settings.observer != arguments.observer:
         raise WrongUsage(_wrong_role(settings))
-    logs.set_up(arguments.log_level, f"{settings.name} ")
+    logs.set_up(logs.chosen(settings.log, arguments), settings.name)
     # The help of all commands needs this module, but not the event loop and consensus.
     from raftreg.main import run
 

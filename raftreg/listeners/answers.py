@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 
 from aiohttp import web
 
 from raftreg.listener_limits import ListenerLimits
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.pace import outgoing
+from raftreg.listeners.request_log import broken
 from raftreg.listeners.shares import Shares
-
-logger = logging.getLogger(__name__)
 
 # The system takes megabytes at once, and other requests wait for that.
 _PIECE_BYTES = 1 << 17
@@ -54,10 +52,10 @@ class Answers:
                         await _write_in_pieces(response)
                     await response.write_eof()
         except TimeoutError:
-            logger.warning("%s reads an answer of %d bytes too slowly: its connection is closed", owner, size)
+            broken(request, f"the client reads an answer of {size} bytes too slowly: its connection is closed")
             self._connections.cut(request.protocol, "slow_reader")
-        except ConnectionError:
-            pass  # The client is gone, which aiohttp notices by itself.
+        except ConnectionError:  # aiohttp notices it by itself
+            broken(request, "the client closed the connection before it had the answer")
 
 
 async def _write_in_pieces(response: web.StreamResponse) -> None:

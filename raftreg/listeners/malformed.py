@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 import time
 from collections.abc import Awaitable, Callable
 
@@ -17,6 +18,8 @@ from aiohttp.web_protocol import _ErrInfo
 
 _REPORT_S = 60.0
 _SHOWN_CHARS_MAX = 120
+# The parser's own words. It goes on with what it has read, which may be a token.
+_WORDS = re.compile(r"[\w ,/-]*")
 
 _Answering = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 
@@ -58,7 +61,8 @@ class MalformedRequests(logging.Filter):
         if time.monotonic() < self._reported_at + _REPORT_S:
             return False
         self._reported_at = time.monotonic()
-        reason = " ".join(error.message.split())[:_SHOWN_CHARS_MAX]
+        words = _WORDS.match(error.message[:_SHOWN_CHARS_MAX])
+        reason = words[0].removesuffix(" b").strip() if words else ""
         address = record.args[0] if isinstance(record.args, tuple) and record.args else "an unknown address"
         record.msg, record.args = (
             "requests that can't be parsed: %d, the last one from %s: %s",

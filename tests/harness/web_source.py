@@ -50,7 +50,7 @@ class WebSource:
             return web.Response(status=302, headers={"Location": "/loop"})
         if path in ("/held", "/torn"):
             return await self._half(request)
-        return web.Response(status=404)
+        return web.Response(status=403 if path.startswith("/denied") else 404)
 
     async def _half(self, request: web.Request) -> web.StreamResponse:
         response = web.StreamResponse(headers={"Content-Length": str(len(self.blob))})

@@ -2,15 +2,26 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
-import subprocess
-import sys
+from collections import Counter
 from collections.abc import Callable, Iterator
 from uuid import uuid4
 
 import pytest
 
-from raftreg.logs import LINES_MAX, REPEAT_S, STATE_CHANGE, RepeatFilter
+from raftreg.logs import (
+    FAILURES_MAX,
+    FAILURES_OF_CALLER_MAX,
+    FLOOD_S,
+    LINES_MAX,
+    REPEAT_S,
+    REQUESTS,
+    STATE_CHANGE,
+    FloodFilter,
+    RepeatFilter,
+    request_ended,
+)
 
 logger = logging.getLogger("repeats")
 
@@ -83,9 +94,40 @@ def test_one_cause_of_exceptions_hides_no_other_one(log: Written) -> None:
     assert len(log.lines) == 2
 
 
-def test_what_a_client_sends_forges_no_line() -> None:
-    script = (
-        "import logging; from raftreg import logs; logs.set_up('info'); logging.error('no %s', chr(10) + 'x' + chr(27))"
-    )
-    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
-    assert done.stderr.endswith("ERROR root: no \\x0ax\\x1b\n")
+def test_lines_of_requests_are_no_repetitions(log: Written) -> None:
+    with collected(log):
+        for _ in range(3 * LINES_MAX):
+            request_ended("refused", "request", {"user": "alice"})
+    assert len(log.lines) == 3 * LINES_MAX
+
+
+@contextlib.contextmanager
+def collected(handler: logging.Handler) -> Iterator[None]:
+    REQUESTS.addHandler(handler)
+    REQUESTS.setLevel(logging.INFO)
+    try:
+        yield
+    finally:
+        REQUESTS.removeHandler(handler)
+        REQUESTS.setLevel(logging.NOTSET)
+
+
+def test_a_flood_of_refusals_is_counted_and_hides_no_line_of_another_caller(log: Written) -> None:
+    floods = FloodFilter(lambda: log.at)
+    log.addFilter(floods)
+    with collected(log):
+        for address in range(FAILURES_MAX + 7):
+            request_ended("refused", "stranger", {"client": f"10.0.{address // 256}.{address % 256}"})
+        for _ in range(FAILURES_OF_CALLER_MAX + 5):
+            request_ended("refused", "loop", {"user": "mallory", "project": "p"})
+            request_ended("changed", "write", {"user": "mallory", "project": "p"})
+        request_ended("failed", "upload", {"user": "alice", "project": "p"})
+        assert Counter(log.lines) == {
+            "stranger": FAILURES_MAX, "loop": FAILURES_OF_CALLER_MAX, "write": FAILURES_OF_CALLER_MAX + 5, "upload": 1,
+        }  # fmt: skip
+        assert floods.notices() == []
+        log.at = FLOOD_S
+        counts = [vars(record)["fields"] for record in floods.notices()]
+        assert counts == [{"dropped": 7}, {"dropped": 5, "user": "mallory", "project": "p"}]
+        request_ended("refused", "later", {"user": "mallory", "project": "p"})
+    assert log.lines[-1] == "later"

@@ -7,9 +7,8 @@ import logging
 import re
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from typing import Protocol
-from uuid import uuid4
 
 import orjson
 from aiohttp import web
@@ -19,11 +18,12 @@ from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.decoding import Decoding
 from raftreg.listeners.monitoring import PROBE_PATHS
+from raftreg.listeners.request_log import CURRENT_ID, given_id, logged, note, request_id
 from raftreg.listeners.shares import Shares
 from raftreg.listeners.turns import Turns
 from zonegw.access.policy import Policy
 from zonegw.api import v1
-from zonegw.api.context import DECODING, IDENTITY, REQUEST_ID, WAIT_S, Links
+from zonegw.api.context import DECODING, IDENTITY, WAIT_S, Links
 from zonegw.api.cors import Cors
 from zonegw.api.data_transfer import Downloads
 from zonegw.api.discovery import CURRENT, SUPPORTED, Discovery
@@ -117,6 +117,7 @@ def build_images_app(
     links = Links(config.public_url, config.trusted_proxies)
     app = web.Application(
         middlewares=[
+            logged("images"),
             _usual_path,
             answer,
             cors.preflight,
@@ -187,7 +188,7 @@ def _answering(
 
     async def stamp(request: web.Request, response: web.StreamResponse) -> None:
         staleness = status.staleness_s()
-        response.headers["x-openstack-request-id"] = request.get(REQUEST_ID, "")
+        response.headers["x-openstack-request-id"] = request_id(request)
         response.headers["X-Zonegw-State"] = status.state
         response.headers["X-Zonegw-Staleness"] = "unknown" if staleness is None else f"{staleness:.3f}"
         response.headers[REVISION] = status.cursor()
@@ -199,7 +200,7 @@ def _answering(
 
 async def _answered(request: web.Request, handler: Handler, limits: Limits) -> web.StreamResponse:
     """The handler's answer, or its error as one."""
-    request[REQUEST_ID] = f"req-{uuid4()}"
+    CURRENT_ID.set(request_id(request))
     try:
         if not all(request.headers.get(name, "").isascii() for name in _OF_ADDRESS):
             raise BadRequest("the header Host must be ASCII")
@@ -220,8 +221,9 @@ async def _answered(request: web.Request, handler: Handler, limits: Limits) -> w
         raise
     except RecursionError:
         response = _refusal(request, BadRequest("the body is nested too deeply"))
-    except Exception:
-        logger.exception("%s %s failed (%s)", request.method, request.path, request[REQUEST_ID])
+    except Exception as error:
+        logger.exception("%s %s failed (%s)", request.method, request.path, request_id(request))
+        note(request, reason=f"{type(error).__name__}: {error}")
         response = _text_response(request, 500, "The gateway failed to answer; its log has the reason.")
     return response
 
@@ -256,7 +258,9 @@ def _identifying(
         path = None if resource is None else resource.canonical
         if path not in OPEN_ROUTES and not (path in OPERATORS_ROUTES and is_from_this_machine(request, links)):
             headers = request.headers
-            sender = links.client(request) or connections.owner(request.protocol)
+            proxied = links.client(request)
+            sender = proxied or connections.owner(request.protocol)
+            note(request, client=proxied or request.remote, global_request_id=given_id(request))
             credentials = Credentials(
                 sender, headers.get("X-Auth-Token"), headers.get("X-Service-Token"), request.method, request.path
             )
@@ -267,6 +271,7 @@ def _identifying(
                 await connections.turn(request.protocol)  # refusals wait for each other, not valid tokens for them
                 raise
             request[IDENTITY], request[IS_CACHED] = policy.recognise(client.identity), client.is_cached
+            note(request, user=client.identity.user, project=client.identity.project)
             if client.is_cached:
                 metrics.cached_identities.inc()
             connections.identified(request.protocol, f"project {client.identity.project}")
@@ -306,8 +311,7 @@ def _registry_wait_s(request: web.Request, limits: Limits) -> float | None:
 
 
 def _refusal(request: web.Request, error: GatewayError) -> web.Response:
-    if error.cause:
-        logger.warning("%s %s answered %d: %s", request.method, request.path, error.http_status, error)
+    note(request, code=error.code, reason=str(error))
     headers = {}
     if error.retry_after_s is not None:
         headers["Retry-After"] = str(error.retry_after_s)
@@ -325,7 +329,18 @@ def _from_aiohttp(request: web.Request, error: web.HTTPException) -> web.Respons
     headers = {name: error.headers[name] for name in ("Allow", "Location") if name in error.headers}
     if error.status == 405 and request.method == "OPTIONS":
         return web.Response(status=200, headers=headers)
+    note(request, reason=error.reason)
     return _text_response(request, error.status, error.text or error.reason, headers)
+
+
+def message_in(body: bytes) -> str:
+    """The message of an error that `_text_response` has made; any other body as it is."""
+    text = body.decode(errors="replace")
+    if found := re.search(r"</h1>\n  (.*)<br /><br />", text, re.DOTALL):
+        return html.unescape(found[1])
+    with suppress(orjson.JSONDecodeError, KeyError, TypeError):
+        return str(orjson.loads(text)["message"])
+    return text
 
 
 def _text_response(

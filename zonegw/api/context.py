@@ -14,6 +14,7 @@ from aiohttp import web
 
 from raftreg.listeners.answers import LongResponse
 from raftreg.listeners.decoding import Decoding
+from raftreg.listeners.request_log import request_id
 from zonegw.access.identity import Identity
 from zonegw.config.imports import Network
 from zonegw.config.limits import Limits
@@ -23,7 +24,6 @@ from zonegw.images.turns import Turns
 from zonegw.records import Image
 
 OCTETS = "application/octet-stream"
-REQUEST_ID = web.RequestKey("request_id", str)
 # Seconds for which the client waits for the registry's answer to its write. Without it this zone's answer is enough.
 WAIT_S = web.RequestKey("wait_s", float)
 IDENTITY = web.RequestKey("identity", Identity)
@@ -40,7 +40,7 @@ def identity(request: web.Request) -> Identity:
 
 def caller(request: web.Request) -> Request:
     """The client's identity, request ID and wait, as use cases take them."""
-    return Request(identity(request), request[REQUEST_ID], request.get(WAIT_S))
+    return Request(identity(request), request_id(request), request.get(WAIT_S))
 
 
 def json_response(body: Any, *, status: int = 200, headers: dict[str, str] | None = None) -> web.Response:

@@ -1,7 +1,6 @@
 """Upload and download of image data over HTTP, for both versions of the API."""
 
 import binascii
-import logging
 from base64 import b64decode
 from collections.abc import AsyncIterator
 
@@ -14,8 +13,6 @@ from zonegw.config.limits import Limits
 from zonegw.data.file_response import send_file, send_stream
 from zonegw.data.image_data import Source
 from zonegw.errors import BadRequest, Unavailable
-
-logger = logging.getLogger(__name__)
 
 # Header that chooses the store for an upload.
 STORE_HEADER = "X-Image-Meta-Store"
@@ -48,7 +45,6 @@ async def received(request: web.Request, limits: Limits) -> AsyncIterator[bytes]
         async for piece in incoming(request.content.readany, idle_s, rate):
             yield piece
     except TimeoutError:
-        logger.warning("an upload to %s is too slow and was discarded", request.path)
         raise BadRequest(
             f"the upload was discarded: it may pause for {idle_s:g} s, and must send {rate} bytes per second on average"
         ) from None

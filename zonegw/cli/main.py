@@ -33,7 +33,7 @@ from zonegw.config import gateway as config
 from zonegw.database import zone_end
 from zonegw.database.store import DamagedRow
 from zonegw.errors import ConfigError, DiskDamaged
-from zonegw.main import serve
+from zonegw.main import process_name, serve
 
 EXIT_OK, EXIT_FAILED, EXIT_USAGE = 0, 1, 2
 STATUS_TIMEOUT_S = 5
@@ -69,6 +69,7 @@ def parser() -> argparse.ArgumentParser:
     run = commands.add_parser("serve", help="run the gateway until SIGTERM")
     add_config(run)
     add_witness(run)
+    logs.add_options(run)
     run.set_defaults(run=_serve)
     status = add_verb(commands, "status", "show the state of a running gateway", _status)
     status.add_argument("--endpoint", help="URL of the gateway, instead of --config")
@@ -101,7 +102,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _serve(arguments: argparse.Namespace) -> int:
     chosen = configured_peer(arguments)
-    logs.set_up("info")
+    logs.set_up(logs.chosen(chosen.log, arguments), process_name(chosen))
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(serve(chosen))
     return EXIT_OK

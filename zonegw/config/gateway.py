@@ -10,6 +10,7 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta
 
+from raftreg.logs import LogRules
 from raftreg.settings import (
     ExistingFile,
     File,
@@ -153,6 +154,8 @@ class Config:
     """Bounds."""
     group: GroupRules | None = None
     """For one of several gateways in a zone."""
+    log: LogRules = field(default_factory=LogRules)
+    """The log."""
 
     def __post_init__(self) -> None:
         auth, tenants = self.auth, frozenset(self.tenants)
@@ -200,11 +203,14 @@ class WitnessConfig:
     """Address at which /metrics, /livez and /readyz answer in plain HTTP and without a token."""
     limits: Limits = field(default_factory=Limits)
     """Bounds."""
+    log: LogRules = field(default_factory=LogRules)
+    """The log."""
 
 
 def load_witness(path: Path) -> WitnessConfig:
     """As `load`. The file may be a copy of a gateway's: other keys are not looked at."""
-    raw = {key: value for key, value in read_toml(path).items() if key in ("data_dir", "group", "monitoring", "limits")}
+    used = ("data_dir", "group", "monitoring", "limits", "log")
+    raw = {key: value for key, value in read_toml(path).items() if key in used}
     return read(WitnessConfig, raw, path.resolve().parent)
 
 

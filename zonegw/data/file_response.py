@@ -1,7 +1,6 @@
 """Responses with image data: whole or one range, with sendfile if the connection has no TLS."""
 
 import asyncio
-import logging
 import os
 import re
 from collections.abc import AsyncGenerator, Callable, Iterator
@@ -13,11 +12,10 @@ from socket import socket as Socket
 from aiohttp import web
 
 from raftreg.listeners.pace import outgoing
+from raftreg.listeners.request_log import broken
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, DataUnavailable, RangeUnsatisfiable
 from zonegw.stores.disk import File, OpenFile
-
-logger = logging.getLogger(__name__)
 
 # (start, end, chunk_bytes) -> the data from start up to end, in pieces of at most chunk_bytes.
 Reader = Callable[[int, int, int], AsyncGenerator[bytes]]
@@ -65,8 +63,8 @@ async def send_file(request: web.Request, source: File, headers: dict[str, str],
         try:
             size = await file.open()
         except OSError as error:
-            logger.warning("image data in %s can't be read: %s", source.path, error.strerror)
-            raise DataUnavailable("the image data can't be read now; try again", retry_after_s=1) from None
+            cause = f"{source.path}: {error.strerror}"
+            raise DataUnavailable("the image data can't be read now; try again", cause=cause, retry_after_s=1) from None
         response, start, end = begin(request, size, headers)
         transport = request.transport
         plain = transport is not None and transport.get_extra_info("sslcontext") is None
@@ -106,9 +104,9 @@ def _cut_off(request: web.Request) -> Iterator[None]:
         yield
     except Exception as error:
         if isinstance(error, TimeoutError):
-            logger.warning("a client reads its download too slowly: its connection is closed (%s)", request.path)
+            broken(request, "the client reads its download too slowly: its connection is closed")
         elif not isinstance(error, ConnectionError):
-            logger.warning("a download was cut off (%s): %r", request.path, error)
+            broken(request, f"the download was cut off: {str(error) or type(error).__name__}")
         if request.transport is not None:
             request.transport.abort()
         raise ConnectionResetError(f"the body could not be completed: {error}") from error

@@ -16,6 +16,7 @@ from raftreg.certificates import subject_of
 from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.pace import incoming
+from raftreg.listeners.request_log import given_id, logged, note
 from zonegw.cache.data_cache import DataCache
 from zonegw.config.limits import Limits
 from zonegw.data.file_response import send_file
@@ -51,11 +52,13 @@ def build_group_app(
                 _check_caller(request, replica)
                 response = await handler(request)
             except GatewayError as error:
+                note(request, code=error.code, reason=str(error))
                 response = web.Response(status=error.http_status, text=str(error))
             await answers.send(request, response)
         return response
 
-    app = web.Application(middlewares=[answer], client_max_size=limits.json_body_max_bytes)
+    log = logged("group", reads=(TOKENS_PATH, COPIES_PATH + "/{store}"))
+    app = web.Application(middlewares=[log, answer], client_max_size=limits.json_body_max_bytes)
     app.add_routes(routes)
     for prefix, part in forwarded.items():
         app.add_subapp(prefix, part)
@@ -64,12 +67,18 @@ def build_group_app(
 
 def _check_caller(request: web.Request, replica: Replica) -> None:
     subject = subject_of(request.transport.get_extra_info("peercert") if request.transport else None)
+    note(request, certificate=subject and f"{subject.role} {subject.name}", request_id=given_id(request))
     if subject is not None and subject.role == "joiner" and request.path == f"{JOINS_PATH}/{subject.name}":
         return
     members = replica.raft.members.effect
     member = None if subject is None or subject.role != "peer" else members.members.get(subject.name)
     if subject is None or member is None or not member.api or member.incarnation != subject.incarnation:
         raise Forbidden("this API is for the present gateways of the group")
+
+
+def _not_cached(request: web.Request) -> NotFound:
+    note(request, outcome="read")  # the usual answer
+    return NotFound("these data are not cached here")
 
 
 class PeerHandlers:
@@ -117,13 +126,13 @@ class PeerHandlers:
     async def cached(self, request: web.Request) -> web.StreamResponse:
         path = self._cache.path(request.match_info["key"])
         if path is None:
-            raise NotFound("these data are not cached here")
+            raise _not_cached(request)
         return await send_file(request, File(path, self._cache.disk), _OCTETS, self._limits)
 
     async def cached_size(self, request: web.Request) -> web.Response:
         size = self._cache.files().get(request.match_info["key"])
         if size is None:
-            raise NotFound("these data are not cached here")
+            raise _not_cached(request)
         return web.Response(text=str(size))
 
     # Copies.

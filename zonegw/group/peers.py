@@ -12,11 +12,12 @@ from typing import Any
 
 import aiohttp
 import orjson
-from multidict import CIMultiDictProxy
+from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
 from raftreg import certificates
 from raftreg.causes import cause_of
+from raftreg.listeners import request_log
 from raftreg.protocol.http_once import send_once
 from raftreg.raft.clock import now
 from zonegw.config.limits import Limits
@@ -196,6 +197,9 @@ class Peers:
         if url is None:
             raise PeerAway(name, "it has no API", is_unsent=True)
         target = URL(url + path, encoded=True)
+        if (request_id := request_log.CURRENT_ID.get()) is not None:
+            options["headers"] = CIMultiDict(options.get("headers") or ())
+            options["headers"][request_log.HEADER] = request_id
         return await self._session.request(method, target, server_hostname=name, allow_redirects=False, **options)
 
     async def ask(

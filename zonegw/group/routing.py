@@ -17,9 +17,11 @@ import msgspec
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
+from raftreg.listeners.request_log import CURRENT_ID, note, request_id
 from raftreg.raft.clock import now
 from zonegw.access.identity import Identity
-from zonegw.api.context import BASE_URL, IDENTITY, REQUEST_ID, WAIT_S, Links
+from zonegw.api.app import message_in
+from zonegw.api.context import BASE_URL, IDENTITY, WAIT_S, Links
 from zonegw.api.data_transfer import received
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
@@ -212,7 +214,7 @@ class Router:
         return answer
 
     async def _forward(self, prefix: str, request: web.Request, has_data: bool, leader: str) -> web.StreamResponse:
-        origin = _Origin(request.get(IDENTITY), request.get(REQUEST_ID), self._links.base(request), request.get(CALLER))
+        origin = _Origin(request.get(IDENTITY), request_id(request), self._links.base(request), request.get(CALLER))
         headers = [*_passed_on(request), (ORIGIN_HEADER, b64encode(msgspec.msgpack.encode(origin)).decode())]
         body: bytes | AsyncIterator[bytes] | None = None
         if has_data:
@@ -221,6 +223,7 @@ class Router:
         elif request.body_exists:
             body = await request.read()
         answer = await self.ask(leader, request.method, prefix + request.rel_url.raw_path_qs, body, headers)
+        note(request, forwarded_to=leader, reason=message_in(answer.body) if answer.status >= 400 else None)
         kept = [(name, value) for name, value in answer.headers.items() if name.lower() not in _OF_CONNECTION]
         return web.Response(status=answer.status, body=answer.body or None, headers=kept)
 
@@ -290,8 +293,11 @@ def _passed_on(request: web.Request) -> list[tuple[str, str]]:
 def _adopt(request: web.Request) -> None:
     origin = msgspec.msgpack.decode(b64decode(request.headers[ORIGIN_HEADER]), type=_Origin)
     request[BASE_URL] = origin.base_url
-    if origin.identity is not None and origin.request_id is not None:
-        request[IDENTITY], request[REQUEST_ID] = origin.identity, origin.request_id
+    note(request, request_id=origin.request_id)
+    if origin.identity is not None:
+        request[IDENTITY] = origin.identity
+        CURRENT_ID.set(origin.request_id)
+        note(request, user=origin.identity.user, project=origin.identity.project)
     if origin.zone is not None:
         request[CALLER] = origin.zone
 

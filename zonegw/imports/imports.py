@@ -16,7 +16,9 @@ from typing import Any, cast
 from uuid import uuid4
 
 from raftreg.backoff import Backoff
+from raftreg.listeners.request_log import CURRENT_ID
 from raftreg.listeners.shares import Shares, has_share
+from raftreg.logs import Outcome, request_ended
 from zonegw.access.identity import Identity
 from zonegw.config.imports import COPY_IMAGE, GLANCE_DIRECT, LOCATION, WEB_DOWNLOAD, ImportRules
 from zonegw.config.limits import Limits
@@ -204,7 +206,8 @@ class Imports:
             self._changed.set()
 
     async def _do(self, job: Job) -> None:
-        message = ""
+        message = reason = ""
+        CURRENT_ID.set(job.request_id)
         try:
             await self._begin(job)
             await self._carry_out_patiently(job)
@@ -213,12 +216,12 @@ class Imports:
                 self._save(job, starts=job.starts - 1)  # a planned restart is no failure of the import
             raise
         except GatewayError as error:
-            message = error.message
-            if error.cause:
-                logger.warning("import %s of image %s: %s", job.id, job.uuid, error)
-        except Exception:
+            message, reason = error.message, str(error)
+        except Exception as error:
             logger.exception("import %s of image %s failed", job.id, job.uuid)
             message = "the gateway failed to import; its log has the reason"
+            reason = f"{type(error).__name__}: {error}"
+        _log(job, "failed" if message else "changed", reason=reason or None)
         await self._finish(job, message)
 
     async def _begin(self, job: Job) -> None:
@@ -386,15 +389,13 @@ class Imports:
         return Changes()
 
     def _note_failure(self, job: Job, store: str, error: GatewayError) -> None:
-        logger.warning("import %s of image %s failed for store %s: %s", job.id, job.uuid, store, error)
+        _log(job, "failed", store=store, reason=str(error))
         message = f"{store}: {error.message}"
         self._save(job, stores=_without(job.stores, store), failed=[*job.failed, store], message=message)
 
     async def _finish(self, job: Job, problem: str) -> None:
         """Record the result, and discard data that did not get to the image. Without room for that, try again: an error
         would end all other jobs too."""
-        if problem:
-            logger.warning("import %s of image %s failed: %s", job.id, job.uuid, problem)
         while True:
             try:
                 self._end(job, problem)
@@ -440,6 +441,12 @@ class Imports:
         """Jobs that `who` may see, newest first; only those of the image `uuid` if it is given."""
         found = [job for job in self._jobs.all() if who.is_admin or job.project == who.project]
         return [job for job in reversed(found) if uuid in (None, job.uuid)]
+
+
+def _log(job: Job, outcome: Outcome, **more: str | None) -> None:
+    """The request was answered long ago: this is the line with its result."""
+    caller = {"request_id": job.request_id, "user": job.user, "project": job.project}
+    request_ended(outcome, "import", {**caller, "image": job.uuid, "task": job.id, "import_method": job.method, **more})
 
 
 def _action(method: str) -> str:

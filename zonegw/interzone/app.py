@@ -14,6 +14,7 @@ from aiohttp.typedefs import Handler
 from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.pace import incoming
+from raftreg.listeners.request_log import given_id, logged, note
 from raftreg.listeners.shares import Shares
 from zonegw.cache.data_cache import DataCache
 from zonegw.config.limits import Limits
@@ -57,7 +58,7 @@ def build_interzone_app(
             raise Forbidden(f"zone {request[CALLER]} is retired: its gateways get and put no data")
         return await handler(request)
 
-    app = web.Application(middlewares=[answer, _gateways_only, _refusing, no_retired_zone])
+    app = web.Application(middlewares=[logged("interzone"), answer, _gateways_only, _refusing, no_retired_zone])
     app.add_routes(routes)
     return app
 
@@ -73,9 +74,12 @@ def build_forwarded_interzone_app(routes: list[web.RouteDef]) -> web.Application
 async def _gateways_only(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Check the certificate, and put the client's zone into the request."""
     certificate = request.transport.get_extra_info("peercert") if request.transport else None
+    subject = tls.subject(certificate)
+    named = f"{subject.get('organizationalUnitName')} {subject.get('commonName')}"
+    note(request, request_id=given_id(request), certificate=named)
     if not tls.is_gateway(certificate):
         raise web.HTTPForbidden(text="this listener is for gateways: the certificate needs OU=gateway")
-    request[CALLER] = tls.subject(certificate).get("organizationName", "")
+    request[CALLER] = subject.get("organizationName", "")
     return await handler(request)
 
 
@@ -85,6 +89,7 @@ async def _refusing(request: web.Request, handler: Handler) -> web.StreamRespons
     try:
         return await handler(request)
     except GatewayError as error:
+        note(request, code=error.code, reason=str(error))
         headers = {"Retry-After": str(error.retry_after_s)} if error.retry_after_s is not None else None
         return web.Response(status=error.http_status, text=str(error), headers=headers)
 

@@ -16,6 +16,7 @@ import msgspec
 from aiohttp.connector import Connection
 
 from raftreg.causes import cause_of
+from raftreg.listeners import request_log
 from raftreg.listeners.pace import incoming
 from zonegw.config.gateway import Tls
 from zonegw.config.limits import Limits
@@ -191,6 +192,8 @@ class InterzoneClient:
             return response.status, await whole_body(response, ANSWER_BYTES_MAX)
 
     async def _request(self, zone: str, method: str, url: str, **options: Any) -> aiohttp.ClientResponse:
+        if (request_id := request_log.CURRENT_ID.get()) is not None:
+            options["headers"] = options.get("headers", {}) | {request_log.HEADER: request_id}
         try:
             return await self._session(zone).request(method, url, allow_redirects=False, **options)
         except ValueError as error:

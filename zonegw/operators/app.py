@@ -12,6 +12,7 @@ import orjson
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
+from raftreg.listeners.request_log import logged, note
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, GatewayError
 
@@ -26,7 +27,7 @@ class Handlers(Protocol):
 
 def build_operators_app(routes: Iterable[web.RouteDef], limits: Limits) -> web.Application:
     """The application with the routes of all nouns."""
-    app = web.Application(middlewares=[_answering], client_max_size=limits.json_body_max_bytes)
+    app = web.Application(middlewares=[logged("operators"), _answering], client_max_size=limits.json_body_max_bytes)
     app.add_routes(routes)
     return app
 
@@ -37,11 +38,14 @@ async def _answering(request: web.Request, handler: Handler) -> web.StreamRespon
     try:
         return await handler(request)
     except GatewayError as error:
+        note(request, code=error.code, reason=str(error))
         return json_response({"error": str(error)}, status=error.http_status)
     except web.HTTPException as error:
+        note(request, reason=error.reason)
         unknown = f"this gateway has no {request.method} {request.path}: it may be of another release than the command"
         return json_response({"error": unknown if error.status == 404 else error.reason}, status=error.status)
-    except Exception:
+    except Exception as error:
+        note(request, reason=f"{type(error).__name__}: {error}")
         logger.exception("%s %s failed", request.method, request.path)
         return json_response({"error": "the gateway failed to answer; its log has the reason"}, status=500)
 

@@ -180,7 +180,7 @@ class FilesystemStore:
                 raise StorageFull("the data store's disk is full; nothing was kept of this upload") from error
             logger.error("the disk of data store %s failed during an upload: %s", self.name, error)
             message = f"the disk of data store {self.name} failed, nothing was kept of this upload; see the log"
-            raise DataUnavailable(message) from error
+            raise DataUnavailable(message, cause=error) from error
 
     async def _check_room(self, size: int, *, measure: bool = False) -> None:
         """Without `measure`, the disk is asked only if it had no room after the last write."""

@@ -7,12 +7,12 @@ first gets the writes that it lacks (`rewind`), once the catalogue is in that ep
 """
 
 import asyncio
-import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from itertools import takewhile, zip_longest
 from typing import Protocol, cast
 
 from raftreg.backoff import Backoff
+from raftreg.logs import request_ended
 from zonegw import errors
 from zonegw.config.limits import Limits
 from zonegw.database import overlay
@@ -49,8 +49,6 @@ from zonegw.records import (
 )
 from zonegw.sync import registry_images
 from zonegw.sync.sessions import LOST, SessionLost, Sessions, refusing_fence
-
-logger = logging.getLogger(__name__)
 
 # A recovery of the registry begins two epochs: one for its uncertain entries.
 _EPOCH_STEP = 2
@@ -364,7 +362,7 @@ class Drainer:
             reason = {"code": problem.code, "message": problem.message}
         with self._store.transaction() as txn:
             _, *followers = (parking.refuse if applied else parking.retract)(txn, session, write, reason)
-        logger.error("write %d parked: %s", write.position, problem)
+        _log_parked(write, reason)
         self._metrics.drained.labels("refused").inc()
         if applied:
             self._answer_parked([write])
@@ -457,7 +455,7 @@ class Drainer:
             parked = []
         else:
             _, *parked = self._sessions.parking.refuse(txn, session, write, reason)
-            logger.error("write %d on image %s parked: %s", write.position, write.uuid, reason)
+            _log_parked(write, reason)
         self._metrics.drained.labels("refused").inc()
         return parked
 
@@ -513,3 +511,11 @@ def _refusal(error: Refusal) -> GatewayError:
     if code == "invalid":
         return errors.BadRequest(message)
     return Conflict(message)
+
+
+def _log_parked(write: PendingWrite, reason: Refusal) -> None:
+    """The zone has acknowledged the request: this is the line that says what became of it."""
+    actor: Mapping[str, object] = write.command["actor"]
+    fields = {name: actor.get(name) for name in ("request_id", "user", "project")}
+    fields |= {"image": write.uuid, "position": write.position, "code": reason["code"], "reason": reason["message"]}
+    request_ended("failed", "write parked", fields, is_error=True)

@@ -407,6 +407,7 @@ def test_tail_prints_changes_until_a_signal_and_continues_at_the_cursor(running:
         made = documented("image", "create", "--name", "tailed")
         change = next_change(tail)
         assert (change["op"], change["number"], change["image"]["name"]) == ("create_image", made["number"], "tailed")
+        assert change["actor"].pop("request_id").startswith("req-")
         assert change["actor"] == {"certificate": "operator operator", "admin": True}
         tail.send_signal(number)
         assert tail.wait(PATIENCE_S) == 0

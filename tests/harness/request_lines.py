@@ -1,0 +1,35 @@
+"""The lines of requests in the log of this process, as a collector gets them."""
+
+from __future__ import annotations
+
+import json
+import logging
+from typing import Any
+
+import pytest
+
+from raftreg.log_output import JsonLines
+from raftreg.logs import REQUESTS
+from tests.harness.gateway import until
+
+Line = dict[str, Any]
+
+
+class RequestLines:
+    def __init__(self, caplog: pytest.LogCaptureFixture) -> None:
+        caplog.set_level(logging.INFO)
+        self._caplog = caplog
+
+    def text(self) -> str:
+        """The whole log, also what is not about requests."""
+        return "\n".join(map(JsonLines("test").format, self._caplog.records))
+
+    def having(self, **fields: object) -> list[Line]:
+        lines = map(json.loads, self.text().splitlines())
+        return [line for line in lines if line["logger"] == REQUESTS.name and line.items() >= fields.items()]
+
+    async def one(self, **fields: object) -> Line:
+        """Wait for the only line with these fields: it is written after the answer."""
+        await until(lambda: bool(self.having(**fields)), f"a line with {fields}", lambda: self.having()[-1:])
+        (line,) = self.having(**fields)
+        return line

@@ -6,11 +6,14 @@ import argparse
 import os
 from typing import Any
 
+from rich.cells import cell_len
 from rich.console import Console, RenderableType
 from rich.markup import escape
-from rich.table import Table
+from rich.table import Column, Table
+from rich.text import Text
 
-_ANY_WIDTH = 10_000
+_PIPE_COLUMNS = 80
+_GAP = 2
 
 
 class HelpFormatter(argparse.HelpFormatter):
@@ -33,31 +36,69 @@ class PlainTable(Table):
 
 
 def print_table(table: Table) -> None:
-    """Print a table. If it is wider than the terminal, print each row as a list of its values instead.
+    """Print a table within the width of the terminal, which is $COLUMNS or 80 without one.
 
-    Without a terminal the lines are as long as they need to be, one for each row.
+    Columns that don't fit continue in another table below, which repeats the first column. Only a single word that is
+    too long exceeds the width. Without a terminal or $COLUMNS a long value stays whole in its row, for `grep`.
     """
-    console = Console()
-    for column in table.columns:
-        column.no_wrap, column.overflow = True, "ignore"
-    needed = console.measure(table, options=console.options.update(max_width=_ANY_WIDTH)).maximum
-    if needed <= console.width:
-        console.print(table)
-    elif table.show_header and not console.is_terminal and "COLUMNS" not in os.environ:
-        Console(width=needed).print(table)
-    else:
-        _print_list(console, table)
-
-
-def _print_list(console: Console, table: Table) -> None:
+    console = Console(highlight=False, emoji=False)
+    wraps = console.is_terminal or "COLUMNS" in os.environ
+    width = console.width if wraps else _PIPE_COLUMNS
+    columns = [_cells(console, column, table.show_header) for column in table.columns]
     if table.title:
-        console.print(table.title, soft_wrap=True)
-    names = [str(column.header) for column in table.columns]
-    for row in zip(*(column.cells for column in table.columns), strict=True):
-        if not table.show_header:
-            console.print(*row, soft_wrap=True)
-            continue
-        console.print()
-        for name, value in zip(names, row, strict=True):
-            if value:
-                console.print(f"{name:>{max(map(len, names))}}  {value}", soft_wrap=True)
+        _print_row(console, [console.render_str(str(table.title))], [], width, wraps)
+    for number, part in enumerate(_parts(columns, width) if table.show_header else [columns]):
+        if number > 0:
+            console.print()
+        widths = [_width(column) for column in part[:-1]]
+        for row in zip(*part, strict=True):
+            _print_row(console, list(row), widths, width, wraps)
+
+
+def _cells(console: Console, column: Column, with_header: bool) -> list[Text]:
+    header = [Text(str(column.header), style="bold")] if with_header else []
+    return header + [cell if isinstance(cell, Text) else console.render_str(str(cell)) for cell in column.cells]
+
+
+def _width(column: list[Text]) -> int:
+    return max((cell.cell_len for cell in column), default=0) + _GAP
+
+
+def _parts(columns: list[list[Text]], width: int) -> list[list[list[Text]]]:
+    """Tables that fit, each beginning with the first column. One with two columns may be wider."""
+    parts = [columns[:1]]
+    for column in columns[1:]:
+        if len(parts[-1]) > 1 and sum(map(_width, [*parts[-1], column])) - _GAP > width:
+            parts.append(columns[:1])
+        parts[-1].append(column)
+    # Of a table without rows, one line of headings is enough.
+    return parts if len(columns[0]) > 1 else parts[:1]
+
+
+def _print_row(console: Console, cells: list[Text], widths: list[int], width: int, wraps: bool) -> None:
+    """`widths` are those of all cells but the last, which may continue in further lines."""
+    line, last = Text(), cells[-1]
+    for cell, taken in zip(cells, widths, strict=False):
+        line.append(cell).append(" " * (taken - cell.cell_len))
+    indent, rest = line.cell_len, [last]
+    longest = max(map(cell_len, last.plain.split()), default=0)
+    if wraps and indent > 0 and longest > 0 and indent + longest > width:
+        line.rstrip()
+        console.print(line, soft_wrap=True)
+        line, indent = Text(" " * _GAP), _GAP
+    if wraps and indent + last.cell_len > width:
+        rest = [Text(words) for words in _wrapped(last.plain, width - indent)]
+    for words in rest:
+        line.append(words).rstrip()
+        console.print(line, soft_wrap=True)
+        line = Text(" " * indent)
+
+
+def _wrapped(text: str, width: int) -> list[str]:
+    lines: list[str] = []
+    for word in text.split():
+        if lines and cell_len(f"{lines[-1]} {word}") <= width:
+            lines[-1] += f" {word}"
+        else:
+            lines.append(word)
+    return lines or [""]

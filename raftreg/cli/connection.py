@@ -195,7 +195,7 @@ def print_rows(columns: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> Non
     """Print these columns of all rows as a table."""
     table = Table()
     for column in columns:
-        table.add_column(column.replace("_", " "), overflow="fold")
+        table.add_column(column.replace("_", " "))
     for row in rows:
         table.add_row(*(shown(row[column]) for column in columns))
     print_table(table)
@@ -214,7 +214,8 @@ def shown(value: Any) -> str:
     if value is None:
         return ""
     if isinstance(value, dict | list):
-        return plain(wire.to_json(value).decode())
+        # With spaces, at which a long value continues in the next line.
+        return plain(json.dumps(json.loads(wire.to_json(value)), ensure_ascii=False))
     return value.hex() if isinstance(value, bytes) else plain(str(value))
 
 

@@ -223,7 +223,7 @@ def _show(found: Verification) -> None:
     title = "no digests to compare" if found.index is None else f"digests at index {found.index}"
     table = Table(title=title)
     for heading in _COLUMNS:
-        table.add_column(heading, overflow="fold")
+        table.add_column(heading)
     for url, answer in found.answers.items():
         verdict = f"[{_STYLES[verdicts[url]]}]{verdicts[url]}[/]"
         if isinstance(answer, errors.RegistryError):

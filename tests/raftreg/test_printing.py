@@ -2,9 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
+import io
+import os
+import re
+from collections import Counter
+from unittest import mock
+
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from rich.cells import cell_len
 from rich.table import Table
 
+from chaos.checkout import ROOT
 from raftreg.printing import PlainTable, print_table
 
 UUID = "0b1c2d3e-0000-4000-8000-00000000000a"
@@ -28,11 +39,38 @@ def test_no_address_or_uuid_is_broken(
     if columns is not None:
         monkeypatch.setenv("COLUMNS", columns)
     out = printed(capsys, header=header)
-    assert (out.count(UUID), out.count(URL)) == (4, 1)
-    if columns is None and header:
-        assert sum(UUID in line for line in out.splitlines()) == 2, "one line for each row"
-    if columns == "80" and header:
-        assert max(map(len, out.splitlines())) <= 80
+    assert out.count(URL) == 1
+    assert out.count(UUID) == out.count("0b1c") >= 4
+    if header:
+        assert max(map(len, out.splitlines())) <= max(int(columns or 80), len(URL) + 2)
+
+
+_WORDS = st.text("ab-:/.[]é漢", min_size=1, max_size=30)
+_ROWS = st.integers(2, 12).flatmap(
+    lambda count: st.lists(
+        st.tuples(_WORDS, *[st.lists(_WORDS, max_size=8).map(" ".join)] * (count - 1)), min_size=1, max_size=3
+    )
+)
+
+
+@settings(max_examples=40)
+@given(_ROWS, st.booleans())
+def test_any_table_fits_80_columns_and_has_all_its_words(rows: list[tuple[str, ...]], header: bool) -> None:
+    rows = rows if header else [row[:2] for row in rows]
+    table = PlainTable(*["heading"] * len(rows[0]), title="a long title " * 9, show_header=header)
+    for row in rows:
+        table.add_row(*row)
+    with mock.patch.dict(os.environ, COLUMNS="80"), contextlib.redirect_stdout(io.StringIO()) as out:
+        print_table(table)
+    assert max(map(cell_len, out.getvalue().splitlines())) <= 80
+    assert Counter(out.getvalue().split()) >= Counter(word for row in rows for cell in row for word in cell.split())
+
+
+def test_all_commands_print_their_tables_this_way() -> None:
+    """Only a console of `rich` can print a table otherwise."""
+    sources = [file for package in ("raftreg", "zonegw") for file in (ROOT / package).rglob("*.py")]
+    printing = re.compile(r"rich\.console|from rich import|import rich")
+    assert {file.name for file in sources if printing.search(file.read_text())} == {"printing.py", "progress.py"}
 
 
 def test_names_of_users_neither_format_a_table_nor_control_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:

@@ -61,7 +61,7 @@ async def export(zone: Zone, directory: Path, *options: str, status: int = 0) ->
 async def status_table(zone: Zone) -> str:
     """What `zonegw status` prints, as words."""
     printed = await output(zonegw_command.main, ["status", "--endpoint", zone.url], 0)
-    return " ".join(printed.replace("│", " ").split())
+    return " ".join(printed.split())
 
 
 async def interzone_status(cluster: Registry, caller: str, zone: Zone) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import re
 from pathlib import Path
 from typing import Any
 
@@ -109,12 +110,12 @@ def test_the_table_names_every_peer_with_its_verdict_and_what_is_known_of_it(
     answers["d"] = Unreachable("d cannot be reached")
     cli_verify._show(Verification(7, answers))
     shown = capsys.readouterr().out
-    rows = [[cell.strip() for cell in line.split("│")[1:-1]] for line in shown.splitlines() if "│" in line]
-    assert rows == [
+    rows = [re.split("  +", line) for line in shown.splitlines()]
+    assert rows[2:6] == [
         ["a", "follower", "9", "x", "first: 25 %", "deviates"],
         ["b", "follower", "9", "y", "2 min ago", "deviates"],
         ["c", "follower", "9", "x", "none yet", "deviates"],
-        ["d", "", "", "", "", "away"],
+        ["d", "away"],
     ]
     assert "b: row I:07 is wrong" in shown
     assert "d cannot be reached" in shown

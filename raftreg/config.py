@@ -29,11 +29,11 @@ from raftreg.settings import (
     read_toml,
     require,
     to_table,
-    to_toml,
 )
 from raftreg.settings import ConfigError as ConfigError
 from raftreg.settings import is_loopback as is_loopback
 from raftreg.settings import split_address as split_address
+from raftreg.settings_text import commented
 
 FILE_NAME = "raftreg.toml"
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
@@ -379,7 +379,7 @@ class PeerConfig:
     tls: TlsFiles
     """Certificate of this peer."""
     limits: Limits = field(default_factory=Limits)
-    """Bounds."""
+    """Bounds of queues, sizes and times."""
     timing: Timing = field(default_factory=Timing)
     """Clocks of the consensus."""
     observer: bool = False
@@ -466,5 +466,6 @@ def load(path: Path) -> PeerConfig:
 
 
 def render(config: PeerConfig, base: Path) -> str:
-    """The TOML text that `load` reads back from a file in `base`, without keys that have their default."""
-    return to_toml(to_table(config, base))
+    """The TOML text that `load` reads back from a file in `base`, with the meaning of each key."""
+    title = f"The registry peer {config.name}. `raftreg config check` finds mistakes in this file."
+    return commented(PeerConfig, to_table(config, base), title)

@@ -154,8 +154,8 @@ def read_toml(file: Path) -> dict[str, Any]:
 def read(kind: type[T], table: Any, base: Path, key: str = "") -> T:
     """Convert a decoded TOML table to `kind`. Paths are relative to `base`; `key` is the table's own full key.
 
-    Raises ConfigError with all problems of the table, except that keys are checked against each other only when each
-    of them is right.
+    Raises ConfigError with all problems of the table. Keys are checked against each other when the required ones are
+    right, and then only those that are right.
     """
     if not isinstance(table, Mapping):
         raise ConfigError(f"{key} must be a table [{key}], not {table!r}")
@@ -163,20 +163,42 @@ def read(kind: type[T], table: Any, base: Path, key: str = "") -> T:
     hints = get_type_hints(kind, include_extras=True)
     keys = keys_of(kind)
     problems = [f"{prefix}{problem}" for problem in _unknown(table, keys, prefix)]
-    values = {}
+    values, wrong = {}, []
+    required = {field.name for field in keys.values() if default_of(field) is dataclasses.MISSING}
     for name, field in keys.items():
-        found = _find(table, name)
+        hint, found = hints[field.name], find(table, name)
+        if found is None and field.name in required and table_type(hint) is not None:
+            found = {}  # so that its keys are named
         if found is None:
-            if field.default is field.default_factory is dataclasses.MISSING:
-                problems.append(f"{prefix}{name} is missing; it must be {_described(hints[field.name])}")
+            if field.name in required:
+                problems.append(f"{prefix}{name} is missing; it must be {described(hint)}")
             continue
         try:
-            values[field.name] = _convert(hints[field.name], found, base, prefix + name)
+            values[field.name] = _convert(hint, found, base, prefix + name)
         except ConfigError as error:
             problems += error.problems
-    if problems:
-        raise ConfigError(*problems)
-    return kind(**values)
+            wrong.append(re.compile(rf"\b{re.escape(name)}\b"))
+    if required <= values.keys():
+        try:
+            made = kind(**values)
+            if not problems:
+                return made
+        except ConfigError as error:
+            # A wrong key had its default in these checks, so what they say of it may be false.
+            problems += [problem for problem in error.problems if not any(name.search(problem) for name in wrong)]
+    raise ConfigError(*problems)
+
+
+def default_of(field: dataclasses.Field[Any]) -> Any:
+    """`dataclasses.MISSING` for a required key."""
+    return field.default if field.default_factory is dataclasses.MISSING else field.default_factory()
+
+
+def table_type(hint: Any) -> type | None:
+    """The declared type of a field that is a table with fixed keys."""
+    plain, extras = _unwrapped(hint)
+    is_parsed = any(isinstance(extra, Parsed) for extra in extras)
+    return plain if isinstance(plain, type) and dataclasses.is_dataclass(plain) and not is_parsed else None
 
 
 def keys_of(kind: type) -> dict[str, dataclasses.Field[Any]]:
@@ -200,8 +222,7 @@ def to_table(config: Any, base: Path) -> dict[str, Any]:
     table: dict[str, Any] = {}
     for key, field in keys_of(type(config)).items():
         value = getattr(config, field.name)
-        default = field.default if field.default_factory is dataclasses.MISSING else field.default_factory()
-        if value == default:
+        if value == default_of(field):
             continue
         if dataclasses.is_dataclass(value):
             value = to_table(value, base)
@@ -241,7 +262,7 @@ def _has_values(table: Mapping[str, Any]) -> bool:
     return not table or any(not isinstance(value, Mapping) for value in table.values())
 
 
-def _find(table: Mapping[str, Any], key: str) -> Any:
+def find(table: Mapping[str, Any], key: str) -> Any:
     """The value of a dotted key; None where there is none, or where a table is expected on the way."""
     found: Any = table
     for part in key.split("."):
@@ -274,20 +295,35 @@ def _convert(hint: Any, value: Any, base: Path, key: str) -> Any:
     try:
         if parser is not None:
             return parser.parse(value, key, base)
-        if isinstance(plain, type) and dataclasses.is_dataclass(plain):
-            return read(plain, value, base, key)
+        if (table := table_type(hint)) is not None:
+            return read(table, value, base, key)
         container = get_origin(plain)
         if container in (dict, tuple) and not isinstance(value, dict if container is dict else list):
             raise ValueError
         if container is dict:
-            return {name: _convert(get_args(plain)[1], item, base, f"{key}.{name}") for name, item in value.items()}
+            items = _convert_all(get_args(plain)[1], [(f"{key}.{name}", item) for name, item in value.items()], base)
+            return dict(zip(value, items, strict=True))
         if container is tuple:
-            return tuple(_convert(get_args(plain)[0], item, base, key) for item in value)
+            return tuple(_convert_all(get_args(plain)[0], [(key, item) for item in value], base))
         if isinstance(value, float) and not math.isfinite(value):
             raise ValueError
         return msgspec.convert(value, hint)
     except (msgspec.ValidationError, ValueError):
-        raise ConfigError(f"{key} must be {_described(hint)}, not {value!r}") from None
+        raise ConfigError(f"{key} must be {described(hint)}, not {value!r}") from None
+
+
+def _convert_all(hint: Any, items: list[tuple[str, Any]], base: Path) -> list[Any]:
+    """The values of `items`, which have their keys. Raises ConfigError with the problems of all."""
+    converted = []
+    problems: list[str] = []
+    for key, value in items:
+        try:
+            converted.append(_convert(hint, value, base, key))
+        except ConfigError as error:
+            problems += error.problems
+    if problems:
+        raise ConfigError(*problems)
+    return converted
 
 
 def _unwrapped(hint: Any) -> tuple[Any, tuple[Any, ...]]:
@@ -306,7 +342,7 @@ def _not_none(hint: Any) -> list[Any]:
     return [kind for kind in get_args(hint) if kind is not types.NoneType]
 
 
-def _described(hint: Any) -> str:
+def described(hint: Any) -> str:
     """What a value of this type is, for messages."""
     plain, extras = _unwrapped(hint)
     for extra in extras:
@@ -315,5 +351,7 @@ def _described(hint: Any) -> str:
     if get_origin(plain) is Literal:
         return f"one of {', '.join(map(literal, get_args(plain)))}"
     if get_origin(plain) is tuple:
-        return f"a list, each item {_described(get_args(plain)[0])}"
+        return f"a list, each item {described(get_args(plain)[0])}"
+    if get_origin(plain) is dict:
+        return f"a table, each value {described(get_args(plain)[1])}"
     return _DESCRIPTIONS.get(plain, "a table")

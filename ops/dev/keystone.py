@@ -71,11 +71,11 @@ class Keystone:
     def _configure(self, token_life_s: int) -> None:
         self._conf.write_text(_CONFIGURATION.format(directory=self.directory, token_life_s=token_life_s))
 
-    def start(self, object_store_url: str | None = None) -> None:
+    def start(self, object_store_url: str | None = None, region: str = REGION) -> None:
         """Create an administrator and a project, and the object store in the service catalogue."""
         for command in (
             ["db_sync"], ["fernet_setup", "--keystone-user", str(os.geteuid()), "--keystone-group", str(os.getegid())],
-            ["bootstrap", "--bootstrap-password", PASSWORD, "--bootstrap-region-id", REGION,
+            ["bootstrap", "--bootstrap-password", PASSWORD, "--bootstrap-region-id", region,
              "--bootstrap-public-url", self.auth_url],
         ):  # fmt: skip
             self._run([setup.OPENSTACK.command("keystone-manage"), "--config-file", self._conf, *command])
@@ -211,11 +211,11 @@ class Keystone:
 
 @contextlib.contextmanager
 def keystone(
-    directory: Path, object_store_url: str | None = None, *, token_life_s: int = TOKEN_LIFE_S
+    directory: Path, object_store_url: str | None = None, *, token_life_s: int = TOKEN_LIFE_S, region: str = REGION
 ) -> Iterator[Keystone]:
     server = Keystone(directory / "keystone", token_life_s)
     try:
-        server.start(object_store_url)
+        server.start(object_store_url, region)
         yield server
     finally:
         server.stop()

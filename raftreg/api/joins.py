@@ -1,4 +1,4 @@
-"""Invitations of new peers, sealed, which this peer keeps in memory for `raftreg join` (`raftreg.offline.joining`)."""
+"""Invitations of new peers and gateways, sealed, which this peer keeps in memory (`raftreg.offline.joining`)."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Joins:
         kept = self._kept.get(request.match_info["join"])
         if kept is None or time.monotonic() - kept[0] >= KEPT_S:
             raise errors.NotFound(
-                f"{self._context.peer_name} has no such invitation, or it has expired: run `raftreg peer add` again "
-                "for a new token"
+                f"{self._context.peer_name} has no such invitation, or it has expired: repeat the command that has "
+                "printed the token"
             )
         return self._context.answer(request, {"sealed": kept[1]})

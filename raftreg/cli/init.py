@@ -46,5 +46,6 @@ def _init(arguments: argparse.Namespace) -> int:
         print(f"  start {peer.name} with: raftreg serve {arguments.directory / peer.name}")
     for observer in observers:
         print(f"  start {observer.name} with: raftreg serve --observer {arguments.directory / observer.name}")
+    print(f"  then add each zone: raftreg gateway add NAME --zone ZONE --config {arguments.directory}")
     print(f"  don't copy {arguments.directory / 'ca.key'} to the peers: with it, anyone can join the cluster")
     return DONE

@@ -6,13 +6,9 @@ import argparse
 import asyncio
 import sys
 from pathlib import Path
-from typing import Any
 
-from raftreg import errors
-from raftreg.cli.connection import DONE, FAILED, Commands, add_command
-from raftreg.client.client import Client
+from raftreg.cli.connection import DONE, Commands, add_command
 from raftreg.offline import joining
-from raftreg.offline.joining import Token
 
 _EXAMPLES = """\
   raftreg join TOKEN /srv/registry/d
@@ -34,18 +30,8 @@ def add(commands: Commands) -> None:
 
 
 def _join(arguments: argparse.Namespace) -> int:
-    token = Token.parse(sys.stdin.readline().strip() if arguments.token == "-" else arguments.token)
-    answers = asyncio.run(_fetch(token))
-    found = [answer for answer in answers.values() if not isinstance(answer, errors.RegistryError)]
-    if not found:
-        for url, refusal in answers.items():
-            print(f"raftreg: {url}: {refusal}", file=sys.stderr)
-        return FAILED
-    settings = joining.make_peer(arguments.directory, token.open(found[0]["sealed"].encode()))
+    token = sys.stdin.readline().strip() if arguments.token == "-" else arguments.token
+    invitation = asyncio.run(joining.fetch(token, joining.Invitation, "raftreg peer add"))
+    settings = joining.make_peer(arguments.directory, invitation)
     print(f"{settings.name} is in {arguments.directory}; start it with: raftreg serve {arguments.directory}")
     return DONE
-
-
-async def _fetch(token: Token) -> dict[str, Any]:
-    async with Client(token.urls, ssl=token.context()) as registry:
-        return await registry.each("GET", f"joins/{token.join}")

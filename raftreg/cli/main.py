@@ -32,11 +32,13 @@ _EXAMPLES = """\
   raftreg init /srv/registry                       a single peer on this machine
   raftreg serve /srv/registry
   raftreg init /srv/registry --peer a=10.0.0.1:9590,10.0.0.1:9591 --peer b=10.0.0.2:9590,10.0.0.2:9591 \\
-      --peer c=10.0.0.3:9590,10.0.0.3:9591 --gateway ams-1=ams
+      --peer c=10.0.0.3:9590,10.0.0.3:9591
                                                    then copy /srv/registry/a to 10.0.0.1, and so on
   raftreg observer add /srv/registry ams=192.0.2.7:9591
                                                    then copy /srv/registry/ams there, and start it with
   raftreg serve --observer /srv/registry/ams
+  raftreg gateway add fra-1 --zone fra --config /srv/registry
+                                                   prints the command for the gateway's machine
   raftreg status --config /srv/registry
   export RAFTREG_CONFIG=/srv/registry              instead of --config with every command
   raftreg image list --limit 20
@@ -45,7 +47,7 @@ _EXAMPLES = """\
 _COMMANDS = (
     "init", "serve", "join", "rejoin", "status", "peer", "backup", "restore", "recover", "leader", "observer", "verify",
     "digest", "certificate", "image", "id", "block", "project", "metadef", "zone", "session", "change", "compact",
-    "level",
+    "level", "gateway", "config",
 )  # fmt: skip
 
 

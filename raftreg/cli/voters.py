@@ -115,7 +115,7 @@ async def _added(registry: Client, arguments: argparse.Namespace) -> int:
             split_address(address)
         except ValueError as error:
             raise InitError(str(error)) from None
-    name, authority = arguments.name, _authority(arguments)
+    name, authority = arguments.name, authority_of(arguments)
     incarnation = await _confirmed(registry.add_voter(name, arguments.raft, _url(arguments)))
     voters = await _voters(registry)
     if voters[name]["votes"]:
@@ -142,7 +142,8 @@ async def _added(registry: Client, arguments: argparse.Namespace) -> int:
     return DONE
 
 
-def _authority(arguments: argparse.Namespace) -> certificates.Authority:
+def authority_of(arguments: argparse.Namespace) -> certificates.Authority:
+    """The authority in the directory that `--config` names. Raises InitError."""
     try:
         return certificates.load_authority(config_path(arguments))
     except ConfigError as error:
@@ -191,11 +192,7 @@ async def _invite(
         cert=certificates.certificate_pem(made.certificate),
         key=certificates.key_pem(made.key),
     )
-    body = {"sealed": token.seal(invitation).decode()}
-    answers = await registry.each("PUT", f"joins/{token.join}", body=body)
-    if all(isinstance(answer, errors.RegistryError) for answer in answers.values()):
-        raise next(answer for answer in answers.values() if isinstance(answer, errors.RegistryError))
-    return token
+    return await joining.leave(registry, token, invitation)
 
 
 async def _until_voter(registry: Client, name: str) -> None:

@@ -1,8 +1,9 @@
-"""How a new machine gets the directory of its peer: with one short-lived token, without the authority's key.
+"""How a new machine gets what its peer or gateway needs: with one short-lived token, without the authority's key.
 
 `raftreg peer add` makes the peer's certificate where the authority is, seals it together with everything else that the
 peer must know, and leaves the sealed **invitation** with the voters for an hour. The token has the key to the seal, and
 a certificate that is good for nothing but fetching this invitation. No peer can read it.
+`raftreg gateway add` does the same for a gateway.
 """
 
 from __future__ import annotations
@@ -25,8 +26,9 @@ from cryptography.fernet import Fernet, InvalidToken
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from raftreg import certificates, config
+from raftreg import certificates, config, errors
 from raftreg.certificates import Authority, Subject
+from raftreg.client.client import Client
 from raftreg.config import PeerConfig, TlsFiles
 from raftreg.offline.init import InitError
 from raftreg.storage.durable import built
@@ -55,6 +57,17 @@ class Invitation(msgspec.Struct, frozen=True):
     key: bytes
 
 
+class GatewayInvitation(msgspec.Struct, frozen=True):
+    """All that a new gateway needs. `endpoints` are the API URLs of the voters."""
+
+    gateway: str
+    zone: str
+    endpoints: list[str]
+    ca: bytes
+    cert: bytes
+    key: bytes
+
+
 @dataclass(frozen=True)
 class Token:
     """`join` names the invitation, `urls` are those of peers that have it."""
@@ -77,16 +90,16 @@ class Token:
         return base64.urlsafe_b64encode(msgpack.packb(parts)).decode().rstrip("=")
 
     @staticmethod
-    def parse(text: str) -> Token:
-        """Raises InitError."""
+    def parse(text: str, command: str = "raftreg peer add") -> Token:
+        """Raises InitError, which names the `command` that prints such tokens."""
         try:
             join, urls, cert, number = msgpack.unpackb(base64.urlsafe_b64decode(text + "=" * (-len(text) % 4)))
             key = ec.derive_private_key(int.from_bytes(number, "big"), ec.SECP256R1())
             token = Token(str(join), [str(url) for url in urls], x509.load_der_x509_certificate(cert), key)
         except (ValueError, TypeError, binascii.Error):
-            raise InitError("this is no token of `raftreg peer add`: copy the whole line that it has printed") from None
+            raise InitError(f"this is no token of `{command}`: copy the whole line that it has printed") from None
         if token.cert.not_valid_after_utc < datetime.datetime.now(datetime.UTC):
-            raise InitError("the token has expired: run `raftreg peer add` again, with the same name and addresses")
+            raise InitError(f"the token has expired: run `{command}` again, with the same name and options")
         return token
 
     def seal(self, invitation: msgspec.Struct) -> bytes:
@@ -102,7 +115,8 @@ class Token:
             return msgspec.msgpack.decode(self._fernet().decrypt(sealed), type=form)
         except (InvalidToken, msgspec.ValidationError):
             raise InitError(
-                "the invitation was changed on its way, or is of another release: add the peer again"
+                "the invitation is for another command, is of another release, or was changed on its way: use the "
+                "command that was printed with the token, or get a new token"
             ) from None
 
     def _fernet(self) -> Fernet:
@@ -118,6 +132,27 @@ class Token:
             file.flush()
             context.load_cert_chain(file.name)
         return context
+
+
+async def leave(registry: Client, token: Token, invitation: msgspec.Struct) -> Token:
+    """Leave the sealed invitation with all voters that answer. Raises RegistryError if none does."""
+    answers = await registry.each("PUT", f"joins/{token.join}", body={"sealed": token.seal(invitation).decode()})
+    refusals = [answer for answer in answers.values() if isinstance(answer, errors.RegistryError)]
+    if len(refusals) == len(answers):
+        raise refusals[0]
+    return token
+
+
+async def fetch(text: str, form: type[T], command: str) -> T:
+    """The invitation of a token that `command` has printed. Raises InitError with the answer of each peer."""
+    token = Token.parse(text, command)
+    async with Client(token.urls, ssl=token.context()) as registry:
+        answers = await registry.each("GET", f"joins/{token.join}")
+    for answer in answers.values():
+        if not isinstance(answer, errors.RegistryError):
+            return token.open_as(answer["sealed"].encode(), form)
+    refusals = [f"{url}: {refusal}" for url, refusal in answers.items()]
+    raise InitError("\n  ".join([f"no peer has returned the invitation of `{command}`:", *refusals]))
 
 
 def make_peer(directory: Path, invitation: Invitation) -> PeerConfig:

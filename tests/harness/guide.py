@@ -35,7 +35,7 @@ import pytest
 
 from chaos.checkout import ROOT
 from chaos.cluster import environment
-from chaos.cluster.processes import Process, wait_until
+from chaos.cluster.processes import KILL_WAIT_S, Process, wait_until
 from ops.dev import setup
 
 PAGES, DEPLOY = ROOT / "ops" / "guide", ROOT / "ops" / "deploy"
@@ -46,7 +46,7 @@ COMMAND_MAX_S, START_MAX_S = 120.0, 90.0
 _ADDRESS = r"10\.0\.\d+\.\d+"
 _DIRECTORIES = ("etc", "var", "srv", "opt", "mnt", "root")
 _EXAMPLE = re.compile(
-    rf"(?<![\w./}})-])(?:(?:(?:root@)?(?P<host>{_ADDRESS}):)?(?P<path>/(?:{'|'.join(_DIRECTORIES)}))\b"
+    rf"(?:(?<![\w./}})-])|(?<=:-))(?:(?:(?:root@)?(?P<host>{_ADDRESS}):)?(?P<path>/(?:{'|'.join(_DIRECTORIES)}))\b"
     rf"|(?P<shipped>/usr/share/raftreg)\b)|(?<![\w.])(?P<address>{_ADDRESS}|127\.0\.0\.1|0\.0\.0\.0)\b"
 )
 _NOT_RUN = re.compile(r"(?:sudo )?(apt-get|apt|journalctl) ")
@@ -58,7 +58,7 @@ set -a -e -o pipefail
 _LISTENS = "listens on|is a witness"
 # Units that ops/deploy/systemd does not have.
 _OTHER_UNITS = {
-    "haproxy": "EnvironmentFile=/etc/default/haproxy\nExecStart=haproxy -db -f /etc/haproxy/haproxy.cfg",
+    "haproxy": "EnvironmentFile=/etc/default/haproxy\nExecStart=haproxy -W -db -f /etc/haproxy/haproxy.cfg",
     "raftreg@": "ExecStart=raftreg serve /var/lib/raftreg/%i",
     "zonegw": "ExecStart=zonegw serve --config /etc/zonegw/zonegw.toml",
 }
@@ -110,7 +110,8 @@ class Guide:
 
     `values` replaces words of a page, such as UUID, but not $UUID. `carried` does so with the first group of the last
     match of a pattern in all output: that is what a reader copies. `waiting` has patterns of commands that go on in
-    another terminal, each with the pattern of the output after which the page continues.
+    another terminal, each with the pattern of the output after which the page continues. `patient` has patterns of
+    commands that are repeated until they succeed, since a reader types them seconds later than a test.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -120,6 +121,7 @@ class Guide:
         self.values: dict[str, str] = {}
         self.carried: dict[str, str] = {}
         self.waiting: dict[str, str] = {r"\b(raftreg|zonegw) serve\b": _LISTENS}
+        self.patient: list[str] = []
         self.commands: list[str] = []
         """The commands of pages that were run, once for each machine."""
         self.not_run: list[str] = []
@@ -133,10 +135,11 @@ class Guide:
     def __enter__(self) -> Guide:
         return self
 
-    def __exit__(self, error: object, *_: object) -> None:
+    def __exit__(self, error: object, *details: object) -> None:
         failed = [process.ending() for process in self.processes.values() if process.exit_status]
-        for process in self.processes.values():
-            process.kill()
+        for (_, name), process in self.processes.items():
+            # HAProxy's first process has to end its second one.
+            process.stop(grace_s=KILL_WAIT_S if name == "haproxy" else 0)
         assert error is not None or not failed, "\n".join(failed)
 
     def run(self, page: str, *headings: str) -> str:
@@ -158,7 +161,10 @@ class Guide:
         for machine in self._machines:
             for command in commands_of(block.text):
                 self.commands.append(command)
-                self.sh(command, on=machine)
+                if any(re.search(pattern, command) for pattern in self.patient):
+                    self.until(command, on=machine)
+                else:
+                    self.sh(command, on=machine)
 
     def sh(self, command: str, *, on: str = FIRST_MACHINE, status: int = 0) -> str:
         """Run one command as if it stood in a page, and return its output and errors. It must end with `status`."""
@@ -191,7 +197,7 @@ class Guide:
 
     def until(self, command: str, *, on: str = FIRST_MACHINE) -> None:
         """Repeat a command of the test until it succeeds: a reader is slower than a test."""
-        probe = f"if {command}; then echo it holds; fi"
+        probe = f"if {command}\nthen echo it holds; fi"
         assert wait_until(lambda: self.sh(probe, on=on).endswith("it holds\n"), START_MAX_S, 0.2), command
 
     # -- the example's addresses and paths --------------------------------------------------------------------------
@@ -231,7 +237,9 @@ class Guide:
     def _environment(self, machine: str) -> dict[str, str]:
         programs = [Path(sys.executable).parent, setup.CLIENTS.path / "bin", setup.RUN_DIR / "bin"]
         path = os.pathsep.join([*map(str, programs), os.environ.get("PATH", os.defpath), "/usr/sbin"])
-        return environment.clean(os.environ) | {"PATH": path, "HOME": str(self.path("/root", machine))}
+        # Without the variable, `zonegw` would look in the real /etc.
+        own = {"HOME": self.real("/root", machine), "ZONEGW_CONFIG": self.real("/etc/zonegw/zonegw.toml", machine)}
+        return environment.clean(os.environ) | own | {"PATH": path}
 
     # -- processes --------------------------------------------------------------------------------------------------
 
@@ -243,7 +251,9 @@ class Guide:
         elif running is not None and running.running:
             return
         if verb != "stop":
-            self._start(machine, unit, self.real(_script_of(unit), machine), "" if unit == "haproxy" else _LISTENS)
+            self._start(
+                machine, unit, self.real(_script_of(unit), machine), "New worker" if unit == "haproxy" else _LISTENS
+            )
         print(f"{machine}# systemctl {verb} {unit}")
 
     def _start(self, machine: str, name: str, script: str, ready: str) -> str:

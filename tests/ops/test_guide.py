@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from chaos.checkout import ROOT
+from ops.dev import configuration_page
 from tests.harness.guide import PAGES, Guide, blocks_of, commands_of
 
 ALL_PAGES = sorted(str(page.relative_to(PAGES)) for page in PAGES.rglob("*.md"))
@@ -34,6 +35,11 @@ def test_a_test_runs_every_sh_block_of_a_page(page: str, runs: list[list[str]]) 
         if block.language == "sh" and not any(not some or some & set(block.headings) for some in chosen)
     ]
     assert left_out == [], f'no test has guide.run("{page}") or guide.run("{page}", HEADING) for these'
+
+
+def test_the_page_of_all_configuration_keys_is_current() -> None:
+    written = configuration_page.PAGE.read_text(encoding="utf-8")
+    assert written == configuration_page.page(), "run: python -m ops.dev.configuration_page"
 
 
 def test_a_command_may_have_several_lines() -> None:

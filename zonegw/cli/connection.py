@@ -23,6 +23,7 @@ from zonegw.errors import ConfigError
 from zonegw.operators.socket import SOCKET, address_of
 
 CONFIG_VARIABLE = "ZONEGW_CONFIG"
+PACKAGED_CONFIG = Path("/etc/zonegw/zonegw.toml")
 # Long enough for a gateway that reads through all of its rows for an answer.
 ANSWER_MAX_S = 600
 PIECE_BYTES = 1024 * 1024
@@ -77,9 +78,8 @@ def _sentence(text: str) -> str:
 def add_config(command: argparse.ArgumentParser) -> None:
     """Add the option that names the gateway."""
     default = os.environ.get(CONFIG_VARIABLE)
-    command.add_argument(
-        "--config", type=Path, default=default, help=f"the gateway's zonegw.toml; default: ${CONFIG_VARIABLE}"
-    )
+    text = f"the gateway's configuration; default: ${CONFIG_VARIABLE}, or {PACKAGED_CONFIG}"
+    command.add_argument("--config", type=Path, default=default, metavar="FILE", help=text)
 
 
 def add_witness(command: argparse.ArgumentParser) -> None:
@@ -91,7 +91,7 @@ def add_witness(command: argparse.ArgumentParser) -> None:
 
 def configured(arguments: argparse.Namespace) -> config.Config:
     """The configuration that `--config` names. Raises ConfigError."""
-    file = _file(arguments)
+    file = config_file(arguments)
     if {"group", "zone"} & read_toml(file).keys() == {"group"}:
         raise ConfigError(
             f"{file} has [group] and no zone, like that of a witness. For a witness, `serve`, `join` and `rejoin` take "
@@ -102,13 +102,17 @@ def configured(arguments: argparse.Namespace) -> config.Config:
 
 def configured_peer(arguments: argparse.Namespace) -> config.Config | config.WitnessConfig:
     """The same for a command that has `--witness`."""
-    return config.load_witness(_file(arguments)) if arguments.witness else configured(arguments)
+    return config.load_witness(config_file(arguments)) if arguments.witness else configured(arguments)
 
 
-def _file(arguments: argparse.Namespace) -> Path:
-    if arguments.config is None:
-        raise ConfigError(f"name the configuration with --config FILE or ${CONFIG_VARIABLE}")
-    return Path(arguments.config)
+def config_file(arguments: argparse.Namespace) -> Path:
+    """The file that `--config` names, or that of the package. Raises ConfigError."""
+    if arguments.config is None and not os.path.exists(PACKAGED_CONFIG):
+        raise ConfigError(
+            f"there is no {PACKAGED_CONFIG}, or this user can't read it: name the configuration with --config FILE or "
+            f"${CONFIG_VARIABLE}. `zonegw init` writes one"
+        )
+    return Path(arguments.config or PACKAGED_CONFIG)
 
 
 def ask(arguments: argparse.Namespace, method: str, path: str, **body: Any) -> Any:

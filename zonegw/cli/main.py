@@ -18,7 +18,8 @@ import uvloop
 from raftreg import logs
 from raftreg.causes import cause_of
 from raftreg.printing import PlainTable
-from zonegw.cli import cache, data, group, id, parked, quarantine, queue, token
+from zonegw.cli import cache, data, group, id, init, parked, quarantine, queue, token
+from zonegw.cli import config as config_command
 from zonegw.cli.connection import (
     ExampleParser,
     add_config,
@@ -43,6 +44,9 @@ _DAMAGED = (
 )
 
 EXAMPLES = """examples:
+  zonegw init --join TOKEN
+  zonegw init --join TOKEN --config zonegw.toml --address 10.0.1.1
+  zonegw config check --config zonegw.toml
   zonegw serve --config zonegw.toml
   zonegw status --endpoint http://127.0.0.1:9292
   zonegw token create --config zonegw.toml --user alice --project demo --role member
@@ -66,6 +70,7 @@ def parser() -> argparse.ArgumentParser:
     top.add_argument("--version", action="version", version=importlib.metadata.version("raftreg"))
     parser_class: Any = functools.partial(ExampleParser, examples=EXAMPLES)
     commands = top.add_subparsers(dest="command", required=True, metavar="COMMAND", parser_class=parser_class)
+    init.add(commands)
     run = commands.add_parser("serve", help="run the gateway until SIGTERM")
     add_config(run)
     add_witness(run)
@@ -73,7 +78,7 @@ def parser() -> argparse.ArgumentParser:
     run.set_defaults(run=_serve)
     status = add_verb(commands, "status", "show the state of a running gateway", _status)
     status.add_argument("--endpoint", help="URL of the gateway, instead of --config")
-    for noun in (token, parked, quarantine, queue, id, cache, data, group):
+    for noun in (config_command, token, parked, quarantine, queue, id, cache, data, group):
         noun.add(commands)
     commands.add_parser("version", help="print the version").set_defaults(run=_version)
     return top
@@ -85,7 +90,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         return int(chosen.run(chosen))
     except ConfigError as error:
-        print(f"zonegw: {error}", file=sys.stderr)
+        print(*(f"zonegw: {problem}" for problem in error.problems), sep="\n", file=sys.stderr)
         return EXIT_USAGE
     except KeyboardInterrupt:
         return EXIT_FAILED

@@ -1,33 +1,70 @@
 """`zonegw token`: static tokens of the Images API."""
 
 import argparse
+import time
 from pathlib import Path
 
-from zonegw.cli.connection import Commands, add_config, add_noun, configured
+from raftreg.printing import PlainTable
+from zonegw.cli.connection import Commands, add_noun, add_verb, configured, moment, show
 from zonegw.errors import ConfigError
 from zonegw.identity import static_tokens as auth
 
+_DAY_S, _DAYS_MAX = 86_400, 36_500
 _EXAMPLES = """\
   zonegw token create --config zonegw.toml --user alice --project demo --role member
+  zonegw token create --config zonegw.toml --user backup --project demo --name nightly --days 365
+  zonegw token list --config zonegw.toml
+  zonegw token revoke 3f2a9c01b7e4 --config zonegw.toml
 """
 
 
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "token", "tokens of the token file", _EXAMPLES)
-    text = "create a token and print it; the file keeps only its digest"
-    create = verbs.add_parser("create", help=text, description=text)
-    add_config(create)
-    create.add_argument("--file", type=Path, help="token file; default: auth.tokens_file of the configuration")
+    create = add_verb(verbs, "create", "create a token and print it; the file keeps only its digest", _create)
     create.add_argument("--user", required=True)
     create.add_argument("--project", required=True, help="project ID; with Keystone, `openstack project show` has it")
     create.add_argument("--role", action="append", dest="roles", help="can be repeated; default: member")
-    create.set_defaults(run=_create)
+    create.add_argument("--name", help="what it is for, to tell it from others in `zonegw token list`")
+    create.add_argument("--days", type=_days, help="for how long it is valid; default: until it is revoked")
+    listing = add_verb(verbs, "list", "show the tokens with their IDs", _list)
+    revoke = add_verb(verbs, "revoke", "remove a token; a running gateway refuses it from its next request on", _revoke)
+    revoke.add_argument("id", metavar="ID", help="from `zonegw token list`, or the token itself")
+    for verb in (create, listing, revoke):
+        verb.add_argument("--file", type=Path, help="token file; default: auth.tokens_file of the configuration")
 
 
-def _create(arguments: argparse.Namespace) -> int:
+def _days(text: str) -> int:
+    if not (text.isascii() and text.isdecimal() and 0 < int(text[:9]) <= _DAYS_MAX):
+        raise argparse.ArgumentTypeError(f"{text!r} must be a whole number from 1 to {_DAYS_MAX}")
+    return int(text)
+
+
+def _file(arguments: argparse.Namespace) -> Path:
     path = arguments.file or configured(arguments).auth.tokens_file
     if path is None:
         raise ConfigError("the configuration has no auth.tokens_file: name a file with --file")
-    roles = arguments.roles or ["member"]
-    print(auth.create_token(path, user=arguments.user, project=arguments.project, roles=roles))
-    return 0
+    return Path(path)
+
+
+def _create(arguments: argparse.Namespace) -> int:
+    token = auth.create_token(
+        _file(arguments), user=arguments.user, project=arguments.project, roles=arguments.roles or ["member"],
+        name=arguments.name, ends_s=int(time.time()) + arguments.days * _DAY_S if arguments.days else None,
+    )  # fmt: skip
+    return show(arguments, {"id": auth.digest(token)[: auth.ID_CHARS], "token": token}, token)
+
+
+def _list(arguments: argparse.Namespace) -> int:
+    tokens = auth.list_tokens(_file(arguments))
+    table = PlainTable("id", "name", "user", "project", "roles", "ends")
+    for token in tokens:
+        ends = "never" if token["ends_s"] is None else moment(token["ends_s"] * 1_000_000)
+        table.add_row(token["id"], token["name"], token["user"], token["project"], ", ".join(token["roles"]), ends)
+    return show(arguments, {"tokens": tokens}, table)
+
+
+def _revoke(arguments: argparse.Namespace) -> int:
+    path = _file(arguments)
+    token = auth.revoke_token(path, arguments.id)
+    said = f"token {token['id']} of {token['user']} is revoked. Copy {path} to other gateways that have this token."
+    return show(arguments, token, said)

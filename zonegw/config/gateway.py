@@ -125,10 +125,11 @@ class Config:
     """How clients are authenticated."""
     policy: Annotated[Policy, Parsed(_policy), Meta(description="a table [policy]")] = field(default_factory=Policy)
     """Rules by action, which replace Glance's default ones and those of the file `file`, an existing `policy.yaml`."""
-    protections: Annotated[PropertyProtections, Parsed(_protections), Key("property_protections")] = field(
-        default_factory=PropertyProtections
-    )
-    """Which roles may create, read, update and delete custom properties."""
+    protections: Annotated[
+        PropertyProtections, Parsed(_protections), Key("property_protections"), Meta(description="a list of tables")
+    ] = field(default_factory=PropertyProtections)
+    """Which roles may create, read, update and delete custom properties. Each table has a `pattern` for their names,
+    and the lists `create`, `read`, `update` and `delete`."""
     imports: Annotated[ImportRules, Key("import")] = field(default_factory=ImportRules)
     """Interoperable image import."""
     cache: CacheRules = field(default_factory=CacheRules)
@@ -151,7 +152,7 @@ class Config:
     v1: Annotated[bool, Key("images.v1")] = True
     """Whether the Images API v1 is served as well."""
     limits: Limits = field(default_factory=Limits)
-    """Bounds."""
+    """Bounds of queues, sizes and times."""
     group: GroupRules | None = None
     """For one of several gateways in a zone."""
     log: LogRules = field(default_factory=LogRules)
@@ -202,7 +203,7 @@ class WitnessConfig:
     monitoring_listen: Annotated[Address | None, Key("monitoring.listen")] = None
     """Address at which /metrics, /livez and /readyz answer in plain HTTP and without a token."""
     limits: Limits = field(default_factory=Limits)
-    """Bounds."""
+    """Bounds of queues, sizes and times."""
     log: LogRules = field(default_factory=LogRules)
     """The log."""
 

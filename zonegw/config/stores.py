@@ -187,4 +187,4 @@ def _store(table: Mapping[str, Any], key: str, base: Path) -> StoreConfig:
     return read(TYPES[kind], {name: value for name, value in table.items() if name != "type"}, base, key)
 
 
-Stores = Annotated[tuple[StoreConfig, ...], Parsed(_stores)]
+Stores = Annotated[tuple[StoreConfig, ...], Parsed(_stores), Meta(description="a list of tables")]

@@ -44,12 +44,18 @@ REGISTRY_COMMANDS = """
     certificate add X --client backup
     verify --offline X
     image list --config X
+    config check X
+    gateway add g --zone z --config X
 """
 GATEWAY_COMMANDS = """
     serve --config X
     status --config X
     token create --config X --user alice --project demo
     token create --file X --user alice --project demo
+    token list --file X
+    token revoke 0 --file X
+    config check --config X
+    init --join x --config X
     parked list --config X
     parked retry --all --config X
     queue stats --config X

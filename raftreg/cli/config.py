@@ -1,0 +1,63 @@
+"""`raftreg config check`: finds what would keep a peer from starting."""
+
+from __future__ import annotations
+
+import argparse
+
+import lmdb
+
+from raftreg import config, config_check, stored_peer
+from raftreg.cli.connection import DONE, Commands, add_command, add_noun, add_peer_config, config_path
+from raftreg.config import ConfigError, PeerConfig, split_address
+from raftreg.storage.errors import StoreError
+
+_EXAMPLES = """\
+  raftreg config check /var/lib/raftreg/a
+"""
+
+
+def add(commands: Commands) -> None:
+    verbs = add_noun(commands, "config", "check the configuration of a peer", _EXAMPLES)
+    checking = add_command(
+        verbs,
+        "check",
+        "list all mistakes in a peer's keys, files, certificate and addresses",
+        _check,
+        description="Run it on the peer's machine, while the peer runs or not. It changes nothing.",
+        connected=False,
+    )
+    add_peer_config(checking)
+
+
+def _check(arguments: argparse.Namespace) -> int:
+    file = config.find(config_path(arguments))
+    settings = config.load(file)
+    listeners = {"raft.listen": settings.raft_listen, "api.listen": settings.api_listen}
+    listeners["monitoring.listen"] = settings.monitoring_listen
+    others = [(f"raft.peers.{name}", address) for name, address in settings.raft_peers.items()]
+    others += [(f"api.peers.{name}", url) for name, url in settings.api_peers.items()]
+    problems = [
+        *config_check.certificate_problems(settings.tls, settings.name, "observer" if settings.observer else "peer"),
+        *config_check.listen_problems(
+            {key: split_address(address) for key, address in listeners.items() if address},
+            running=stored_peer.in_use(settings.data_dir),
+        ),
+        *config_check.host_problems(others),
+        *config_check.directory_problems(
+            {"data_dir": settings.data_dir, "backup.directory": settings.backup.directory}
+        ),
+        *config_check.owner_problems(settings, file),
+        *_store_problems(settings),
+    ]
+    if problems:
+        raise ConfigError(*(f"{file}: {problem}" for problem in problems))
+    print(f"{file} is valid")
+    return DONE
+
+
+def _store_problems(settings: PeerConfig) -> list[str]:
+    try:
+        with stored_peer.opened(settings):
+            return []
+    except (StoreError, lmdb.Error) as error:
+        return [f"data_dir: {error}"]

@@ -1,0 +1,80 @@
+"""`raftreg gateway add`: invites the machine of a new gateway. It needs the cluster's authority."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+
+from raftreg import certificates
+from raftreg.certificates import Subject
+from raftreg.cli.connection import DONE, Commands, add_command, add_noun, ask, print_json
+from raftreg.cli.voters import authority_of
+from raftreg.client.client import Client
+from raftreg.offline import joining
+from raftreg.offline.init import InitError
+from raftreg.offline.joining import GatewayInvitation, Token
+from raftreg.state.schema import Zone
+
+_EXAMPLES = """\
+  raftreg gateway add ams-1 --zone ams --config /etc/raftreg
+"""
+
+
+def add(commands: Commands) -> None:
+    verbs = add_noun(commands, "gateway", "add the gateway of a zone", _EXAMPLES)
+    adding = add_command(
+        verbs,
+        "add",
+        "print the token with which `zonegw init` sets up a gateway",
+        _add,
+        description="It needs ca.key, so run it where `raftreg init` was run, while the registry runs. The token is "
+        "valid for an hour; whoever has it can act as this gateway. Repeat the command for another token.",
+    )
+    adding.add_argument("name", metavar="NAME", help="unique in all zones; the gateways of a group share one name")
+    adding.add_argument("--zone", required=True, help="a new or an existing zone, such as the region in Keystone")
+
+
+def _add(arguments: argparse.Namespace) -> int:
+    try:
+        name, zone = certificates.check_name(arguments.name, "gateway"), certificates.check_name(arguments.zone, "zone")
+    except ValueError as error:
+        raise InitError(str(error)) from None
+    authority = authority_of(arguments)
+    token = ask(arguments, lambda registry: _invite(registry, authority, name, zone))
+    if arguments.json:
+        print_json({"name": name, "zone": zone, "token": str(token), "valid_s": joining.VALID_S})
+    else:
+        print(f"on the machine of {name}, within an hour:\n\n  zonegw init --join {token}\n")
+    return DONE
+
+
+async def _invite(registry: Client, authority: certificates.Authority, name: str, zone: str) -> Token:
+    _check_place(await registry.zones(), name, zone)
+    urls = [voter["api"] for voter in (await registry.voters()).values() if voter["api"]]
+    made = certificates.make(authority, Subject(name, "gateway", zone))
+    invitation = GatewayInvitation(
+        gateway=name,
+        zone=zone,
+        endpoints=urls,
+        ca=certificates.certificate_pem(authority.certificate),
+        cert=certificates.certificate_pem(made.certificate),
+        key=certificates.key_pem(made.key),
+    )
+    return await joining.leave(registry, Token.make(authority, urls), invitation)
+
+
+def _check_place(zones: dict[str, Zone], name: str, zone: str) -> None:
+    """Raises InitError if the registry would refuse the gateway, and warns if its zone has one."""
+    for other, row in zones.items():
+        if other != zone and name in row["gateways"]:
+            raise InitError(f"{name} is a gateway of zone {other}; choose another name")
+    if zone not in zones:
+        return
+    if "retired" in zones[zone]:
+        raise InitError(f"zone {zone} is retired, and its name can't be used again; choose another one")
+    if known := ", ".join(sorted(zones[zone]["gateways"])):
+        print(
+            f"raftreg: zone {zone} has the gateway {known} already. Use this token for a machine that replaces it. "
+            "Several gateways can serve one zone only as a group: see `zonegw peer add --help`",
+            file=sys.stderr,
+        )

@@ -1,0 +1,142 @@
+"""What `raftreg config check` and `zonegw config check` look at beside the keys: files, certificates and addresses.
+
+Each function returns a sentence for each problem, which begins with the full key. None of them changes anything.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import errno
+import os
+import socket
+import stat
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
+from cryptography.x509.oid import NameOID
+
+from raftreg import certificates
+from raftreg.causes import cause_of
+from raftreg.settings import ConfigError, keys_of
+
+
+def certificate_problems(tls: certificates.PemFiles, name: str, role: str, zone: str | None = None) -> list[str]:
+    """The files belong together, are valid now, and are those of this process."""
+    try:
+        certificates.server_context(tls)
+        chain = [x509.load_pem_x509_certificates(file.read_bytes()) for file in (tls.cert, tls.ca)]
+    except (ConfigError, ValueError) as error:
+        return [f"tls: {error}"]
+    problems = [problem] if (problem := certificates.problem_of(tls.cert)) else []
+    if not any(_has_issued(authority, chain[0][-1]) for authority in chain[1]):
+        problems.append(f"{tls.cert} is of another cluster than {tls.ca}: copy both files again")
+    parts = (NameOID.ORGANIZATIONAL_UNIT_NAME, NameOID.COMMON_NAME, NameOID.ORGANIZATION_NAME)
+    found = [str(one.value) for part in parts for one in chain[0][0].subject.get_attributes_for_oid(part)]
+    wanted = [role, name, *([zone] if zone else [])]
+    if found != wanted:
+        problems.append(f"{tls.cert} is that of {_who(found)}, but this is the configuration of {_who(wanted)}")
+    return [f"tls.cert: {problem}" for problem in problems]
+
+
+def _has_issued(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(authority)
+    except (ValueError, TypeError, InvalidSignature):
+        return False
+    return True
+
+
+def _who(parts: list[str]) -> str:
+    return " in zone ".join([" ".join(parts[:2]), *parts[2:]])
+
+
+def listen_problems(addresses: dict[str, tuple[str, int] | None], *, running: bool) -> list[str]:
+    """This machine can listen at the addresses, given by key. While the process is `running`, they may be in use."""
+    problems: list[str] = []
+    seen: dict[tuple[str, int], str] = {}
+    for key, address in addresses.items():
+        if address is None:
+            continue
+        error = bind_error(address)
+        if address[1] != 0 and seen.setdefault(address, key) != key:
+            problems.append(f"{key} is the same as {seen[address]}: give each a port of its own")
+        elif error is not None and error.errno == errno.EADDRNOTAVAIL:
+            problems.append(f"{key}: {address[0]} is no address of this machine; use one that it has, or 0.0.0.0")
+        elif error is not None and not (running and error.errno == errno.EADDRINUSE):
+            problems.append(f"{key}: can't listen on port {address[1]} of {address[0]}: {error.strerror}")
+    return problems
+
+
+def bind_error(address: tuple[str, int]) -> OSError | None:
+    """Why this process can't listen at the address."""
+    try:
+        family, kind, _, _, resolved = socket.getaddrinfo(*address, type=socket.SOCK_STREAM)[0]
+        with socket.socket(family, kind) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            probe.bind(resolved)
+    except OSError as error:
+        return error
+    return None
+
+
+def host_problems(places: Iterable[tuple[str, str | None]]) -> list[str]:
+    """The hosts of URLs or HOST:PORT, given with their keys, have addresses. Whether they answer is in the status."""
+    problems = []
+    for key, place in places:
+        if not place:
+            continue
+        try:
+            url = urlsplit(place if "://" in place else f"//{place}")
+            found = socket.getaddrinfo(url.hostname or "", url.port, type=socket.SOCK_STREAM)
+        except (OSError, ValueError) as error:
+            problems.append(f"{key}: the host of {place} is not known: {getattr(error, 'strerror', error)}")
+            continue
+        if found[0][4][0] in ("0.0.0.0", "::"):
+            problems.append(f"{key}: other machines can't connect to {place}; use an address of that machine")
+    return problems
+
+
+def directory_problems(directories: dict[str, Path | None]) -> list[str]:
+    """The directories, given by key, can be written to or created."""
+    problems = []
+    for key, directory in directories.items():
+        if directory is None:
+            continue
+        existing = next(path for path in (directory, *directory.parents) if os.path.lexists(path))
+        if not os.path.isdir(existing):
+            problems.append(f"{key}: {existing} is not a directory")
+        elif not os.access(existing, os.W_OK | os.X_OK):
+            problems.append(f"{key}: this user can't write to {existing}")
+    return problems
+
+
+def owner_problems(config: Any, file: Path) -> list[str]:
+    """The user who runs the process, taken to be the owner of the directory of `file`, can read all that it names. A
+    check by root would not notice that otherwise."""
+    user, problems = file.resolve().parent.stat().st_uid, []
+    for key, path in [("the configuration", file), *_paths(config, "")]:
+        try:
+            found = path.stat()
+        except FileNotFoundError:
+            continue
+        except OSError as error:
+            problems.append(f"{key}: {cause_of(error)}")
+            continue
+        if user not in (0, found.st_uid) and not found.st_mode & (stat.S_IRGRP | stat.S_IROTH):
+            problems.append(f"{key}: the owner of {file.parent} can't read {path}; run chown {user} {path}")
+    return problems
+
+
+def _paths(value: Any, key: str) -> Iterator[tuple[str, Path]]:
+    if isinstance(value, Path):
+        yield key, value
+    elif isinstance(value, tuple):
+        for item in value:
+            yield from _paths(item, getattr(item, "key", key))
+    elif dataclasses.is_dataclass(value):
+        for name, field in keys_of(type(value)).items():
+            yield from _paths(getattr(value, field.name), f"{key}.{name}".lstrip("."))

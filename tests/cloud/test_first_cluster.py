@@ -1,0 +1,52 @@
+"""ops/guide/first-cluster.md from its first command to its last, with the real Keystone, HAProxy and `openstack`."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from chaos.cluster.groups.balancer import NO_HAPROXY, haproxy
+from ops.dev import setup
+from ops.dev.keystone import PASSWORD, PROJECT, USER, keystone
+from tests.harness.guide import Guide
+
+HAS_KEYSTONE = setup.OPENSTACK.command("keystone-manage").exists()
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(haproxy() is None, reason=NO_HAPROXY),
+    pytest.mark.skipif(not HAS_KEYSTONE, reason="there is no Keystone: make test-all installs it in .run"),
+]
+AMS, FRA = "10.0.1.1", "10.0.2.1"
+
+
+@pytest.mark.timeout(900)
+def test_the_guide_leads_from_nothing_to_an_image_in_the_other_zone(tmp_path: Path) -> None:
+    with keystone(tmp_path, region="RegionOne") as users, Guide(tmp_path) as guide:
+        # What the page expects of its reader.
+        guide.values |= {"https://keystone.example:5000/v3": users.auth_url, "PASSWORD": "of-glance"}
+        guide.sh(
+            f"export OS_AUTH_URL=https://keystone.example:5000/v3 OS_USERNAME={USER} OS_PASSWORD={PASSWORD} "
+            f"OS_PROJECT_NAME={PROJECT} OS_USER_DOMAIN_NAME=Default OS_PROJECT_DOMAIN_NAME=Default"
+        )
+        guide.sh("mkdir -p /etc/ssl/certs; touch /etc/ssl/certs/ca-certificates.crt")
+        guide.carried["TOKEN"] = r"--join (\S+)"
+        guide.patient.append("^raftreg (status|level raise)")
+
+        guide.run("first-cluster.md")
+
+        # A start that fails ends the test, and no process is started twice.
+        assert [process.running for process in guide.processes.values()] == [True] * 7
+        print(f"{len(guide.commands)} commands on 5 machines, {len(guide.not_run)} of them apt; 0 failed starts")
+        assert guide.path("/root/copy.raw").stat().st_size == 10 << 20
+        (image,) = json.loads(guide.sh("raftreg image list --json"))["images"]
+        assert image["home_zone"] == "ams"
+        assert image["uuid"] in guide.sh("zonegw cache list", on=FRA)
+        for machine in (AMS, FRA):
+            assert json.loads(guide.sh("zonegw status --json", on=machine))["errors"] == {}
+
+        # Behind the proxy the gateway knows the client's URL, and does not take the client for its own machine.
+        curl = f"curl -s --cacert images.crt https://{AMS}:9292"
+        assert guide.real(f'"https://{AMS}:9292/v2') in guide.sh(f"{curl}/versions")
+        assert guide.sh(f"{curl}/metrics -o /dev/null -w %{{http_code}}") == "401"

@@ -1,0 +1,156 @@
+"""`raftreg gateway add`, `zonegw init`, both `config check` and `zonegw token`, with a running registry."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import json
+import os
+import shutil
+import socket
+import stat
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from raftreg.cli.main import main as raftreg
+from tests.harness.serving_peers import wait_until_ready
+from tests.raftreg.cli.test_main import peer_arguments, serving
+from zonegw.cli import init
+from zonegw.cli.main import main as zonegw
+from zonegw.config.gateway import load
+from zonegw.identity.static_tokens import TokenFile
+
+
+def said(command: Callable[[list[str]], int], *arguments: object, status: int = 0) -> str:
+    """Run a command in this process; return its output and errors."""
+    output, umask = io.StringIO(), os.umask(0o022)
+    with contextlib.redirect_stdout(output), contextlib.redirect_stderr(output):
+        ended = command([str(argument) for argument in arguments])
+    os.umask(umask)
+    assert ended == status, output.getvalue()
+    return output.getvalue()
+
+
+@pytest.fixture(scope="module")
+def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    directory = tmp_path_factory.mktemp("first") / "registry"
+    said(raftreg, "init", directory, *peer_arguments("a"))
+    with serving(directory):
+        wait_until_ready(directory, "a")
+        yield directory
+
+
+@pytest.fixture
+def token(registry: Path) -> str:
+    return str(json.loads(said(raftreg, "gateway", "add", "g", "--zone", "z", "--config", registry, "--json"))["token"])
+
+
+@pytest.fixture
+def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Where the configuration goes. Its gateway would choose free ports."""
+    monkeypatch.setattr(init, "IMAGES_PORT", 0)
+    monkeypatch.setattr(init, "INTERZONE_PORT", 0)
+    monkeypatch.setenv("ZONEGW_CONFIG", str(tmp_path / "gateway" / "zonegw.toml"))
+    return tmp_path / "gateway" / "zonegw.toml"
+
+
+def edit(file: Path, old: str, new: str) -> None:
+    assert old in file.read_text()
+    file.write_text(file.read_text().replace(old, new))
+
+
+def test_a_token_is_all_that_a_gateway_needs(token: str, file: Path) -> None:
+    said(zonegw, "init", "--join", token)
+    config = load(file)
+    assert (config.gateway, config.zone, config.advertise) == ("g", "z", "https://127.0.0.1:0")
+    assert {stat.S_IMODE(made.stat().st_mode) for made in file.parent.rglob("*")} == {0o600, 0o700}
+    assert "is valid" in said(zonegw, "config", "check")
+    assert "exists already" in said(zonegw, "init", "--join", token, status=2)
+
+
+def test_an_interrupted_init_is_repeated_and_no_other_key_is_replaced(registry: Path, token: str, file: Path) -> None:
+    said(zonegw, "init", "--join", token)
+    file.unlink()
+    other = said(raftreg, "gateway", "add", "h", "--zone", "y", "--config", registry).split()[-1]
+    assert "cert.pem exists already" in said(zonegw, "init", "--join", other, status=2)
+    said(zonegw, "init", "--join", token)
+
+
+def test_behind_address_translation_the_gateway_listens_on_all_addresses(token: str, file: Path) -> None:
+    assert "listens on all" in said(zonegw, "init", "--join", token, "--address", "192.0.2.1")
+    assert (load(file).interzone_listen, load(file).advertise) == (("0.0.0.0", 0), "https://192.0.2.1:0")
+
+
+def test_a_wrong_token_makes_nothing(token: str, file: Path) -> None:
+    assert "no token of `raftreg gateway add`" in said(zonegw, "init", "--join", token[:-40], status=1)
+    assert "for another command" in said(raftreg, "join", token, file.parent, status=1)
+    assert not file.parent.exists()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+def test_what_root_writes_belongs_to_the_owner_of_the_directory(token: str, file: Path) -> None:
+    file.parent.mkdir()
+    os.chown(file.parent, 4711, 4711)
+    said(zonegw, "init", "--join", token)
+    said(zonegw, "token", "create", "--user", "alice", "--project", "demo")
+    assert {made.stat().st_uid for made in file.parent.rglob("*")} == {4711}
+    os.chown(file.parent / "tls" / "key.pem", 0, 0)
+    assert "tls.key: the owner of" in said(zonegw, "config", "check", status=2)
+
+
+def test_the_check_of_a_gateway_lists_all_problems_at_once(token: str, file: Path, tmp_path: Path) -> None:
+    said(zonegw, "init", "--join", token)
+    said(raftreg, "init", tmp_path / "other", "--offline")
+    shutil.copy(tmp_path / "other" / "ca.pem", file.parent / "tls")
+    (file.parent / "tokens.json").write_text("[")
+    (file.parent / "data").touch()
+    edit(file, 'zone = "z"', 'zone = "y"')
+    edit(file, '"https://127.0.0.1:0"', '"https://0.0.0.0:1"')
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        file.write_text(file.read_text().replace('"127.0.0.1:0"', f'"127.0.0.1:{taken.getsockname()[1]}"', 1))
+        edit(file, '"127.0.0.1:0"', '"192.0.2.1:1"')
+        problems = said(zonegw, "config", "check", status=2).splitlines()
+    expected = [
+        ("tls.cert", "of another cluster"), ("tls.cert", "that of gateway g in zone z, but"),
+        ("auth.tokens_file", "not a token file"), ("interzone.advertise", "other machines can't connect"),
+        ("images.listen", "in use"), ("interzone.listen", "no address of this machine"),
+        ("data_dir", "not a directory"),
+    ]  # fmt: skip
+    for problem, (key, words) in zip(problems, expected, strict=True):
+        assert problem.startswith(f"zonegw: {key}: ")
+        assert words in problem
+
+
+def test_the_check_of_a_peer_lists_all_problems_at_once(registry: Path, tmp_path: Path) -> None:
+    assert "is valid" in said(raftreg, "config", "check", registry / "a"), "its ports are in use by itself"
+    shutil.copy(registry / "a" / "raftreg.toml", tmp_path)
+    shutil.copytree(registry / "clients" / "operator" / "tls", tmp_path / "tls")
+    problems = said(raftreg, "config", "check", tmp_path, status=1)
+    assert [line.split("raftreg.toml: ")[1].split(":")[0] for line in problems.splitlines()] == [
+        "tls.cert", "raft.listen", "api.listen", "data_dir",
+    ]  # fmt: skip
+
+
+def test_tokens_are_listed_revoked_and_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    path = tmp_path / "tokens.json"
+
+    def token(*arguments: object, status: int = 0) -> str:
+        return said(zonegw, "token", *arguments, "--file", path, status=status).strip()
+
+    first, second, third = (
+        token("create", "--user", "alice", "--project", "demo", *more)
+        for more in (["--name", "laptop"], ["--days", "2"], [])
+    )
+    gateway, listed = TokenFile(path), json.loads(token("list", "--json"))["tokens"]
+    assert [row["name"] for row in listed] == ["laptop", None, None]
+    assert f"{listed[0]['id']}  laptop  alice" in token("list")
+    token("revoke", listed[0]["id"])
+    assert "no such token" in token("revoke", listed[0]["id"], status=1)
+    assert [gateway.find(one) is not None for one in (first, second, third)] == [False, True, True]
+    monkeypatch.setattr(time, "time", lambda: listed[1]["ends_s"])
+    assert [gateway.find(one) is not None for one in (second, third)] == [False, True]
+    token("revoke", third)
+    assert gateway.find(third) is None

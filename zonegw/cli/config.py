@@ -1,0 +1,91 @@
+"""`zonegw config check`: finds what would keep a gateway from starting."""
+
+import argparse
+import socket
+import ssl
+from pathlib import Path
+
+from raftreg import config_check
+from raftreg.causes import cause_of
+from zonegw.cli.connection import Commands, add_noun, add_verb, add_witness, config_file, configured_peer, show
+from zonegw.config.gateway import Config, WitnessConfig, load
+from zonegw.config.stores import FilesystemConfig, S3Config, SwiftConfig
+from zonegw.errors import ConfigError
+from zonegw.identity.static_tokens import TokenFile
+from zonegw.operators.socket import address_of
+
+_EXAMPLES = """\
+  zonegw config check --config zonegw.toml
+"""
+
+
+def add(commands: Commands) -> None:
+    verbs = add_noun(commands, "config", "check the configuration of a gateway", _EXAMPLES)
+    text = "list all mistakes in the keys, files, certificate and addresses; the gateway may be running"
+    add_witness(add_verb(verbs, "check", text, _check))
+
+
+def _check(arguments: argparse.Namespace) -> int:
+    file = config_file(arguments)
+    require_valid(file, configured_peer(arguments))
+    return show(arguments, {"config": str(file), "valid": True}, f"{file} is valid")
+
+
+def require_valid(file: Path, chosen: Config | WitnessConfig | None = None) -> None:
+    """Raise ConfigError with all problems of a configuration: `chosen`, or that of a gateway in `file`."""
+    chosen = chosen or load(file)
+    directories: dict[str, Path | None] = {"data_dir": chosen.data_dir}
+    listeners = {"monitoring.listen": chosen.monitoring_listen}
+    problems = []
+    if isinstance(chosen, Config):
+        listeners |= {"images.listen": chosen.listen, "interzone.listen": chosen.interzone_listen}
+        in_files = [store for store in chosen.stores if isinstance(store, FilesystemConfig)]
+        directories |= {f"{store.key}.directory": store.directory for store in in_files}
+        problems += _gateway_problems(chosen)
+    if chosen.group is not None:
+        listeners |= {"group.raft_listen": chosen.group.raft_listen, "group.api_listen": chosen.group.api_listen}
+        directories["group.directory"] = chosen.group.directory
+    # A witness has no socket that shows whether it runs.
+    running = isinstance(chosen, WitnessConfig) or _is_running(chosen.data_dir)
+    problems += config_check.listen_problems(listeners, running=running)
+    problems += config_check.directory_problems(directories) + config_check.owner_problems(chosen, file)
+    if problems:
+        raise ConfigError(*problems)
+
+
+def _gateway_problems(chosen: Config) -> list[str]:
+    problems, keystone = [], chosen.auth.keystone
+    if chosen.tls is not None:
+        problems += config_check.certificate_problems(chosen.tls, chosen.gateway, "gateway", chosen.zone)
+    if "tokens" in chosen.auth.methods and chosen.auth.tokens_file is not None:
+        try:
+            TokenFile(chosen.auth.tokens_file)
+        except ConfigError as error:
+            problems += error.problems
+    places = [*(("registry.endpoints", url) for url in chosen.endpoints), ("interzone.advertise", chosen.advertise)]
+    authorities: dict[str, Path | None] = {}
+    if keystone is not None:
+        places.append(("auth.keystone.url", keystone.url))
+        authorities["auth.keystone.ca_file"] = keystone.ca_file
+    for store in chosen.stores:
+        if isinstance(store, SwiftConfig | S3Config):
+            authorities[f"{store.key}.ca_file"] = store.ca_file
+            places += [(f"{store.key}.{key}", getattr(store, key, None)) for key in ("auth_url", "url", "endpoint")]
+    for key, file in authorities.items():
+        try:
+            if file is not None:
+                ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(file)
+        except ssl.SSLError:
+            problems.append(f"{key}: {file} has no certificate in PEM format")
+        except OSError as error:
+            problems.append(f"{key}: {cause_of(error)}")
+    return problems + config_check.host_problems(places)
+
+
+def _is_running(data_dir: Path) -> bool:
+    try:
+        with socket.socket(socket.AF_UNIX) as probe, address_of(data_dir) as address:
+            probe.connect(address)
+    except OSError:
+        return False
+    return True

@@ -1,0 +1,189 @@
+"""`zonegw init`: writes the configuration and the certificate of a new gateway."""
+
+import argparse
+import getpass
+import os
+import socket
+import sys
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+from raftreg.config_check import bind_error
+from raftreg.settings import is_loopback, split_address
+from raftreg.settings_text import commented
+from zonegw.cli import config as check
+from zonegw.cli.connection import PACKAGED_CONFIG, Commands, add_verb, show
+from zonegw.config.gateway import Config
+from zonegw.errors import ConfigError
+from zonegw.sync.invitation import GatewayInvitation, fetch_invitation
+
+IMAGES_PORT, INTERZONE_PORT = 9292, 9293
+_TOKENS, _PASSWORD = "tokens.json", "keystone-password"
+_TLS = {"ca": "tls/ca.pem", "cert": "tls/cert.pem", "key": "tls/key.pem"}
+
+
+def add(commands: Commands) -> None:
+    init = add_verb(
+        commands, "init", "set up a new gateway with the token of `raftreg gateway add`", _init,
+        description="Set up a new gateway: fetch its certificate from the registry, and write it beside a commented "
+        f"configuration, by default {PACKAGED_CONFIG}. The files belong to the owner of that directory.",
+    )  # fmt: skip
+    init.add_argument(
+        "--join", metavar="TOKEN", required=True, help="- reads it from standard input, so that `ps` doesn't show it"
+    )
+    init.add_argument(
+        "--address", metavar="HOST", type=_host,
+        help=f"at which other zones reach this machine, on port {INTERZONE_PORT}; default: the address from which it "
+        "reaches the registry",
+    )  # fmt: skip
+    init.add_argument(
+        "--listen", metavar="HOST:PORT", type=_listen,
+        help=f"of the Images API; default: port {IMAGES_PORT} of --address. With a loopback address, a proxy on this "
+        "machine is trusted",
+    )  # fmt: skip
+    init.add_argument(
+        "--data-dir", metavar="DIR", type=Path, help="default: /var/lib/zonegw, or `data` beside another configuration"
+    )
+    init.add_argument(
+        "--keystone", metavar="URL", type=_url,
+        help="also accept the tokens of this Keystone (API v3); reads the user's password from standard input",
+    )  # fmt: skip
+    init.add_argument("--keystone-user", metavar="NAME", default="glance", help="default: glance")
+    init.add_argument("--keystone-project", metavar="NAME", default="service", help="default: service")
+
+
+def _host(text: str) -> str:
+    host = text.strip("[]")
+    try:
+        split_address(_joined(host, INTERZONE_PORT))
+    except ValueError:
+        raise argparse.ArgumentTypeError(f"{text!r} must be a host name or an IP address, without a port") from None
+    return host
+
+
+def _listen(text: str) -> tuple[str, int]:
+    try:
+        return split_address(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _url(text: str) -> str:
+    if not text.startswith(("http://", "https://")):
+        raise argparse.ArgumentTypeError(f"{text!r} must be a URL, for example https://HOST:5000/v3")
+    return text
+
+
+def _joined(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def _init(arguments: argparse.Namespace) -> int:
+    file = Path(arguments.config or PACKAGED_CONFIG).absolute()
+    if file.exists():
+        raise ConfigError(f"{file} exists already: edit it, or move it and tls away for a new gateway")
+    invitation = fetch_invitation(sys.stdin.readline().strip() if arguments.join == "-" else arguments.join)
+    values = _values(arguments, invitation, file.parent)
+    files = {_TLS["ca"]: invitation.ca, _TLS["cert"]: invitation.cert, _TLS["key"]: invitation.key}
+    for name, content in files.items():
+        if (file.parent / name).exists() and (file.parent / name).read_bytes() != content:
+            raise ConfigError(f"{file.parent / name} exists already: move tls away, or choose another directory")
+    if not (file.parent / _TOKENS).exists():
+        files[_TOKENS] = b'{"tokens": []}\n'
+    if arguments.keystone:
+        files[_PASSWORD] = _password(arguments.keystone_user).encode()
+    title = f"The gateway {invitation.gateway}. `zonegw config check` finds mistakes in this file."
+    # The configuration comes last: without it, the command can be repeated.
+    _write(file.parent, files | {file.name: commented(Config, values, title).encode()})
+    try:
+        check.require_valid(file)
+    except ConfigError as error:
+        raise ConfigError(*error.problems, f"wrote {file}: correct it, then run `zonegw config check`") from None
+    start = "systemctl enable --now zonegw" if file == PACKAGED_CONFIG else f"zonegw serve --config {file}"
+    said = (
+        f"wrote {file} for gateway {invitation.gateway} of zone {invitation.zone}\n"
+        f"  Images API:   http://{values['images']['listen']}\n"
+        f"  other zones:  {values['interzone']['advertise']}\n"
+        f"  data:         {file.parent / values['data_dir']}\n"
+        f"start it with: {start}"
+    )
+    return show(arguments, {"config": str(file), "gateway": invitation.gateway, "zone": invitation.zone}, said)
+
+
+def _values(arguments: argparse.Namespace, invitation: GatewayInvitation, directory: Path) -> dict[str, Any]:
+    """The decoded configuration."""
+    address = local = arguments.address or _own_address(invitation.endpoints)
+    if bind_error((address, 0)) is not None:
+        local = "::" if ":" in address else "0.0.0.0"
+        print(f"zonegw: {address} is no address of this machine, so the gateway listens on all", file=sys.stderr)
+    values: dict[str, Any] = {
+        "zone": invitation.zone,
+        "gateway": invitation.gateway,
+        "data_dir": str(arguments.data_dir.absolute() if arguments.data_dir else _data_dir(directory)),
+        "images": {"listen": _joined(*(arguments.listen or (local, IMAGES_PORT)))},
+        "registry": {"endpoints": invitation.endpoints},
+        "interzone": {
+            "listen": _joined(local, INTERZONE_PORT),
+            "advertise": f"https://{_joined(address, INTERZONE_PORT)}",
+        },
+        "tls": _TLS,
+        "auth": {"methods": ["tokens"], "tokens_file": _TOKENS},
+    }
+    if arguments.listen and is_loopback(arguments.listen[0]):
+        values["images"]["trusted_proxies"] = ["127.0.0.0/8", "::1/128"]
+    if arguments.keystone:
+        account = {"user": arguments.keystone_user, "project": arguments.keystone_project, "password_file": _PASSWORD}
+        values["auth"] |= {"methods": ["tokens", "keystone"], "keystone": {"url": arguments.keystone, **account}}
+    return values
+
+
+def _data_dir(directory: Path) -> Path:
+    """PREFIX/var/lib/zonegw for a configuration in PREFIX/etc/zonegw."""
+    is_packaged = directory.parts[-2:] == PACKAGED_CONFIG.parent.parts[-2:]
+    return directory.parents[1] / "var/lib/zonegw" if is_packaged else Path("data")
+
+
+def _own_address(endpoints: list[str]) -> str:
+    """The address from which this machine reaches the registry. Nothing is sent. Raises ConfigError."""
+    for url in map(urlsplit, endpoints):
+        try:
+            family, kind, _, _, peer = socket.getaddrinfo(url.hostname, url.port, type=socket.SOCK_DGRAM)[0]
+            with socket.socket(family, kind) as probe:
+                probe.connect(peer)
+                return str(probe.getsockname()[0])
+        except OSError:
+            continue
+    raise ConfigError("the address of this machine is not known: name it with --address")
+
+
+def _password(user: str) -> str:
+    is_person = sys.stdin.isatty()
+    password = getpass.getpass(f"password of {user} in Keystone: ") if is_person else sys.stdin.readline().rstrip("\n")
+    if not password:
+        raise ConfigError(f"--keystone needs the password of {user} on standard input")
+    return password
+
+
+def _write(directory: Path, files: dict[str, bytes]) -> None:
+    """Write each file whole or not at all, readable by the owner of `directory` only."""
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    owner = directory.stat()
+
+    def hand_over(path: Path) -> None:
+        if os.geteuid() == 0:
+            os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
+
+    for name, content in files.items():
+        file = directory / name
+        if not file.parent.exists():
+            file.parent.mkdir(mode=0o700)
+            hand_over(file.parent)
+        fresh = file.with_name(f".{file.name}.new")
+        fresh.unlink(missing_ok=True)
+        with open(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as out:
+            out.write(content)
+            out.flush()
+            os.fsync(out.fileno())
+        hand_over(fresh)
+        fresh.replace(file)

@@ -3,53 +3,51 @@
 The identity of a process is in the subject of its certificate, never in an address: CN = name, OU = role (peer,
 observer, gateway, client, operator, joiner), O = zone for gateways. So links may run through proxies, and addresses may
 change. Only certificates of this authority are accepted, so TLS contexts do not check host names; the dialling side
-checks name or role.
+checks name or role. A process that runs for long gets its contexts from `raftreg.credentials.holder`.
 """
 
 from __future__ import annotations
 
 import datetime
 import ipaddress
-import logging
 import os
 import re
 import ssl
-from collections.abc import Iterable, Mapping
+import time
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Protocol
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from raftreg import handshake, lineage
 from raftreg.causes import cause_of
 from raftreg.config import ConfigError, TlsFiles
-
-logger = logging.getLogger(__name__)
-
-ROLES = ("peer", "observer", "gateway", "client", "operator", "joiner")
+from raftreg.handshake import ROLES as ROLES
+from raftreg.handshake import Subject as Subject
+from raftreg.handshake import subject_of as subject_of
 
 _NAME = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,61}[A-Za-z0-9])?", re.ASCII)
-# Certificates are not renewed: `raftreg init` runs once, and an expired certificate would stop a cluster.
-_CERTIFICATE_DAYS = 3650
+# Of peers, observers and gateways, which renew theirs after a third of it (`raftreg.credentials.renewal`).
+_CERTIFICATE_DAYS = 3 * 365
+# Of certificates that no running process renews.
+_UNATTENDED_DAYS = 10 * 365
+# Longer than any installation: a later end must be copied to every machine by hand.
+_AUTHORITY_DAYS = 30 * 365
+_SERVERS = ("peer", "observer", "gateway")
 # The clocks of new machines may be wrong; a certificate must not begin in their future.
 _BACKDATE = datetime.timedelta(days=1)
-# Long enough to plan the restart of every process.
+# Long enough to bring new files to every machine.
 _EXPIRY_WARNING = datetime.timedelta(days=60)
-
-
-@dataclass(frozen=True, slots=True)
-class Subject:
-    """The process that a certificate names. `zone` is set for gateways only; `incarnation`, for peers: see
-    `raftreg.raft.membership`."""
-
-    name: str
-    role: str
-    zone: str | None = None
-    incarnation: int = 1
+# As `getpeercert()` names them.
+_FIELDS = {
+    NameOID.COMMON_NAME: "commonName", NameOID.ORGANIZATIONAL_UNIT_NAME: "organizationalUnitName",
+    NameOID.ORGANIZATION_NAME: "organizationName", NameOID.SERIAL_NUMBER: "serialNumber",
+}  # fmt: skip
 
 
 @dataclass(frozen=True)
@@ -72,15 +70,29 @@ def create_authority(cluster_id: str) -> Authority:
     """A new authority, named after the cluster."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"raftreg {cluster_id}"[:64])])
-    public = key.public_key()
-    usage = _key_usage(signs_certificates=True)
-    builder = (
-        _builder(subject, subject, public)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(usage, critical=True)
+    return Authority(_self_signed(subject, key), key)
+
+
+def extended(authority: Authority) -> x509.Certificate:
+    """The authority's certificate with a later end. Name and key stay, so it accepts all that the earlier one did."""
+    return _self_signed(authority.certificate.subject, authority.key, authority.certificate.not_valid_before_utc)
+
+
+def _self_signed(
+    subject: x509.Name, key: ec.EllipticCurvePrivateKey, begin: datetime.datetime | None = None
+) -> x509.Certificate:
+    builder = _builder(subject, subject, key.public_key(), _in(datetime.timedelta(days=_AUTHORITY_DAYS)), begin)
+    return _of_signer(builder, key.public_key(), path_length=1).sign(key, hashes.SHA256())
+
+
+def _of_signer(
+    builder: x509.CertificateBuilder, public: ec.EllipticCurvePublicKey, *, path_length: int
+) -> x509.CertificateBuilder:
+    return (
+        builder.add_extension(x509.BasicConstraints(ca=True, path_length=path_length), critical=True)
+        .add_extension(_key_usage(signs_certificates=True), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
     )
-    return Authority(builder.sign(key, hashes.SHA256()), key)
 
 
 def save_authority(authority: Authority, directory: Path) -> None:
@@ -106,10 +118,16 @@ def load_authority(directory: Path) -> Authority:
 
 @dataclass(frozen=True)
 class Credentials:
-    """A certificate and its key."""
+    """A certificate and its key. A peer also has an `issuing` certificate."""
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
+    issuing: x509.Certificate | None = None
+
+    @property
+    def pem(self) -> bytes:
+        """The content of cert.pem."""
+        return b"".join(certificate_pem(one) for one in (self.certificate, self.issuing) if one is not None)
 
 
 def make(
@@ -126,7 +144,10 @@ def make(
     if (subject.role == "gateway") != (subject.zone is not None):
         raise ValueError("only the certificate of a gateway has a zone, and it must have one")
     key = ec.generate_private_key(ec.SECP256R1())
-    return Credentials(_sign(authority, subject, key, hosts, lifetime), key)
+    if not lineage.signs_certificates(authority.certificate, through_voters=True):  # nothing will renew it
+        return Credentials(_sign(authority, subject, key, hosts, lifetime or lifetime_of("client")), key)
+    issuing = _issuing(authority, subject.name, key) if subject.role == "peer" else None
+    return Credentials(_sign(authority, subject, key, hosts, lifetime or lifetime_of(subject.role)), key, issuing)
 
 
 def issue(authority: Authority, subject: Subject, directory: Path, hosts: Iterable[str] = ()) -> TlsFiles:
@@ -140,19 +161,24 @@ def issue(authority: Authority, subject: Subject, directory: Path, hosts: Iterab
     directory.chmod(0o700)
     files = TlsFiles(directory / "ca.pem", directory / "cert.pem", directory / "key.pem")
     _write(files.key, key_pem(made.key), 0o600)
-    _write(files.cert, certificate_pem(made.certificate), 0o644)
+    _write(files.cert, made.pem, 0o644)
     _write(files.ca, certificate_pem(authority.certificate), 0o644)
     return files
 
 
 def was_issued(authority: Authority, subject: Subject, certificate: Path) -> bool:
-    """Whether the file has a certificate of this authority for `subject` that has not ended."""
+    """Whether the file has a certificate of this authority for `subject`, or a renewal, that has not ended."""
     try:
         found = x509.load_pem_x509_certificate(certificate.read_bytes())
-        found.verify_directly_issued_by(authority.certificate)
-    except (OSError, ValueError, TypeError, InvalidSignature):
+        lineage.origin_of(found, [authority.certificate])
+    except (OSError, ValueError):
         return False
     return found.subject == _x509_name(subject) and found.not_valid_after_utc > datetime.datetime.now(datetime.UTC)
+
+
+def lifetime_of(role: str) -> datetime.timedelta:
+    """How long a certificate of this role lasts from its issue or renewal."""
+    return datetime.timedelta(days=_CERTIFICATE_DAYS if role in _SERVERS else _UNATTENDED_DAYS)
 
 
 def _sign(
@@ -160,35 +186,52 @@ def _sign(
     subject: Subject,
     key: ec.EllipticCurvePrivateKey,
     hosts: Iterable[str],
-    lifetime: datetime.timedelta | None,
+    lifetime: datetime.timedelta,
 ) -> x509.Certificate:
+    names = [*map(general_name, dict.fromkeys([subject.name, *hosts])), lineage.issued_name(time.time_ns() // 1000)]
     builder = (
-        _builder(_x509_name(subject), authority.certificate.subject, key.public_key(), lifetime)
+        _builder(_x509_name(subject), authority.certificate.subject, key.public_key(), _in(lifetime))
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_key_usage(signs_certificates=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(_purposes(subject.role)), critical=False)
-        .add_extension(x509.SubjectAlternativeName(_alternative_names(subject.name, hosts)), critical=False)
+        .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.key.public_key()), critical=False)
     )
-    return builder.sign(authority.key, hashes.SHA256())
+    return _signed_by(authority, builder)
+
+
+def _issuing(authority: Authority, name: str, key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
+    """The certificate with which a peer signs renewals. It has the peer's key, and no role."""
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"renewals by {name}"[:64])])
+    root = authority.certificate
+    builder = _builder(subject, root.subject, key.public_key(), root.not_valid_after_utc, root.not_valid_before_utc)
+    return _signed_by(authority, _of_signer(builder, key.public_key(), path_length=0))
+
+
+def _signed_by(authority: Authority, builder: x509.CertificateBuilder) -> x509.Certificate:
+    signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.key.public_key())
+    return builder.add_extension(signer, critical=False).sign(authority.key, hashes.SHA256())
+
+
+def _in(time: datetime.timedelta) -> datetime.datetime:
+    return datetime.datetime.now(datetime.UTC) + time
 
 
 def _builder(
     subject: x509.Name,
     issuer: x509.Name,
     public: ec.EllipticCurvePublicKey,
-    lifetime: datetime.timedelta | None = None,
+    end: datetime.datetime,
+    begin: datetime.datetime | None = None,
 ) -> x509.CertificateBuilder:
-    now = datetime.datetime.now(datetime.UTC)
     return (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(issuer)
         .public_key(public)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - _BACKDATE)
-        .not_valid_after(now + (lifetime or datetime.timedelta(days=_CERTIFICATE_DAYS)))
+        .not_valid_before(begin or _in(-_BACKDATE))
+        .not_valid_after(end)
     )
 
 
@@ -221,14 +264,11 @@ def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
 def _purposes(role: str) -> list[x509.ObjectIdentifier]:
     """Peers, observers and gateways are servers and clients, all others only clients."""
     client = [ExtendedKeyUsageOID.CLIENT_AUTH]
-    return [ExtendedKeyUsageOID.SERVER_AUTH, *client] if role in ("peer", "observer", "gateway") else client
+    return [ExtendedKeyUsageOID.SERVER_AUTH, *client] if role in _SERVERS else client
 
 
-def _alternative_names(name: str, hosts: Iterable[str]) -> list[x509.GeneralName]:
-    return [_general_name(host) for host in dict.fromkeys([name, *hosts])]
-
-
-def _general_name(host: str) -> x509.GeneralName:
+def general_name(host: str) -> x509.GeneralName:
+    """A name or address as an alternative name."""
     try:
         return x509.IPAddress(ipaddress.ip_address(host))
     except ValueError:
@@ -256,35 +296,23 @@ def _write(path: Path, data: bytes, mode: int) -> None:
         os.fsync(descriptor)
 
 
-def subject_of(peercert: Mapping[str, Any] | None) -> Subject | None:
-    """The subject of a certificate from `getpeercert()`; None without a certificate, a name or a known role."""
-    if not peercert:
-        return None
-    fields = {key: value for part in peercert.get("subject", ()) for key, value in part}
-    name, role = fields.get("commonName"), fields.get("organizationalUnitName")
-    if name is None or role not in ROLES:
-        return None
-    incarnation = fields.get("serialNumber", "1")
-    return Subject(name, role, fields.get("organizationName"), int(incarnation) if incarnation.isdecimal() else 0)
+def subject_in(certificate: x509.Certificate) -> Subject:
+    """The subject of a certificate; its role is empty if the certificate is none of a cluster."""
+    fields = [[(_FIELDS[part.oid], part.value)] for part in certificate.subject if part.oid in _FIELDS]
+    return subject_of({"subject": fields}) or Subject(certificate.subject.rfc4514_string(), "")
 
 
-def problem_of(certificate: Path) -> str | None:
-    """Why a process with this certificate can't connect, now or soon; None: all is well."""
-    try:
-        read = x509.load_pem_x509_certificate(certificate.read_bytes())
-    except OSError as error:
-        return f"the certificate can't be read: {cause_of(error)}"
-    except ValueError:
-        return f"{certificate} is not a certificate in PEM format"
+def problem_with(certificate: x509.Certificate, file: Path) -> str | None:
+    """Why the dates of the certificate from this file keep a process from connecting, now or soon."""
     now = datetime.datetime.now(datetime.UTC)
-    begin, end = read.not_valid_before_utc, read.not_valid_after_utc
+    begin, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     clock = f"this machine's clock says {now.date()}"
     if now < begin:
-        return f"the certificate {certificate} is valid from {begin.date()} on: {clock}"
+        return f"the certificate {file} is valid from {begin.date()} on: {clock}"
     if now > end:
-        return f"the certificate {certificate} has expired on {end.date()}: {clock}"
+        return f"the certificate {file} has expired on {end.date()}: {clock}"
     if now > end - _EXPIRY_WARNING:
-        return f"the certificate {certificate} expires on {end.date()}: replace it and restart this process before"
+        return f"the certificate {file} expires on {end.date()}: replace it before"
     return None
 
 
@@ -299,37 +327,17 @@ class PemFiles(Protocol):
     def key(self) -> Path: ...
 
 
-class _ExplainedRefusal(ssl.SSLObject):
-    """The server's end of a connection. If the handshake fails, both ends can say why: this one logs it, and the alert
-    is sent. asyncio would close the connection before that."""
-
-    _refusal: tuple[object, ...] | None = None  # not the error itself: its traceback would keep this object alive
-
-    def do_handshake(self) -> None:
-        if self._refusal is not None:
-            raise ssl.SSLError(*self._refusal)
-        try:
-            super().do_handshake()
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError, ssl.SSLEOFError):
-            raise
-        except ssl.SSLError as refusal:
-            logger.warning("a connection was refused: %s", cause_of(refusal))
-            self._refusal = refusal.args
-            # As if the handshake were not over yet: asyncio sends what is waiting, and the other end closes.
-            raise ssl.SSLWantReadError from None
-
-
 def server_context(tls: PemFiles) -> ssl.SSLContext:
     """For listeners. The handshake fails for clients without a certificate of the cluster's authority."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.sslobject_class = _ExplainedRefusal
+    context.sslobject_class = handshake.Accepted
     return _prepared(context, tls)
 
 
 def client_context(tls: PemFiles) -> ssl.SSLContext:
     """For dialling. The caller checks the name in the certificate of the other end; host names are not checked."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
+    context.check_hostname, context.sslobject_class = False, handshake.Checked
     return _prepared(context, tls)
 
 
@@ -337,6 +345,7 @@ def _prepared(context: ssl.SSLContext, tls: PemFiles) -> ssl.SSLContext:
     """Raises ConfigError with the name of a file that can't be used: OpenSSL's errors don't have it."""
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.verify_mode = ssl.CERT_REQUIRED
+    context.sslsocket_class = handshake.CheckedSocket
     # Every implementation of TLS 1.3 has this group. Others take up to ten times as long, whoever asks for them.
     context.set_ecdh_curve("prime256v1")
     for file in (tls.ca, tls.cert, tls.key):
@@ -357,22 +366,6 @@ def _prepared(context: ssl.SSLContext, tls: PemFiles) -> ssl.SSLContext:
     return context
 
 
-class _RegistryOnly(ssl.SSLObject):
-    """The handshake fails unless the other end is a registry peer, so that no request is sent to another server."""
-
-    roles: tuple[str, ...] = ("peer", "observer")
-
-    def do_handshake(self) -> None:
-        super().do_handshake()
-        subject = subject_of(self.getpeercert())
-        if subject is None or subject.role not in self.roles:
-            raise ssl.SSLCertVerificationError(f"the other end is {subject}, not a registry peer")
-
-
-class _VoterOnly(_RegistryOnly):
-    roles = ("peer",)
-
-
 def api_client_context(tls: PemFiles, *, observers: bool = True) -> ssl.SSLContext:
     """For HTTP clients of the registry: the other end must be a voter or observer of the cluster.
 
@@ -380,5 +373,5 @@ def api_client_context(tls: PemFiles, *, observers: bool = True) -> ssl.SSLConte
     voters.
     """
     context = client_context(tls)
-    context.sslobject_class = _RegistryOnly if observers else _VoterOnly
+    context.sslobject_class = handshake.ToRegistry if observers else handshake.ToVoter
     return context

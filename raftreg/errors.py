@@ -71,6 +71,12 @@ class GatewayRetired(Forbidden):
     code = "gateway_retired"
 
 
+class CertificateRevoked(Forbidden):
+    """The caller's certificate was revoked; all its requests are refused."""
+
+    code = "certificate_revoked"
+
+
 class NotFound(RegistryError):
     """No such route or object."""
 
@@ -335,6 +341,7 @@ _BY_CODE.update(
     too_many_keys=Overloaded,
     too_many_zones=StorageFull,
     too_many_gateways=StorageFull,
+    too_many_revocations=StorageFull,
     too_many_metadefs=StorageFull,
     ids_exhausted=StorageFull,
 )

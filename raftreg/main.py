@@ -11,18 +11,21 @@ import signal
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import uvloop
 from prometheus_client.metrics_core import Metric
 
-from raftreg import certificates, service_manager
+from raftreg import service_manager
 from raftreg.api import app as api
 from raftreg.api.changefeed import Feed
 from raftreg.api.drain import drain
 from raftreg.api.metrics import PeerMetrics, named, of_census, of_status
 from raftreg.api.status import Status
 from raftreg.backup.schedule import BackupKeeper
+from raftreg.client.client import Client
 from raftreg.config import PeerConfig
+from raftreg.credentials.metrics import CertificateMetrics
 from raftreg.listeners import garbage
 from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import raise_open_files_limit
@@ -36,6 +39,7 @@ from raftreg.peer.leases import LeaseKeeper
 from raftreg.peer.levels import Levels, admit
 from raftreg.peer.peer import Peer
 from raftreg.peer.readiness import readiness
+from raftreg.peer.revocations import RevocationWatch
 from raftreg.peer.state_checks import STATE_CHECKS
 from raftreg.peer.voter_changes import VoterChanges
 from raftreg.settings import split_address
@@ -98,6 +102,7 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
     identity = peer.store.identity
     ids = IdForecast(peer.reads.view)
     peer.on_apply(ids.sample)
+    peer.on_apply(RevocationWatch(peer).check)
     feed = Feed(peer.reads, epoch=identity.epoch, limits=config.limits)
     peer.on_apply(feed.notify)
     leases = LeaseKeeper(peer.proposer, peer.reads, peer_name=config.name, lease_s=config.limits.zone_lease_s)
@@ -107,6 +112,7 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
     )
     backups = _backups(config, identity.cluster_id, peer, metrics)
     metrics.registry.register(ConnectionMetrics("raftreg", peer.connections))
+    metrics.registry.register(CertificateMetrics("raftreg", peer.holder))
     zones, lost = Census(peer.reads.view, count_zones), Census(peer.reads.view, count_lost)
 
     def status() -> dict[str, Any]:
@@ -136,10 +142,10 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
         connections=peer.connections,
         answers=Answers(peer.connections, config.limits),
         now_us=peer.time.now_us,
-        forward_tls=certificates.api_client_context(config.tls, observers=False) if config.api_tls else None,
+        holder=peer.holder,
     )
     await peer.start()
-    tls = certificates.server_context(config.tls) if config.api_tls else None
+    tls = peer.holder.server_context(admits_revoked=True) if config.api_tls else None
     runner = await api.serve(app, config, tls, peer.connections)
     monitoring = None
     if config.monitoring_listen:
@@ -148,10 +154,11 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
     # An observer never leads, and only a leader has anything to do there.
     tasks = [asyncio.create_task(each.run()) for each in ((leases, compactor) if not config.observer else ())]
     tasks += [asyncio.create_task(zones.run()), asyncio.create_task(lost.run())]
+    tasks.append(asyncio.create_task(_keep_certificate(peer)))
     if backups is not None:
         tasks.append(asyncio.create_task(backups.run()))
     logger.info("peer %s of cluster %s listens on %s", config.name, identity.cluster_id, config.api_listen)
-    if problem := certificates.problem_of(config.tls.cert):
+    if problem := peer.holder.problem():
         logger.error("%s", problem)
     try:
         yield peer, runner.addresses
@@ -169,6 +176,21 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
         await peer.stop()
 
 
+async def _keep_certificate(peer: Peer) -> None:
+    """An observer asks the voters for renewals. A voter signs its own, with the addresses that it has now."""
+
+    async def ask() -> bytes:
+        async with Client(peer.addresses.api(), ssl=peer.holder.api_client_context(observers=False)) as voters:
+            return await voters.renewed_certificate()
+
+    def hosts() -> list[str]:
+        raft, api = peer.addresses.own(), peer.addresses.api().get(peer.config.name, "")
+        found = raft and split_address(raft)[0], urlsplit(api).hostname
+        return [host for host in found if host and host.isascii()]
+
+    await (peer.holder.run(ask) if peer.config.observer else peer.holder.run(hosts=hosts))
+
+
 def _backups(config: PeerConfig, cluster_id: str, peer: Peer, metrics: PeerMetrics) -> BackupKeeper | None:
     if not config.backup.every_s:
         return None
@@ -180,7 +202,7 @@ def _status(
 ) -> dict[str, Any]:
     status = peer.status()
     status["errors"] += failed.errors()
-    if problem := certificates.problem_of(peer.config.tls.cert):
+    if problem := peer.holder.problem():
         status["errors"].append(problem)
     if backups is not None:
         status["errors"] += backups.errors()

@@ -8,6 +8,7 @@ import logging
 import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from typing import Any
 from uuid import UUID, uuid4
 
@@ -52,9 +53,10 @@ from zonegw.sync.history import History
 from zonegw.sync.intake import Intake
 from zonegw.sync.retirement import Retirement
 from zonegw.sync.retries import Retries
+from zonegw.sync.revocations import Revocations
 from zonegw.sync.sessions import Sessions
 from zonegw.sync.tenant_set import TenantSet
-from zonegw.sync.uplink import Uplink
+from zonegw.sync.uplink import Uplink, renewed_certificate
 from zonegw.sync.zones import Zones
 
 logger = logging.getLogger(__name__)
@@ -123,6 +125,7 @@ class Core:
 
         # The registry: writes go up through the drainer, changes come down through the feed.
         self.retirement = Retirement(self.store, uplink, limits, now_us)
+        self.revocations = Revocations(self.store, uplink, machine.holder, limits) if machine.holder else None
         history = History(self.store, self.catalogue, uplink, clock=clock)
         uplink.on_position(history.compare)
         self.sessions = Sessions(
@@ -172,7 +175,7 @@ class Core:
         self.status = Status(
             config, self.store, self.queue, self.ids, self.catalogue, self.feed, uplink, self.sessions,
             self.drainer, self.own_stores, self.cache, machine.authenticator, self.quarantine, self.background,
-            self.lost_data, self.unified_limits,
+            self.lost_data, self.unified_limits, machine.holder, self.revocations,
         )  # fmt: skip
 
         if self.store.is_writable:
@@ -222,6 +225,9 @@ class Core:
         tasks = {"data stores": self.own_stores.watch, "prefetch": self.prefetch.run}
         if self.keystone_tokens is not None:
             tasks["keystone"] = self.keystone_tokens.keystone.keep_logged_in
+        if self.revocations is not None and (holder := self.machine.holder) is not None:
+            tasks["renewal"] = partial(holder.run, partial(renewed_certificate, self.config, holder))
+            tasks["revocation list"] = self.revocations.run if self.store.is_writable else self.revocations.follow
         if not self.store.is_writable:
             return tasks | {"mounts": self.machine.mounts.watch}
         if self.config.quotas.keystone:

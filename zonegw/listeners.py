@@ -15,7 +15,6 @@ from zonegw.api.monitoring import Monitoring
 from zonegw.api.v2_cache import CacheV2
 from zonegw.config.gateway import Config
 from zonegw.core import Core
-from zonegw.interzone import tls
 from zonegw.interzone.app import InterzoneHandlers, build_interzone_app
 from zonegw.machine import Machine
 from zonegw.operators.app import Handlers, build_operators_app
@@ -87,9 +86,9 @@ class Listeners:
         in the data directory. Raises OSError."""
         config = self._config
         self.address = await self.listen(self.images_app(status, images), config.listen, None)
-        if config.interzone_listen and config.tls:
+        if config.interzone_listen and (holder := self._machine.holder):
             app = build_interzone_app(interzone, self.connections, self.answers, config.zone, self._machine.zone_rows)
-            self.interzone_address = await self.listen(app, config.interzone_listen, tls.server_context(config.tls))
+            self.interzone_address = await self.listen(app, config.interzone_listen, holder.server_context())
         if config.monitoring_listen:
             routes = Monitoring(status, self._machine.metrics).routes()
             self.runners.append(await serve_monitoring(routes, config.monitoring_listen, self.connections))

@@ -7,6 +7,7 @@ role of the gateway changes.
 import time
 from collections.abc import Callable
 
+from raftreg.credentials.holder import Holder
 from zonegw.cache.bandwidth import Bandwidth
 from zonegw.cache.cached_images import CachedImages
 from zonegw.cache.data_cache import DataCache
@@ -63,6 +64,7 @@ class Machine:
         self.store = store
         self.zone_rows = rows
         self.metrics = GatewayMetrics()
+        self.holder = Holder(config.tls) if config.tls else None
 
         # Clients.
         keystone, seen = config.auth.keystone, seen or SeenTokens(store, limits.tokens_max)
@@ -72,7 +74,7 @@ class Machine:
         # Image data: this zone's data stores, those of other zones, and the cache of their data.
         self.own_stores = own_stores or OwnStores(config)
         self.mounts = Mounts(store, self.own_stores.files(), limits)
-        self.interzone = InterzoneClient(lambda zone: known_zones(rows()).get(zone, []), config.tls, limits)
+        self.interzone = InterzoneClient(lambda zone: known_zones(rows()).get(zone, []), self.holder, limits)
         self.cached = CachedImages(
             store, lambda uuid: catalogue.get(rows(), uuid), Quarantine(store, limits, now_us), now_us
         )

@@ -6,6 +6,7 @@ import signal
 from typing import Any
 
 from raftreg import logs, service_manager
+from raftreg.credentials.metrics import CertificateMetrics
 from raftreg.listeners import garbage
 from raftreg.listeners.connections import Connections, raise_open_files_limit
 from zonegw.config.gateway import Config, WitnessConfig
@@ -25,7 +26,9 @@ class Gateway(Core):
     """The single gateway of a zone; use as `async with`."""
 
     def __init__(self, config: Config) -> None:
-        super().__init__(config, Uplink(config), Machine(config, open_store(config)))
+        machine = Machine(config, open_store(config))
+        super().__init__(config, Uplink(config, holder=machine.holder), machine)
+        self.metrics.registry.register(CertificateMetrics("zonegw", machine.holder))
         self.connections = Connections(config.limits)
         self.listeners = Listeners(config, self.machine, self.connections)
         self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from raftreg import certificates
+from raftreg.credentials.holder import Holder
 from raftreg.listeners.monitoring import Check, failing_if
 from zonegw.background import Background
 from zonegw.cache.data_cache import DataCache
@@ -25,6 +25,7 @@ from zonegw.identity.unified_limits import UnifiedLimits
 from zonegw.stores.own import OwnStores
 from zonegw.sync.drainer import Drainer
 from zonegw.sync.feed_consumer import FeedConsumer
+from zonegw.sync.revocations import Revocations
 from zonegw.sync.sessions import Sessions
 from zonegw.sync.uplink import Uplink
 
@@ -52,6 +53,8 @@ class Status:
     background: Background
     lost_data: LostData
     unified_limits: UnifiedLimits
+    holder: Holder | None
+    revocations: Revocations | None
     started: float = field(default_factory=time.monotonic)
 
     # State.
@@ -133,7 +136,8 @@ class Status:
                     ("uplink", self.uplink.last_error), ("drain", self.drainer.last_error),
                     ("feed", self.feed.last_error), ("ids", self.sessions.grant_error),
                     ("keystone", self.authenticator.problem), ("unified limits", self.unified_limits.problem),
-                    ("certificate", certificates.problem_of(self.config.tls.cert) if self.config.tls else None),
+                    ("certificate", self.holder and self.holder.problem()),
+                    ("revocations", self.revocations and self.revocations.problem),
                     ("data", self.lost_data.problem),
                     ("metadata room", self.store.problem()), ("data room", self.stores.local.problem()),
                     ("quarantine", self.quarantine.problem(read)), *self.background.failures().items(),

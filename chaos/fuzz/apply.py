@@ -62,7 +62,7 @@ class Fuzzer:
         # Some histories are of few sorts of commands, which leads deeper into them.
         self.first = [self.opening(gateway, self.sessions[gateway]) for gateway in GATEWAYS]
         if self.maybe(0.9):
-            self.first.append({"op": "raise_level", "level": FEATURE_LEVEL})
+            self.first += [{"op": "raise_level", "level": level} for level in range(2, FEATURE_LEVEL + 1)]
         self.favourites = random.sample(list(_MAKERS), random.choice((2, 4, len(_MAKERS), len(_MAKERS))))
 
     # -- values ---------------------------------------------------------------------------------------------------
@@ -242,6 +242,12 @@ class Fuzzer:
         zone = self.doomed if self.is_ending or self.maybe(0.15) else "nowhere"
         self.is_ending = self.is_ending or zone == self.doomed
         return {"op": "retire_zone", "zone": zone, "new_home": self.random.choice(ZONES), "force": self.maybe(0.5)}
+
+    def revoke_certificates(self) -> Document:
+        """Rarely a gateway's, since that ends its session."""
+        role, name = "gateway" if self.maybe(0.1) else "client", self.random.choice([*GATEWAYS, "other"])
+        until = self.random.choice((1, 2, NUMBER_MAX))
+        return {"op": "revoke_certificates", "role": role, "name": name, "issued_until": until, "signature": b"s"}
 
     def compact_changes(self) -> Document:
         return {"op": "compact_changes", "floor": self.random.choice((1, self.revision + 1, NUMBER_MAX))}

@@ -25,8 +25,10 @@ from chaos.simulation.schedule import Outcome, Schedule
 from raftreg import certificates
 from raftreg.certificates import Subject
 from raftreg.config import TlsFiles
+from raftreg.credentials.holder import Holder
 from raftreg.peer import peer
 from raftreg.storage import durable
+from zonegw.group import replica
 
 # Objects between two searches for unreachable cycles.
 GARBAGE_MAX = 100_000
@@ -79,11 +81,11 @@ class Bench:
     def __init__(self, directory: Path) -> None:
         self.directory = Path(tempfile.mkdtemp(prefix="sim-", dir=directory))
         authority = certificates.create_authority("simulation")
-        # There are no TLS handshakes in a simulation, so all peers can share one context.
+        # There are no TLS handshakes in a simulation, so all peers can share one certificate.
         self._tls: TlsFiles = certificates.issue(authority, Subject("simulated", "peer"), self.directory / "tls")
-        context = certificates.client_context(self._tls)
+        holder = Holder(self._tls)
         self._patches = contextlib.ExitStack()
-        shared = [(certificates, name, lambda _tls: context) for name in ("client_context", "server_context")]
+        shared = [(module, "Holder", lambda _tls: holder) for module in (peer, replica)]
         self._patches.enter_context(
             replaced([*shared, (peer, "Connections", Connections), (durable, "_sync", lambda _path: None)])
         )

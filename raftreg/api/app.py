@@ -19,6 +19,7 @@ from prometheus_client.metrics_core import Metric
 from raftreg import config as configuration
 from raftreg import errors
 from raftreg.api import rights
+from raftreg.api.certificates import Certificates
 from raftreg.api.changefeed import Feed
 from raftreg.api.changes import Changes
 from raftreg.api.context import PATIENCE, Context, Document, Leadership, Proposer, Reads
@@ -39,6 +40,7 @@ from raftreg.api.voters import Changes as VoterChanges
 from raftreg.api.voters import Voters
 from raftreg.api.zones import Zones
 from raftreg.config import PeerConfig
+from raftreg.credentials.holder import Holder
 from raftreg.links.addresses import Addresses
 from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import Connections, Site
@@ -79,13 +81,13 @@ def build_app(
     connections: Connections,
     answers: Answers,
     now_us: Callable[[], int],
-    forward_tls: ssl.SSLContext | None = None,
+    holder: Holder,
 ) -> web.Application:
     """Return the application of one peer; its services are at `app[CONTEXT]`.
 
     `now_us` is the registry's time, by which the age of idempotency keys and changes is judged.
-    `forward_tls` is for requests to the leader (`certificates.api_client_context`). The caller runs `leases.run()` as a
-    task and calls `feed.notify` when something was applied. The application closes the feed when it shuts down.
+    The caller runs `leases.run()` as a task and calls `feed.notify` when something was applied. The application closes
+    the feed when it shuts down.
     """
     context = Context(
         proposer,
@@ -101,8 +103,9 @@ def build_app(
         feed,
         leases,
         now_us,
+        holder,
     )
-    forwarder = Forwarder(context, forward_tls)
+    forwarder = Forwarder(context, holder.api_client_context(observers=False) if config.api_tls else None)
     app = web.Application(
         middlewares=[
             logged("registry", reads=_CHANGE_NOTHING),
@@ -115,7 +118,7 @@ def build_app(
     for handlers in (
         Images(context), Deletions(context), Projects(context), Metadefs(context), Zones(context), Changes(context),
         Leader(context), Voters(context, voters), Joins(context), Level(context, levels), Integrity(context, integrity),
-        Retirement(context), OpenApi(context), Status(context, checks),
+        Retirement(context), Certificates(context), OpenApi(context), Status(context, checks),
     ):  # fmt: skip
         app.add_routes(handlers.routes())
     metrics.at_scrape(lambda: _metrics_of(context))
@@ -136,7 +139,7 @@ async def serve(
 ) -> web.AppRunner:
     """Listen on `api_listen`. `runner.addresses` has the port; `await runner.cleanup()` stops it.
 
-    `tls` is `certificates.server_context(config.tls)`, or None if the configuration turns TLS off.
+    `tls` is a server context of the peer's `Holder`, or None if the configuration turns TLS off.
     """
     if (tls is None) == config.api_tls:
         raise ValueError("a TLS context is needed with api_tls = true, and only then")
@@ -272,7 +275,10 @@ def _failure(context: Context, request: web.Request, error: errors.RegistryError
         headers["Retry-After"] = str(errors.RETRY_AFTER_S)
     if isinstance(error, errors.OutcomeUnknown) and wire.HEADER_KEY in request.headers:
         error.details.setdefault("key", request.headers[wire.HEADER_KEY])
-    return context.answer(request, error.to_wire(), error.http_status, headers)
+    response = context.answer(request, error.to_wire(), error.http_status, headers)
+    if isinstance(error, errors.CertificateRevoked):
+        response.force_close()  # the next connection may have a new certificate
+    return response
 
 
 def _route(request: web.Request) -> str:

@@ -22,6 +22,8 @@ from raftreg.api.changefeed import Feed
 from raftreg.api.metrics import PeerMetrics
 from raftreg.certificates import Subject
 from raftreg.config import Limits, PeerConfig
+from raftreg.credentials.holder import Holder
+from raftreg.handshake import Checked
 from raftreg.links.addresses import Addresses
 from raftreg.listeners.decoding import Decoding
 from raftreg.listeners.request_log import note, request_id
@@ -95,10 +97,12 @@ class Leadership(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """The sender of a request: the subject of its certificate, and the actor for its commands."""
+    """The sender of a request: the subject of its certificate, when that was issued, and the actor for its
+    commands."""
 
     subject: Subject
     actor: Actor
+    issued_us: int = 0
 
     @property
     def is_operator(self) -> bool:
@@ -127,6 +131,7 @@ class Context:
     feed: Feed
     leases: LeaseKeeper
     now_us: Callable[[], int]
+    holder: Holder
     running: int = field(default=0)
     served: int = field(default=0)
     stopping: bool = field(default=False)
@@ -157,9 +162,15 @@ class Context:
         )  # fmt: skip
         if request.method != "GET":
             actor["request_id"] = request_id(request)
+        self._refuse_revoked(caller.subject, caller.issued_us)
         rights.check_route(caller.subject, route, request.match_info)
         request[CALLER] = caller
         self._refuse_retired(caller)
+
+    def _refuse_revoked(self, subject: Subject, issued_us: int) -> None:
+        revocation = self.holder.revocation(subject.role, subject.name, issued_us)
+        if revocation is not None and self.config.api_tls:
+            raise errors.CertificateRevoked(f"{revocation}; an operator can issue a new one")
 
     def _refuse_retired(self, caller: Caller) -> None:
         name = caller.actor.get("zone")
@@ -178,8 +189,12 @@ class Context:
     def _caller(self, request: web.Request) -> Caller:
         subject, peer = self._subject(request), None
         headers = request.headers
+        issued_us = connection_of(request).issued_us if self.config.api_tls else 0
         if subject.role == "peer" and wire.HEADER_FORWARDED_SUBJECT in headers:
+            self._refuse_revoked(subject, issued_us)
             subject, peer = self._forwarded(request, subject), subject.name
+            # The follower may not have applied a revocation yet.
+            issued_us = number_parameter(headers, wire.HEADER_FORWARDED_ISSUED) or 0
         actor: Actor = {"certificate": f"{subject.role} {subject.name}"}
         if peer is not None:
             actor["peer"] = peer
@@ -191,7 +206,7 @@ class Context:
         elif subject.role == "operator":
             actor["admin"] = True
             self._impersonate(request, actor)
-        return Caller(subject, actor)
+        return Caller(subject, actor, issued_us)
 
     def _subject(self, request: web.Request) -> Subject:
         if not self.config.api_tls:
@@ -314,6 +329,7 @@ class Context:
         Raises BadRequest, Forbidden for commands that the caller has no right to, and Overloaded.
         """
         subject = self.caller(request).subject
+        self._refuse_revoked(subject, self.caller(request).issued_us)  # its body may have taken long
         try:
             proposed = [commands.validate(command) for command in unchecked]
         except commands.Invalid as invalid:
@@ -414,6 +430,14 @@ def _note_results(request: web.Request, results: Sequence[Any]) -> None:
     if refusals:
         outcome = "refused" if len(refusals) == len(results) else "changed"
         note(request, outcome=outcome, code=refusals[0]["code"], reason=refusals[0]["message"])
+
+
+def connection_of(request: web.Request) -> Checked:
+    """Return the TLS connection of a request. Raises ConnectionResetError when it has ended."""
+    connection = request.transport.get_extra_info("ssl_object") if request.transport is not None else None
+    if not isinstance(connection, Checked):
+        raise ConnectionResetError("the client has gone")
+    return connection
 
 
 @functools.lru_cache(maxsize=4096)

@@ -119,7 +119,9 @@ class Forwarder:
         headers[wire.HEADER_HOP], headers[wire.HEADER_REQUEST_ID] = "1", request_id(request)
         headers[wire.HEADER_DEADLINE_MS] = str(max(1, int(deadline_s * 1000)))
         if self._context.config.api_tls:
-            headers[wire.HEADER_FORWARDED_SUBJECT] = format_subject(self._context.caller(request).subject)
+            caller = self._context.caller(request)
+            headers[wire.HEADER_FORWARDED_SUBJECT] = format_subject(caller.subject)
+            headers[wire.HEADER_FORWARDED_ISSUED] = str(caller.issued_us)
         async with self._client().request(request.method, url, data=body, headers=headers) as answer:
             back = {name: answer.headers[name] for name in _ANSWER_HEADERS if name in answer.headers}
             data = await answer.read()

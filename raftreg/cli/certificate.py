@@ -1,26 +1,53 @@
-"""`raftreg certificate`: creates certificates for further gateways and clients. It needs the cluster's authority."""
+"""`raftreg certificate`: issues, renews and revokes certificates. All but `list` and `renew` need ca.key."""
 
 from __future__ import annotations
 
 import argparse
+import asyncio
+import datetime
+import shlex
 from pathlib import Path
 
-from raftreg.cli.connection import DONE, Commands, WrongUsage, add_command, add_noun
+from raftreg import certificates, errors
+from raftreg.causes import cause_of
+from raftreg.cli.connection import (
+    DONE,
+    Commands,
+    WrongUsage,
+    add_command,
+    add_noun,
+    ask,
+    client,
+    config_path,
+    moment,
+    print_json,
+    print_rows,
+    tls_directory,
+)
+from raftreg.client.client import Client
+from raftreg.config import ConfigError
+from raftreg.credentials.holder import Holder
+from raftreg.credentials.revocations import Revocation
 from raftreg.offline import init
+from raftreg.offline.init import InitError
+from raftreg.state.commands import REVOCABLE
+from raftreg.storage.durable import replace_file
 
 _EXAMPLES = """\
-  raftreg certificate add /srv/registry --gateway fra-1=fra
-                                                   then copy /srv/registry/gateways/fra-1 to the gateway
-  raftreg certificate add /srv/registry --client backup --client prometheus
+  raftreg certificate add /etc/raftreg --gateway fra-1=fra
+  raftreg certificate add /etc/raftreg --client backup --client prometheus
+  raftreg certificate revoke gateway fra-1 --config /etc/raftreg
+  raftreg certificate add /etc/raftreg --gateway fra-1=fra --replace
+  raftreg certificate list --config /etc/raftreg
 """
 
 
 def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "certificate", "create certificates for further gateways and clients", _EXAMPLES)
+    verbs = add_noun(commands, "certificate", "issue, renew and revoke certificates", _EXAMPLES)
     adding = add_command(
         verbs,
         "add",
-        "create certificates, while the cluster runs or not",
+        "issue certificates, while the cluster runs or not",
         _add,
         description="They are in DIR/gateways/NAME/tls and DIR/clients/NAME/tls. DIR is the directory from `raftreg "
         "init`, with ca.key. The peers need no change.",
@@ -29,12 +56,126 @@ def add(commands: Commands) -> None:
     adding.add_argument("directory", metavar="DIR", type=Path)
     adding.add_argument("--gateway", action="append", default=[], metavar="NAME=ZONE")
     adding.add_argument("--client", action="append", default=[], metavar="NAME")
+    adding.add_argument("--operator", action="store_true", help="the certificate that `raftreg` commands use")
+    adding.add_argument("--replace", action="store_true", help="make a new key and certificate where DIR has one")
+    revoking = add_command(
+        verbs,
+        "revoke",
+        "have all certificates of a name refused that exist now",
+        _revoke,
+        description="Run it where ca.key is. Renewals of them are refused too, and their connections end. A gateway "
+        "loses its session and its image numbers. It can't be undone; a certificate that is issued later is valid.",
+    )
+    revoking.add_argument("role", choices=REVOCABLE)
+    revoking.add_argument("name", metavar="NAME")
+    add_command(verbs, "list", "list the revoked certificates", _list)
+    add_command(
+        verbs,
+        "renew",
+        "renew the certificate of a client or operator",
+        _renew,
+        description="It replaces cert.pem in the directory of --tls. Peers and gateways renew theirs by themselves.",
+    )
+    extending = add_command(
+        verbs,
+        "extend",
+        "give the authority another 30 years",
+        _extend,
+        description="It replaces DIR/ca.pem, which you then copy to every machine. An authority of an earlier release "
+        "allows renewals only after this. Upgrade every process first. Then replace each voter (`raftreg peer "
+        "replace`): only new ones can sign renewals.",
+        connected=False,
+    )
+    extending.add_argument("directory", metavar="DIR", type=Path)
 
 
 def _add(arguments: argparse.Namespace) -> int:
     gateways = init.parse_gateways(arguments.gateway)
-    if not (gateways or arguments.client):
+    if not (gateways or arguments.client or arguments.operator):
         raise WrongUsage("for whom? use --gateway NAME=ZONE or --client NAME")
-    for made in init.add_certificates(arguments.directory, gateways, arguments.client):
+    options = {"operator": arguments.operator, "replace": arguments.replace}
+    for made in init.add_certificates(arguments.directory, gateways, arguments.client, **options):
         print(f"certificate and key are in {made}")
+    return DONE
+
+
+def _revoke(arguments: argparse.Namespace) -> int:
+    role, name, directory = arguments.role, arguments.name, config_path(arguments)
+    try:
+        certificates.check_name(name)
+        authority = certificates.load_authority(directory)
+    except ConfigError as error:
+        raise InitError(f"{error}. Run this where `raftreg init` was run: it needs ca.key") from None
+    except ValueError as error:
+        raise WrongUsage(str(error)) from None
+
+    async def revoke(registry: Client) -> tuple[str | None, bool]:
+        zones = await registry.zones()
+        try:
+            fenced = (await registry.revoke(Revocation.make(authority, role, name)))["fenced"]
+        except errors.CertificateRevoked as refusal:
+            # It was the certificate of this command, which was valid just now: the answer was cut off with it.
+            if f" {role} {name} " not in refusal.message:
+                raise
+            fenced = False
+        return next((zone for zone in zones if name in zones[zone]["gateways"]), None), fenced
+
+    zone, fenced = ask(arguments, revoke)
+    if arguments.json:
+        print_json({"role": role, "name": name, "fenced": fenced})
+        return DONE
+    print(f"all certificates of {role} {name} that exist now are revoked")
+    if fenced:
+        print("its session is fenced, and its image numbers are sealed")
+    if role == "gateway" and zone is None:
+        print("no gateway of this name has ever registered: check it with `raftreg zone list`")
+    replacing = f"raftreg certificate add {shlex.quote(str(directory))} --replace"
+    anew = {
+        "gateway": f"{replacing} --gateway {name}={zone or 'ZONE'}",
+        "client": f"{replacing} --client {name}",
+        "operator": f"{replacing} --operator",
+    }
+    print(f"for a new one, run\n  {anew.get(role, f'raftreg {role} add {name} ...')}")
+    return DONE
+
+
+def _list(arguments: argparse.Namespace) -> int:
+    found = ask(arguments, lambda registry: registry.revocations())
+    if arguments.json:
+        print_json({"revocations": [{"role": r.role, "name": r.name, "issued_until": r.issued_until} for r in found]})
+    else:
+        rows = [{"role": one.role, "name": one.name, "revoked": moment(one.issued_until)} for one in found]
+        print_rows(("role", "name", "revoked"), rows)
+    return DONE
+
+
+def _renew(arguments: argparse.Namespace) -> int:
+    files = tls_directory(arguments.tls)
+    if files is None:
+        raise WrongUsage("which certificate? use --tls DIR")
+    holder = Holder(files)
+
+    async def renew() -> None:
+        async with client(arguments) as registry:
+            await holder.renew(registry.renewed_certificate)
+
+    try:
+        asyncio.run(renew())
+    except ValueError as error:
+        raise InitError(f"{files.cert} can't be renewed: {cause_of(error)}") from None
+    end = datetime.datetime.fromtimestamp(holder.ends()[0], datetime.UTC).date()
+    if arguments.json:
+        print_json({"end": str(end)})
+    else:
+        print(f"{files.cert} ends on {end} now")
+    return DONE
+
+
+def _extend(arguments: argparse.Namespace) -> int:
+    extended, file = (
+        certificates.extended(certificates.load_authority(arguments.directory)),
+        arguments.directory / "ca.pem",
+    )
+    replace_file(file, certificates.certificate_pem(extended).decode())
+    print(f"{file} ends on {extended.not_valid_after_utc.date()} now; copy it over every ca.pem of the cluster")
     return DONE

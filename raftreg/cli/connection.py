@@ -147,7 +147,7 @@ def config_path(arguments: argparse.Namespace) -> Path:
 def client(arguments: argparse.Namespace) -> Client:
     """Return a client for --endpoint and --tls. The configuration has their defaults. Raises ConfigError."""
     endpoints: dict[str, str] | list[str] = list(arguments.endpoint)
-    files, learnt, also = _tls_directory(arguments.tls), None, []
+    files, learnt, also = tls_directory(arguments.tls), None, []
     needs_tls = any(url.startswith("https://") for url in endpoints)
     if not endpoints or (needs_tls and files is None):
         path = config_path(arguments)
@@ -162,7 +162,7 @@ def client(arguments: argparse.Namespace) -> Client:
     return Client(endpoints, ssl=context, learnt=learnt, also=also)
 
 
-def _tls_directory(directory: Path | None) -> TlsFiles | None:
+def tls_directory(directory: Path | None) -> TlsFiles | None:
     if directory is None:
         return None
     return TlsFiles(directory / "ca.pem", directory / "cert.pem", directory / "key.pem")

@@ -189,7 +189,7 @@ async def _invite(
         raft={other: voter["raft"] for other, voter in voters.items() if voter["raft"]},
         api={other: voter["api"] for other, voter in voters.items() if voter["api"]},
         ca=certificates.certificate_pem(authority.certificate),
-        cert=certificates.certificate_pem(made.certificate),
+        cert=made.pem,
         key=certificates.key_pem(made.key),
     )
     return await joining.leave(registry, token, invitation)

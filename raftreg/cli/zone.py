@@ -85,7 +85,7 @@ def _print(arguments: argparse.Namespace, zone: Zone) -> int:
 
 
 def _readable(zone: Zone) -> dict[str, Any]:
-    gateways = ", ".join(sorted(zone["gateways"]))
+    gateways = ", ".join(sorted(name for name, gateway in zone["gateways"].items() if not gateway.get("revoked")))
     return {**zone, "since": moment(zone["since"]), "gateways": gateways, "retired": _retired(zone)}
 
 

@@ -16,24 +16,30 @@ All methods raise errors of `raftreg.errors`. `error.definite` is true if the re
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import ssl as tls
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypedDict, cast
 from urllib.parse import quote
 
+import msgspec
+
 from raftreg import certificates, errors
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.feed import FeedRequests
 from raftreg.client.requests import Attempt, Document, new_key, query_of
 from raftreg.config import TlsFiles
+from raftreg.credentials.revocations import Revocation
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import FeedFilter
+from raftreg.state.commands import REVOCATIONS_MAX
 from raftreg.state.schema import (
     Block,
     BlockGranted,
     BlocksSealed,
     Capability,
+    CertificatesRevoked,
     DataOwner,
     DeletionStatus,
     Image,
@@ -473,6 +479,29 @@ class Client(FeedRequests):
             ok = await self.request("POST", "level/raise", body={"level": to}, safe=True)
             if not ok["more"]:
                 return int(ok["level"])
+
+    async def renewed_certificate(self) -> bytes:
+        """Return a renewal of this client's certificate, for `raftreg.credentials.holder.Holder.renew`."""
+        return str((await self.request("POST", "renewal", safe=True)).get("certificate")).encode()
+
+    async def revoke(self, revocation: Revocation) -> CertificatesRevoked:
+        """Have certificates refused from now on, and fence the session of their gateway."""
+        answer = await self.request("POST", "revocations", body=msgspec.structs.asdict(revocation), key=new_key())
+        return cast(CertificatesRevoked, answer)
+
+    async def revocations(self) -> list[Revocation]:
+        """Return the latest revocation of each role and name."""
+        return msgspec.convert((await self.request("GET", "revocations"))["revocations"], list[Revocation])
+
+    async def revocations_of_all(self, deadline_s: float) -> list[Revocation] | None:
+        """Return the revocations that any endpoint has, also without a majority; None if none answers."""
+        answers = await self.each("GET", "revocations", params={"consistency": "stale"}, deadline_s=deadline_s)
+        lists = []
+        for answer in answers.values():
+            with contextlib.suppress(TypeError, KeyError, msgspec.ValidationError):
+                if isinstance(answer, dict):
+                    lists.append(msgspec.convert(answer["revocations"][:REVOCATIONS_MAX], list[Revocation]))
+        return list({one for found in lists for one in found}) if lists else None
 
     async def voters(self) -> dict[str, Document]:
         """Return the voters and learners by name: {"votes", "raft", "api", "connected", "behind"}."""

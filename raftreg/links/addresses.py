@@ -42,6 +42,10 @@ class Addresses:
         """Whether this is a present voter, by the name and number in its certificate."""
         return name in self._members.effect.voters and not self._members.committed.has_removed(name, incarnation)
 
+    def is_member(self, name: str) -> bool:
+        """Whether a present voter or learner has this name."""
+        return name in self._members.effect.members or name in self._members.committed.members
+
     def raft(self) -> dict[str, tuple[str, ...]]:
         """The addresses of the other peers, the latest first. Until a peer has moved, it is still at an earlier one."""
         sets = self._members.effect.members, self._members.committed.members

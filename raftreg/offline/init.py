@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import secrets
+import shutil
 import ssl
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
@@ -242,24 +243,30 @@ def _subjects(gateways: dict[str, str], clients: Sequence[str]) -> dict[Path, Su
     return found | {Path(CLIENTS, name): Subject(name, "client") for name in clients}
 
 
-def add_certificates(directory: Path, gateways: dict[str, str], clients: Sequence[str]) -> list[Path]:
+def add_certificates(
+    directory: Path, gateways: dict[str, str], clients: Sequence[str], *, operator: bool = False, replace: bool = False
+) -> list[Path]:
     """Make certificates for further gateways, given with their zones, and clients; returns where they are. `directory`
-    is one that `initialise` made. Those that were made before stay as they are. Raises InitError and makes none if one
-    of the places has something else."""
+    is one that `initialise` made. Those that were made before stay as they are, unless they are to be replaced. Raises
+    InitError and makes none if one of the places has something else."""
     _check_clients(clients)
     wanted = {directory / place: subject for place, subject in _subjects(gateways, clients).items()}
+    if operator:
+        wanted[directory / CLIENTS / OPERATOR] = Subject(OPERATOR, "operator")
     authority = certificates.load_authority(directory)
-    missing = {place: subject for place, subject in wanted.items() if not place.exists()}
+    missing = {place: subject for place, subject in wanted.items() if not (place / "tls").exists()}
     for place, subject in wanted.items():
-        if place not in missing and not certificates.was_issued(authority, subject, place / "tls" / "cert.pem"):
+        if not (replace or place in missing or certificates.was_issued(authority, subject, place / "tls" / "cert.pem")):
             raise InitError(
-                f"{place} exists already, without a valid certificate for {subject.name}; move it away to get a new "
+                f"{place} exists already, without a valid certificate for {subject.name}; use --replace to get a new "
                 "one, or choose another name"
             )
-    for place, subject in missing.items():
-        place.parent.mkdir(mode=0o700, exist_ok=True)
-        with built(place) as unfinished:
-            certificates.issue(authority, subject, unfinished / "tls")
+    for place, subject in (wanted if replace else missing).items():
+        for parent in (place.parent, place):
+            parent.mkdir(mode=0o700, exist_ok=True)
+        shutil.rmtree(place / "tls", ignore_errors=True)
+        with built(place / "tls") as unfinished:
+            certificates.issue(authority, subject, unfinished)
     return [place / "tls" for place in wanted]
 
 

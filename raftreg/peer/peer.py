@@ -11,8 +11,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from raftreg import certificates
 from raftreg.config import PeerConfig
+from raftreg.credentials.holder import Holder
 from raftreg.links.addresses import Addresses
 from raftreg.links.frames import FeatureLevels
 from raftreg.links.from_observer import VoterLinks
@@ -91,6 +91,7 @@ class Peer:
     ) -> None:
         limits, timing = config.limits, config.timing
         self.config, self.limits = config, limits
+        self.holder = Holder(config.tls)
         self._tick_listeners: list[Callable[[float], None]] = []
         self._apply_listeners: list[Callable[[], None]] = []
         self._removed_listeners: list[Callable[[], None]] = []
@@ -179,7 +180,7 @@ class Peer:
         return applied
 
     def _make_links(self, network: LinkNetwork) -> PeerLinks | VoterLinks:
-        config, client_ssl = self.config, certificates.client_context(self.config.tls)
+        config, client_ssl = self.config, self.holder.client_context()
         levels = FeatureLevels(tables.FEATURE_LEVEL, lambda: tables.read_head(self.store.view()).format)
         if config.observer:
             return VoterLinks(
@@ -198,7 +199,7 @@ class Peer:
             self.addresses,
             config.raft_listen,
             client_ssl=client_ssl,
-            server_ssl=certificates.server_context(config.tls),
+            server_ssl=self.holder.server_context(),
             connections=self.connections,
             levels=levels,
             limits=config.limits,

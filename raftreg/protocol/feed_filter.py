@@ -9,7 +9,7 @@ from typing import Any
 from raftreg import errors
 from raftreg.state.commands import MEMBER_CHARS_MAX, VISIBILITIES
 
-KINDS = ("image", "zone", "session", "block", "epoch", "project", "level", "metadef")
+KINDS = ("image", "zone", "session", "block", "epoch", "project", "level", "metadef", "revocation")
 """Kinds of changes."""
 
 FILTERS = ("kind", "tenant", "visibility")

@@ -90,6 +90,11 @@ TIME_US_MAX = 253_402_300_799 * 1_000_000
 SESSION_WINDOW = 256
 ZONES_MAX = 10_000
 GATEWAYS_PER_ZONE_MAX = 64
+# Names with revoked certificates. Each takes 130 bytes of a list that every gateway reads whole.
+REVOCATIONS_MAX = 1024
+# An ECDSA signature in DER has up to 139.
+SIGNATURE_BYTES_MAX = 160
+REVOCABLE = ("peer", "observer", "gateway", "client", "operator")
 # Live blocks of one session. A new one beyond that seals the oldest.
 BLOCKS_PER_SESSION_MAX = 64
 # Sessions of one gateway that are stored. An older one is recognised by its acknowledged sequence.
@@ -415,6 +420,13 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
         ("zone", "live"),
     ),
     "retire_zone": ({"zone": identifier, "new_home": identifier, "force": boolean}, ("zone", "new_home")),
+    "revoke_certificates": (
+        {
+            "role": one_of(REVOCABLE), "name": identifier, "issued_until": integer(1),
+            "signature": octets(1, SIGNATURE_BYTES_MAX),
+        },
+        ("role", "name", "issued_until", "signature"),
+    ),
     "compact_changes": ({"floor": integer(1)}, ("floor",)),
     "set_quota": (
         {
@@ -438,7 +450,7 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
     "atomic": ({}, ("operations",)),  # `_checks` adds the check of its operations
 }  # fmt: skip
 
-NEWER: Mapping[str, int] = {"set_metadef": 2, "retire_zone": 2}
+NEWER: Mapping[str, int] = {"set_metadef": 2, "retire_zone": 2, "revoke_certificates": 3}
 """The feature level of each op, and of each field (as OP.FIELD), that is newer than level 1. Until that level is in
 force, the proposer refuses it, and apply behaves like releases that do not know it."""
 

@@ -27,6 +27,7 @@ from raftreg.state.metadefs import set_metadef
 from raftreg.state.numbers import allocate_ids, grant_block, seal_blocks
 from raftreg.state.projects import set_quota
 from raftreg.state.retirement import retire_zone
+from raftreg.state.revocations import revoke_certificates
 from raftreg.state.schema import Atomic, AtomicDone, ChangesCompacted, CompactChanges, Ok, Result
 from raftreg.state.sessions import open_session, session_operation
 from raftreg.state.tables import DamagedHead, DamagedRecord, UnknownLevel, View, change_key, read_head, unpack
@@ -215,6 +216,7 @@ _OPS: dict[str, Callable[[Context, Any], Ok]] = {
     "register_gateway": register_gateway,
     "set_zone_lease": set_zone_lease,
     "retire_zone": retire_zone,
+    "revoke_certificates": revoke_certificates,
     "compact_changes": compact_changes,
     "set_quota": set_quota,
     "set_metadef": set_metadef,

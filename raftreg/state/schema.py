@@ -12,7 +12,7 @@ ImageStatus = Literal["queued", "saving", "active", "deactivated"]
 Visibility = Literal["private", "shared", "community", "public"]
 LocationStatus = Literal["active", "pending", "deleted"]
 MemberStatus = Literal["pending", "accepted", "rejected"]
-Fenced = Literal["diverged", "superseded", "retired"]
+Fenced = Literal["diverged", "superseded", "retired", "revoked"]
 Capability = str | int | bool | None
 
 
@@ -165,9 +165,19 @@ class ImageRef(TypedDict, total=False):
 
 
 class ZoneGateway(TypedDict):
-    """A gateway as its zone lists it."""
+    """A gateway as its zone lists it. `revoked`: it has not registered since its certificate was revoked."""
 
     endpoint: str | None
+    revoked: NotRequired[bool]
+
+
+class Revocation(TypedDict):
+    """The authority's signed word that certificates of this role and name which it issued until then are invalid."""
+
+    role: str
+    name: str
+    issued_until: int
+    signature: bytes
 
 
 class Retirement(TypedDict):
@@ -476,6 +486,12 @@ class RetireZone(_Command):
     force: NotRequired[bool]
 
 
+class RevokeCertificates(_Command, Revocation):
+    """Record a revocation."""
+
+    op: Literal["revoke_certificates"]
+
+
 class CompactChanges(_Command):
     op: Literal["compact_changes"]
     floor: int
@@ -537,6 +553,7 @@ Command = (
     | RegisterGateway
     | SetZoneLease
     | RetireZone
+    | RevokeCertificates
     | CompactChanges
     | SetQuota
     | SetMetadef
@@ -649,6 +666,14 @@ class ChangesCompacted(_Revised):
 
 
 @final
+class CertificatesRevoked(_Revised):
+    """`fenced`: whether a gateway had a live session."""
+
+    revocation: Revocation
+    fenced: bool
+
+
+@final
 class QuotaSet(_Revised):
     project: Project
 
@@ -691,6 +716,7 @@ Ok = (
     | OperationApplied
     | ZoneWritten
     | ZoneRetiring
+    | CertificatesRevoked
     | ChangesCompacted
     | QuotaSet
     | MetadefSet
@@ -819,4 +845,4 @@ class MetadefChange(_Change):
 Change = (
     ImageChange | ZoneChange | SessionChange | BlockChange | EpochChange | ProjectChange | LevelChange | MetadefChange
 )
-ChangeKind = Literal["image", "zone", "session", "block", "epoch", "project", "level", "metadef"]
+ChangeKind = Literal["image", "zone", "session", "block", "epoch", "project", "level", "metadef", "revocation"]

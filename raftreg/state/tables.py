@@ -21,6 +21,7 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 | `O` | project, or its hash | project |
 | `P` | epoch | epoch that a recovery began |
 | `D` | namespace | metadata definitions of a namespace |
+| `V` | - | all revocations of certificates |
 | `M` | - | position of the running migration to the next feature level |
 | `J` | - | microseconds by which the state's clock has jumped, if it ever did |
 """
@@ -42,7 +43,7 @@ from raftreg.storage.view import RowWatch as RowWatch
 from raftreg.storage.view import UnknownLevel as UnknownLevel
 from raftreg.storage.view import View as View
 
-FEATURE_LEVEL = 2
+FEATURE_LEVEL = 3
 """The highest feature level that this release supports. The head has the level in force (`raftreg.state.levels`)."""
 FEATURE_LEVEL_MIN = 1
 """The lowest feature level that this release can read. An empty state has level 1 in every release."""
@@ -60,9 +61,9 @@ IMAGES, TOMBSTONES, UUIDS, LISTING, CHANGES = b"I", b"T", b"U", b"L", b"C"
 BLOCKS, ZONES, GATEWAYS, SESSIONS, RESULTS = b"B", b"Z", b"G", b"S", b"R"
 KEYS, KEYS_BY_AGE = b"K", b"E"
 EPOCHS, PROJECTS, METADEFS = b"P", b"O", b"D"
-MIGRATION, CLOCK_JUMPS = b"M", b"J"
+MIGRATION, CLOCK_JUMPS, REVOCATIONS = b"M", b"J", b"V"
 
-DIGESTED = frozenset(b"ITCBZGSRKPODMJ")
+DIGESTED = frozenset(b"ITCBZGSRKPODMJV")
 """Prefixes of canonical rows. `U`, `L` and `E` are derived from them. The digest also covers the head's counters."""
 
 DIGEST_MODULUS = 1 << 128

@@ -1,8 +1,8 @@
 """Makes the fixtures of this release: `python -m tests.formats.make`, from the root of the repository.
 
 They go to tests/fixtures/RELEASE and replace what is there. Until a release is out, its format may still change, and
-its fixtures are made anew; afterwards they stay as they are. 0.1.0-level-1 is from before feature level 2. A directory
-holds
+its fixtures are made anew; afterwards they stay as they are. 0.1.0-level-N is from before the next feature level. A
+directory holds
 
     peer.tar.xz       store of a stopped peer with every kind of row; its log has every kind of entry, from the first on
     registry.backup   a backup of that peer
@@ -29,8 +29,10 @@ import msgpack
 
 from raftreg.backup import create as backup
 from raftreg.backup.file import Backup
+from raftreg.certificates import load_authority
 from raftreg.client.client import Client
 from raftreg.config import Limits
+from raftreg.credentials.revocations import Revocation
 from raftreg.offline import recovery
 from raftreg.peer.peer import Peer
 from raftreg.protocol import wire
@@ -129,6 +131,7 @@ async def drain(client: Client) -> None:
 async def make_peer(directory: Path, kept: Path) -> dict[str, Any]:
     async with registry(directory, limits=LIMITS) as cluster, cluster.client() as client:
         await fill(client, cluster.peers["a"])
+        await client.revoke(Revocation.make(load_authority(cluster.directory), "client", "app"))
         await cluster.stop("a")
         # Another epoch begins as it does after the loss of a quorum.
         settings = cluster.configs["a"]

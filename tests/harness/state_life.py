@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from chaos.simulation.state import CHAIN_START, START_US, Document, Life, a_state, no_defect, uuid_of
-from raftreg.state.tables import hash16, pack
+from raftreg.state.tables import FEATURE_LEVEL, hash16, pack
 
 __all__ = ["CHAIN_START", "START_US", "Document", "Gateway", "Life", "a_state", "no_defect", "uuid_of"]
 
@@ -16,6 +16,8 @@ def create(alias: str, **more: Any) -> Document:
     return {"op": "create_image", "uuid": uuid_of(alias), "attributes": {"name": alias} | more, **arguments}
 
 
+RAISES: list[Document] = [{"op": "raise_level", "level": level} for level in range(2, FEATURE_LEVEL + 1)]
+"""The commands that put the highest feature level in force."""
 _ARGUMENTS = ("actor", "key", "properties", "tags", "home_zone", "number", "locations")
 
 

@@ -16,6 +16,7 @@ from raftreg import certificates
 from raftreg.causes import cause_of
 from raftreg.certificates import Authority, Subject
 from raftreg.config import ConfigError, TlsFiles
+from raftreg.credentials.holder import Holder
 
 
 @pytest.fixture
@@ -108,10 +109,12 @@ def test_the_end_of_a_certificate_is_announced(
     monkeypatch.setattr(certificates, "_BACKDATE", datetime.timedelta(days=-first_day))
     monkeypatch.setattr(certificates, "_CERTIFICATE_DAYS", last_day)
     files = issue(authority, tmp_path, Subject("a", "peer"))
-    found = certificates.problem_of(files.cert)
+    holder = Holder(files)
+    found = holder.problem()
     assert found is None if problem is None else problem in str(found)
     files.cert.unlink()
-    assert str(files.cert) in str(certificates.problem_of(files.cert))
+    holder.reload()
+    assert str(files.cert) in str(holder.problem())
 
 
 @pytest.mark.parametrize("name", ["ca", "cert", "key"])

@@ -9,12 +9,12 @@ from pathlib import Path
 import aiohttp
 import pytest
 
+from raftreg.certificates import client_context
 from raftreg.client.client import Client
 from tests.harness.gateway import Zone, running, until
 from tests.harness.registry import Registry
 from zonegw.config.gateway import Tls
 from zonegw.config.limits import MIB
-from zonegw.interzone import tls
 
 BLOB = os.urandom(3 * MIB + 17)
 
@@ -101,7 +101,7 @@ async def test_only_gateways_read_data_between_zones(cluster: Registry, tmp_path
         url = f"https://{host}:{port}/zonegw/v1/data/{key}"
         for who, status in (("fra-1", 200), ("operator", 403), ("a", 403)):
             files = cluster.tls(who)
-            context = tls.client_context(Tls(files.ca, files.cert, files.key))
+            context = client_context(Tls(files.ca, files.cert, files.key))
             async with ams.http.get(url, ssl=context) as answer:
                 assert answer.status == status, who
 

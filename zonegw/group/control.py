@@ -77,7 +77,7 @@ class GroupHandlers:
         made = certificates.make(authority, Subject(name, "peer", incarnation=incarnation))
         files = {
             "ca.pem": certificates.certificate_pem(authority.certificate),
-            "cert.pem": certificates.certificate_pem(made.certificate), "key.pem": certificates.key_pem(made.key),
+            "cert.pem": made.pem, "key.pem": certificates.key_pem(made.key),
             **({} if is_witness else {AUTHORITY_KEY: certificates.key_pem(authority.key)}),
         }  # fmt: skip
         raft = {peer: member.raft for peer, member in replica.raft.members.effect.members.items()}

@@ -8,7 +8,7 @@ from functools import partial
 import msgspec
 from aiohttp import web
 
-from raftreg import certificates
+from raftreg.credentials.metrics import CertificateMetrics
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.metrics import ConnectionMetrics
 from raftreg.listeners.monitoring import probe_routes, serve_monitoring
@@ -71,11 +71,12 @@ class GroupGateway:
             config, store, zone_rows=lambda: replica.rows, own_stores=self.stores, seen=self._tokens,
             nearer=partial(PeerCaches, self.peers),
         )  # fmt: skip
+        self.machine.metrics.registry.register(CertificateMetrics("zonegw", self.machine.holder, replica.holder))
         self.repair = Repair(self.stores, self.peers, rules)
         reports = LeaderReports(replica, self.peers)
         self.roles = Roles(
-            config, rules, replica, self.machine, new_uplink=lambda: Uplink(config, was_up=reports.state != DEGRADED),
-            tasks=self._tasks_of, fail=self._fail,
+            config, rules, replica, self.machine, tasks=self._tasks_of, fail=self._fail,
+            new_uplink=lambda: Uplink(config, holder=self.machine.holder, was_up=reports.state != DEGRADED),
         )  # fmt: skip
         self.status = GroupStatus(config, replica, self.roles, self.peers, reports, self.repair)
         self._router = Router(config, rules, replica, self.roles, self.peers)
@@ -93,9 +94,7 @@ class GroupGateway:
         return core.tasks() | {"repair": partial(self.repair.run, core.store)}
 
     def _fail(self, error: BaseException | None) -> None:
-        """The metadata store or memory failed: stop the process."""
-        if not self.failed.done():
-            self.failed.set_exception(error or RuntimeError("a background task ended"))
+        _fail(self.failed, error)
 
     # Start.
 
@@ -123,14 +122,14 @@ class GroupGateway:
         app = build_group_app(handlers.routes(), forwarded, self.replica, limits, self.connections, listeners.answers)
         assert self._rules.api_listen is not None
         await listeners.listen(
-            app, self._rules.api_listen, certificates.server_context(self.replica.directory.tls),
+            app, self._rules.api_listen, self.replica.holder.server_context(),
             max_line_size=FIELD_MAX_BYTES, max_field_size=FIELD_MAX_BYTES, max_headers=FIELDS_MAX,
         )  # fmt: skip
         self.roles.start()
         await self.replica.start()
         tasks: dict[str, Run] = {
             "group status": self.status.run, "tokens": partial(self._tokens.run, self._record_tokens),
-            "probes": self.peers.probe, "ballast": self._keep_ballast,
+            "probes": self.peers.probe, "ballast": self._keep_ballast, "group renewal": self.replica.holder.run,
         }  # fmt: skip
         self._background.start(tasks, self._fail)
         return self
@@ -196,6 +195,7 @@ class Witness:
         self._connections = Connections(config.limits)
         self.metrics = PeerMetrics()
         self.metrics.registry.register(ConnectionMetrics("zonegw", self._connections))
+        self._background = Background(config.limits)
         try:
             limits = engine_limits(config.limits, config.group)
             self.replica = Replica(config.data_dir, config.group, limits, self._connections)
@@ -203,6 +203,7 @@ class Witness:
             self._store.close()
             raise
         self.replica.on_removed(partial(_end, self.failed))
+        self.metrics.registry.register(CertificateMetrics("zonegw", None, self.replica.holder))
 
     async def _scraped(self, _request: web.Request) -> web.Response:
         return metrics_response(self.metrics, gauges_of_witness(self.replica))
@@ -212,15 +213,23 @@ class Witness:
             routes = [*probe_routes(checks_of_peer(self.replica)), web.get("/metrics", self._scraped)]
             self._monitoring = await serve_monitoring(routes, self._monitoring_listen, self._connections)
         await self.replica.start()
+        self._background.start({"group renewal": self.replica.holder.run}, partial(_fail, self.failed))
         return self
 
     async def __aexit__(self, *exc: object) -> None:
         if self._monitoring is not None:
             await self._monitoring.cleanup()
+        await self._background.stop()
         await self.replica.stop()
         self._connections.close()
         self.replica.close()
         self._store.close()
+
+
+def _fail(failed: asyncio.Future[None], error: BaseException | None) -> None:
+    """The metadata store or memory failed: stop the process."""
+    if not failed.done():
+        failed.set_exception(error or RuntimeError("a background task ended"))
 
 
 def _end(failed: asyncio.Future[None]) -> None:

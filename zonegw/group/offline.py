@@ -137,7 +137,7 @@ def _create_directory(directory: PeerDirectory, config: Config, name: str, raft:
     files = {
         "ca.pem": certificates.certificate_pem(authority.certificate),
         AUTHORITY_KEY: certificates.key_pem(authority.key),
-        "cert.pem": certificates.certificate_pem(made.certificate), "key.pem": certificates.key_pem(made.key),
+        "cert.pem": made.pem, "key.pem": certificates.key_pem(made.key),
     }  # fmt: skip
     directory.create(record, files)
 

@@ -15,7 +15,6 @@ import orjson
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
-from raftreg import certificates
 from raftreg.causes import cause_of
 from raftreg.listeners import request_log
 from raftreg.protocol.http_once import send_once
@@ -97,8 +96,7 @@ class Peers:
 
     def __init__(self, replica: Replica, limits: Limits) -> None:
         self._replica, self._limits = replica, limits
-        context = certificates.client_context(replica.directory.tls)
-        context.check_hostname = True
+        context = replica.holder.client_context(checks_name=True)
         self._session = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(ssl=context, limit=0), middlewares=(send_once,), auto_decompress=False,
             timeout=aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_MAX_S), cookie_jar=aiohttp.DummyCookieJar(),

@@ -12,10 +12,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from raftreg import certificates
 from raftreg import errors as engine_errors
 from raftreg.config import MIB, Timing
 from raftreg.config import Limits as EngineLimits
+from raftreg.credentials.holder import Holder
 from raftreg.links.addresses import Addresses
 from raftreg.links.frames import FeatureLevels
 from raftreg.links.network import LinkNetwork
@@ -95,8 +95,8 @@ class Replica:
         self._is_removed = False
         self._stuck_before: str | None = None
 
-        tls = self.directory.tls
-        client_ssl, server_ssl = certificates.client_context(tls), certificates.server_context(tls)
+        self.holder = Holder(self.directory.tls)
+        client_ssl, server_ssl = self.holder.client_context(), self.holder.server_context()
         network = LinkNetwork(limits)
         try:
             self.store = _opened(replica_directory(data_dir), self.record, limits, runtime)
@@ -326,7 +326,7 @@ class Replica:
             found.append(f"the others dial {self.name} at {own}, which must lead to group.raft_listen ({self._listen})")
         waiting = [name for name in sorted(raft.members.effect.learners) if not raft.status.is_linked(name)]
         found += [f"{name} has not joined at {self.addresses.raft()[name][0]}" for name in waiting if raft.is_leader]
-        found += [self._readers.trouble, self.raft.snapshots.trouble, *self.raft.damage.errors()]
+        found += [self._readers.trouble, self.raft.snapshots.trouble, *self.raft.damage.errors(), self.holder.problem()]
         return worded("; ".join(filter(None, found))) or None
 
     def status(self) -> dict[str, Any]:

@@ -17,8 +17,8 @@ from aiohttp.connector import Connection
 
 from raftreg.causes import cause_of
 from raftreg.listeners import request_log
+from raftreg.credentials.holder import Holder
 from raftreg.listeners.pace import incoming
-from zonegw.config.gateway import Tls
 from zonegw.config.limits import Limits
 from zonegw.config.stores import StoreName
 from zonegw.errors import BadRequest, DataUnavailable, StorageFull, ZoneAway, ZoneDown
@@ -54,10 +54,10 @@ class _Taken(msgspec.Struct):
 class InterzoneClient:
     """Connections to other zones' gateways; `endpoints` returns the URLs of a zone."""
 
-    def __init__(self, endpoints: Callable[[str], list[str]], files: Tls | None, limits: Limits) -> None:
+    def __init__(self, endpoints: Callable[[str], list[str]], holder: Holder | None, limits: Limits) -> None:
         self._endpoints = endpoints
         self._limits = limits
-        self._ssl = tls.client_context(files) if files else None
+        self._ssl = holder.client_context() if holder else None
         # One for each zone, so that no zone can take the connections that the others need.
         self._sessions: dict[str, aiohttp.ClientSession] = {}
         # To connect, and then to answer.

@@ -2,10 +2,6 @@
 
 from typing import Any
 
-from raftreg.certificates import client_context, server_context
-
-__all__ = ["client_context", "is_gateway", "server_context", "subject"]
-
 GATEWAY_ROLE = "gateway"
 
 

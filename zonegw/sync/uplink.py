@@ -12,7 +12,9 @@ from typing import Any, cast
 
 from raftreg import errors
 from raftreg.age_clock import age_now
-from raftreg.client.client import Client, FeedFilter, client_ssl_context
+from raftreg.client.client import Client, FeedFilter
+from raftreg.credentials.holder import Holder
+from raftreg.credentials.revocations import Revocation
 from raftreg.logs import STATE_CHANGE
 from raftreg.protocol import wire
 from zonegw.config.gateway import Config
@@ -36,7 +38,7 @@ from zonegw.records import (
 
 logger = logging.getLogger(__name__)
 
-FEATURE_LEVEL = 2
+FEATURE_LEVEL = 3
 """The highest feature level of the registry that this gateway understands; the registry does not rise above it while
 the gateway is live."""
 
@@ -45,10 +47,10 @@ _VERDICTS = (errors.BadRequest, errors.TooLarge, errors.Forbidden, errors.NotFou
 _MALFORMED = (errors.BadRequest, errors.TooLarge)
 
 
-def _registry_client(config: Config) -> Client:
+def _registry_client(config: Config, holder: Holder | None) -> Client:
     """The client for the registry that `config` names."""
     tls, limits = config.tls, config.limits
-    context = client_ssl_context(tls.ca, tls.cert, tls.key) if tls else None
+    context = (holder or Holder(tls)).api_client_context() if tls else None
     # Without TLS, which is possible on loopback only, the registry takes the names from headers.
     names = {wire.HEADER_ZONE: config.zone, wire.HEADER_GATEWAY: config.gateway}
     return Client(
@@ -58,13 +60,22 @@ def _registry_client(config: Config) -> Client:
     )  # fmt: skip
 
 
-class Uplink:
-    """The link of one gateway. If that of the group's last leader `was_up`, so is this one until a heartbeat fails."""
+async def renewed_certificate(config: Config, holder: Holder) -> bytes:
+    """Ask the registry. Each gateway of a group does so for its own copy, also while it has no uplink."""
+    async with _registry_client(config, holder) as client:
+        return await client.renewed_certificate()
 
-    def __init__(self, config: Config, client: Client | None = None, *, was_up: bool = False) -> None:
+
+class Uplink:
+    """The link of one gateway. If that of the group's last leader `was_up`, so is this one until a heartbeat fails.
+    Without the machine's `holder`, it knows neither revocations nor renewals."""
+
+    def __init__(
+        self, config: Config, client: Client | None = None, *, holder: Holder | None = None, was_up: bool = False
+    ) -> None:
         self._config = config
         self._limits = config.limits
-        self._client = client or _registry_client(config)
+        self._client = client or _registry_client(config, holder)
         self._wanted = FeedFilter(tenants=frozenset(config.tenants))
         self._failures = config.limits.heartbeat_failures_max - was_up
         self._registered = False
@@ -72,6 +83,7 @@ class Uplink:
         self._on_link_change: list[Callable[[bool], None]] = []
         self._on_position: list[Callable[[tuple[int, int], float], None]] = []
         self._on_retired: list[Callable[[], None]] = []
+        self._on_revocation: list[Callable[[], None]] = []
 
     def on_link_change(self, listener: Callable[[bool], None]) -> None:
         """Call `listener(up)` whenever the link comes up or goes down."""
@@ -85,6 +97,16 @@ class Uplink:
     def on_retired(self, listener: Callable[[], None]) -> None:
         """Call `listener()` whenever a heartbeat or the changefeed reports that this zone is retired."""
         self._on_retired.append(listener)
+
+    def on_revocation(self, listener: Callable[[], None]) -> None:
+        """Call `listener()` whenever the changefeed reports that certificates were revoked."""
+        self._on_revocation.append(listener)
+
+    def _report_revocation(self, message: Mapping[str, Any]) -> None:
+        if message.get("name") == self._config.gateway:  # it has a new certificate, and has lost its endpoint
+            self._registered = False
+        for listener in self._on_revocation:
+            listener()
 
     def _report_retired(self) -> None:
         for listener in self._on_retired:
@@ -203,6 +225,11 @@ class Uplink:
         with _translated():
             return await self._client.zones()
 
+    async def revocations(self) -> list[Revocation] | None:
+        """The revocations that any peer has, unchecked; None if no peer answers. All are asked: a stolen one would
+        leave out its own."""
+        return await self._client.revocations_of_all(self._limits.uplink_deadline_s)
+
     async def metadefs(self) -> list[Metadef]:
         """All namespaces of metadata definitions."""
         with _translated():
@@ -249,6 +276,8 @@ class Uplink:
                     # The next changes take this zone's locations from its images, and would make garbage of its data.
                     self._report_retired()
                     raise errors.GatewayRetired(f"zone {self._config.zone} is retired")
+                if message.get("kind") == "revocation":
+                    self._report_revocation(message)
                 yield cast("FeedMessage", message | {"position": _position(message["cursor"])})
 
 
@@ -269,6 +298,8 @@ def _translated() -> Iterator[None]:
         yield
     except (errors.Compacted, errors.WrongEpoch) as error:
         raise FeedGone(str(error)) from error
+    except errors.CertificateRevoked as error:  # no verdict on the request: it waits for a new certificate
+        raise RegistryAway(f"{error.code}: {error.message}") from error
     except _VERDICTS as error:
         malformed = isinstance(error, _MALFORMED)
         raise RegistryRefused(error.code, error.message, malformed=malformed) from error

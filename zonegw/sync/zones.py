@@ -66,7 +66,7 @@ class Zones:
 
     def _warn_of_rivals(self, zone: str, gateways: dict[str, Any]) -> None:
         """The registry can't tell whether they still run, or are earlier names of this gateway."""
-        rivals = sorted(gateways.keys() - {self._gateway})
+        rivals = sorted({name for name, one in gateways.items() if not one.get("revoked")} - {self._gateway})
         if self._gateway in gateways and rivals != self._rivals:
             self._rivals = rivals
             logger.warning(

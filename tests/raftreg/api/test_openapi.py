@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 from aiohttp import web
 from jsonschema import ValidationError
@@ -34,6 +35,8 @@ from raftreg.api import (
     voters,
     zones,
 )
+from raftreg.certificates import load_authority
+from raftreg.credentials.revocations import Revocation
 from raftreg.protocol import feed_filter, wire
 from raftreg.state import commands, definitions, listing, tables
 from tests.harness.openapi_document import Document
@@ -212,8 +215,8 @@ def test_the_parameters_of_a_list_are_those_that_the_api_takes() -> None:
 class CheckedHttp:
     """Sends requests to a peer, checks the answers against the document, and records them."""
 
-    def __init__(self, http: Http) -> None:
-        self.http = http
+    def __init__(self, http: Http, directory: Path) -> None:
+        self.http, self.directory = http, directory
         self.seen: set[tuple[str, str, str]] = set()
 
     async def __call__(
@@ -264,7 +267,7 @@ def check_headers(given: Mapping[str, str], response: dict[str, Any]) -> None:
 @pytest.fixture
 async def checked(tmp_path: Path) -> AsyncIterator[CheckedHttp]:
     async with registry(tmp_path) as cluster, cluster.http() as http:
-        yield CheckedHttp(http)
+        yield CheckedHttp(http, cluster.directory)
 
 
 async def exercise(checked: CheckedHttp, accept: str) -> None:
@@ -337,6 +340,11 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
     await checked("DELETE", "metadefs/OS::N", accept=accept)
     await checked("GET", "metadefs/OS::N", accept=accept)
     await checked("GET", "/healthcheck", accept=accept)
+    await checked("POST", "renewal", accept=accept)
+    revocation = Revocation.make(load_authority(checked.directory), "gateway", "ams-1")
+    revoking = msgspec.structs.asdict(revocation) | {"signature": revocation.signature.hex()}
+    await checked("POST", "revocations", revoking, accept=accept)
+    await checked("GET", "revocations", accept=accept)
     await retire(checked, accept)
 
 
@@ -373,7 +381,7 @@ async def follow(checked: CheckedHttp) -> None:
     async with asyncio.timeout(20), checked.http.session.get(url) as feed:
         response = operations()["GET", f"{wire.PREFIX}/changes"]["responses"]["200"]
         check_headers(feed.headers, response)
-        while not kinds >= {"image", "zone", "session", "block", "project", "metadef", "heartbeat"}:
+        while not kinds >= {"image", "zone", "session", "block", "project", "metadef", "revocation", "heartbeat"}:
             message = json.loads(await feed.content.readline())
             check(message, response["content"][wire.NDJSON]["schema"])
             kinds.add(message.get("kind", message["type"]))
@@ -412,7 +420,7 @@ async def test_every_refusal_of_bad_input_is_as_documented(checked: CheckedHttp)
 
 async def test_what_a_gateway_may_not_do_is_refused_as_documented(tmp_path: Path) -> None:
     async with registry(tmp_path) as cluster, cluster.http("ams-1") as http:
-        checked = CheckedHttp(http)
+        checked = CheckedHttp(http, cluster.directory)
         for method, path, body in forbidden():
             assert (await checked(method, path, body)).status == 403, (method, path)
 

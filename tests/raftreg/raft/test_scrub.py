@@ -37,7 +37,7 @@ from raftreg.state.tables import (
 )
 from raftreg.storage.identity import initialise
 from raftreg.storage.store import Store
-from tests.harness.state_life import Gateway, Life, a_state, create, delete, location, update
+from tests.harness.state_life import RAISES, Gateway, Life, a_state, create, delete, location, update
 
 ALL = 1 << 30
 
@@ -65,7 +65,8 @@ def populated(view: View, *, validate: bool = False) -> Life:
         )
     life.do(update(11, set_members={"p2": {"status": "accepted"}}))
     life.do({"op": "set_quota", "project": "demo", "images_max": 100})
-    life.do({"op": "raise_level", "level": 2})
+    life.do(*RAISES)
+    life.do({"op": "revoke_certificates", "role": "client", "name": "app", "issued_until": 1, "signature": b"s"})
     life.do({"op": "set_metadef", "namespace": "OS::Compute::Hypervisor", "definition": {}})
     for number in (3, 5):
         life.do(delete(number + 10))

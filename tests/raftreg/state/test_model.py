@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 from raftreg.state import listing, machine, queries
 from raftreg.state.commands import EPOCH_IDS
-from raftreg.state.tables import FEATURE_LEVEL, hash16, pack, unpack
-from tests.harness.state_life import CHAIN_START, START_US, Document, Life, a_state, create, location, uuid_of
+from raftreg.state.tables import hash16, pack, unpack
+from tests.harness.state_life import CHAIN_START, RAISES, START_US, Document, Life, a_state, create, location, uuid_of
 
 ZONES = {"gw1": "fra", "gw2": "ber"}
 
@@ -315,7 +315,7 @@ def abridged(result: Document) -> Document:
 
 # Where every history begins: both gateways have a block (1 to 3, 4 to 6), and there are images of every home.
 PRELUDE: list[Any] = [
-    {"op": "raise_level", "level": FEATURE_LEVEL},
+    *RAISES,
     ("open", "gw1", 1), ("open", "gw2", 1), ("grant", "gw1", 3), ("grant", "gw2", 3),
     create("i1", home_zone="fra"), create("i2", home_zone="ber"), create("i3"),
     ("carry", "gw1", create("i4", number=1), 1),

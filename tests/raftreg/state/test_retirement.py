@@ -10,15 +10,15 @@ import pytest
 
 from raftreg.state import listing, machine, queries, retirement
 from raftreg.state.commands import RETIREMENT_BYTES_MAX, RETIREMENT_IMAGES_MAX
-from raftreg.state.tables import FEATURE_LEVEL, pack, zone_key
-from tests.harness.state_life import Document, Gateway, Life, a_state, create, delete, location, update
+from raftreg.state.tables import pack, zone_key
+from tests.harness.state_life import RAISES, Document, Gateway, Life, a_state, create, delete, location, update
 
 
 @pytest.fixture
 def life(tmp_path: Path) -> Iterator[Life]:
     with a_state(tmp_path) as view:
         life = Life(view)
-        life.ok({"op": "raise_level", "level": FEATURE_LEVEL})
+        life.do(*RAISES)
         life.do(*({"op": "register_zone", "zone": zone, "endpoint": "https://x"} for zone in ("fra", "ams", "lon")))
         yield life
 

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from aiohttp import web
 
+from raftreg.certificates import server_context
 from raftreg.client.client import Client
 from raftreg.state.commands import LOCATIONS_MAX
 from tests.harness.gateway import FORMATS, OCTETS, Zone
@@ -20,7 +21,6 @@ from tests.zonegw.data.test_owners import evil, location
 from tests.zonegw.imports.test_imports import files
 from zonegw.database import usage
 from zonegw.errors import DataUnavailable, StorageFull
-from zonegw.interzone import tls
 from zonegw.interzone.client import ANSWER_BYTES_MAX, STORE_NAMES_MAX
 from zonegw.stores.interface import mint_key
 
@@ -50,7 +50,7 @@ class Attacker:
         await runner.setup()
         self._stack.push_async_callback(runner.cleanup)
         certificate = certificate_of and certificate_of.gateway.config.tls
-        context = tls.server_context(certificate) if certificate else None
+        context = server_context(certificate) if certificate else None
         await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=context).start()
         return f"{'https' if context else 'http'}://127.0.0.1:{runner.addresses[0][1]}"
 

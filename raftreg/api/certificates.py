@@ -1,0 +1,75 @@
+"""Renewal and revocation of certificates over HTTP."""
+
+from __future__ import annotations
+
+import msgspec
+from aiohttp import web
+
+from raftreg import errors
+from raftreg.api.bodies import Binary, Body
+from raftreg.api.context import Context, connection_of
+from raftreg.credentials.revocations import Revocation
+from raftreg.protocol import wire
+from raftreg.state import revocations
+
+# A revocation is dated by the machine of the authority. One from its future would also cover the next certificate.
+_AHEAD_MAX_S = 600
+
+
+class RevocationBody(Body):
+    """A `Revocation`."""
+
+    role: str
+    name: str
+    issued_until: int
+    signature: Binary
+
+
+class Certificates:
+    """Handlers of /registry/v1/renewal and revocations."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+
+    def routes(self) -> list[web.RouteDef]:
+        return [
+            web.post(f"{wire.PREFIX}/renewal", self.renew),
+            web.get(f"{wire.PREFIX}/revocations", self.list, allow_head=False),
+            web.post(f"{wire.PREFIX}/revocations", self.revoke),
+        ]
+
+    async def renew(self, request: web.Request) -> web.Response:
+        """{"certificate": the new content of cert.pem} for the certificate of this connection. Any voter signs it, also
+        without a leader: a renewal is revoked with its origin."""
+        context = self._context
+        if context.config.observer:
+            raise errors.NotLeader(await context.leadership.known())
+        pem = context.holder.renewal_of(connection_of(request).origin) if context.config.api_tls else None
+        if pem is None:
+            raise errors.Conflict(
+                f"peer {context.peer_name} signs no renewals: its API has no TLS, or its certificate is of an earlier "
+                "release; see `raftreg certificate extend --help`",
+                code="cannot_renew",
+            )
+        return context.answer(request, {"certificate": pem.decode()})
+
+    async def list(self, request: web.Request) -> web.Response:
+        """{"revocations": [revocation...]}, the latest of each role and name."""
+        return self._context.answer(request, {"revocations": revocations.listed(await self._context.view(request))})
+
+    async def revoke(self, request: web.Request) -> web.Response:
+        """{"revocation", "fenced": whether a session was}. For operators."""
+        context = self._context
+        body = await context.body(request, RevocationBody)
+        wanted = Revocation(body.role, body.name, body.issued_until, wire.as_bytes(body.signature, "signature"))
+        if not context.holder.is_authentic(wanted):
+            raise errors.BadRequest("this cluster's authority has not signed that; use `raftreg certificate revoke`")
+        if (ahead_s := (body.issued_until - context.now_us()) / 1e6) > _AHEAD_MAX_S:
+            raise errors.BadRequest(f"the clock of the machine with ca.key is {ahead_s:.0f} s ahead: correct it first")
+        if body.role == "peer" and context.addresses.is_member(body.name):
+            # Its links would end, and with them perhaps the majority that is needed to remove it.
+            raise errors.Conflict(f"{body.name} is a peer of the registry: run `raftreg peer remove {body.name}` first")
+        await context.view(request)  # an earlier one must not replace a later one
+        latest = context.holder.revocation(body.role, body.name, body.issued_until) or wanted
+        command = {"op": "revoke_certificates", **msgspec.structs.asdict(latest)}
+        return context.answer(request, await context.propose(request, context.caller(request), command))

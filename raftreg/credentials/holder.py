@@ -1,0 +1,299 @@
+"""The certificate of a running process, with TLS contexts that follow its files and refuse revoked certificates."""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import logging
+import os
+import ssl
+import time
+import weakref
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from raftreg import certificates, lineage
+from raftreg.backoff import Backoff
+from raftreg.causes import cause_of
+from raftreg.certificates import Authority, PemFiles
+from raftreg.config import ConfigError
+from raftreg.credentials import renewal
+from raftreg.credentials.revocations import Revocation
+from raftreg.errors import RegistryError
+from raftreg.handshake import Checked
+from raftreg.logs import STATE_CHANGE
+from raftreg.storage.durable import replace_file
+
+logger = logging.getLogger(__name__)
+
+CHECK_S = 1.0
+"""How often the files and the clock are looked at: an operator who has copied new files waits for that."""
+# A renewal has years of time, and a zone may be cut off for months.
+_RETRY_MIN_S, _RETRY_MAX_S = 2.0, 600.0
+
+Ask = Callable[[], Awaitable[bytes]]
+"""Gets a renewed certificate from the registry. Raises RegistryError."""
+
+
+@dataclass(frozen=True)
+class Loaded:
+    """The content of the three files. `issuer` is there if this process can sign renewals."""
+
+    authorities: list[x509.Certificate]
+    certificate: x509.Certificate
+    issuer: Authority | None
+
+    @staticmethod
+    def read(files: PemFiles) -> Loaded:
+        """Raises ConfigError with the name of the file that can't be used."""
+        certificates.client_context(files)  # for its errors
+        try:
+            authorities = x509.load_pem_x509_certificates(files.ca.read_bytes())
+            own, *others = x509.load_pem_x509_certificates(files.cert.read_bytes())
+            issuer = next((other for other in others if other.public_key() == own.public_key()), None)
+            key = None if issuer is None else serialization.load_pem_private_key(files.key.read_bytes(), None)
+        except (OSError, ValueError) as error:
+            raise ConfigError(f"{files.cert} or {files.ca} can't be read: {cause_of(error)}") from None
+        can_sign = issuer is not None and isinstance(key, ec.EllipticCurvePrivateKey)
+        return Loaded(authorities, own, Authority(issuer, key) if can_sign else None)  # type: ignore[arg-type]
+
+    @property
+    def origin(self) -> x509.Certificate:
+        """Raises ValueError for a certificate of another authority."""
+        return lineage.origin_of(self.certificate, self.authorities)
+
+    @property
+    def authority(self) -> x509.Certificate:
+        with suppress(ValueError):
+            return lineage.signer_of(self.origin, self.authorities) or self.authorities[0]
+        return self.authorities[0]
+
+
+class _Following(ssl.SSLContext):
+    """Makes each connection with the context of the latest files. Those that are open keep theirs."""
+
+    def __init__(self, _protocol: int, make: Callable[[], ssl.SSLContext], vet: Callable[[Checked], None]) -> None:
+        self.make, self.current, self._vet = make, make(), vet
+
+    def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
+        made = self.current.wrap_bio(*arguments, **options)
+        assert isinstance(made, Checked)
+        made.on_handshake(self._vet)
+        return made
+
+
+class Holder:
+    """Raises ConfigError if the files can't be used. Its contexts are for the event loop, not for blocking sockets."""
+
+    def __init__(self, files: PemFiles) -> None:
+        self._files = files
+        self._stamps = self._stamps_now()
+        self._loaded = Loaded.read(files)
+        self._authority = self._loaded.authority
+        self._contexts: dict[object, _Following] = {}
+        self._open: weakref.WeakSet[Checked] = weakref.WeakSet()
+        self._revocations: dict[tuple[str, str], Revocation] = {}
+        self._unusable: str | None = None
+        self._unrenewed: str | None = None
+
+    # -- contexts -------------------------------------------------------------------------------------------------
+
+    def server_context(self, *, admits_revoked: bool = False) -> ssl.SSLContext:
+        """As `certificates.server_context`. A listener that `admits_revoked` certificates must refuse each of their
+        requests (`revocation`); so it can say why."""
+        make = partial(certificates.server_context, self._files)
+        return self._context(("server", admits_revoked), make, partial(self._vet, admits_revoked=admits_revoked))
+
+    def client_context(self, *, checks_name: bool = False) -> ssl.SSLContext:
+        """As `certificates.client_context`. With `checks_name`, the other end must have the server name of the call."""
+
+        def make() -> ssl.SSLContext:
+            context = certificates.client_context(self._files)
+            context.check_hostname = checks_name
+            return context
+
+        return self._context(("client", checks_name), make, self._vet)
+
+    def api_client_context(self, *, observers: bool = True) -> ssl.SSLContext:
+        """As `certificates.api_client_context`."""
+        make = partial(certificates.api_client_context, self._files, observers=observers)
+        return self._context(("api", observers), make, self._vet)
+
+    def _context(self, kind: object, make: Callable[[], ssl.SSLContext], vet: Callable[[Checked], None]) -> _Following:
+        if kind not in self._contexts:
+            # It trusts no authority by itself, so a connection that bypasses `wrap_bio` fails.
+            self._contexts[kind] = _Following(ssl.PROTOCOL_TLS_CLIENT, make, vet)
+        return self._contexts[kind]
+
+    # -- revocations ----------------------------------------------------------------------------------------------
+
+    @property
+    def revocations(self) -> list[Revocation]:
+        """All that this process has learnt: the latest of each role and name."""
+        return [self._revocations[key] for key in sorted(self._revocations)]
+
+    def is_authentic(self, revocation: Revocation) -> bool:
+        """Whether the cluster's authority has signed it."""
+        return revocation.is_signed_by(self._loaded.authorities)
+
+    def learn(self, revocations: Iterable[Revocation]) -> None:
+        """Refuse these certificates from now on, also on open connections. Forged ones are left out."""
+        for one in revocations:
+            known = self._revocations.get((one.role, one.name))
+            if known is not None and known.issued_until >= one.issued_until:
+                continue
+            if not self.is_authentic(one):
+                logger.error("the revocation of %.70r is ignored: the authority has not signed it", one.name)
+                continue
+            self._revocations[one.role, one.name] = one
+            logger.info("%s", one, extra=STATE_CHANGE)
+            for connection in self._open:
+                connection.refusal = connection.refusal or self._refusal(connection)
+
+    def revocation(self, role: str, name: str, issued_us: int) -> Revocation | None:
+        """The revocation that covers a certificate whose origin was issued at this time."""
+        found = self._revocations.get((role, name))
+        return found if found is not None and issued_us <= found.issued_until else None
+
+    def _refusal(self, connection: Checked) -> str | None:
+        subject = connection.subject
+        found = None if subject is None else self.revocation(subject.role, subject.name, connection.issued_us)
+        return None if found is None else str(found)
+
+    def _vet(self, connection: Checked, *, admits_revoked: bool = False) -> None:
+        refusal = self._refusal(connection)
+        if refusal is None:
+            self._open.add(connection)
+        elif admits_revoked:
+            connection.is_revoked = True
+        else:
+            connection.refusal = refusal
+
+    # -- renewal --------------------------------------------------------------------------------------------------
+
+    def renewal_of(self, origin: x509.Certificate) -> bytes | None:
+        """A renewed certificate for another process; None if this one has no issuing certificate."""
+        return None if self._loaded.issuer is None else renewal.sign(self._loaded.issuer, origin)
+
+    async def run(self, ask: Ask | None = None, hosts: Callable[[], Iterable[str]] = tuple) -> None:
+        """Follow the files, and renew when that is due; never returns. A voter signs for itself, and at once if one of
+        its `hosts` is not in its certificate. Others `ask`."""
+        backoff, again_at = Backoff(_RETRY_MIN_S, _RETRY_MAX_S, jitter=True), 0.0
+        while True:
+            self.reload()
+            if not self._is_due(hosts()):
+                self._unrenewed, again_at = None, 0.0
+                backoff.reset()
+            elif time.monotonic() >= again_at and self._unusable is None:
+                try:
+                    await self.renew(ask, hosts())
+                except (RegistryError, OSError, ValueError) as error:
+                    why = error.message if isinstance(error, RegistryError) else cause_of(error)
+                    end = self._loaded.certificate.not_valid_after_utc.date()
+                    self._unrenewed = f"the certificate {self._files.cert} ends on {end} and can't be renewed: {why}"
+                    logger.warning("%s", self._unrenewed)
+                again_at = time.monotonic() + backoff.next_s()
+            await asyncio.sleep(CHECK_S)
+
+    def _is_due(self, hosts: Iterable[str]) -> bool:
+        own = self._loaded.certificate
+        if self._loaded.issuer and not set(map(certificates.general_name, hosts)) <= {*lineage.alternative_names(own)}:
+            return True
+        return renewal.is_due(own, certificates.subject_in(own).role, self._authority)
+
+    async def renew(self, ask: Ask | None, hosts: Iterable[str] = ()) -> None:
+        """Replace cert.pem by a renewed certificate, and use it. Raises RegistryError, OSError, ValueError."""
+        loaded = self._loaded
+        if loaded.issuer is not None:
+            pem = renewal.sign(loaded.issuer, loaded.origin, hosts)
+        elif ask is not None:
+            pem = await ask()
+            renewal.check(pem, loaded.certificate, loaded.authorities)
+        else:
+            raise ValueError("it has no issuing certificate. Replace this peer, which gives it a new certificate")
+        if self._stamps_now() != self._stamps:  # an operator's new files count
+            return
+        try:
+            _replace(self._files.cert.resolve(), pem)
+        except OSError as error:
+            raise ValueError(f"its directory must be writable ({cause_of(error)})") from None
+        self.reload()
+
+    # -- files ----------------------------------------------------------------------------------------------------
+
+    def reload(self) -> None:
+        """Use the files for new connections if they have changed. While they can't be used, as when only some are
+        copied yet, the earlier ones stay in use."""
+        stamps = self._stamps_now()
+        if stamps == self._stamps:
+            return
+        try:
+            loaded = Loaded.read(self._files)
+            self._check_successor(loaded)
+            made = [(context, context.make()) for context in self._contexts.values()]
+        except (ConfigError, ValueError) as error:
+            self._stamps, self._unusable = stamps, f"the changed files of {self._files.cert} are not used: {error}"
+            logger.warning("%s", self._unusable)
+            return
+        if self._stamps_now() != stamps:  # they are being written
+            return
+        for context, current in made:
+            context.current = current
+        self._stamps, self._loaded, self._authority, self._unusable = stamps, loaded, loaded.authority, None
+        end = loaded.certificate.not_valid_after_utc.date()
+        logger.info("the new certificate %s is in use; it ends on %s", self._files.cert, end, extra=STATE_CHANGE)
+
+    def _check_successor(self, loaded: Loaded) -> None:
+        before, now = certificates.subject_in(self._loaded.certificate), certificates.subject_in(loaded.origin)
+        if now != before:
+            raise ValueError(f"it names {now}, not {before}; restart this process if that is intended")
+
+    def _stamps_now(self) -> list[object]:
+        return [_stamp(file) for file in (self._files.ca, self._files.cert, self._files.key)]
+
+    # -- status ---------------------------------------------------------------------------------------------------
+
+    def ends(self) -> tuple[float, float]:
+        """When the certificate in use ends, and that of its authority, in seconds since 1970."""
+        return self._loaded.certificate.not_valid_after_utc.timestamp(), self._authority.not_valid_after_utc.timestamp()
+
+    def problem(self) -> str | None:
+        """What keeps this process from connecting, now or later; None: all is well."""
+        own, files = self._loaded.certificate, self._files
+        try:
+            subject, issued_us = certificates.subject_in(own), lineage.issued_us(self._loaded.origin)
+            revocation = self.revocation(subject.role, subject.name, issued_us)
+            refused = None if revocation is None else f"{revocation}: this machine needs a new one"
+        except ValueError:
+            refused = f"the certificate {files.cert} is of another authority than {files.ca}: copy both again"
+        dates = certificates.problem_with(own, files.cert) or certificates.problem_with(self._authority, files.ca)
+        return "; ".join(filter(None, [refused, dates, self._unusable, self._unrenewed])) or None
+
+
+def _replace(file: Path, pem: bytes) -> None:
+    """Replace the file and keep its mode. Several processes may share it, and renew it at the same moment."""
+    directory = os.open(file.parent, os.O_RDONLY)
+    try:
+        fcntl.flock(directory, fcntl.LOCK_EX)
+        mode = file.stat().st_mode
+        replace_file(file, pem.decode())
+        file.chmod(mode)
+    finally:
+        os.close(directory)
+
+
+def _stamp(file: Path) -> object:
+    """It changes with the content and the permissions of a file."""
+    try:
+        found = file.stat()
+    except OSError:
+        return None
+    return found.st_ino, found.st_size, found.st_ctime_ns

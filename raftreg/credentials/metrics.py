@@ -1,0 +1,29 @@
+"""When the certificates of a process end, as a metric."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.metrics_core import Metric
+from prometheus_client.registry import Collector
+
+from raftreg.credentials.holder import Holder
+
+
+class CertificateMetrics(Collector):
+    """`cluster` is the certificate of the cluster's authority, `group` that of a group's own."""
+
+    def __init__(self, package: str, cluster: Holder | None, group: Holder | None = None) -> None:
+        self._package = package
+        self._holders = {("own", "authority"): cluster, ("group", "group_authority"): group}
+
+    def collect(self) -> Iterator[Metric]:
+        """Return the values of the certificates in use."""
+        name = f"{self._package}_certificate_end_timestamp_seconds"
+        ends = GaugeMetricFamily(name, "When a certificate in use ends.", labels=["certificate"])
+        for labels, holder in self._holders.items():
+            if holder is not None:
+                for label, end in zip(labels, holder.ends(), strict=True):
+                    ends.add_metric([label], end)
+        yield ends

@@ -1,0 +1,73 @@
+"""Renewal: the same subject and key with a later end, signed by a voter (`raftreg.lineage`).
+
+The key stays, so nothing secret travels, and one rename of cert.pem completes a renewal.
+"""
+
+from __future__ import annotations
+
+import datetime
+from collections.abc import Iterable, Sequence
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+
+from raftreg import certificates, lineage
+from raftreg.certificates import Authority
+
+# A process asks when a third of the life has passed. So a zone can be cut off for the other two thirds.
+_REMAINING_WHEN_DUE = 2 / 3
+
+
+def is_due(certificate: x509.Certificate, role: str, authority: x509.Certificate) -> bool:
+    """Whether it is time to renew, and the authority lasts long enough for a later end."""
+    end = certificate.not_valid_after_utc
+    remaining = end - datetime.datetime.now(datetime.UTC)
+    return end < authority.not_valid_after_utc and remaining < certificates.lifetime_of(role) * _REMAINING_WHEN_DUE
+
+
+def sign(issuer: Authority, origin: x509.Certificate, hosts: Iterable[str] = ()) -> bytes:
+    """The renewed certificate and that of `issuer`, as cert.pem has them. `hosts` are further alternative names."""
+    role = certificates.subject_in(origin).role
+    end = datetime.datetime.now(datetime.UTC) + certificates.lifetime_of(role)
+    builder = x509.CertificateBuilder(
+        issuer.certificate.subject, origin.subject, origin.public_key(), x509.random_serial_number(),
+        # It begins with its origin, so that a voter whose clock is ahead can't sign one that is not valid yet.
+        origin.not_valid_before_utc, min(end, issuer.certificate.not_valid_after_utc),
+        _extensions(issuer.certificate, origin, hosts),
+    )  # fmt: skip
+    renewed = builder.sign(issuer.key, hashes.SHA256())
+    return certificates.certificate_pem(renewed) + certificates.certificate_pem(issuer.certificate)
+
+
+def check(pem: bytes, own: x509.Certificate, authorities: Sequence[x509.Certificate]) -> None:
+    """Raise ValueError unless a voter's answer is a renewal of `own` that ends later and that others will accept.
+    Otherwise a stolen voter could lock out whoever asks it."""
+    renewed, issuer = x509.load_pem_x509_certificates(pem)
+    origin, authority = lineage.origin_of(own, authorities), lineage.signer_of(issuer, authorities)
+    if authority is not None and not lineage.signs_certificates(authority, through_voters=True):
+        raise ValueError("this machine's ca.pem does not allow renewals: copy the one of `raftreg certificate extend`")
+    if not (
+        authority is not None
+        and lineage.signs_certificates(issuer)
+        and lineage.signer_of(renewed, [issuer]) is not None
+        and isinstance(renewed.signature_hash_algorithm, hashes.SHA256)
+        and lineage.origin_of(renewed, authorities) == origin
+        and renewed.not_valid_before_utc == origin.not_valid_before_utc
+        and renewed.not_valid_after_utc <= issuer.not_valid_after_utc
+        and list(renewed.extensions) == _extensions(issuer, origin, ())
+    ):
+        raise ValueError("the answer is not a valid renewal of this certificate")
+    if renewed.not_valid_after_utc <= own.not_valid_after_utc:
+        raise ValueError("the renewed certificate ends no later: compare the clocks of this machine and the registry")
+
+
+def _extensions(
+    issuer: x509.Certificate, origin: x509.Certificate, hosts: Iterable[str]
+) -> list[x509.Extension[x509.ExtensionType]]:
+    names = [*lineage.alternative_names(origin), *map(certificates.general_name, hosts), lineage.origin_name(origin)]
+    own: list[x509.ExtensionType] = [
+        x509.SubjectAlternativeName(dict.fromkeys(names)),
+        x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer.public_key()),  # type: ignore[arg-type]
+    ]
+    kept = [extension for extension in origin.extensions if extension.oid not in {one.oid for one in own}]
+    return [*kept, *(x509.Extension(one.oid, False, one) for one in own)]

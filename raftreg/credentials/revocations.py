@@ -1,0 +1,55 @@
+"""Revocations: the authority's signed word that the certificates of a name which it issued until a time are stolen.
+
+A renewal has the time of issue of its origin, so it is revoked with that. The signature lets a process accept a
+revocation from any source and never forget it: a stolen voter can neither forge one nor take one back.
+"""
+
+from __future__ import annotations
+
+import datetime
+import time
+from collections.abc import Sequence
+
+import msgspec
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from raftreg.certificates import Authority
+
+_ALGORITHM = ec.ECDSA(hashes.SHA256())
+
+
+class Revocation(msgspec.Struct, frozen=True):
+    """`issued_until` is in microseconds since 1970, by the clock that also dates certificates."""
+
+    role: str
+    name: str
+    issued_until: int
+    signature: bytes
+
+    @staticmethod
+    def make(authority: Authority, role: str, name: str) -> Revocation:
+        """Revoke all certificates of this role and name that exist now."""
+        until = time.time_ns() // 1000
+        return Revocation(role, name, until, authority.key.sign(_signed(role, name, until), _ALGORITHM))
+
+    def is_signed_by(self, authorities: Sequence[x509.Certificate]) -> bool:
+        for key in (authority.public_key() for authority in authorities):
+            try:
+                if isinstance(key, ec.EllipticCurvePublicKey):
+                    key.verify(self.signature, _signed(self.role, self.name, self.issued_until), _ALGORITHM)
+                    return True
+            except InvalidSignature:
+                continue
+        return False
+
+    def __str__(self) -> str:
+        day = datetime.datetime.fromtimestamp(self.issued_until / 1e6, datetime.UTC).date()
+        return f"the certificate of {self.role} {self.name} was revoked on {day}"
+
+
+def _signed(role: str, name: str, issued_until: int) -> bytes:
+    """No certificate begins like this, and no two revocations give the same bytes."""
+    return b"raftreg revocation " + msgspec.json.encode([role, name, issued_until])

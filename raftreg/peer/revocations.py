@@ -1,0 +1,24 @@
+"""Passes the revocations of the replicated state to the TLS contexts of this peer."""
+
+from __future__ import annotations
+
+import msgspec
+
+from raftreg.credentials.revocations import Revocation
+from raftreg.peer.peer import Peer
+from raftreg.state.tables import REVOCATIONS
+
+
+class RevocationWatch:
+    """Call `check` whenever entries were applied. Those of the state on disk are in force before anything listens."""
+
+    def __init__(self, peer: Peer) -> None:
+        self._peer = peer
+        self._row: bytes | None = None
+        self.check()
+
+    def check(self) -> None:
+        row = self._peer.store.view().get(REVOCATIONS)
+        if row is not None and row != self._row:
+            self._row = row
+            self._peer.holder.learn(msgspec.msgpack.decode(row, type=list[Revocation]))

@@ -1,0 +1,55 @@
+"""Revoked certificates in apply. One row has all revocations, since every process needs all of them.
+
+The API has checked the authority's signature, and so does each process that acts on one (`raftreg.credentials`).
+Apply can't, so it doesn't compare times either: a stolen voter could forge a late one to prevent its own revocation.
+"""
+
+from __future__ import annotations
+
+from raftreg.state.commands import REVOCATIONS_MAX
+from raftreg.state.context import Context, Refused
+from raftreg.state.schema import CertificatesRevoked, Revocation, RevokeCertificates
+from raftreg.state.sessions import fence
+from raftreg.state.tables import REVOCATIONS, View, pack, unpack
+from raftreg.state.zones import gateway_row, save_zone, zone_row
+
+
+def listed(view: View) -> list[Revocation]:
+    """Return the latest revocation of each role and name."""
+    row = view.get(REVOCATIONS)
+    return [] if row is None else unpack(row)
+
+
+def revoke_certificates(ctx: Context, command: RevokeCertificates) -> CertificatesRevoked:
+    """Record a revocation. A gateway loses its session, its blocks and its endpoint. Repeating it changes nothing."""
+    role, name = command["role"], command["name"]
+    known = {(one["role"], one["name"]): one for one in listed(ctx.view)}
+    if (role, name) not in known and len(known) >= REVOCATIONS_MAX:
+        raise Refused("too_many_revocations", f"certificates of {REVOCATIONS_MAX} names are revoked, which is the most")
+    revocation: Revocation = {
+        "role": role, "name": name, "issued_until": command["issued_until"], "signature": command["signature"],
+    }  # fmt: skip
+    if known.get((role, name)) == revocation:
+        return {"revocation": revocation, "fenced": False, "revision": ctx.head.revision}
+    known[role, name] = revocation
+    ctx.put(REVOCATIONS, pack([known[key] for key in sorted(known)]))
+    ctx.next_revision()
+    ctx.record("revocation", command, {"role": role, "name": name})
+    fenced = role == "gateway" and _shut_out(ctx, command)
+    return {"revocation": revocation, "fenced": fenced, "revision": ctx.head.revision}
+
+
+def _shut_out(ctx: Context, command: RevokeCertificates) -> bool:
+    """Return whether the gateway had a live session. The mark in its zone lasts until it registers again."""
+    gateway = gateway_row(ctx, command["name"])
+    if gateway is None:
+        return False
+    zone = zone_row(ctx, gateway["zone"])
+    assert zone is not None, f"the zone of gateway {command['name']} is missing"
+    zone["gateways"][command["name"]] = {"endpoint": None, "revoked": True}
+    save_zone(ctx, command, zone)
+    session = None if gateway["session"] is None else ctx.session(gateway["session"])
+    if session is None or session["fenced"] is not None:
+        return False
+    fence(ctx, command, session, "revoked")
+    return True

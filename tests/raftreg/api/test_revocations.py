@@ -1,0 +1,135 @@
+"""Revocation at a registry, and what gateways make of it. `tests/system/test_certificate_life.py` has the usual way."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from raftreg import certificates, errors
+from raftreg.credentials.revocations import Revocation
+from raftreg.offline import init
+from raftreg.protocol import wire
+from raftreg.state import machine
+from tests.harness.gateway import running, until
+from tests.harness.registry import Registry, registry
+
+
+def revocation(cluster: Registry, role: str, name: str) -> Revocation:
+    return Revocation.make(certificates.load_authority(cluster.directory), role, name)
+
+
+async def test_what_would_lock_out_the_wrong_certificates_is_refused(
+    cluster: Registry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with cluster.client() as operator:
+        with pytest.raises(errors.LevelNotInForce):
+            await operator.revoke(revocation(cluster, "client", "app"))
+        await operator.raise_level()
+        other = Revocation.make(certificates.create_authority(cluster.cluster_id), "client", "app")
+        for forged in (other, msgspec.structs.replace(revocation(cluster, "client", "other"), name="app")):
+            with pytest.raises(errors.BadRequest, match="has not signed"):
+                await operator.revoke(forged)
+        with pytest.raises(errors.Conflict, match="raftreg peer remove a"):
+            await operator.revoke(revocation(cluster, "peer", "a"))
+        now_ns = time.time_ns()
+        with monkeypatch.context() as patch:
+            patch.setattr("time.time_ns", lambda: now_ns + 3600 * 10**9)
+            ahead = revocation(cluster, "client", "app")
+        with pytest.raises(errors.BadRequest, match="s ahead"):
+            await operator.revoke(ahead)
+        assert await operator.revocations() == []
+
+        earlier, later = revocation(cluster, "client", "app"), revocation(cluster, "client", "app")
+        for one in (later, earlier):
+            await operator.revoke(one)
+        assert await operator.revocations() == [later]
+
+
+async def test_a_revocation_holds_after_a_restart_and_for_requests_that_a_follower_forwards(cluster: Registry) -> None:
+    async with cluster.client() as operator:
+        await operator.raise_level()
+        revoked = revocation(cluster, "client", "app")
+        await operator.revoke(revoked)
+    await cluster.stop("a")
+    await cluster.start("a")
+    async with cluster.http("app") as http:
+        assert (await http("GET", "status")).error["code"] == "certificate_revoked"
+    await cluster.leader()
+    async with cluster.http("a") as follower:
+        for issued, status in ((revoked.issued_until, 403), (revoked.issued_until + 1, 201)):
+            forwarded = {
+                wire.HEADER_HOP: "1", wire.HEADER_FORWARDED_SUBJECT: "app;client;",
+                wire.HEADER_FORWARDED_ISSUED: str(issued),
+            }  # fmt: skip
+            assert (await follower("POST", "images", {}, headers=forwarded)).status == status
+
+
+async def test_a_new_certificate_of_a_revoked_name_can_write_through_a_follower(tmp_path: Path) -> None:
+    async with registry(tmp_path, "abc") as cluster, cluster.client() as operator:
+        leader = cluster.peers[await cluster.leader()]
+        await until(lambda: len(leader.links.levels()) == 2, "links to both followers")
+        await operator.raise_level()
+        await operator.revoke(revocation(cluster, "client", "app"))
+        init.add_certificates(cluster.directory, {}, ["app"], replace=True)
+        async with cluster.http("app", at=min(cluster.peers.keys() - {leader.config.name})) as http:
+            assert (await http("POST", "images", {})).status == 201
+
+
+async def test_a_gateway_keeps_its_writes_while_revoked_and_others_stop_fetching_from_it(
+    cluster: Registry, tmp_path: Path
+) -> None:
+    async with (
+        cluster.client() as operator,
+        running(tmp_path / "ams", zone="ams", registry=cluster) as ams,
+        running(tmp_path / "fra", zone="fra", registry=cluster) as fra,
+    ):
+        await ams.drained()
+        await fra.drained()
+        await operator.raise_level()
+        await until(lambda: bool(ams.gateway.zones.endpoints("fra")), "the endpoint of fra")
+        (endpoint,) = ams.gateway.zones.endpoints("fra")
+        assert (await ams.gateway.interzone._request("fra", "GET", endpoint)).status == 404
+        await operator.revoke(revocation(cluster, "gateway", "fra-1"))
+        machine.validate_state(cluster.peers["a"].store.view())
+        holder = ams.gateway.machine.holder
+        assert holder is not None
+        await until(lambda: bool(holder.revocations) and not ams.gateway.zones.endpoints("fra"), "ams to hear of it")
+        with pytest.raises(OSError, match="was revoked on"):
+            await ams.gateway.interzone._request("fra", "GET", endpoint)
+
+        await fra.create(name="meanwhile")
+        await until(lambda: "was revoked" in str(fra.gateway.drainer.last_error), "the refusal")
+        assert fra.parked() == []
+        init.add_certificates(cluster.directory, {"fra-1": "fra"}, [], replace=True)
+        await fra.drained_but_parked()
+        assert len(fra.parked()) == 1
+        await until(lambda: ams.gateway.zones.endpoints("fra") == [endpoint], "fra to register again")
+
+
+async def test_a_gateway_remembers_and_names_a_revocation_that_the_registry_has_lost(
+    cluster: Registry, tmp_path: Path
+) -> None:
+    store = cluster.configs["a"].data_dir / "store"
+
+    async def restart(source: Path, target: Path) -> None:
+        await cluster.stop("a")
+        shutil.copytree(source, target, dirs_exist_ok=True)
+        await cluster.start("a")
+        await cluster.leader()
+
+    await restart(store, tmp_path / "before")
+    async with cluster.client() as operator:
+        await operator.raise_level()
+        await operator.revoke(revocation(cluster, "gateway", "ams-1"))
+    async with running(tmp_path / "fra", registry=cluster) as fra:
+        await until(lambda: fra.gateway.store.committed().get("meta", b"revocations") is not None, "the list")
+    await restart(tmp_path / "before", store)
+    async with running(tmp_path / "fra", registry=cluster) as fra:
+        assert fra.gateway.machine.holder is not None
+        assert [one.name for one in fra.gateway.machine.holder.revocations] == ["ams-1"]
+        errors_of = fra.gateway.status.document
+        await until(lambda: "revocation of gateway ams-1" in errors_of()["errors"].get("revocations", ""), "the error")

@@ -1,0 +1,315 @@
+"""Renewal, new files and revocation at the ends of real TLS connections."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import datetime
+import shutil
+import socket
+import ssl
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+
+import pytest
+import uvloop
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+
+from raftreg import certificates, errors, lineage
+from raftreg.certificates import Authority, Subject
+from raftreg.config import TlsFiles
+from raftreg.credentials import holder as holder_module
+from raftreg.credentials import renewal
+from raftreg.credentials.holder import Holder, Loaded
+from raftreg.credentials.revocations import Revocation
+from tests.harness.gateway import until
+from tests.raftreg.test_certificates import greet, issue
+
+VOTER, GATEWAY = Subject("a", "peer"), Subject("fra-1", "gateway", "fra")
+ENDED = (ssl.SSLError, ConnectionError, asyncio.IncompleteReadError)
+
+
+@pytest.fixture
+def authority() -> Authority:
+    return certificates.create_authority("c1")
+
+
+@pytest.fixture(autouse=True)
+def _quick_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(holder_module, "CHECK_S", 0.01)
+
+
+def aged(authority: Authority, directory: Path, subject: Subject, days_left: int) -> TlsFiles:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(certificates, "_BACKDATE", datetime.timedelta(days=30))
+        patch.setattr(certificates, "_CERTIFICATE_DAYS", days_left)
+        return issue(authority, directory, subject)
+
+
+def issuer_of(files: TlsFiles) -> Authority:
+    issuer = Loaded.read(files).issuer
+    assert issuer is not None
+    return issuer
+
+
+def asking(voter: TlsFiles, files: TlsFiles) -> holder_module.Ask:
+    async def ask() -> bytes:
+        return renewal.sign(issuer_of(voter), Loaded.read(files).origin)
+
+    return ask
+
+
+@contextlib.asynccontextmanager
+async def running(holder: Holder, ask: holder_module.Ask | None = None, *hosts: str) -> AsyncIterator[None]:
+    task = asyncio.create_task(holder.run(ask, lambda: hosts))
+    try:
+        yield
+    finally:
+        task.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await task
+
+
+# -- renewal ------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("days_left", "due"), [(3 * 365, False), (2 * 365 + 1, False), (2 * 365 - 1, True)])
+def test_renewal_is_due_after_a_third_of_the_life(
+    authority: Authority, tmp_path: Path, days_left: int, due: bool
+) -> None:
+    certificate = Loaded.read(aged(authority, tmp_path, GATEWAY, days_left)).certificate
+    assert renewal.is_due(certificate, "gateway", authority.certificate) == due
+
+
+async def test_a_voter_whose_certificate_has_ended_renews_it_with_its_present_address(
+    authority: Authority, tmp_path: Path
+) -> None:
+    files, client = aged(authority, tmp_path, VOTER, -1), issue(authority, tmp_path, Subject("app", "client"))
+    voter, key = Holder(files), files.key.read_bytes()
+    listening = voter.server_context()
+    with pytest.raises(ssl.SSLError, match=r"clock says [\d-]+, and the certificate of a ended on [\d-]+"):
+        await greet(listening, certificates.client_context(client))
+    async with running(voter):
+        await until(lambda: voter.problem() is None, "the renewal")
+    assert (await greet(listening, certificates.client_context(client)))[1] == VOTER
+    assert files.key.read_bytes() == key
+
+    # As curl and Prometheus do it.
+    ordinary = ssl.create_default_context(cafile=client.ca)
+    ordinary.verify_flags |= ssl.VERIFY_X509_STRICT
+    ordinary.load_cert_chain(client.cert, client.key)
+    with pytest.raises(ssl.SSLError, match="IP address mismatch"):
+        await greet(listening, ordinary)
+    before = files.cert.read_bytes()
+    async with running(voter, None, "127.0.0.1"):
+        await until(lambda: files.cert.read_bytes() != before, "the renewal")
+    assert (await greet(listening, ordinary))[1] == VOTER
+
+
+def forged(voter: TlsFiles, directory: Path, subject: Subject, origin: x509.Certificate | None) -> TlsFiles:
+    """What a thief signs with a voter's issuing certificate. It has the voter's key."""
+    issuer = issuer_of(voter)
+    model = certificates.make(certificates.create_authority("other"), subject).certificate
+    names = [*lineage.alternative_names(model), *([] if origin is None else [lineage.origin_name(origin)])]
+    made = x509.CertificateBuilder(
+        issuer.certificate.subject, model.subject, issuer.key.public_key(), 1, model.not_valid_before_utc,
+        model.not_valid_after_utc,
+    ).add_extension(x509.SubjectAlternativeName(names), False).sign(issuer.key, hashes.SHA256())  # fmt: skip
+    file = directory / "forged.pem"
+    file.write_bytes(certificates.certificate_pem(made) + certificates.certificate_pem(issuer.certificate))
+    return TlsFiles(voter.ca, file, voter.key)
+
+
+@pytest.mark.parametrize("origin", ["none", "its own", "of the victim", "forged too"])
+@pytest.mark.parametrize("subject", [Subject("operator", "operator"), Subject("b", "peer"), GATEWAY], ids=str)
+async def test_a_stolen_voter_can_not_make_another_identity(
+    authority: Authority, tmp_path: Path, subject: Subject, origin: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    stolen, honest = issue(authority, tmp_path, VOTER), issue(authority, tmp_path, Subject("c", "peer"))
+    origins = {
+        "none": None, "its own": Loaded.read(stolen).origin,
+        "of the victim": certificates.make(authority, subject).certificate,
+        "forged too": Loaded.read(forged(stolen, tmp_path, subject, None)).certificate,
+    }  # fmt: skip
+    thief = forged(stolen, tmp_path, subject, origins[origin])
+    with pytest.raises(ENDED):
+        await greet(Holder(honest).server_context(admits_revoked=True), certificates.client_context(thief))
+    assert "is forged" in caplog.text
+    with pytest.raises(ssl.SSLError, match="is forged"):
+        await greet(certificates.server_context(thief), Holder(honest).client_context())
+
+
+async def test_a_blocking_socket_refuses_a_forged_certificate_too(authority: Authority, tmp_path: Path) -> None:
+    stolen = issue(authority, tmp_path, VOTER)
+    listening = certificates.server_context(forged(stolen, tmp_path, Subject("b", "peer"), None))
+    async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0, ssl=listening) as server:
+        plain = socket.create_connection(server.sockets[0].getsockname())
+        with plain, pytest.raises(ssl.SSLError, match="is forged"):
+            await asyncio.to_thread(certificates.client_context(stolen).wrap_socket, plain)
+
+
+async def test_a_peer_does_not_become_another_by_an_alternative_name(authority: Authority, tmp_path: Path) -> None:
+    witness, other = Holder(issue(authority, tmp_path, VOTER)), Holder(issue(authority, tmp_path, Subject("b", "peer")))
+    await witness.renew(None, ["127.0.0.1"])
+    with pytest.raises(ssl.SSLError, match=r"not 127\.0\.0\.1"):
+        await greet(witness.server_context(), other.client_context(checks_name=True))
+
+
+async def test_no_answer_of_a_stolen_voter_replaces_a_working_certificate(authority: Authority, tmp_path: Path) -> None:
+    voter, files = issue(authority, tmp_path, VOTER), aged(authority, tmp_path, GATEWAY, 100)
+    issuer, own, before = issuer_of(voter), Loaded.read(files).certificate, files.cert.read_bytes()
+    foreign = issuer_of(issue(certificates.create_authority("c1"), tmp_path, Subject("b", "peer")))
+    no_issuer = Authority(Loaded.read(voter).certificate, issuer.key)
+    answers = [
+        b"", before, renewal.sign(foreign, own), renewal.sign(no_issuer, own), renewal.sign(issuer, own, ["other"]),
+        renewal.sign(issuer, certificates.make(authority, GATEWAY).certificate),
+    ]  # fmt: skip
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(certificates, "_CERTIFICATE_DAYS", 1)
+        answers.append(renewal.sign(issuer, own))
+    gateway = Holder(files)
+    for answer in answers:
+        with pytest.raises(ValueError):  # noqa: PT011 - each has a reason of its own
+            await gateway.renew(lambda answer=answer: asyncio.sleep(0, answer))  # type: ignore[misc]
+        assert files.cert.read_bytes() == before
+    await gateway.renew(asking(voter, files))
+    assert files.cert.read_bytes() != before
+
+
+async def test_a_renewal_that_fails_is_shown_and_repeated(
+    authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(holder_module, "_RETRY_MIN_S", 0.01)
+    monkeypatch.setattr(holder_module, "_RETRY_MAX_S", 0.01)
+    voter, files = issue(authority, tmp_path, VOTER), aged(authority, tmp_path, GATEWAY, 100)
+    gateway, away = Holder(files), [errors.Unreachable("the zone is cut off")]
+    # Permissions don't keep root from writing.
+    obstacle = files.cert.with_name(".cert.pem.new")
+    obstacle.mkdir()
+
+    async def ask() -> bytes:
+        if away:
+            raise away[0]
+        return await asking(voter, files)()
+
+    async with running(gateway, ask):
+        await until(lambda: "can't be renewed: the zone is cut off" in str(gateway.problem()), "the first reason")
+        away.clear()
+        await until(lambda: "its directory must be writable" in str(gateway.problem()), "the second reason")
+        assert await greet(certificates.server_context(voter), gateway.client_context()) == (GATEWAY, VOTER)
+        obstacle.rmdir()
+        await until(lambda: gateway.problem() is None, "the renewal")
+
+
+async def test_the_authority_of_an_earlier_release_goes_on_and_can_be_extended(tmp_path: Path) -> None:
+    new = certificates.create_authority("c1")
+    name, public, end = new.certificate.subject, new.key.public_key(), certificates._in(datetime.timedelta(days=700))
+    builder = certificates._of_signer(certificates._builder(name, name, public, end), public, path_length=0)
+    old = Authority(builder.sign(new.key, hashes.SHA256()), new.key)
+    voter, files = issue(old, tmp_path, VOTER), issue(old, tmp_path, GATEWAY)
+    assert Holder(voter).renewal_of(Loaded.read(files).origin) is None
+    made = certificates.make(old, GATEWAY, lifetime=datetime.timedelta(days=700))
+    files.cert.write_bytes(made.pem)
+    files.key.write_bytes(certificates.key_pem(made.key))
+    gateway = Holder(files)
+    assert await greet(Holder(voter).server_context(), gateway.client_context()) == (GATEWAY, VOTER)
+
+    extended = Authority(certificates.extended(old), old.key)
+    successor = issue(extended, tmp_path, Subject("b", "peer"))
+    assert (await greet(Holder(successor).server_context(), gateway.client_context()))[0] == GATEWAY
+    with pytest.raises(ValueError, match="raftreg certificate extend"):
+        await gateway.renew(asking(successor, files))
+    shutil.copy(successor.ca, files.ca)
+    gateway.reload()
+    await gateway.renew(asking(successor, files))
+    assert gateway.ends()[0] > end.timestamp()
+    assert (await greet(Holder(successor).server_context(), gateway.client_context()))[0] == GATEWAY
+
+
+# -- files --------------------------------------------------------------------------------------------------------
+
+
+async def test_new_files_are_used_once_they_fit_together(authority: Authority, tmp_path: Path) -> None:
+    voter, files = Holder(issue(authority, tmp_path, VOTER)), issue(authority, tmp_path, GATEWAY)
+    gateway = Holder(files)
+    dialling = gateway.client_context()
+
+    def copy(source: TlsFiles, *names: str) -> str:
+        for name in names:
+            getattr(files, name).unlink()
+            shutil.copy(getattr(source, name), getattr(files, name))
+        gateway.reload()
+        return gateway.problem() or ""
+
+    foreign = issue(certificates.create_authority("c2"), tmp_path / "foreign", GATEWAY)
+    for source, names, problem in [
+        (issue(authority, tmp_path / "half", GATEWAY), ["cert"], "are not a certificate and its key"),
+        (foreign, ["cert", "key"], "neither issued by this cluster's authority"),
+        (issue(authority, tmp_path, Subject("ams-1", "gateway", "ams")), ["cert", "key"], "restart this process"),
+    ]:
+        assert problem in copy(source, *names)
+        assert await greet(voter.server_context(), dialling) == (GATEWAY, VOTER)
+    voter.learn([Revocation.make(authority, "gateway", "fra-1")])
+    with pytest.raises(ENDED):
+        await greet(voter.server_context(), dialling)
+    assert copy(issue(authority, tmp_path / "new", GATEWAY), "cert", "key") == ""
+    assert await greet(voter.server_context(), dialling) == (GATEWAY, VOTER)
+    assert "is of another authority than" in str(Holder(TlsFiles(files.ca, foreign.cert, foreign.key)).problem())
+
+
+# -- revocation ---------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+@pytest.mark.parametrize("stolen", ["server", "client"])
+@pytest.mark.parametrize("speaker", ["server", "client"])
+def test_no_byte_passes_an_open_connection_after_a_revocation(
+    authority: Authority, tmp_path: Path, stolen: str, speaker: str, run: Callable[..., None]
+) -> None:
+    subjects = {"server": VOTER, "client": GATEWAY}
+    holders = {end: Holder(issue(authority, tmp_path, subject)) for end, subject in subjects.items()}
+
+    async def connection() -> None:
+        accepted: asyncio.Queue[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = asyncio.Queue()
+        contexts = holders["server"].server_context(), holders["client"].client_context()
+        server = await asyncio.start_server(lambda *ends: accepted.put_nowait(ends), "127.0.0.1", 0, ssl=contexts[0])
+        async with asyncio.timeout(30):
+            ends = [await asyncio.open_connection(*server.sockets[0].getsockname(), ssl=contexts[1])]
+            ends.append(await accepted.get())
+            writer, reader = (ends[0][1], ends[1][0]) if speaker == "client" else (ends[1][1], ends[0][0])
+            writer.write(b"x")
+            assert await reader.readexactly(1) == b"x"
+            victim = holders["client" if stolen == "server" else "server"]
+            victim.learn([Revocation.make(authority, subjects[stolen].role, subjects[stolen].name)])
+            writer.write(b"y")
+            with pytest.raises(ENDED):
+                await reader.readexactly(1)
+            with pytest.raises(ENDED):
+                await greet(*contexts)
+        server.close()
+        for _, open_end in ends:
+            open_end.transport.abort()
+
+    run(connection())
+
+
+async def test_a_revocation_covers_later_renewals_and_can_be_neither_forged_nor_taken_back(
+    authority: Authority, tmp_path: Path
+) -> None:
+    earlier = Revocation.make(authority, "peer", "a")
+    stolen, honest = issue(authority, tmp_path, VOTER), Holder(issue(authority, tmp_path, Subject("b", "peer")))
+    thief, revocation = Holder(stolen), Revocation.make(authority, "peer", "a")
+    gateway = aged(authority, tmp_path, GATEWAY, 100)
+    await Holder(gateway).renew(asking(stolen, gateway))
+    forgeries = [
+        Revocation.make(issuer_of(stolen), "gateway", "fra-1"),
+        Revocation("gateway", "fra-1", revocation.issued_until + 10**12, revocation.signature),
+    ]
+    honest.learn([*forgeries, revocation, earlier])
+    assert honest.revocations == [revocation]
+    await thief.renew(None)
+    with pytest.raises(ENDED):
+        await greet(honest.server_context(), thief.client_context())
+    # What the voter has renewed stays valid: the authority has issued its origin.
+    assert (await greet(honest.server_context(), certificates.client_context(gateway)))[0] == GATEWAY

@@ -187,4 +187,6 @@ async def test_certificates_are_issued_renewed_under_load_revoked_and_refused(tm
             await asyncio.to_thread(cluster.groups["fra"].wait_whole)
             assert [await gets(http, door) for door in doors] == [None, None]
             for name in cluster.groups["fra"].peers:
-                assert "refused: the certificate of gateway ams-1 was revoked" in cluster.processes[name].log.read_text()
+                assert (
+                    "refused: the certificate of gateway ams-1 was revoked" in cluster.processes[name].log.read_text()
+                )

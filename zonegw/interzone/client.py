@@ -16,8 +16,8 @@ import msgspec
 from aiohttp.connector import Connection
 
 from raftreg.causes import cause_of
-from raftreg.listeners import request_log
 from raftreg.credentials.holder import Holder
+from raftreg.listeners import request_log
 from raftreg.listeners.pace import incoming
 from zonegw.config.limits import Limits
 from zonegw.config.stores import StoreName

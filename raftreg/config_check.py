@@ -16,10 +16,9 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature
 from cryptography.x509.oid import NameOID
 
-from raftreg import certificates
+from raftreg import certificates, lineage
 from raftreg.causes import cause_of
 from raftreg.settings import ConfigError, keys_of
 
@@ -31,8 +30,10 @@ def certificate_problems(tls: certificates.PemFiles, name: str, role: str, zone:
         chain = [x509.load_pem_x509_certificates(file.read_bytes()) for file in (tls.cert, tls.ca)]
     except (ConfigError, ValueError) as error:
         return [f"tls: {error}"]
-    problems = [problem] if (problem := certificates.problem_of(tls.cert)) else []
-    if not any(_has_issued(authority, chain[0][-1]) for authority in chain[1]):
+    problems = [problem] if (problem := certificates.problem_with(chain[0][0], tls.cert)) else []
+    try:
+        lineage.origin_of(chain[0][0], chain[1])
+    except ValueError:
         problems.append(f"{tls.cert} is of another cluster than {tls.ca}: copy both files again")
     parts = (NameOID.ORGANIZATIONAL_UNIT_NAME, NameOID.COMMON_NAME, NameOID.ORGANIZATION_NAME)
     found = [str(one.value) for part in parts for one in chain[0][0].subject.get_attributes_for_oid(part)]
@@ -40,14 +41,6 @@ def certificate_problems(tls: certificates.PemFiles, name: str, role: str, zone:
     if found != wanted:
         problems.append(f"{tls.cert} is that of {_who(found)}, but this is the configuration of {_who(wanted)}")
     return [f"tls.cert: {problem}" for problem in problems]
-
-
-def _has_issued(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
-    try:
-        certificate.verify_directly_issued_by(authority)
-    except (ValueError, TypeError, InvalidSignature):
-        return False
-    return True
 
 
 def _who(parts: list[str]) -> str:

@@ -24,8 +24,8 @@ from raftreg.cli.connection import (
     print_rows,
     tls_directory,
 )
+from raftreg.cli.voters import authority_of
 from raftreg.client.client import Client
-from raftreg.config import ConfigError
 from raftreg.credentials.holder import Holder
 from raftreg.credentials.revocations import Revocation
 from raftreg.offline import init
@@ -103,11 +103,9 @@ def _revoke(arguments: argparse.Namespace) -> int:
     role, name, directory = arguments.role, arguments.name, config_path(arguments)
     try:
         certificates.check_name(name)
-        authority = certificates.load_authority(directory)
-    except ConfigError as error:
-        raise InitError(f"{error}. Run this where `raftreg init` was run: it needs ca.key") from None
     except ValueError as error:
         raise WrongUsage(str(error)) from None
+    authority = authority_of(arguments)
 
     async def revoke(registry: Client) -> tuple[str | None, bool]:
         zones = await registry.zones()

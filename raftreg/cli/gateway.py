@@ -72,7 +72,7 @@ def _check_place(zones: dict[str, Zone], name: str, zone: str) -> None:
         return
     if "retired" in zones[zone]:
         raise InitError(f"zone {zone} is retired, and its name can't be used again; choose another one")
-    if known := ", ".join(sorted(zones[zone]["gateways"])):
+    if known := ", ".join(sorted(other for other, one in zones[zone]["gateways"].items() if not one.get("revoked"))):
         print(
             f"raftreg: zone {zone} has the gateway {known} already. Use this token for a machine that replaces it. "
             "Several gateways can serve one zone only as a group: see `zonegw peer add --help`",

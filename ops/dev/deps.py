@@ -10,6 +10,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -117,14 +118,8 @@ def _build(go: str, directory: Path) -> None:
 
 def _install_package(*packages: str, or_else: str) -> None:
     """Install Debian packages as root, or through sudo without a password. Raises Skipped."""
-    line = f"apt-get install {' '.join(packages)}"
-    if shutil.which("apt-get") is None:
-        raise Skipped(f"there is no apt-get here; install by hand: {or_else}")
-    as_root: list[str] = []
-    if os.geteuid() != 0:
-        if not (shutil.which("sudo") and _succeeds(["sudo", "-n", "true"])):
-            raise Skipped(f"that needs root: {line}")
-        as_root = ["sudo", "-n", "--preserve-env=DEBIAN_FRONTEND,http_proxy,https_proxy"]
+    _need_apt(or_else)
+    as_root = _as_root(f"apt-get install {' '.join(packages)}")
     env = environment.for_pip(os.environ) | {"DEBIAN_FRONTEND": "noninteractive"}
     install = [*as_root, "apt-get", "install", "--yes", "--no-install-recommends", *packages]
     try:
@@ -133,6 +128,33 @@ def _install_package(*packages: str, or_else: str) -> None:
         # The package lists may be missing or old: fetch them, then try once more.
         _run([*as_root, "apt-get", "update"], env, INSTALL_TIMEOUT_S)
         _run(install, env, INSTALL_TIMEOUT_S)
+
+
+def _unpack_package(package: str, directory: Path, *, or_else: str) -> None:
+    """Put the files of a Debian package below `directory`, without running its scripts. Raises Skipped."""
+    _need_apt(or_else)
+    env, download = environment.for_pip(os.environ), ["apt-get", "download", package]
+    try:
+        _run(download, env, INSTALL_TIMEOUT_S, directory)
+    except Skipped:
+        _run([*_as_root("apt-get update"), "apt-get", "update"], env, INSTALL_TIMEOUT_S)
+        _run(download, env, INSTALL_TIMEOUT_S, directory)
+    for file in directory.glob(f"{package}_*.deb"):
+        _run(["dpkg-deb", "--extract", str(file), str(directory)], env, INSTALL_TIMEOUT_S)
+
+
+def _need_apt(or_else: str) -> None:
+    if shutil.which("apt-get") is None:
+        raise Skipped(f"there is no apt-get here; install by hand: {or_else}")
+
+
+def _as_root(line: str) -> list[str]:
+    """What to put before a command that needs root. Raises Skipped, which names `line`."""
+    if os.geteuid() == 0:
+        return []
+    if not (shutil.which("sudo") and _succeeds(["sudo", "-n", "true"])):
+        raise Skipped(f"that needs root: {line}")
+    return ["sudo", "-n", "--preserve-env=DEBIAN_FRONTEND,http_proxy,https_proxy"]
 
 
 def _working_compiler() -> str | None:
@@ -154,13 +176,13 @@ def _succeeds(command: Sequence[str], given: str = "") -> bool:
     return done.returncode == 0
 
 
-def _run(command: Sequence[str], env: dict[str, str], timeout_s: float) -> None:
+def _run(command: Sequence[str], env: dict[str, str], timeout_s: float, directory: Path = setup.ROOT) -> None:
     """Run a command. If it fails, raises Skipped with the end of its output."""
     try:
         done = subprocess.run(
             command,
             env=env,
-            cwd=setup.ROOT,
+            cwd=directory,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -190,10 +212,29 @@ def haproxy() -> str:
     return "installed"
 
 
+def prometheus() -> str:
+    """Prometheus and promtool in .run/bin, out of Debian's packages. These are not installed: that would start a
+    service which listens on all addresses."""
+    path = os.pathsep.join([str(BIN_DIR), os.environ.get("PATH", os.defpath)])
+    names = ("prometheus", "promtool")
+    if all(shutil.which(name, path=path) for name in names):
+        return "is installed"
+    with tempfile.TemporaryDirectory() as directory:
+        unpacked = Path(directory)
+        for name in names:
+            if not (unpacked / "usr" / "bin" / name).exists():  # before Debian 13, the first package has both
+                _unpack_package(name, unpacked, or_else="apk add prometheus, or brew install prometheus")
+            BIN_DIR.mkdir(parents=True, exist_ok=True)
+            shutil.copy(unpacked / "usr" / "bin" / name, BIN_DIR / f"{name}.new")
+            os.replace(BIN_DIR / f"{name}.new", BIN_DIR / name)
+    return f"unpacked into {BIN_DIR}"
+
+
 DEPENDENCIES = (
     Dependency("venv modules", "every target needs them", environments, needed=True),
     Dependency("C compiler", "tests that record what reached the disk, or shift the clock", c_compiler),
     Dependency("faketime", "tests with the clock 400 days ahead", faketime),
     Dependency("HAProxy", "tests of several gateways behind ops/deploy/haproxy.cfg", haproxy),
+    Dependency("Prometheus", "tests of alerts and dashboards", prometheus),
     Dependency("Toxiproxy", "tests of links with Toxiproxy beside the built-in proxy", toxiproxy),
 )

@@ -1,0 +1,7 @@
+apiVersion: 1
+providers:
+  - name: raftreg
+    folder: raftreg
+    type: file
+    options:
+      path: /var/lib/grafana/dashboards/raftreg

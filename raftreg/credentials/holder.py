@@ -240,7 +240,7 @@ class Holder:
             self._check_successor(loaded)
             made = [(context, context.make()) for context in self._contexts.values()]
         except (ConfigError, ValueError) as error:
-            self._stamps, self._unusable = stamps, f"the changed files of {self._files.cert} are not used: {error}"
+            self._unusable = f"the changed files of {self._files.cert} are not used: {error}"
             logger.warning("%s", self._unusable)
             return
         if self._stamps_now() != stamps:  # they are being written

@@ -42,7 +42,11 @@ def sign(issuer: Authority, origin: x509.Certificate, hosts: Iterable[str] = ())
 def check(pem: bytes, own: x509.Certificate, authorities: Sequence[x509.Certificate]) -> None:
     """Raise ValueError unless a voter's answer is a renewal of `own` that ends later and that others will accept.
     Otherwise a stolen voter could lock out whoever asks it."""
-    renewed, issuer = x509.load_pem_x509_certificates(pem)
+    try:
+        renewed, issuer = x509.load_pem_x509_certificates(pem)
+        _ = renewed.extensions, renewed.signature_hash_algorithm, issuer.extensions  # they are parsed at first use
+    except Exception:  # the parser has many kinds of errors
+        raise ValueError("the answer is not a certificate with that of its issuer") from None
     origin, authority = lineage.origin_of(own, authorities), lineage.signer_of(issuer, authorities)
     if authority is not None and not lineage.signs_certificates(authority, through_voters=True):
         raise ValueError("this machine's ca.pem does not allow renewals: copy the one of `raftreg certificate extend`")

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from chaos.cluster.processes import wait_until
-from tests.harness.guide import Guide
 from tests.harness.first_cluster import small_cluster
+from tests.harness.guide import Guide
 
 FRA, CLIENT = "10.0.2.1", "10.0.0.8"
 

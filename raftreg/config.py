@@ -270,9 +270,12 @@ class Limits(ListenerLimits):
     changes_keep_full_rows: Count = 1_000
     """Changes kept while the database is full."""
     compact_rows_max: Count = 1_000
-    """Changes deleted by one command: a few milliseconds. The state allows no more."""
+    """Changes deleted by one command, which keeps their acts: about 25 milliseconds. The state allows no more."""
     bootstrap_max_s: Amount = 600.0
     """Changes younger than this are kept, so that a bootstrap of that length finds all changes since its start."""
+    history_keep_s: Amount = 400 * 24 * 3600.0
+    """Shortest time for which `raftreg image history` knows a deleted image: a year, and a month for its review. That
+    of the leader counts."""
 
     # Zones.
     zone_lease_s: Amount = 15.0

@@ -5,7 +5,6 @@ Messages and fields hold text of clients. No line has control characters, or the
 
 from __future__ import annotations
 
-import json
 import logging
 import os
 import re
@@ -13,6 +12,8 @@ import select
 import threading
 import time
 from collections.abc import Callable, Mapping
+
+import orjson
 
 BUFFER_BYTES_MAX = 8 << 20
 """Lines that wait for the destination: several seconds of the highest rate of writes. Further ones are counted."""
@@ -29,7 +30,8 @@ _HIDDEN = "[hidden]"
 _URL = re.compile(r"(?<=\w://)\S+")
 _PARAMETER = re.compile(r"(?<=[?&])[\w.%-]+=\S+")
 _PORT = re.compile(r"\d{0,5}\W*")
-_PLAIN = re.compile(r"[\w./:@+-]+", re.ASCII)
+# A value that needs no care, as most do.
+_is_plain = re.compile(rf"[\w./@+-]{{1,{FIELD_CHARS_MAX}}}", re.ASCII).fullmatch
 _ESCAPES = {code: f"\\x{code:02x}" for code in (*range(32), *range(127, 160))} | {0x2028: "\\u2028", 0x2029: "\\u2029"}
 
 
@@ -55,10 +57,14 @@ def _printable(text: str) -> str:
     return text if text.isprintable() else text.translate(_ESCAPES).encode(errors="backslashreplace").decode()
 
 
+def _cleaned(value: str) -> str:
+    return _printable(without_secrets(value[:FIELD_CHARS_MAX]))
+
+
 def _fields(record: logging.LogRecord) -> dict[str, object]:
     given: Mapping[str, object] = getattr(record, "fields", {})
     return {
-        name: _printable(without_secrets(value[:FIELD_CHARS_MAX])) if isinstance(value, str) else value
+        name: value if not isinstance(value, str) or _is_plain(value) else _cleaned(value)
         for name, value in given.items()
         if value is not None
     }
@@ -74,9 +80,11 @@ class TextLines(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         message = _printable(without_secrets(record.getMessage()))
         words = [self.formatTime(record), self._process, record.levelname, f"{record.name}:", message]
-        for name, value in _fields(record).items():
-            is_plain = not isinstance(value, str) or _PLAIN.fullmatch(value)
-            words.append(f"{name}={value if is_plain else json.dumps(value, ensure_ascii=False)}")
+        for name, value in getattr(record, "fields", {}).items():
+            if isinstance(value, str) and not _is_plain(value):
+                words.append(f"{name}={orjson.dumps(_cleaned(value)).decode()}")
+            elif value is not None:
+                words.append(f"{name}={value}")
         return "\n    ".join([" ".join(words), *_traceback(self, record)])
 
 
@@ -95,7 +103,7 @@ class JsonLines(logging.Formatter):
         }  # fmt: skip
         if record.exc_info:
             line["traceback"] = "\n".join(_traceback(self, record))
-        return json.dumps(line)
+        return orjson.dumps(line, default=str).decode()
 
 
 def _traceback(formatter: logging.Formatter, record: logging.LogRecord) -> list[str]:

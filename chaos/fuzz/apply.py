@@ -250,7 +250,8 @@ class Fuzzer:
         return {"op": "revoke_certificates", "role": role, "name": name, "issued_until": until, "signature": b"s"}
 
     def compact_changes(self) -> Document:
-        return {"op": "compact_changes", "floor": self.random.choice((1, self.revision + 1, NUMBER_MAX))}
+        expiry = self.random.choice(({}, {"history_keep_s": 0}, {"history_keep_s": NUMBER_MAX}))
+        return {"op": "compact_changes", "floor": self.random.choice((1, self.revision + 1, NUMBER_MAX)), **expiry}
 
     def set_quota(self) -> Document:
         most = self.random.choice((None, None, None, 0, 5, NUMBER_MAX))

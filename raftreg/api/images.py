@@ -23,7 +23,7 @@ from raftreg.api.context import (
     wants_msgpack,
 )
 from raftreg.protocol import wire
-from raftreg.state import listing, queries
+from raftreg.state import history, listing, queries
 from raftreg.state.commands import PROPERTY_PREFIX
 from raftreg.state.idempotency import SCOPE
 from raftreg.state.listing import BETWEEN, EQUAL
@@ -82,6 +82,7 @@ class Images:
             web.post(images, self.create),
             web.get(images, self.list, allow_head=False),
             web.get(image, self.show, allow_head=False),
+            web.get(f"{image}/history", self.history, allow_head=False),
             web.patch(image, self.update),
             web.delete(image, self.delete),
             web.post(f"{wire.PREFIX}/batch", self.batch),
@@ -101,6 +102,17 @@ class Images:
         ref = reference(request)
         view = await self._context.view(request)
         return self._context.answer(request, {"image": _found(queries.get_image(view, ref), ref)})
+
+    async def history(self, request: web.Request) -> web.Response:
+        """{"number", "uuid", "is_kept", "acts", "next": the `after` of the next page, or null}"""
+        ref, after = reference(request), number_parameter(request.query, "after") or 0
+        view = await self._context.view(request)
+        image = queries.get_image(view, ref)
+        if image is None or not ref.items() <= image.items():
+            image = _found(image, ref)
+        acts, following = history.page(view, image, after)
+        about = {"number": image["number"], "uuid": image["uuid"], "is_kept": queries.level(view) >= history.LEVEL}
+        return self._context.answer(request, {**about, "acts": acts, "next": following})
 
     async def update(self, request: web.Request) -> web.Response:
         """Change attributes. `base_version` or If-Match refuse it if one of them changed after that version."""

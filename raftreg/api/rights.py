@@ -23,6 +23,7 @@ _ALL: Rights = dict.fromkeys(("operator", "peer", "observer", "gateway", "client
 # Peers and observers hold the whole state on their disks.
 _CLUSTER: Rights = {"operator": "yes", "peer": "yes"}
 _OPERATOR: Rights = {"operator": "yes"}
+_AUDITORS: Rights = {"operator": "yes", "client": "yes"}
 _JOINER: Rights = {"joiner": "own"}
 _WRITERS: Rights = {"operator": "yes", "gateway": "own", "client": "metadata"}
 _GATEWAY: Rights = {"operator": "yes", "gateway": "own"}
@@ -67,6 +68,7 @@ ROUTES: Mapping[str, Rights] = {
     f"POST {_V1}/blocks/seal": _GATEWAY,
     f"POST {_V1}/sessions": _GATEWAY,
     f"POST {_V1}/sessions/{{session}}/operations": _GATEWAY,
+    f"GET {_V1}/images/{{image}}/history": _AUDITORS,
     f"GET {_V1}/blocks": _CLUSTER,
     f"GET {_V1}/sessions": _CLUSTER,
     f"GET {_V1}/sessions/{{session}}": _CLUSTER,

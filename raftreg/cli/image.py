@@ -6,6 +6,7 @@ import argparse
 from typing import Any
 
 from raftreg import errors
+from raftreg.cli import history
 from raftreg.cli.connection import (
     DONE,
     Commands,
@@ -29,6 +30,7 @@ _EXAMPLES = """\
   raftreg image list --visibility public --sort name:asc --limit 20
   raftreg image list --filter disk_format=raw --filter size_min=1000000000 --filter tag=stable --sort size:desc
   raftreg image show 4711 --json
+  raftreg image history 4711
   raftreg image create --name cirros --disk-format qcow2 --container-format bare --property os_distro=cirros --tag test
   raftreg image update 4711 --name cirros-0.6 --remove-property os_distro --tag stable --remove-tag test
   raftreg image update 4711 --unprotected
@@ -46,6 +48,7 @@ def add(commands: Commands) -> None:
     _add_list(verbs)
     show = add_command(verbs, "show", "one image by number or UUID", _show)
     show.add_argument("image", metavar="IMAGE")
+    history.add(verbs)
     _add_create(verbs)
     _add_update(verbs)
     _add_delete(verbs)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import argparse
+from collections import Counter
+from typing import Any
 
 from raftreg.cli.connection import (
     DONE,
@@ -22,12 +24,14 @@ from raftreg.state.schema import Project
 
 _EXAMPLES = """\
   raftreg project list --limit 20
+  raftreg project usage --zone fra                 who uses the disks of a zone
   raftreg project show demo --json
   raftreg project set demo --images 500 --bytes 2000000000000
   raftreg project set demo --bytes none            remove the limit
 """
 _COLUMNS = ("project", "images", "images_max", "bytes", "bytes_max")
 _NO_LIMIT = "none"
+_PAGE_ROWS = 1000
 
 
 def add(commands: Commands) -> None:
@@ -35,6 +39,16 @@ def add(commands: Commands) -> None:
     listing = add_command(verbs, "list", "projects that own images or have a quota", _list)
     listing.add_argument("--after", metavar="PROJECT", help="the last project of the page before")
     listing.add_argument("--limit", type=count, default=50, metavar="N", help="the most projects to show; default 50")
+    usage = add_command(
+        verbs,
+        "usage",
+        "the projects with the most image data",
+        _usage,
+        description="`bytes` counts each copy. With --zone, all images that have data in that zone are read, and only "
+        "these images and copies count. Caches and staged data are not included: `zonegw status --json` has them.",
+    )
+    usage.add_argument("--zone", metavar="ZONE", help="default: all zones")
+    usage.add_argument("--limit", type=count, default=20, metavar="N", help="the most projects to show; default 20")
     show = add_command(verbs, "show", "what a project owns, and its quota", _show)
     show.add_argument("project", metavar="PROJECT")
     setting = add_command(
@@ -68,6 +82,42 @@ def _list(arguments: argparse.Namespace) -> int:
     if page["next"] is not None:
         print(f"more: --after {page['next']}")
     return DONE
+
+
+def _usage(arguments: argparse.Namespace) -> int:
+    zone = arguments.zone
+    rows = ask(arguments, lambda client: _of_all_zones(client) if zone is None else _of_zone(client, zone))
+    largest = sorted(rows, key=lambda row: (-row["bytes"], -row["images"]))[: arguments.limit]
+    if arguments.json:
+        print_json({"projects": largest})
+    else:
+        print_rows(("project", "images", "bytes"), largest)
+    return DONE
+
+
+async def _of_all_zones(client: Client) -> list[dict[str, Any]]:
+    page = await client.projects(limit=_PAGE_ROWS)
+    projects = page["projects"]
+    while page["next"] is not None:
+        page = await client.projects(after=page["next"], limit=_PAGE_ROWS)
+        projects += page["projects"]
+    return [{"project": row["project"], "images": row["images"], "bytes": row["bytes"]} for row in projects]
+
+
+async def _of_zone(client: Client, zone: str) -> list[dict[str, Any]]:
+    """Raises NotFound for a zone that is not registered."""
+    await client.zone(zone)
+    images: Counter[str | None] = Counter()
+    sizes: Counter[str | None] = Counter()
+    marker = None
+    while True:
+        page = await client.list_images(data_zone=zone, marker=marker, limit=_PAGE_ROWS)
+        for image in page["images"]:
+            copies = sum(at["zone"] == zone and at["status"] == "active" for at in image["locations"])
+            images[image["owner"]] += 1
+            sizes[image["owner"]] += copies * (image["size"] or 0)
+        if (marker := page["next"]) is None:
+            return [{"project": owner, "images": images[owner], "bytes": sizes[owner]} for owner in images]
 
 
 def _show(arguments: argparse.Namespace) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from raftreg.cli import retirement
+from raftreg.cli import level, retirement
 from raftreg.cli.connection import (
     DONE,
     Commands,
@@ -33,7 +33,14 @@ _COLUMNS = ("zone", "live", "since", "gateways", "endpoint", "retired")
 
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "zone", "show, register and retire zones", _EXAMPLES)
-    add_command(verbs, "list", "all zones; `live`: the registry has heard from a gateway within the lease", _list)
+    add_command(
+        verbs,
+        "list",
+        "all zones; `live`: the registry has heard from a gateway within the lease",
+        _list,
+        description="A gateway that is `away` has sent no heartbeat within the lease. A group counts as one gateway. "
+        "`endpoint` is the one of `zone add`, or else where the gateways serve other zones.",
+    )
     show = add_command(verbs, "show", "one zone with its gateways", _show)
     show.add_argument("zone", metavar="ZONE")
     adding = add_command(
@@ -57,7 +64,9 @@ def _list(arguments: argparse.Namespace) -> int:
     if arguments.json:
         print_json({"zones": zones})
     else:
-        print_rows(_COLUMNS, (_readable(zone) for zone in zones.values()))
+        levels = level.of_leader(ask(arguments, lambda client: client.peer_status()))
+        heard = None if levels is None else {one["name"] for one in levels["members"] if one["kind"] == "gateway"}
+        print_rows(_COLUMNS, (_readable(zone, heard) for zone in zones.values()))
     return DONE
 
 
@@ -84,9 +93,13 @@ def _print(arguments: argparse.Namespace, zone: Zone) -> int:
     return DONE
 
 
-def _readable(zone: Zone) -> dict[str, Any]:
-    gateways = ", ".join(sorted(name for name, gateway in zone["gateways"].items() if not gateway.get("revoked")))
-    return {**zone, "since": moment(zone["since"]), "gateways": gateways, "retired": _retired(zone)}
+def _readable(zone: Zone, heard: set[str] | None) -> dict[str, Any]:
+    """`heard` are the gateways that the leader counts as live; None if it did not answer."""
+    names = sorted(name for name, gateway in zone["gateways"].items() if not gateway.get("revoked"))
+    gateways = ", ".join(name if heard is None or name in heard else f"{name} (away)" for name in names)
+    endpoint = zone["endpoint"] or " ".join(filter(None, (zone["gateways"][name]["endpoint"] for name in names)))
+    readable = {"since": moment(zone["since"]), "gateways": gateways, "endpoint": endpoint, "retired": _retired(zone)}
+    return {**zone, **readable}
 
 
 def _retired(zone: Zone) -> str | None:

@@ -35,6 +35,7 @@ from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import FeedFilter
 from raftreg.state.commands import REVOCATIONS_MAX
 from raftreg.state.schema import (
+    Act,
     Block,
     BlockGranted,
     BlocksSealed,
@@ -58,6 +59,15 @@ __all__ = ["Client", "Document", "FeedFilter", "Ref", "client_ssl_context", "new
 
 Ref = int | str | Mapping[str, int | str]
 """Names an image by number, by UUID, or by {"number", "uuid"}, which must belong to the same image."""
+
+
+class History(TypedDict):
+    """The acts on an image, oldest first. `is_kept`: whether they outlast the changefeed at this feature level."""
+
+    number: int
+    uuid: str
+    is_kept: bool
+    acts: list[Act]
 
 
 class ImagePage(TypedDict):
@@ -123,6 +133,17 @@ class Client(FeedRequests):
         answer = await self.request("GET", path, params=asked)
         image: Image = answer["image"]
         return image
+
+    async def image_history(self, ref: Ref) -> History:
+        """Return who did what to an image, also to a deleted one. Raises ImageNotFound."""
+        path, params = _image(ref)
+        acts: list[Act] = []
+        after: int | None = 0
+        while after is not None:
+            page = await self.request("GET", f"{path}/history", params={**params, "after": after})
+            acts += page["acts"]
+            after = page["next"]
+        return {"number": page["number"], "uuid": page["uuid"], "is_kept": page["is_kept"], "acts": acts}
 
     async def list_images(self, **parameters: Any) -> ImagePage:
         """Return a page of images. `parameters` are those of GET images; pass `next` as `marker` for the next page."""

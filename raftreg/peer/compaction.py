@@ -16,8 +16,9 @@ from typing import cast
 
 from raftreg import errors
 from raftreg.peer.peer import Peer
+from raftreg.state import history, queries
 from raftreg.state.schema import ChangesCompacted, CompactChanges
-from raftreg.state.tables import View
+from raftreg.state.tables import NUMBER_MAX, View
 
 logger = logging.getLogger(__name__)
 
@@ -69,6 +70,8 @@ class ChangeCompactor:
         while wanted > floor and self._peer.raft.is_leader:
             step = min(wanted, floor + self._limits.compact_rows_max)
             command: CompactChanges = {"op": "compact_changes", "actor": {}, "floor": step}
+            if queries.level(self._peer.reads.view()) >= history.LEVEL:
+                command["history_keep_s"] = int(min(self._limits.history_keep_s, NUMBER_MAX))
             (result,) = await self._peer.proposer.propose([command], deadline_s=_PROPOSE_DEADLINE_S)
             if "error" in result:
                 raise errors.refusal(result["error"])

@@ -427,7 +427,7 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
         },
         ("role", "name", "issued_until", "signature"),
     ),
-    "compact_changes": ({"floor": integer(1)}, ("floor",)),
+    "compact_changes": ({"floor": integer(1), "history_keep_s": integer(0)}, ("floor",)),
     "set_quota": (
         {
             "project": text(NAME_CHARS_MAX, empty=False), "images_max": or_null(integer(0)),
@@ -450,7 +450,12 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
     "atomic": ({}, ("operations",)),  # `_checks` adds the check of its operations
 }  # fmt: skip
 
-NEWER: Mapping[str, int] = {"set_metadef": 2, "retire_zone": 2, "revoke_certificates": 3}
+NEWER: Mapping[str, int] = {
+    "set_metadef": 2,
+    "retire_zone": 2,
+    "revoke_certificates": 3,
+    "compact_changes.history_keep_s": 3,
+}
 """The feature level of each op, and of each field (as OP.FIELD), that is newer than level 1. Until that level is in
 force, the proposer refuses it, and apply behaves like releases that do not know it."""
 

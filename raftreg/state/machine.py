@@ -16,6 +16,7 @@ from typing import Any
 
 import lmdb
 
+from raftreg.state import history
 from raftreg.state.commands import COMPACT_BYTES_MAX, COMPACT_ROWS_MAX, OPS, Invalid, validate
 from raftreg.state.context import Context, Refused, command_failed, context, outcome
 from raftreg.state.deletions import confirm_deletions
@@ -189,16 +190,21 @@ def _all(ctx: Context, command: Atomic) -> list[Result]:
 
 
 def compact_changes(ctx: Context, command: CompactChanges) -> ChangesCompacted:
-    """Remove changes below `floor`, a bounded number of rows and bytes per command."""
+    """Remove changes below `floor`, a bounded number of rows and bytes per command. Their acts are kept."""
+    keeper = history.Keeper(ctx)
     wanted = min(command["floor"], ctx.head.revision + 1)
     floor, end, removed_bytes = ctx.head.floor, min(wanted, ctx.head.floor + COMPACT_ROWS_MAX), 0
     while floor < end and removed_bytes < COMPACT_BYTES_MAX:
         key = change_key(floor)
-        removed_bytes += len(ctx.get(key) or b"")
+        if (change := ctx.get(key)) is not None:
+            removed_bytes += len(change) + keeper.keep(change)
         ctx.delete(key)
         ctx.head.changes -= 1
         floor += 1
     ctx.head.floor = floor
+    keeper.close()
+    if "history_keep_s" in command:
+        history.expire(ctx, command["history_keep_s"])
     return {"floor": floor, "more": floor < wanted, "revision": ctx.head.revision}
 
 

@@ -129,6 +129,28 @@ class DeletedImage(TypedDict):
     holders: list[str]
 
 
+ActKind = Literal[
+    "created", "uploaded", "visibility", "owner", "shared", "unshared", "member", "deactivated", "reactivated",
+    "changed", "deleted",
+]  # fmt: skip
+
+
+class Act(TypedDict):
+    """What a user did to an image. `more` further acts of this user and kind, up to the time `until`, are not kept."""
+
+    revision: int
+    time: int
+    act: ActKind
+    detail: str | None
+    user: str | None
+    project: str | None
+    zone: str | None
+    certificate: str | None
+    request_id: str | None
+    more: int
+    until: int | None
+
+
 class DeletionStatus(TypedDict):
     """Whether an image still exists; `revision` is that of its delete. `fate` is a name of the API."""
 
@@ -493,8 +515,11 @@ class RevokeCertificates(_Command, Revocation):
 
 
 class CompactChanges(_Command):
+    """With `history_keep_s`, older histories of deleted images are removed too."""
+
     op: Literal["compact_changes"]
     floor: int
+    history_keep_s: NotRequired[int]
 
 
 class SetQuota(_Command):

@@ -22,6 +22,8 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 | `P` | epoch | epoch that a recovery began |
 | `D` | namespace | metadata definitions of a namespace |
 | `V` | - | all revocations of certificates |
+| `H` | number | acts of an image whose change records were compacted |
+| `X` | revision of the delete | the same of a deleted image: time for its age, number, acts |
 | `M` | - | position of the running migration to the next feature level |
 | `J` | - | microseconds by which the state's clock has jumped, if it ever did |
 """
@@ -62,8 +64,9 @@ BLOCKS, ZONES, GATEWAYS, SESSIONS, RESULTS = b"B", b"Z", b"G", b"S", b"R"
 KEYS, KEYS_BY_AGE = b"K", b"E"
 EPOCHS, PROJECTS, METADEFS = b"P", b"O", b"D"
 MIGRATION, CLOCK_JUMPS, REVOCATIONS = b"M", b"J", b"V"
+HISTORIES, ENDED_HISTORIES = b"H", b"X"
 
-DIGESTED = frozenset(b"ITCBZGSRKPODMJV")
+DIGESTED = frozenset(b"ITCBZGSRKPODMJVHX")
 """Prefixes of canonical rows. `U`, `L` and `E` are derived from them. The digest also covers the head's counters."""
 
 DIGEST_MODULUS = 1 << 128
@@ -114,6 +117,14 @@ def uuid_key(uuid: str) -> bytes:
 
 def change_key(revision: int) -> bytes:
     return CHANGES + revision.to_bytes(8, "big")
+
+
+def history_key(number: int) -> bytes:
+    return HISTORIES + number.to_bytes(8, "big")
+
+
+def ended_history_key(revision: int) -> bytes:
+    return ENDED_HISTORIES + revision.to_bytes(8, "big")
 
 
 def block_key(first: int) -> bytes:

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, get_args
 
+from raftreg.state import history
 from raftreg.state.commands import BLOCKS_PER_SESSION_MAX, SESSION_WINDOW, SESSIONS_PER_GATEWAY_MAX
 from raftreg.state.definitions import METADEFS_MAX
-from raftreg.state.schema import Image, Session, Tombstone
+from raftreg.state.schema import ActKind, Image, Session, Tombstone
 from raftreg.state.tables import (
     BLOCKS,
     CHANGES,
     DIGEST_MODULUS,
     DIGESTED,
+    ENDED_HISTORIES,
     EPOCHS,
     GATEWAYS,
+    HISTORIES,
     IMAGES,
     KEYS,
     KEYS_BY_AGE,
@@ -70,6 +73,7 @@ def validate_state(view: View) -> None:
     _check_counters(view, head, images, tombstones)
     _check_projects(view, images)
     _check_changes(view, head)
+    _check_histories(view, head, images, tombstones)
     _check_numbers(view, head, [*images, *tombstones])
     _check_zones(view)
     _check_retirements(view, images)
@@ -151,6 +155,22 @@ def _check_changes(view: View, head: Head) -> None:
         "the changes are not those from the floor to the revision"
     )
     assert [key for key, _ in rows(view, CHANGES)] == [u64(revision) for revision in revisions], "keys of changes"
+
+
+def _check_histories(view: View, head: Head, images: list[Image], tombstones: list[Tombstone]) -> None:
+    ended = {u64(row["revision"]): row["number"] for row in tombstones if row["revision"] < head.floor}
+    unended = {row["number"] for row in (*images, *tombstones)} - set(ended.values())
+    found = [(int.from_bytes(key, "big"), acts) for key, acts in rows(view, HISTORIES)]
+    assert {number for number, _ in found} <= unended, "a history has no image, or has not ended with its delete"
+    for key, (_, number, acts) in rows(view, ENDED_HISTORIES):
+        assert ended.get(key) == number, f"the ended history of image {number} has no tombstone"
+        found.append((number, acts))
+    assert head.level >= history.LEVEL or not found, "there are histories before their feature level"
+    for number, acts in found:
+        revisions = [history.Stored._make(act).revision for act in acts]
+        assert 0 < len(acts) <= history.ACTS_WITH_USER_MAX + len(get_args(ActKind)), f"size of history {number}"
+        assert revisions == sorted(revisions), f"the history of image {number} is not in order"
+        assert revisions[-1] < head.floor, f"the history of image {number} overlaps the changefeed"
 
 
 def _check_numbers(view: View, head: Head, bound: list[Image | Tombstone]) -> None:

@@ -95,7 +95,7 @@ async def fill(client: Client, peer: Peer) -> None:
     await client.create_image(attributes={"status": "active"}, home_zone="lon", locations=[location("k5", "lon")])
     for _ in range(2):  # the zone, then its images
         await client.retire_zone("lon", "ams")
-    await client.compact(floor=3)
+    await client.compact(floor=(await client.image_history(gone["number"]))["acts"][-1]["revision"] + 1)
 
 
 async def drain(client: Client) -> None:

@@ -6,9 +6,11 @@ from typing import Any
 from rich.filesize import decimal
 
 from raftreg.printing import PlainTable
+from zonegw.cli import verify
 from zonegw.cli.connection import Commands, add_noun, add_verb, ask, moment, show
 
 _EXAMPLES = """\
+  zonegw data verify
   zonegw data orphan list --older-than 48
   zonegw data orphan delete 0123456789abcdef0123456789abcdef
   zonegw data orphan delete --all --older-than 720
@@ -20,6 +22,7 @@ _EXAMPLES = """\
 
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "data", "image data in the stores of this zone", _EXAMPLES)
+    verify.add(verbs)
     _add_orphan(verbs)
     _add_deleted(verbs)
     undelete = add_verb(verbs, "undelete", "create a new image from a deleted one whose data are kept", _undelete)

@@ -32,7 +32,7 @@ def _export(arguments: argparse.Namespace) -> int:
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     counts = dict.fromkeys(("images", "pending", "parked", "data_files"), 0)
     failed: dict[str, str] = {}
-    for document in _documents(arguments):
+    for document in documents(arguments, everything=arguments.all):
         uuid, data = document["uuid"], None
         try:
             data = _save_data(arguments, document["copies"], directory / f"{uuid}.data")
@@ -53,8 +53,9 @@ def _export(arguments: argparse.Namespace) -> int:
     return 1 if failed else 0
 
 
-def _documents(arguments: argparse.Namespace) -> Iterator[dict[str, Any]]:
-    first = f"/salvage?all={str(arguments.all).lower()}"
+def documents(arguments: argparse.Namespace, *, everything: bool) -> Iterator[dict[str, Any]]:
+    """The images that only this zone has, or with `everything` all that have data here."""
+    first = f"/salvage?all={str(everything).lower()}"
     path: str | None = first
     while path is not None:
         page = ask(arguments, "GET", path)
@@ -68,7 +69,7 @@ def _save_data(arguments: argparse.Namespace, copies: list[dict[str, Any]], file
     for copy in copies:
         try:
             if not _has(file, copy["sha512"]):
-                _write(file, _verified(download(arguments, f"/salvage/{copy['store']}/{copy['key']}"), copy))
+                _write(file, verified(download(arguments, f"/salvage/{copy['store']}/{copy['key']}"), copy))
         except RuntimeError as error:
             problem = error
         else:
@@ -86,7 +87,8 @@ def _has(file: Path, sha512: str | None) -> bool:
         return hashlib.file_digest(saved, "sha512").hexdigest() == sha512
 
 
-def _verified(pieces: Iterable[bytes], copy: dict[str, Any]) -> Iterator[bytes]:
+def verified(pieces: Iterable[bytes], copy: dict[str, Any]) -> Iterator[bytes]:
+    """The pieces. Raises RuntimeError after the last if they are not the data of the copy."""
     digest, size = hashlib.sha512(), 0
     for piece in pieces:
         digest.update(piece)

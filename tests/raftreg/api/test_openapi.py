@@ -302,6 +302,7 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
     await checked("POST", "batch", {"operations": [bad], "atomic": True}, accept=accept)
     await checked("DELETE", f"images/{atomic['uuid']}", accept=accept)
     await checked("GET", f"images/{atomic['uuid']}", accept=accept)
+    await checked("GET", f"images/{UUID}/history?after=0", accept=accept)
     fates = [{"number": number, "uuid": UUID} for number in (1, 999)]
     await checked("POST", "images/fates?consistency=stale", {"images": fates}, accept=accept)
     await checked("POST", "images/by-data", {"keys": ["k", "none"]}, accept=accept)

@@ -96,3 +96,21 @@ async def test_few_changes_stay_whatever_their_age(cluster: Registry, clock: Clo
         await compacting.check()
         clock.now += 10 * LIMITS.bootstrap_max_s
     assert floor(cluster) == 1
+
+
+async def test_the_leader_lets_histories_expire_once_their_feature_level_is_in_force(
+    tmp_path: Path, clock: Clock
+) -> None:
+    limits = dataclasses.replace(LIMITS, history_keep_s=0.5)  # commands have whole seconds
+    async with registry(tmp_path, limits=limits) as cluster, cluster.client() as client:
+        await client.raise_level()
+        gone, stays = await client.create_image(), await client.create_image()
+        await client.delete_image(gone["number"])
+        await create(cluster, KEPT + 1)
+        compacting = compactor(cluster, clock)
+        await compacting.check()
+        clock.now += LIMITS.bootstrap_max_s + 1
+        await compacting.check()
+        assert (await client.image_history(gone["uuid"]))["acts"] == []
+        assert [act["act"] for act in (await client.image_history(stays["number"]))["acts"]] == ["created"]
+        assert floor(cluster) > stays["revision"]

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from raftreg.state import history, queries
 from raftreg.state.tables import View, pack
 from tests.harness.state_life import Document, Gateway, Life, a_state, uuid_of
 
@@ -37,6 +38,8 @@ class Player:
             return []
         if words[0] == "feed":
             return [self._change(change) for change in self.life.changes(int(words[1]))]
+        if words[0] == "history":
+            return self._history(int(words[1]))
         if "@" in words[0]:
             return [self._of_gateway(words[0], words[1], words[2:])]
         return [self._result(self.life.do(self._command(words))[0])]
@@ -102,6 +105,13 @@ class Player:
         for uuid, name in self.names.items():
             text = text.replace(f'"{uuid}"', name)
         return text
+
+    def _history(self, number: int) -> list[str]:
+        image = queries.get_image(self.life.view, {"number": number})
+        assert image is not None
+        acts, _ = history.page(self.life.view, image, 0)
+        shown = [(act["revision"], act["act"], act["detail"], act["user"], act["zone"]) for act in acts]
+        return [" ".join(str(value) for value in values if value) for values in shown] or ["nothing"]
 
     def _change(self, change: Document) -> str:
         fields: Document = {

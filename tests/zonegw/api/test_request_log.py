@@ -1,6 +1,7 @@
 """The log of a gateway says why a request failed, under the ID that the client got, and has no secret."""
 
 import asyncio
+import contextlib
 import os
 from pathlib import Path
 from typing import Any
@@ -161,6 +162,19 @@ async def test_another_zone_logs_its_part_under_the_id_that_the_client_got(
     download = await id_of(fra, 503, "GET", image["file"])
     assert "sha512" in (await log.one(request_id=download, api="images"))["reason"]
     assert "traceback" not in log.text()
+
+
+async def test_a_download_that_is_cut_off_after_its_status_has_the_reason(
+    fra: Zone, ams: Zone, log: RequestLines, tmp_path: Path
+) -> None:
+    image = await ams.create_active(bytes(8 << 20))
+    await fra.seen(image, status="active")
+    only_file(tmp_path / "ams").write_bytes(b"x" * (8 << 20))
+    async with fra.ask("GET", image["file"]) as answer:
+        with contextlib.suppress(aiohttp.ClientPayloadError):  # a slow machine may fail before the first byte
+            await answer.read()
+    line = await log.one(request_id=answer.headers["X-Openstack-Request-Id"], outcome="failed", **ALICE)
+    assert "sha512" in line["reason"]
 
 
 async def test_a_write_that_is_parked_later_has_a_line_with_the_id_of_its_request(

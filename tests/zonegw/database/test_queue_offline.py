@@ -156,7 +156,9 @@ async def test_a_step_of_the_clock_changes_neither_order_nor_staleness_nor_what_
         assert list(zone.gateway.queue.parked(read)) == []
 
 
-async def test_a_full_disk_refuses_writes_loses_nothing_and_recovers(tmp_path: Path) -> None:
+async def test_a_full_disk_refuses_writes_loses_nothing_and_recovers(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     """Full is what leaves less free than the reserve."""
     seed_block(tmp_path, 1, 100)
     async with running(tmp_path) as zone:
@@ -175,6 +177,7 @@ async def test_a_full_disk_refuses_writes_loses_nothing_and_recovers(tmp_path: P
         status = await zone.get("/zonegw/v1/status")
         assert status["storage_full"] == 1
         assert "disk is nearly full" in status["errors"]["metadata room"]
+        assert status["errors"]["metadata room"] in caplog.messages
     async with running(tmp_path) as zone:
         assert sorted(await zone.names()) == ["kept", "waiting"]
         await zone.upload(waiting, b"x")

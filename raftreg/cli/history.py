@@ -1,0 +1,56 @@
+"""`raftreg image history`: who created, shared, changed or deleted an image."""
+
+from __future__ import annotations
+
+import argparse
+
+from raftreg.cli.connection import DONE, Commands, add_command, ask, moment, print_json
+from raftreg.state import history
+from raftreg.state.schema import Act
+
+_SENTENCES = {
+    "created": "created with visibility {}", "uploaded": "data uploaded", "visibility": "made {}",
+    "owner": "given to project {}", "shared": "shared with project {}", "member": "membership: {}",
+    "unshared": "no longer shared with project {}", "changed": "changed: {}",
+}  # fmt: skip
+
+
+def add(verbs: Commands) -> None:
+    parser = add_command(
+        verbs,
+        "history",
+        "who created, shared, changed or deleted an image",
+        _history,
+        description="It also works for a deleted image, for at least 400 days (limits.history_keep_s). Times are those "
+        "at which the registry got the writes. Look for a request's ID in the log of the zone's gateway.",
+    )
+    parser.add_argument("image", metavar="IMAGE", help="its number or UUID")
+
+
+def _history(arguments: argparse.Namespace) -> int:
+    found = ask(arguments, lambda client: client.image_history(arguments.image))
+    if arguments.json:
+        print_json(found)
+        return DONE
+    lines = [f"image {found['number']} ({found['uuid']})"]
+    if not found["acts"] or found["acts"][0]["act"] != "created":
+        lines.append(f"Earlier acts have expired, or were compacted before feature level {history.LEVEL}.")
+    for act in found["acts"]:
+        lines += ["", *_lines(act)]
+    if not found["is_kept"]:
+        lines += ["", "Acts are forgotten with the changefeed until you run `raftreg level raise`."]
+    for line in lines:
+        # Names come from users: a line feed or escape sequence in one must not reach the terminal.
+        print("".join(character if character.isprintable() else "�" for character in line))
+    return DONE
+
+
+def _lines(act: Act) -> list[str]:
+    """Return the act and, below it, each value on a line of its own: two IDs do not fit in 80 columns."""
+    lines = [f"{moment(act['time'])}  {_SENTENCES.get(act['act'], act['act']).format(act['detail'] or '?')}"]
+    values = {
+        "user": act["user"], "project": act["project"], "zone": act["zone"], "certificate": act["certificate"],
+        "request": act["request_id"],
+        "more": act["until"] and f"{act['more']} further acts of this kind until {moment(act['until'])}",
+    }  # fmt: skip
+    return lines + [f"  {name:<12}{value}" for name, value in values.items() if value]

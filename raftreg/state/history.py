@@ -1,0 +1,197 @@
+"""The history of an image: who created, shared, changed or deleted it.
+
+A write only appends its change record. When compaction removes that, the acts in it are added to one row of their
+image. So a history is that row, followed by what the changefeed still has.
+
+No act is ever removed to make room. Of each kind, the first acts of each user are kept, and further ones are counted in
+the last of these. The row of a deleted image is stored by the revision of the delete, and expires in that order.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple, cast
+
+from raftreg.state.commands import COMPACT_BYTES_MAX, COMPACT_ROWS_MAX, MEMBER_PREFIX, MEMBERS_MAX
+from raftreg.state.context import Context
+from raftreg.state.schema import Act, ActKind, DeletedImage, Image, ImageChange
+from raftreg.state.tables import (
+    CHANGES,
+    ENDED_HISTORIES,
+    View,
+    change_key,
+    ended_history_key,
+    history_key,
+    pack,
+    prefix_end,
+    unpack,
+)
+
+LEVEL = 3
+"""The feature level from which compaction keeps acts."""
+ACTS_OF_USER_MAX = 8
+"""Acts of one kind that are kept of one user and image. Of `shared` and `unshared`: MEMBERS_MAX."""
+ACTS_MAX = 384
+"""More than one user can have. From here on, only the first act of each kind is kept of a user."""
+ACTS_WITH_USER_MAX = 512
+"""From here on, acts of further users are counted without their names. A delete is always kept."""
+TEXT_BYTES_MAX = 128
+"""Longer names are cut. IDs of Keystone have 32 or 64 characters."""
+# Of the changefeed, for one page: a few milliseconds.
+_SCAN_ROWS_MAX, _SCAN_BYTES_MAX, _PAGE_ACTS_MAX = 4000, 8 << 20, 500
+# A change record names its image within its first bytes.
+_HEAD_BYTES = 160
+
+
+class Stored(NamedTuple):
+    """An `Act` in a row."""
+
+    revision: int
+    time: int
+    act: ActKind
+    detail: str | None
+    user: str | None = None
+    project: str | None = None
+    zone: str | None = None
+    certificate: str | None = None
+    request_id: str | None = None
+    more: int = 0
+    until: int | None = None
+
+
+def acts_of(change: ImageChange) -> list[Stored]:
+    """Return the acts in a change record. An update that changed nothing has none."""
+    actor = cast("Mapping[str, str | None]", change["actor"])
+    who = [_cut(actor.get(name)) for name in ("user", "project", "zone", "certificate", "request_id")]
+    found = list(_notable(change))
+    if not found and change["changed"]:
+        found = [("changed", ", ".join(change["changed"]))]
+    return [Stored._make((change["revision"], change["time"], act, _cut(text), *who, 0, None)) for act, text in found]
+
+
+def _notable(change: ImageChange) -> Iterator[tuple[ActKind, str | None]]:
+    if "deleted" in change:
+        yield "deleted", None
+        return
+    image, changed = change["image"], change["changed"]
+    if change["version"] == 1:
+        yield "created", image["visibility"]
+    if "status" in changed and image["status"] == "active":
+        yield "uploaded" if "locations" in changed else "reactivated", None
+    if "status" in changed and image["status"] == "deactivated":
+        yield "deactivated", None
+    if "visibility" in changed:
+        yield "visibility", image["visibility"]
+    if "owner" in changed:
+        yield "owner", image["owner"]
+    for name in changed:
+        if name.startswith(MEMBER_PREFIX):
+            yield _of_member(change, image, name.removeprefix(MEMBER_PREFIX))
+
+
+def _of_member(change: ImageChange, image: Image, project: str) -> tuple[ActKind, str]:
+    member = image["members"].get(project)
+    if member is None:
+        return "unshared", project
+    # Commands of one entry have the same time. Then the audience tells whether the member was there before.
+    was_there = image["visibility"] == "shared" and project in change.get("before", image)["members"]
+    if member["created_at"] == change["time"] and not was_there:
+        return "shared", project
+    return "member", f"{member['status']} {project}"
+
+
+def _cut(text: str | None) -> str | None:
+    if text is None or (text.isascii() and len(text) <= TEXT_BYTES_MAX):
+        return text
+    return text.encode()[:TEXT_BYTES_MAX].decode(errors="ignore")
+
+
+class _History:
+    """The acts of one image while compaction adds to them."""
+
+    def __init__(self, packed: bytes | None) -> None:
+        self.acts: list[Stored] = []
+        # By user and kind: how many acts are kept, and where the last one is.
+        self._kept: dict[tuple[str | None, str | None, ActKind], tuple[int, int]] = {}
+        for fields in unpack(packed) if packed else ():
+            self._append(Stored._make(fields))
+
+    def _append(self, act: Stored) -> None:
+        key = act.user, act.certificate, act.act
+        self._kept[key] = self._kept.get(key, (0, 0))[0] + 1, len(self.acts)
+        self.acts.append(act)
+
+    def add(self, act: Stored) -> None:
+        is_new = (act.user, act.certificate, act.act) not in self._kept
+        if is_new and len(self.acts) >= ACTS_WITH_USER_MAX and act.act != "deleted":
+            act = Stored(act.revision, act.time, act.act, None)
+        count, last = self._kept.get((act.user, act.certificate, act.act), (0, 0))
+        most = MEMBERS_MAX if act.act in ("shared", "unshared") else ACTS_OF_USER_MAX
+        if count < (most if len(self.acts) < ACTS_MAX else 1):
+            self._append(act)
+        else:
+            self.acts[last] = self.acts[last]._replace(more=self.acts[last].more + 1, until=act.time)
+
+
+class Keeper:
+    """Keeps the acts of the changes that one command of compaction removes. Call `close` at its end."""
+
+    def __init__(self, ctx: Context) -> None:
+        self._ctx = ctx
+        self._histories: dict[int, _History] = {}
+
+    def keep(self, packed_change: bytes) -> int:
+        """Add the acts of a change. Returns how many bytes had to be read for that."""
+        ctx = self._ctx
+        change = unpack(packed_change) if ctx.head.level >= LEVEL else None
+        if change is None or change["kind"] != "image" or not (acts := acts_of(change)):
+            return 0
+        number, packed = change["number"], None
+        if number not in self._histories:
+            packed = ctx.get(history_key(number))
+            self._histories[number] = _History(packed)
+        for act in acts:
+            self._histories[number].add(act)
+        if "deleted" in change:
+            ctx.delete(history_key(number))
+            row = [ctx.age_us, number, self._histories.pop(number).acts]
+            ctx.insert(ended_history_key(change["revision"]), pack(row))
+        return len(packed or b"")
+
+    def close(self) -> None:
+        for number, history in self._histories.items():
+            self._ctx.put(history_key(number), pack(history.acts))
+
+
+def expire(ctx: Context, keep_s: int) -> None:
+    """Remove a bounded number of histories whose delete was compacted at least `keep_s` ago."""
+    expired: list[bytes] = []
+    size = 0
+    for key, packed in ctx.view.scan(ENDED_HISTORIES, prefix_end(ENDED_HISTORIES)):
+        if len(expired) == COMPACT_ROWS_MAX or size >= COMPACT_BYTES_MAX:
+            break
+        if ctx.age_us - unpack(packed)[0] < keep_s * 1_000_000:
+            break
+        expired.append(key)
+        size += len(packed)
+    for key in expired:
+        ctx.delete(key)
+
+
+def page(view: View, image: Image | DeletedImage, after: int) -> tuple[list[Act], int | None]:
+    """Return acts after a revision, oldest first, and the `after` of the next page, or None at the end.
+
+    The changefeed has no index by image, so a page may be empty before the end.
+    """
+    ended = view.get(ended_history_key(image["revision"])) if "deleted" in image else None
+    kept = unpack(ended)[2] if ended else unpack(view.get(history_key(image["number"])) or pack([]))
+    acts = [act for act in map(Stored._make, kept) if act.revision > after]
+    name, size, following = pack(image["uuid"]), 0, None
+    for rows, (key, packed) in enumerate(view.scan(change_key(after + 1), change_key(image["revision"] + 1))):
+        if rows == _SCAN_ROWS_MAX or size >= _SCAN_BYTES_MAX or len(acts) >= _PAGE_ACTS_MAX:
+            following = int.from_bytes(key[len(CHANGES) :], "big") - 1
+            break
+        size += len(packed)
+        if packed.find(name, 0, _HEAD_BYTES) >= 0 and (change := unpack(packed))["kind"] == "image":
+            acts += acts_of(change)
+    return [cast(Act, act._asdict()) for act in acts], following

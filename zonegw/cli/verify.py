@@ -1,0 +1,52 @@
+"""`zonegw data verify`: finds image data that have changed on their disk."""
+
+import argparse
+from collections import deque
+from collections.abc import Iterator
+from typing import Any
+from uuid import UUID
+
+from zonegw.cli.connection import Commands, add_verb, ask, download, show
+from zonegw.cli.export import documents, verified
+
+_DESCRIPTION = """\
+Read the image data of this zone and compare them with their sha512. Downloads are sent without that check.
+
+Nothing changes in the gateway, which must be running. In a group, run it at each gateway. The exit status is 1 if data
+are damaged or missing. Remove a damaged file: the gateway then fetches the data again if another gateway or zone has
+them, and otherwise `raftreg image lost` lists the image.
+"""
+
+
+def add(verbs: Commands) -> None:
+    verify = add_verb(verbs, "verify", "compare image data with their sha512", _verify, description=_DESCRIPTION)
+    verify.add_argument("image", metavar="IMAGE", nargs="?", type=UUID, help="a UUID; default: all images")
+
+
+def _verify(arguments: argparse.Namespace) -> int:
+    intact, damaged = 0, []
+    for document in _chosen(arguments):
+        for copy in document["copies"]:
+            try:
+                deque(verified(download(arguments, f"/salvage/{copy['store']}/{copy['key']}"), copy), maxlen=0)
+                intact += 1
+            except RuntimeError as error:
+                place = {"image": document["uuid"], "store": copy["store"], "key": copy["key"]}
+                damaged.append({**place, "why": str(error)})
+    problems = (f"image {copy['image']}: {copy['why']}" for copy in damaged)
+    summary = f"copies intact: {intact}, damaged or missing: {len(damaged)}"
+    show(arguments, {"intact": intact, "damaged": damaged}, *problems, summary)
+    return 1 if damaged else 0
+
+
+def _chosen(arguments: argparse.Namespace) -> Iterator[dict[str, Any]]:
+    image: UUID | None = arguments.image
+    if image is None:
+        yield from documents(arguments, everything=True)
+        return
+    after = f"&after={UUID(int=image.int - 1)}" if image.int else ""
+    page = ask(arguments, "GET", f"/salvage?all=true{after}")
+    found = [document for document in page["images"] if document["uuid"] == str(image) and document["copies"]]
+    if not found:
+        raise RuntimeError(f"this zone has no data of image {image}; `raftreg image show` lists its locations")
+    yield from found

@@ -19,6 +19,7 @@ from raftreg import errors
 from raftreg.cli import main as raftreg_command
 from raftreg.client.client import Client
 from raftreg.state.commands import RETIREMENT_IMAGES_MAX
+from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.gateway import FORMATS, Zone, running, until
 from tests.harness.parked import taken
 from tests.harness.registry import Registry
@@ -112,7 +113,7 @@ async def test_the_command_reports_the_same_in_a_dry_run_and_goes_on_after_an_in
 ) -> None:
     for zone in ("fra", "ams"):
         await client.register_zone(zone)
-    await client.heartbeat("fra", "fra-1", level=2)
+    await client.heartbeat("fra", "fra-1", level=FEATURE_LEVEL)
     count = RETIREMENT_IMAGES_MAX + 1
     await client.batch([
         {
@@ -139,7 +140,7 @@ async def test_the_command_reports_the_same_in_a_dry_run_and_goes_on_after_an_in
     assert "images without a copy in another zone: 2" in await retire(cluster)
     assert "not complete" not in await raftreg(cluster, "zone", "show", "fra")
     with pytest.raises(errors.ZoneRetired):
-        await client.heartbeat("fra", "fra-1", level=2)
+        await client.heartbeat("fra", "fra-1", level=FEATURE_LEVEL)
     async with cluster.client("fra-1") as gateway:
         for request in (gateway.status, gateway.zones, lambda: gateway.delete_image(2)):
             with pytest.raises(errors.GatewayRetired, match="zonegw queue export"):

@@ -56,7 +56,7 @@ from zonegw.sync.retries import Retries
 from zonegw.sync.revocations import Revocations
 from zonegw.sync.sessions import Sessions
 from zonegw.sync.tenant_set import TenantSet
-from zonegw.sync.uplink import Uplink, renewed_certificate
+from zonegw.sync.uplink import StatusSource, Uplink, renewed_certificate
 from zonegw.sync.zones import Zones
 
 logger = logging.getLogger(__name__)
@@ -220,8 +220,8 @@ class Core:
             else:
                 self.activity.follow(self.store.read(), table, key)
 
-    def tasks(self) -> dict[str, Callable[[], Coroutine[Any, Any, None]]]:
-        """The gateway's background tasks by name; none of them ever returns."""
+    def tasks(self, status: StatusSource | None = None) -> dict[str, Callable[[], Coroutine[Any, Any, None]]]:
+        """The gateway's background tasks by name; none of them ever returns. Heartbeats report the `status`."""
         tasks = {"data stores": self.own_stores.watch, "prefetch": self.prefetch.run}
         if self.keystone_tokens is not None:
             tasks["keystone"] = self.keystone_tokens.keystone.keep_logged_in
@@ -233,7 +233,7 @@ class Core:
         if self.config.quotas.keystone:
             tasks["unified limits"] = self.unified_limits.run
         return tasks | {
-            "uplink": self.uplink.probe,
+            "uplink": partial(self.uplink.probe, status),
             "feed": self.feed.run,
             "drainer": self.drainer.run,
             "zones": self.zones.run,

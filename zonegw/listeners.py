@@ -1,5 +1,6 @@
 """The listeners of a gateway, and the routes that the parts of a `Core` answer there."""
 
+from functools import partial
 from ssl import SSLContext
 from typing import Any
 
@@ -10,6 +11,7 @@ from raftreg.listeners.connections import Connections, Site
 from raftreg.listeners.metrics import ConnectionMetrics
 from raftreg.listeners.monitoring import serve_monitoring
 from zonegw.api.app import Status, build_images_app, images_routes
+from zonegw.api.console import ParkedApi
 from zonegw.api.data_transfer import Downloads
 from zonegw.api.monitoring import Monitoring
 from zonegw.api.v2_cache import CacheV2
@@ -52,7 +54,8 @@ class Listeners:
 
     def images_routes(self, core: Core) -> Routes:
         cache = CacheV2(core.images, core.cache, core.cached, core.cache_management)
-        return images_routes(
+        parked = ParkedApi(_parked_writes(core), partial(_name_of, core), self._config.policy, self._config.limits)
+        return parked.routes() + images_routes(
             self._config, core.metrics, self._downloads, images=core.images, data=core.image_data,
             metadefs=core.metadefs, imports=core.imports, stores=core.stores, cache=cache,
         )  # fmt: skip
@@ -61,10 +64,9 @@ class Listeners:
         return InterzoneHandlers(core.own_stores, core.cache, core.remote_uploads, self._config.limits).routes()
 
     def operator_routes(self, core: Core) -> Routes:
-        parked = ParkedWrites(core.images, core.retries, core.activity, core.garbage, core.feed.confirmed)
         wake = [core.garbage.listed.set, core.garbage.far_listed.set, core.deletions.ask, core.drainer.wake]
         nouns: list[Handlers] = [
-            ParkedHandlers(parked), QuarantineHandlers(core.store, core.quarantine, core.feed, wake),
+            ParkedHandlers(_parked_writes(core)), QuarantineHandlers(core.store, core.quarantine, core.feed, wake),
             QueueHandlers(core.store, core.queue, core.ids, core.retries),
             SalvageHandlers(core.store, core.catalogue, core.queue, core.own_stores, self._config.limits),
             CacheHandlers(core.images, core.cache, core.cached, core.cache_management),
@@ -116,3 +118,12 @@ class Listeners:
         """Requests under way get `shutdown_grace_s` at each listener."""
         for runner in self.runners:
             await runner.cleanup()
+
+
+def _parked_writes(core: Core) -> ParkedWrites:
+    return ParkedWrites(core.images, core.retries, core.activity, core.garbage, core.feed.confirmed)
+
+
+def _name_of(core: Core, uuid: str) -> str | None:
+    image = core.catalogue.get(core.store.committed(), uuid)
+    return None if image is None else image["name"]

@@ -46,7 +46,7 @@ class Gateway(Core):
             self.status, images=listeners.images_routes(self), interzone=listeners.interzone_routes(self),
             operators=listeners.operator_routes(self),
         )  # fmt: skip
-        self.background.start(self.retirement.until_retired(self.tasks()), self._fail)
+        self.background.start(self.retirement.until_retired(self.tasks(self.status.document)), self._fail)
         return self
 
     # Stop, in the reverse order: requests under way get a grace period, then the background tasks end.

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import secrets
 import shlex
 import shutil
 import signal
@@ -22,7 +23,7 @@ from typing import Any
 from chaos.cluster import links as proxies
 from chaos.cluster.groups.group import Group
 from chaos.cluster.links import LinkError, Links
-from chaos.cluster.ports import Reservation
+from chaos.cluster.ports import Reservation, listens
 from chaos.cluster.processes import Process, ProcessError, python_command, run_module, wait_until
 from chaos.cluster.readout import gateway_status, get_json
 from chaos.cluster.state_file import PROXY, ClusterError, describe, write_private
@@ -33,6 +34,7 @@ from raftreg.client.client import Client
 # Python starts, LMDB opens, a leader is elected, sessions and blocks are granted; on two busy cores it takes seconds.
 READY_TIMEOUT_S = 90.0
 STATUS = "/registry/v1/status"
+CONSOLE = "console"
 
 
 @dataclass(frozen=True)
@@ -149,6 +151,17 @@ class Cluster:
             group.found(self._links.addresses() if self._links else self.wiring.link_upstreams())
         self.wait_ready(self.gateway_processes, timeout_s)
 
+    def start_console(self, timeout_s: float = READY_TIMEOUT_S) -> None:
+        """Run `raftreg console` beside the cluster, and wait until it listens. Raises ClusterError."""
+        file, address = self.base / "console-token", self.wiring.listen(CONSOLE)
+        if not file.exists():
+            write_private(file, secrets.token_urlsafe(24))
+        options = ["--tls", self.wiring.operator_tls().cert.parent, "--listen", address, "--token-file", file]
+        options += [f"--endpoint={url}" for url in self.registry_urls]
+        self._add(CONSOLE, python_command("raftreg.cli.main", "console", *options), self.base)
+        self.start_process(CONSOLE)
+        self.wait_ready([CONSOLE], timeout_s)
+
     def _raise_level(self) -> bool:
         """It is refused until the leader is connected with all voters."""
         try:
@@ -220,6 +233,8 @@ class Cluster:
 
     def is_ready(self, name: str) -> bool:
         """Whether a peer or observer serves linearizable reads, or a gateway is online."""
+        if name == CONSOLE:
+            return listens(self.wiring.listen(CONSOLE))
         if name in (*self.peers, *self.observers):
             health = self.ask_peer(name, "/healthcheck")
             return health is not None and health.get("serves") == "linearizable"
@@ -311,6 +326,18 @@ class Cluster:
             for gateway, zone in self.wiring.gateways.items()
         }
 
+    @property
+    def consoles(self) -> dict[str, str]:
+        """Addresses with tokens: of each zone's console, as an administrator, and after `start_console` "registry"."""
+        found = {
+            zone: f"{self.zones[zone].url}/console/#token={self.wiring.admin_token(gateway)}"
+            for gateway, zone in self.wiring.gateways.items()
+        }
+        if CONSOLE in self.processes:
+            token = (self.base / "console-token").read_text(encoding="utf-8")
+            found["registry"] = f"http://{self.wiring.listen(CONSOLE)}/console/#token={token}"
+        return found
+
     def raftreg(self, *arguments: object, timeout_s: float = 60.0) -> str:
         """Run a `raftreg` command and return its output. Raises ProcessError if it fails."""
         return run_module("raftreg.cli.main", *arguments, timeout_s=timeout_s)
@@ -351,6 +378,7 @@ class Cluster:
             "zones": {name: {"url": zone.url, "token": zone.token} for name, zone in self.zones.items()},
             "operator": {name: str(getattr(tls, name)) for name in ("ca", "cert", "key")},
             "commands": self._commands(),
+            "consoles": self.consoles,
             "gateways": dict(self.wiring.gateways),
             "links": links.addresses() if links else {},
             "proxy": {"control": links.control, "run": links.run} if links else None,

@@ -41,3 +41,12 @@ def split(address: str) -> tuple[str, int]:
     if not (colon and host and port.isdecimal() and int(port) < 65536):
         raise ValueError(f"{address!r} is no address; write HOST:PORT, for example 127.0.0.1:8474")
     return host.strip("[]"), int(port)
+
+
+def listens(address: str) -> bool:
+    """Whether a server accepts connections at HOST:PORT."""
+    try:
+        socket.create_connection(split(address), timeout=1).close()
+    except OSError:
+        return False
+    return True

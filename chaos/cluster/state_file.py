@@ -93,4 +93,5 @@ def show(state: Mapping[str, Any]) -> str:
     lines = [f"registry   {' '.join(state['registry'])}"]
     lines += [f"zone {name:<5} {zone['url']}   token {zone['token']}" for name, zone in state["zones"].items()]
     lines += [f"{'commands':<10} {command}" for command in state.get("commands", ())]
+    lines += [f"{'console':<10} {name:<8} {url}" for name, url in state.get("consoles", {}).items()]
     return "\n".join(lines)

@@ -38,6 +38,7 @@ GATEWAYS: Mapping[str, str] = {"ams-1": "ams", "fra-1": "fra"}
 OPERATOR = "operator"
 # The same tenant in all zones: an image that it creates in one zone is visible in the others.
 USER, PROJECT, ROLES = "demo", "demo", ["member"]
+ADMIN = "admin"
 INIT_TIMEOUT_S = 120
 # ops/deploy/haproxy.cfg has lines for so many.
 GROUP_SIZE_MAX = 3
@@ -52,7 +53,7 @@ class Wiring:
     """The addresses of one cluster in `base`, and its files.
 
     base/registry/         made by `raftreg init`: authority, peers, observers, certificates
-    base/gateways/NAME/    zonegw.toml, tokens.json, token, data/
+    base/gateways/NAME/    zonegw.toml, tokens.json, token, admin-token, data/
 
     `groups` has the number of gateways by zone, for zones that are groups. The peers of gateway fra-1 are fra-1a,
     fra-1b and so on. Each has a directory with zonegw.toml, group/ and data/; that of fra-1 has only the tokens.
@@ -133,6 +134,10 @@ class Wiring:
     def token(self, gateway: str) -> str:
         """The token of the demo user in the gateway's zone."""
         return (self.gateway_dir(self.gateway_of(gateway)) / "token").read_text(encoding="utf-8")
+
+    def admin_token(self, gateway: str) -> str:
+        """The token of an administrator in the gateway's zone."""
+        return (self.gateway_dir(self.gateway_of(gateway)) / "admin-token").read_text(encoding="utf-8")
 
     def _initialise(self) -> None:
         # Left by an interrupted `init`. No peer has run on it.
@@ -225,6 +230,9 @@ class Wiring:
         if not (path / "token").exists():
             token = auth.create_token(path / "tokens.json", user=USER, project=PROJECT, roles=ROLES)
             write_private(path / "token", token)
+        if not (path / "admin-token").exists():
+            token = auth.create_token(path / "tokens.json", user=ADMIN, project=ADMIN, roles=[ADMIN])
+            write_private(path / "admin-token", token)
         for name in self.processes_of(gateway):
             self._write_gateway_process(name, gateway, dialled)
 

@@ -71,7 +71,9 @@ class RegistryClient(Client):
     async def register_gateway(self, zone: str, gateway: str, endpoint: str) -> Any:
         return await self._propose({"op": "register_gateway", "zone": zone, "gateway": gateway, "endpoint": endpoint})
 
-    async def heartbeat(self, zone: str, gateway: str, *, level: int = 1, deadline_s: float | None = None) -> Any:
+    async def heartbeat(
+        self, zone: str, gateway: str, *, level: int = 1, deadline_s: float | None = None, report: object = None
+    ) -> Any:
         body = {"zone": zone, "gateway": gateway, "level": level}
         return await self._gateway.ask("heartbeat", body, deadline_s=deadline_s or LIMITS.uplink_deadline_s)
 

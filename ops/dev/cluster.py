@@ -38,6 +38,7 @@ def up(proxied: bool) -> int:
         stop_remaining(STATE_FILE)
     cluster = Cluster(RUN_DIR / "dev", proxied=proxied, state_file=STATE_FILE)
     cluster.start()
+    cluster.start_console()
     cluster.save()
     cluster.release_ports()
     print(f"The development cluster is up; `make down` stops it.\n{show(read_state() or {})}")

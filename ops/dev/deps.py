@@ -230,11 +230,20 @@ def prometheus() -> str:
     return f"unpacked into {BIN_DIR}"
 
 
+def chromium() -> str:
+    """Chromium, which Playwright drives. No browser is downloaded from elsewhere."""
+    if shutil.which("chromium") or shutil.which("chromium-browser"):
+        return "is installed"
+    _install_package("chromium", "fonts-dejavu-core", or_else="dnf install chromium, or apk add chromium")
+    return "installed"
+
+
 DEPENDENCIES = (
     Dependency("venv modules", "every target needs them", environments, needed=True),
     Dependency("C compiler", "tests that record what reached the disk, or shift the clock", c_compiler),
     Dependency("faketime", "tests with the clock 400 days ahead", faketime),
     Dependency("HAProxy", "tests of several gateways behind ops/deploy/haproxy.cfg", haproxy),
     Dependency("Prometheus", "tests of alerts and dashboards", prometheus),
+    Dependency("Chromium", "tests of the console in a browser", chromium),
     Dependency("Toxiproxy", "tests of links with Toxiproxy beside the built-in proxy", toxiproxy),
 )

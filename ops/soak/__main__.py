@@ -17,6 +17,7 @@ from chaos.cluster import environment
 from ops.soak.outcome import Outcome
 from ops.soak.runs import (
     checker,
+    console,
     feed,
     fuzz,
     gateway_lists,
@@ -60,6 +61,7 @@ RUNS: dict[str, Callable[..., Awaitable[Outcome]]] = {
     "uplink": uplink.run,
     "uplink-traffic": uplink_traffic.run,
     "voters": voters.run,
+    "console": console.run,
     "checker": checker.run,
     "fuzz": fuzz.run,
 }

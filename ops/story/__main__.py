@@ -369,6 +369,9 @@ async def run(base: Path, console: Console, once: bool) -> int:
         console.print(f"Starting three registry peers, one gateway in {HOME}, three in {AWAY}, and proxies ...")
         await asyncio.to_thread(cluster.start)
         console.print(f"The clients of {AWAY} connect to {cluster.groups[AWAY].balancer.kind}.")
+        if not once:
+            await asyncio.to_thread(cluster.start_console)
+            console.print(f"Watch it in a browser: {cluster.consoles['registry']}", highlight=False, soft_wrap=True)
         story = Story(cluster, console)
         result = await story.tell()
         console.print(table_of(result, story.numbers, story.job.longest_pause_s))
@@ -387,8 +390,8 @@ async def _serve(cluster: Cluster, console: Console) -> None:
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    console.print(show(read_state(cluster.state_file) or {}), highlight=False, soft_wrap=True)
     console.print("Everything keeps running; [bold]Ctrl-C[/] ends it.")
+    console.print(show(read_state(cluster.state_file) or {}), highlight=False, soft_wrap=True)
     await stop.wait()
 
 

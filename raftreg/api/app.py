@@ -22,6 +22,7 @@ from raftreg.api import rights
 from raftreg.api.certificates import Certificates
 from raftreg.api.changefeed import Feed
 from raftreg.api.changes import Changes
+from raftreg.api.console import Console, refuse_other_sites
 from raftreg.api.context import PATIENCE, Context, Document, Leadership, Proposer, Reads
 from raftreg.api.deletions import Deletions
 from raftreg.api.forward import Forwarder
@@ -115,10 +116,11 @@ def build_app(
         client_max_size=config.limits.body_bytes_max,
     )
     app[CONTEXT] = context
+    console = Console(context, holder.api_client_context(observers=False) if config.api_tls else None)
     for handlers in (
         Images(context), Deletions(context), Projects(context), Metadefs(context), Zones(context), Changes(context),
         Leader(context), Voters(context, voters), Joins(context), Level(context, levels), Integrity(context, integrity),
-        Retirement(context), Certificates(context), OpenApi(context), Status(context, checks),
+        Retirement(context), Certificates(context), OpenApi(context), Status(context, checks), console,
     ):  # fmt: skip
         app.add_routes(handlers.routes())
     metrics.at_scrape(lambda: _metrics_of(context))
@@ -130,7 +132,7 @@ def build_app(
         await forwarder.close()
 
     app.on_shutdown.append(end_feeds)
-    app.on_cleanup.append(close_forwarder)
+    app.on_cleanup.extend([close_forwarder, console.close])
     return app
 
 
@@ -208,6 +210,7 @@ def _edge(context: Context, forwarder: Forwarder, connections: Connections) -> M
     async def _guarded(request: web.Request, handler: _Handler) -> web.StreamResponse:
         try:
             context.admit(request, _route(request))
+            refuse_other_sites(request)
             if request.method in _NO_FORWARD:
                 return await handler(request)
             return await _at_the_leader(request, handler)

@@ -12,6 +12,7 @@ from typing import Any, Literal
 
 from raftreg import errors
 from raftreg.certificates import Subject
+from raftreg.console import page
 from raftreg.protocol import wire
 
 Scope = Literal["yes", "own", "metadata"]
@@ -38,6 +39,9 @@ ROUTES: Mapping[str, Rights] = {
     "GET /metrics": _ALL,
     f"GET {_V1}/openapi.json": _ALL,
     f"GET {_V1}/status": _ALL,
+    **{f"GET {path}": _ALL for path in page.ROUTES},
+    f"GET {_V1}/overview": _ALL,
+    f"GET {_V1}/activity": _ALL,
     f"GET {_V1}/images": _ALL,
     f"GET {_V1}/images/{{image}}": _ALL,
     f"POST {_V1}/images/fates": _ALL,

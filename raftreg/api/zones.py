@@ -11,7 +11,7 @@ from raftreg import errors
 from raftreg.api import rights
 from raftreg.api.bodies import Binary, Body
 from raftreg.api.context import Caller, Context, Unchecked, number_parameter
-from raftreg.protocol import wire
+from raftreg.protocol import wire, zone_report
 from raftreg.state import queries
 from raftreg.state.commands import IDENTIFIER_CHARS_MAX, SESSION_WINDOW
 
@@ -148,7 +148,8 @@ class Zones:
         rights.check_command(caller.subject, {"op": "heartbeat", "zone": zone, "gateway": gateway})
         await context.leadership.known()
         level = 1 if body.level is None else body.level
-        return context.answer(request, await context.leases.heartbeat(zone, gateway, level))
+        report = zone_report.from_query(request.query)
+        return context.answer(request, await context.leases.heartbeat(zone, gateway, level, report))
 
     async def allocate(self, request: web.Request) -> web.Response:
         """{"first", "last"}: image numbers that are issued to this caller only."""

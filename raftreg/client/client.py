@@ -33,6 +33,7 @@ from raftreg.config import TlsFiles
 from raftreg.credentials.revocations import Revocation
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import FeedFilter
+from raftreg.protocol.zone_report import ZoneReport
 from raftreg.state.commands import REVOCATIONS_MAX
 from raftreg.state.schema import (
     Act,
@@ -269,15 +270,24 @@ class Client(FeedRequests):
         found: Zone = answer["zone"]
         return found
 
-    async def heartbeat(self, zone: str, gateway: str, *, level: int = 1, deadline_s: float | None = None) -> Lease:
+    async def heartbeat(
+        self,
+        zone: str,
+        gateway: str,
+        *,
+        level: int = 1,
+        deadline_s: float | None = None,
+        report: ZoneReport | None = None,
+    ) -> Lease:
         """Renew the zone's lease. `level` is the highest feature level that the gateway supports.
 
         Raises GatewayTooOld if the level in force is higher.
         """
         body, answered = {"gateway": gateway, "level": level}, dict[str, str]()
         document = await self.request(
-            "POST", _path("zones", zone, "heartbeat"), body=body, safe=True, deadline_s=deadline_s, answered=answered
-        )
+            "POST", _path("zones", zone, "heartbeat"), params=msgspec.to_builtins(report), body=body, safe=True,
+            deadline_s=deadline_s, answered=answered,
+        )  # fmt: skip
         return cast(Lease, document | {"state": _state(answered)})
 
     async def projects(self, *, after: str | None = None, limit: int | None = None) -> ProjectPage:

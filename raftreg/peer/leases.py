@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from raftreg import errors
+from raftreg.protocol.zone_report import ZoneReport
 from raftreg.state import queries, tables
 from raftreg.state.schema import Command, Result, SetZoneLease, Zone
 from raftreg.state.tables import View
@@ -66,9 +67,12 @@ class LeaseKeeper:
         self._lease_s, self._clock = lease_s, clock
         self._heard: dict[str, float] = {}
         self._gateways: dict[str, _Heard] = {}
+        self._reports: dict[str, ZoneReport] = {}
         self._leading_since: float | None = None
 
-    async def heartbeat(self, zone: str, gateway: str, level: int = 1) -> dict[str, Any]:
+    async def heartbeat(
+        self, zone: str, gateway: str, level: int = 1, report: ZoneReport | None = None
+    ) -> dict[str, Any]:
         """Renew the lease of a zone, for a gateway that supports feature levels up to `level`.
 
         Raises NotLeader, NoQuorum, NotFound, GatewayTooOld, ZoneRetired and what a proposal raises.
@@ -88,11 +92,17 @@ class LeaseKeeper:
         if "retired" in row:
             raise errors.ZoneRetired(f"zone {zone} is retired and has no lease; stop its gateways", zone=zone)
         self._heard[zone] = self._clock()
+        if report is not None:
+            self._reports[zone] = report
         if gateway in row["gateways"]:
             self._gateways[gateway] = _Heard(self._clock(), level)
         if not row["live"]:
             await self._propose(zone, row, live=True)
         return {"zone": zone, "gateway": gateway, "live": True, "lease_s": self._lease_s, "level": head.level}
+
+    def heard(self, zone: str) -> tuple[float | None, ZoneReport | None]:
+        """For how many seconds a zone has been silent, at least, and its last report. Only a leader knows them."""
+        return (self._age_s(zone), self._reports.get(zone)) if self._leads() else (None, None)
 
     def levels(self) -> dict[str, int | None]:
         """The highest feature level of every live gateway. None: its zone is live, but it has sent no heartbeat since
@@ -124,6 +134,7 @@ class LeaseKeeper:
             self._leading_since = None
             self._heard.clear()
             self._gateways.clear()
+            self._reports.clear()
             return False
         if self._leading_since is None:
             self._leading_since = self._clock()

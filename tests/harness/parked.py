@@ -4,11 +4,13 @@ import argparse
 import asyncio
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 from uuid import uuid4
 
 from tests.harness.gateway import FORMATS, Zone, running, until
 from tests.harness.registry import Registry
 from zonegw.cli.connection import ask
+from zonegw.errors import RegistryAway
 
 
 async def operator(zone: Zone, method: str, path: str, **body: Any) -> Any:
@@ -52,4 +54,16 @@ async def lost_chain(zone: Zone, renames: int, **attributes: Any) -> dict[str, A
     await zone.upload(image, b"data")
     zone.gateway.sessions.lose("test")
     await until(lambda: len(zone.parked()) == renames + 2, "all to be parked")
+    return image
+
+
+async def parked_create(zone: Zone, name: str) -> dict[str, Any]:
+    """An image whose create is parked with its session, before it was sent. The zone may be online."""
+    await zone.drained_but_parked()
+    before = len(zone.parked())
+    with patch.object(zone.gateway.uplink, "session_operations", side_effect=RegistryAway("the test holds it back")):
+        image = await zone.create(name=name)
+        zone.gateway.sessions.lose("test")
+        await until(lambda: len(zone.parked()) > before, "the create to be parked")
+    await zone.drained_but_parked()
     return image

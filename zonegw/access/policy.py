@@ -81,8 +81,10 @@ DEFAULTS: Mapping[str, str] = {
     **dict.fromkeys(_METADEF_READS, _SEES_NAMESPACE),
     **dict.fromkeys(_METADEF_WRITES, "rule:metadef_admin"),
     "stores_info_detail": f"{_ADMIN} or rule:service_api",
+    "operate_zone": _ADMIN,
 }
-"""Glance's defaults for the actions that a gateway has."""
+"""Glance's defaults for the actions that a gateway has. Glance lacks `operate_zone`: status and parked writes in the
+console."""
 
 # It logs a traceback for each rule that it can't read, which is reported here.
 logging.getLogger("oslo_policy._parser").setLevel(logging.CRITICAL)

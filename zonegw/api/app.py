@@ -14,6 +14,7 @@ import orjson
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
+from raftreg.console import page
 from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.decoding import Decoding
@@ -23,6 +24,7 @@ from raftreg.listeners.shares import Shares
 from raftreg.listeners.turns import Turns
 from zonegw.access.policy import Policy
 from zonegw.api import v1
+from zonegw.api.console import Console
 from zonegw.api.context import DECODING, IDENTITY, WAIT_S, Links
 from zonegw.api.cors import Cors
 from zonegw.api.data_transfer import Downloads
@@ -70,7 +72,7 @@ IS_CACHED = web.RequestKey("is_cached", bool)
 _HEALTH_CHECKS_AT_ONCE = 4
 # Canonical paths that need no token.
 OPEN_ROUTES = frozenset({
-    "/", "/versions", "/v2", "/healthcheck", *PROBE_PATHS, "/zonegw/v1/openapi.json", "/{other}",
+    "/", "/versions", "/v2", "/healthcheck", *PROBE_PATHS, "/zonegw/v1/openapi.json", "/{other}", *page.ROUTES,
 })  # fmt: skip
 
 
@@ -129,6 +131,7 @@ def build_images_app(
     app[DECODING] = Decoding()
     app.on_response_prepare.extend([stamp, cors.stamp])
     app.add_routes(routes)
+    app.add_routes(Console(config, status).routes())
     app.add_routes(Discovery(links, v1.VERSIONS if config.v1 else ()).routes())
     monitoring = Monitoring(status, metrics)
     app.add_routes([*monitoring.routes(), *monitoring.healthcheck_routes()])

@@ -19,7 +19,7 @@ PROBES = ("GET", "OPTIONS")
 OPENAPI = importlib.resources.files("zonegw.api") / "openapi.json"
 
 # Paths outside of the API, which Glance answers with its versions.
-_INSIDE = "v2(?:/|$)|zonegw/|(?:versions|healthcheck|livez|readyz|metrics)$"
+_INSIDE = "(?:v2|console)(?:/|$)|zonegw/|(?:versions|healthcheck|livez|readyz|metrics)$"
 _OTHER_PATHS = f"/{{other:(?!{_INSIDE}).+}}"
 _OTHER_PATHS_WITH_V1 = f"/{{other:(?!v1/|{_INSIDE}).+}}"
 

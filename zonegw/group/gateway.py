@@ -91,7 +91,7 @@ class GroupGateway:
     def _tasks_of(self, core: Core) -> dict[str, Run]:
         if not core.store.is_writable:
             return core.tasks()
-        return core.tasks() | {"repair": partial(self.repair.run, core.store)}
+        return core.tasks(self.status.document) | {"repair": partial(self.repair.run, core.store)}
 
     def _fail(self, error: BaseException | None) -> None:
         _fail(self.failed, error)

@@ -10,6 +10,8 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, cast
 
+import msgspec
+
 from raftreg import errors
 from raftreg.age_clock import age_now
 from raftreg.client.client import Client, FeedFilter
@@ -17,6 +19,7 @@ from raftreg.credentials.holder import Holder
 from raftreg.credentials.revocations import Revocation
 from raftreg.logs import STATE_CHANGE
 from raftreg.protocol import wire
+from raftreg.protocol.zone_report import ERRORS_CHARS_MAX, FIGURE_MAX, ZoneReport
 from zonegw.config.gateway import Config
 from zonegw.errors import AnswerUnreadable, FeedGone, RegistryAway, RegistryFull, RegistryRefused
 from zonegw.records import (
@@ -46,6 +49,11 @@ the gateway is live."""
 _VERDICTS = (errors.BadRequest, errors.TooLarge, errors.Forbidden, errors.NotFound, errors.Conflict)
 _MALFORMED = (errors.BadRequest, errors.TooLarge)
 
+_REPORTED = ("staleness_s", "queue_depth", "parked", "runway_s", "ids_on_hand")
+
+StatusSource = Callable[[], dict[str, Any]]
+"""Returns the gateway's status document."""
+
 
 def _registry_client(config: Config, holder: Holder | None) -> Client:
     """The client for the registry that `config` names."""
@@ -64,6 +72,25 @@ async def renewed_certificate(config: Config, holder: Holder) -> bytes:
     """Ask the registry. Each gateway of a group does so for its own copy, also while it has no uplink."""
     async with _registry_client(config, holder) as client:
         return await client.renewed_certificate()
+
+
+def _report(status: StatusSource, every_s: float) -> ZoneReport | None:
+    """What the registry's console shows of this zone. The lease must not depend on it, so a failure gives None."""
+    try:
+        document = status()
+        figures = {
+            name: round(min(max(value, 0), FIGURE_MAX), 2)
+            for name in _REPORTED
+            if (value := document[name]) is not None
+        }
+        group = {name: document["group"][name] for name in ("voters", "voters_connected") if "group" in document}
+        names = ",".join(document["errors"])[:ERRORS_CHARS_MAX]
+        return msgspec.convert(
+            {"state": document["state"], "every_s": every_s, "errors": names, **figures, **group}, ZoneReport
+        )
+    except Exception as error:
+        logger.warning("heartbeats go without a report, since the status can't be read: %r", error)
+        return None
 
 
 class Uplink:
@@ -120,14 +147,14 @@ class Uplink:
     async def close(self) -> None:
         await self._client.close()
 
-    async def probe(self) -> None:
-        """Register once, then send heartbeats; never returns."""
+    async def probe(self, status: StatusSource | None = None) -> None:
+        """Register once, then send heartbeats, with a report from the gateway's `status`; never returns."""
         while True:
             try:
                 # On a link that is down, connecting and registering come first: a distant registry needs longer then.
                 deadline_s = self._limits.heartbeat_deadline_s if self.up else self._limits.uplink_deadline_s
                 async with asyncio.timeout(deadline_s):
-                    await self._beat(deadline_s)
+                    await self._beat(deadline_s, status)
                 self._settle(None)
             except (RegistryAway, RegistryRefused, TimeoutError) as error:
                 if isinstance(error, RegistryRefused) and error.code == errors.GatewayRetired.code:
@@ -135,19 +162,20 @@ class Uplink:
                 self._settle(str(error) or "no answer in time")
             await asyncio.sleep(self._limits.heartbeat_interval_s)
 
-    async def _beat(self, deadline_s: float) -> None:
+    async def _beat(self, deadline_s: float, status: StatusSource | None) -> None:
         with _translated():
             zone, gateway = self._config.zone, self._config.gateway
             if not self._registered:
                 await self._client.register_zone(zone)
                 await self._client.register_gateway(zone, gateway, self._config.advertise or "")
                 self._registered = True
-            await self._heartbeat(deadline_s)
+            await self._heartbeat(deadline_s, status and _report(status, self._limits.heartbeat_interval_s))
 
-    async def _heartbeat(self, deadline_s: float | None = None) -> Position | None:
+    async def _heartbeat(self, deadline_s: float | None = None, report: ZoneReport | None = None) -> Position | None:
         """Renew the lease. Returns up to where the registry's leader has changes, at least, if it can tell."""
         asked, zone, gateway = age_now(), self._config.zone, self._config.gateway
-        state = (await self._client.heartbeat(zone, gateway, level=FEATURE_LEVEL, deadline_s=deadline_s))["state"]
+        lease = await self._client.heartbeat(zone, gateway, level=FEATURE_LEVEL, deadline_s=deadline_s, report=report)
+        state = lease["state"]
         if state is None:
             return None
         position = state["epoch"], state["revision"]

@@ -36,6 +36,7 @@ from raftreg.api import (
     zones,
 )
 from raftreg.certificates import load_authority
+from raftreg.console import page
 from raftreg.credentials.revocations import Revocation
 from raftreg.protocol import feed_filter, wire
 from raftreg.state import commands, definitions, listing, tables
@@ -80,7 +81,7 @@ def test_every_operation_is_named_once_and_says_what_it_does_and_answers() -> No
 def test_every_body_comes_in_json_and_msgpack_and_every_answer_says_which_state_it_is_from() -> None:
     only_one = {f"{wire.PREFIX}/openapi.json": {wire.JSON}, f"{wire.PREFIX}/changes": {wire.NDJSON, wire.MSGPACK}}
     for (method, path), operation in operations().items():
-        if path in ("/metrics", "/livez", "/readyz") or method == "HEAD":
+        if path in ("/metrics", "/livez", "/readyz", *page.ROUTES) or method == "HEAD":
             continue
         for status, response in operation["responses"].items():
             answer = resolved(response)
@@ -242,7 +243,8 @@ class CheckedHttp:
     def _check(self, answer: Answer, response: dict[str, Any]) -> None:
         check_headers(answer.headers, response)
         kind = answer.headers["Content-Type"].partition(";")[0]
-        if kind == "text/plain":
+        if kind.startswith("text/"):
+            assert kind in response["content"]
             return
         # Bytes of msgpack are hexadecimal text in JSON, which is what the schemas describe.
         check(wire.from_json(wire.to_json(answer.body)), response["content"][kind]["schema"])
@@ -275,6 +277,7 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
     await checked("PUT", "zones/ams", {"endpoint": "https://x:1", "capabilities": {"arch": "arm64"}}, accept=accept)
     await checked("PUT", "zones/ams/gateways/ams-1", {"endpoint": "https://x:2"}, accept=accept)
     await checked("POST", "zones/ams/heartbeat", {"gateway": "ams-1", "level": tables.FEATURE_LEVEL}, accept=accept)
+    await checked("POST", "zones/ams/heartbeat?state=online&every_s=0.5&voters=3", accept=accept)
     await checked("GET", "zones?limit=1&after=a", accept=accept)
     await checked("GET", "zones/ams?consistency=bounded&max_staleness=60", accept=accept)
     place = {"zone": "ams", "store": "ams", "key": "k", "size": 3, "md5": "0" * 32, "sha512": "0" * 128}
@@ -315,6 +318,8 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
         "blocks?limit=1",
         "blocks?gateway=ams-1",
         "status",
+        "activity",
+        "overview",
         "digest?index=9",
     ):
         await checked("GET", path, accept=accept)
@@ -396,7 +401,7 @@ async def test_every_answer_of_a_running_registry_is_as_documented(checked: Chec
     await checked("POST", "compact", {"floor": 3}, accept=accept)
     await checked("POST", "compact", {"age_s": 3600}, accept=accept)
     assert (await checked("GET", "changes?after=1.0")).error["code"] == "compacted"
-    for path in ("/metrics", "/livez", "/readyz?verbose"):
+    for path in ("/metrics", "/livez", "/readyz?verbose", "/console/", "/console/main.js", "/console/none"):
         await checked("GET", path)
     async with checked.http.session.head(checked.http.url + "/healthcheck") as head:
         check_headers(head.headers, operations()["HEAD", "/healthcheck"]["responses"]["200"])

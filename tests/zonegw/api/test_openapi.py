@@ -16,6 +16,7 @@ import pytest
 
 from tests.harness.gateway import PATCH_TYPE, Zone, running
 from tests.harness.openapi_document import Document, walk
+from tests.harness.parked import parked_create
 from tests.harness.registry import registry
 from zonegw import errors
 from zonegw.access.visibility import MEMBER_STATUSES
@@ -345,8 +346,24 @@ async def exercise_descriptions(described_api: DescribedApi) -> None:
     for path in ("/livez", "/readyz?verbose"):
         await described_api("GET", path, 200, user=None)
     await described_api("GET", "/v2", 302, user=None)
+    for path, status in (("/console", 302), ("/console/", 200), ("/console/main.js", 200), ("/console/none", 404)):
+        await described_api("GET", path, status, user=None)
+    for user in ("alice", "root"):
+        await described_api("GET", "/zonegw/v1/overview", 200, user=user)
     for name in (*images_schema.SCHEMAS, *METADEF_SCHEMAS):
         await described_api("GET", f"/v2/schemas/{name.replace('/', '%2F')}", 200)
+
+
+async def exercise_parked(described_api: DescribedApi) -> None:
+    """A write that is retried, and one that is discarded."""
+    zone = described_api.zone
+    for action in ("retry", "discard"):
+        await parked_create(zone, "parked")
+        (row,) = (await described_api("GET", "/zonegw/v1/parked?limit=5", 200, user="root"))["parked"]
+        path = f"/zonegw/v1/parked/{row['position']}/{action}"
+        await described_api("POST", path, 403, json={})
+        await described_api("POST", path, 200, json={}, user="root")
+        await described_api("POST", path, 404, json={}, user="root")
 
 
 async def exercise_metadefs(described_api: DescribedApi) -> None:
@@ -388,6 +405,7 @@ async def test_answers_are_as_documented_and_every_operation_was_asked(described
     await exercise_v1(described_api)
     await exercise_descriptions(described_api)
     await exercise_metadefs(described_api)
+    await exercise_parked(described_api)
     await described_api("PUT", "/v2/images", 405)
     await described_api("POST", "/metrics", 405)
     await described_api("GET", "/v2/nothing", 404)

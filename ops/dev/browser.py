@@ -1,0 +1,34 @@
+"""The Chromium of this system, driven by Playwright: for tests of the console, its measured run and its screenshot."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+from collections.abc import AsyncIterator
+
+from playwright.async_api import Browser, Locator, Page, async_playwright
+
+PROGRAM = shutil.which("chromium") or shutil.which("chromium-browser")
+MISSING = "there is no Chromium in PATH: make deps installs it"
+
+
+@contextlib.asynccontextmanager
+async def chromium() -> AsyncIterator[Browser]:
+    """A browser without a window. Raises FileNotFoundError."""
+    if PROGRAM is None:
+        raise FileNotFoundError(MISSING)
+    async with async_playwright() as playwright:
+        browser = await playwright.chromium.launch(executable_path=PROGRAM, args=["--disable-gpu", "--disable-quic"])
+        async with browser:
+            yield browser
+
+
+def badge(page: Page, group: str, name: str) -> Locator:
+    """The state on the card of a peer, zone or gateway. `group` is the heading above the cards."""
+    cards = page.get_by_role("region", name=group, exact=True).get_by_role("listitem")
+    return cards.filter(has=page.get_by_role("heading", name=name, exact=True)).locator(".badge")
+
+
+def tile(page: Page, label: str) -> Locator:
+    """The large value with this label."""
+    return page.locator(f'.tile[data-key="{label}"] .value')

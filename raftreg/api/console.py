@@ -1,0 +1,112 @@
+"""The console at a peer: its page, and the two documents that the page is drawn from."""
+
+from __future__ import annotations
+
+import ssl
+import sys
+
+import msgspec
+from aiohttp import web
+
+from raftreg import errors
+from raftreg.api.context import Context, Document
+from raftreg.client.client import Client
+from raftreg.console import page
+from raftreg.console.overview import Overview
+from raftreg.protocol import wire
+from raftreg.state import queries
+from raftreg.state.schema import Change, Zone
+
+# A page asks twice a second, whatever the size of the registry and its rate of changes.
+ZONES_MAX = 500
+CHANGES_MAX = 10
+_CHANGED_MAX = 8
+
+
+def refuse_other_sites(request: web.Request) -> None:
+    """Raise Forbidden for a request that a web page has caused, other than a read by the console or a link to it.
+
+    A browser that has a client certificate, or runs beside a peer without TLS, lends its rights to every page.
+    """
+    headers = request.headers
+    is_foreign = headers.get("Sec-Fetch-Site") in ("cross-site", "same-site") and request.path not in page.ROUTES
+    if is_foreign or ("Origin" in headers and request.method != "GET"):
+        raise errors.Forbidden("web pages can't use this API; send the request without Origin and Sec-Fetch-Site")
+
+
+class Console:
+    """Handlers of /console/, /registry/v1/overview and activity.
+
+    The peer asks the others with its own certificate `tls`, and only for what every caller may read too.
+    """
+
+    def __init__(self, context: Context, tls: ssl.SSLContext | None) -> None:
+        self._context, self._tls = context, tls
+        self._overview: Overview | None = None
+
+    def routes(self) -> list[web.RouteDef]:
+        return [
+            *page.Page("registry").routes(),
+            web.get(f"{wire.PREFIX}/overview", self.overview, allow_head=False),
+            web.get(f"{wire.PREFIX}/activity", self.activity, allow_head=False),
+        ]
+
+    async def close(self, _app: web.Application) -> None:
+        if self._overview is not None:
+            await self._overview.close()
+
+    async def overview(self, request: web.Request) -> web.Response:
+        """The status of all peers, with the leader's activity."""
+        if self._overview is None:
+            if not (peers := self._context.addresses.api()):
+                raise errors.Unavailable("this peer knows no address of a peer's API: set api_peers")
+            self._overview = Overview(Client(peers, ssl=self._tls))
+        return self._context.answer(request, await self._overview.document())
+
+    async def activity(self, request: web.Request) -> web.Response:
+        """The first zones and the latest changes in this peer's state. Only the leader has the zones' heartbeats."""
+        context = self._context
+        view = context.reads.view()
+        counts = queries.counts(view)
+        zones, _ = queries.list_zones(view, None, ZONES_MAX)
+        after = max(0, counts["revision"] - CHANGES_MAX)
+        changes = queries.changes_since(view, after, CHANGES_MAX, sys.maxsize)
+        document = {
+            "epoch": context.epoch,
+            "revision": counts["revision"],
+            "images": counts["images"],
+            "zones_registered": counts["zones"],
+            "zones": [self._zone(zone) for zone in zones],
+            "changes": [_summary(change) for change in reversed(changes)],
+        }
+        return context.answer(request, document)
+
+    def _zone(self, zone: Zone) -> Document:
+        silent_s, report = self._context.leases.heard(zone["zone"])
+        return {
+            "zone": zone["zone"], "live": zone["live"], "since": zone["since"], "retired": "retired" in zone,
+            "silent_s": silent_s, "report": report and msgspec.structs.asdict(report),
+        }  # fmt: skip
+
+
+def _summary(change: Change) -> Document:
+    """Return a change without its rows: what it is `about`, and which attributes it `changed`."""
+    actor = change["actor"]
+    summary: Document = {
+        "revision": change["revision"], "time": change["time"], "kind": change["kind"], "op": change["op"],
+        "by": actor.get("user") or actor.get("certificate"), "zone": actor.get("zone"), "about": None, "changed": [],
+    }  # fmt: skip
+    if change["kind"] == "image":
+        name = change["image"]["name"] if "image" in change else None
+        summary |= {"about": name, "number": change["number"], "changed": change["changed"][:_CHANGED_MAX]}
+    elif change["kind"] == "zone":
+        summary |= {"about": change["zone"]["zone"], "live": change["zone"]["live"]}
+    elif change["kind"] == "session":
+        summary["about"] = change["gateway"]
+    elif change["kind"] == "block":
+        summary["about"] = change["block"]["gateway"] if "block" in change else change.get("gateway")
+    elif change["kind"] == "project":
+        summary["about"] = change["project"]["project"]
+    elif change["kind"] == "metadef":
+        summary["about"] = change["namespace"]
+    return summary

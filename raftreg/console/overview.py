@@ -1,0 +1,99 @@
+"""The registry at a glance: the status of every peer, and the zones and latest changes that the leader knows."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+from raftreg import errors
+from raftreg.client.client import Client
+from raftreg.client.endpoints import Endpoint
+from raftreg.client.requests import Attempt, Document
+from raftreg.protocol import wire
+
+ANSWER_MAX_S = 1.0
+"""A peer that takes longer counts as away. Enough for a new connection across an ocean."""
+REUSE_S = 0.2
+"""For so long an overview serves further callers, so that the peers' work does not grow with the number of pages."""
+_OF_PEER = ("name", "role", "term", "leader", "applied", "revision", "staleness_s", "errors")
+
+
+class Overview:
+    """Asks the peers through `registry`, which `close` closes."""
+
+    def __init__(self, registry: Client) -> None:
+        self._registry = registry
+        self._asking = asyncio.Lock()
+        self._last: tuple[float, Document | str] = float("-inf"), {}
+
+    async def close(self) -> None:
+        await self._registry.close()
+
+    async def document(self) -> Document:
+        """Return {"leader", "peers": [peer...], "activity"}. Raises Unavailable if no peer answers.
+
+        `activity` is that of the leader, or of the peer with the latest state; None if that has just failed.
+        """
+        async with self._asking:
+            if time.monotonic() - self._last[0] > REUSE_S:
+                found = await self._asked()
+                self._last = time.monotonic(), found
+            _, found = self._last
+        if isinstance(found, str):
+            raise errors.Unavailable(found)
+        return found
+
+    async def _asked(self) -> Document | str:
+        """Return the document, or why there is none. That is reused too, or callers would queue for silent peers."""
+        answers = await self._registry.peer_status(ANSWER_MAX_S)
+        statuses = {url: answer for url, answer in answers.items() if isinstance(answer, dict)}
+        failures = {url: answer.message for url, answer in answers.items() if not isinstance(answer, dict)}
+        if not statuses:
+            return f"no peer answers: {'; '.join(failures.values())}"
+        url = max(statuses, key=lambda url: _authority(statuses[url]))
+        best = statuses[url]
+        names = {endpoint.url: endpoint.name for endpoint in self._registry.endpoints}
+        why = {names.get(url): message for url, message in failures.items()}
+        leads = best["role"] == "leader"
+        return {
+            # The others may still follow a leader that only this client can't reach.
+            "leader": best["name"] if leads else best["leader"],
+            "peers": _peers(best, {status["name"]: status for status in statuses.values()}, why),
+            "activity": await self._activity(url),
+        }
+
+    async def _activity(self, url: str) -> Document | None:
+        attempt = Attempt("GET", f"{wire.PREFIX}/activity", None, None, dict(self._registry.headers))
+        try:
+            return await self._registry.once(attempt, Endpoint(url), ANSWER_MAX_S)
+        except errors.RegistryError:
+            return None
+
+
+def _authority(status: Document) -> tuple[int, bool, bool, int, int]:
+    """Sorts the peer last whose word counts. A deposed leader may not know its successor yet."""
+    return status["epoch"], status["role"] == "leader", status["leader"] is not None, status["term"], status["applied"]
+
+
+def _peers(best: Document, statuses: dict[str, Document], why: dict[str | None, str]) -> list[Document]:
+    """Return the voters, then learners and observers. `connected` and `lag` are by the leader's word."""
+    voters, learners = best["voters"]["names"], best["voters"]["learners"]
+    links = best["peers"] | best["observers"] if best["role"] == "leader" else None
+    others = sorted({*learners, *best["observers"], *statuses} - {*voters})
+    peers = []
+    for name in (*voters, *others):
+        kind = "voter" if name in voters else "learner" if name in learners else "observer"
+        peer: Document = {"name": name, "kind": kind, "connected": None, "lag": None}
+        if name == best["name"] and links is not None:
+            peer |= {"connected": True, "lag": 0}
+        elif links is not None:
+            link = links.get(name, {"connected": False, "match": None})
+            lag = None if link["match"] is None else max(0, best["commit"] - link["match"])
+            peer |= {"connected": link["connected"], "lag": lag if link["connected"] else None}
+        if name in statuses:
+            peer["status"] = {field: statuses[name][field] for field in _OF_PEER}
+            peer["status"]["db_bytes"] = statuses[name]["db"]["used_bytes"]
+        elif kind == "voter":
+            peer["failure"] = why.get(name, "it does not answer")
+        peers.append(peer)
+    return peers

@@ -1,0 +1,89 @@
+// The upper part of the page, from what `overview()` of the source returns:
+//
+//   title, caller   the heading, and a line beside it
+//   problems        [tone, sentence] each; without any, `fine` is shown. Tones: good, lead, idle, warn, bad
+//   tiles           {label, value, note, tone, trend}; `trend` is the next point of a small chart
+//   groups          {title, cards, empty}; a card is {name, aside, badge, tone, facts: [label, value] each, note}
+//   changes         {key, time, subject, verb, detail} each, unless the source has `changes()`
+//   parked          the number of parked writes, if the caller may decide on them
+
+import { byId, foreign, h, render } from "./dom.js";
+import { moment } from "./format.js";
+
+// About a minute.
+const TREND_POINTS = 120;
+const PROBLEMS_MAX = 12;
+const trends = new Map();
+
+export function showBoard({ title, caller, fine, problems, tiles, groups }) {
+  const sorted = [...problems].sort(([one], [other]) => (other === "bad") - (one === "bad"));
+  const [[tone, verdict] = ["good", fine], ...others] = sorted;
+  document.title = `${problems.length ? `(${problems.length}) ` : ""}${title}`;
+  render(byId("title"), title);
+  render(byId("caller"), foreign(caller));
+  byId("health").className = tone;
+  render(byId("verdict"), foreign(verdict));
+  render(
+    byId("problems"),
+    others.slice(0, PROBLEMS_MAX).map(([, text]) => h("li", {}, foreign(text))),
+    others.length > PROBLEMS_MAX && h("li", {}, `and ${others.length - PROBLEMS_MAX} more`),
+  );
+  render(byId("tiles"), tiles.map(tile));
+  render(byId("groups"), groups.map(group));
+}
+
+function tile({ label, value, note, tone, trend }) {
+  return h(
+    "div",
+    { class: `tile ${tone ?? "plain"}`, "data-key": label },
+    h("dt", {}, label),
+    h("dd", { class: "value" }, value),
+    h("dd", { class: "quiet" }, note, trend !== undefined && chart(label, trend)),
+  );
+}
+
+function chart(label, value) {
+  const values = [...(trends.get(label) ?? Array(TREND_POINTS).fill(0)).slice(1), value];
+  trends.set(label, values);
+  const top = Math.max(1, ...values);
+  const points = values.map((one, place) => `${place},${(19 - (18 * one) / top).toFixed(1)}`).join(" ");
+  const box = { viewBox: `0 0 ${TREND_POINTS - 1} 20`, preserveAspectRatio: "none", "aria-hidden": "true" };
+  return h("svg", box, h("polygon", { points: `0,20 ${points} ${TREND_POINTS - 1},20` }), h("polyline", { points }));
+}
+
+function group({ title, cards, empty }) {
+  return h(
+    "section",
+    { "aria-label": title, "data-key": title },
+    h("h2", {}, title),
+    cards.length ? h("ul", { class: "cards" }, cards.map(card)) : h("p", { class: "quiet" }, empty),
+  );
+}
+
+function card({ name, aside, badge, tone, facts, note }) {
+  return h(
+    "li",
+    { class: `card ${tone}`, "data-key": name },
+    h(
+      "div",
+      { class: "card-head" },
+      h("h3", {}, foreign(name)),
+      h("span", { class: "quiet" }, aside),
+      h("span", { class: `badge ${tone}` }, badge),
+    ),
+    facts.length > 0 && h("dl", {}, facts.map(([label, value]) => h("div", {}, h("dt", {}, label), h("dd", {}, value)))),
+    note && h("p", { class: "quiet" }, foreign(note)),
+  );
+}
+
+export function showChanges(changes) {
+  const row = ({ key, time, subject, verb, detail }) =>
+    h(
+      "li",
+      { "data-key": key },
+      h("time", { class: "quiet" }, moment(time)),
+      h("p", {}, h("b", {}, foreign(subject)), h("span", {}, verb)),
+      h("p", { class: "quiet" }, foreign(detail)),
+    );
+  render(byId("feed-rows"), changes.length ? changes.map(row) : h("li", { class: "empty" }, "No changes."));
+}

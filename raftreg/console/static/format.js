@@ -1,0 +1,35 @@
+// Numbers and times for people. What is not known is a dash.
+
+const UNKNOWN = "–";
+
+/** A zone that is online and lags by more than this gets a warning. It usually lags by less than a second. */
+export const STALE_S = 10;
+
+export const count = (value) => value?.toLocaleString("en") ?? UNKNOWN;
+
+export const counted = (value, one, many = `${one}s`) => `${count(value)} ${value === 1 ? one : many}`;
+
+export function duration(seconds) {
+  if (seconds === null || seconds === undefined) return UNKNOWN;
+  if (seconds < 10) return `${seconds.toFixed(1)} s`;
+  if (seconds < 120) return `${Math.round(seconds)} s`;
+  if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
+  if (seconds < 172800) return `${Math.round(seconds / 3600)} h`;
+  return seconds < 365 * 86400 ? `${Math.round(seconds / 86400)} days` : "> 1 year";
+}
+
+export function bytes(value) {
+  if (value === null || value === undefined) return UNKNOWN;
+  const power = Math.min(5, Math.floor(Math.log2(Math.max(1, value)) / 10));
+  const scaled = value / 1024 ** power;
+  return `${scaled.toFixed(power && scaled < 10 ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB", "PiB"][power]}`;
+}
+
+/** A moment in the browser's time zone: the time if it is today, otherwise the date. */
+export function moment(milliseconds) {
+  const date = new Date(milliseconds);
+  const isToday = date.toDateString() === new Date().toDateString();
+  return isToday ? date.toLocaleTimeString("en-GB") : date.toLocaleDateString("sv");
+}
+
+export const fullMoment = (milliseconds) => new Date(milliseconds).toLocaleString("sv");

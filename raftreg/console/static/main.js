@@ -1,0 +1,93 @@
+// The page as a whole: signing in, asking for the overview, and saying when that has failed.
+
+import { forgetToken, hasToken, keepToken, Poller, takeTokenFromAddress } from "./api.js";
+import { showBoard, showChanges } from "./board.js";
+import { byId, h, render } from "./dom.js";
+import { duration, moment } from "./format.js";
+import { startImages } from "./images.js";
+import { LIST_PAUSE_MS, reporting } from "./paging.js";
+import { startParked } from "./parked.js";
+import * as source from "./source.js";
+
+const OVERVIEW_PAUSE_MS = 500;
+// Longer than the pause and an overview that waits for a silent peer.
+const STALE_MS = 3000;
+
+const opened = Date.now();
+let answered = null;
+let failure = null;
+let parked = null;
+
+takeTokenFromAddress();
+const pollers = [new Poller(OVERVIEW_PAUSE_MS, refresh)];
+const watch = setInterval(showPulse, OVERVIEW_PAUSE_MS);
+
+async function refresh() {
+  try {
+    const board = await source.overview();
+    showBoard(board);
+    if (board.changes) showChanges(board.changes);
+    if (answered === null) startLists();
+    followParked(board.parked);
+    [answered, failure] = [Date.now(), null];
+  } catch (error) {
+    if (error.status === 401) return askForToken(error);
+    failure = error;
+  }
+  showPulse();
+}
+
+function startLists() {
+  byId("board").hidden = false;
+  byId("sign-out").hidden = !hasToken();
+  pollers.push(startImages());
+  if (!source.changes) return;
+  const follow = async () => showChanges(await source.changes());
+  pollers.push(new Poller(LIST_PAUSE_MS, () => reporting("feed-failure", follow)));
+}
+
+function followParked(count) {
+  if (count === undefined) return;
+  if (parked === null) pollers.push((parked = { poller: startParked(), count }).poller);
+  if (count !== parked.count) parked.poller.now();
+  parked.count = count;
+}
+
+/** Old data never look live: neither after a failure, nor while a request hangs or the machine has slept. */
+function showPulse() {
+  const age = Date.now() - (answered ?? opened);
+  const isStale = failure !== null || age > STALE_MS;
+  if (!isStale && answered === null) return;
+  const why = failure?.message ?? `${location.host} does not answer`;
+  const shown = answered === null ? "" : ` What you see is from ${moment(answered)}.`;
+  document.body.classList.toggle("stale", isStale);
+  if (isStale) document.title = "(!) Not live";
+  byId("pulse").className = `badge ${isStale ? "bad" : "good"}`;
+  render(byId("pulse"), isStale ? `Not live for ${duration(age / 1000)}` : `Live · ${moment(answered)}`);
+  render(byId("gone"), isStale && `Not live: ${why}.${shown} The page keeps trying.`);
+}
+
+function askForToken(refusal) {
+  for (const poller of pollers) poller.stop();
+  clearInterval(watch);
+  render(byId("sign-in-refusal"), hasToken() && `The token was refused: ${refusal.message}`);
+  forgetToken();
+  byId("dialog").close();
+  for (const id of ["board", "gone", "pulse", "caller", "sign-out"]) byId(id).hidden = true;
+  const help = source.signInHelp.split("`").map((part, place) => (place % 2 ? h("code", {}, part) : part));
+  render(byId("sign-in-help"), help);
+  byId("sign-in").hidden = false;
+  byId("token").focus();
+}
+
+// Each caller begins with a new page, which has nothing of the one before.
+byId("sign-in").addEventListener("submit", (event) => {
+  event.preventDefault();
+  keepToken(byId("token").value);
+  location.reload();
+});
+byId("sign-out").addEventListener("click", () => {
+  forgetToken();
+  location.reload();
+});
+addEventListener("hashchange", () => takeTokenFromAddress() && location.reload());

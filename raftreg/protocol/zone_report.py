@@ -1,0 +1,46 @@
+"""What a gateway reports of its zone with a heartbeat. The leader keeps the last report in memory, for the console.
+
+It is the heartbeat's query, because a peer of an older release ignores that, and would refuse unknown fields of the
+body. For the same reason unknown names are ignored here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated
+
+import msgspec
+
+from raftreg import errors
+
+ERRORS_CHARS_MAX = 200
+FIGURE_MAX = 10**12
+"""The runway of an idle zone grows without end."""
+_Count = Annotated[int, msgspec.Meta(ge=0, le=FIGURE_MAX)]
+_Seconds = Annotated[float, msgspec.Meta(ge=0, le=FIGURE_MAX)]
+
+
+class ZoneReport(msgspec.Struct, kw_only=True, omit_defaults=True, frozen=True):
+    """Named as in the gateway's status. `every_s` is the pause between heartbeats. `errors` are the names of the
+    status's errors, with commas. Only a group has `voters`."""
+
+    state: Annotated[str, msgspec.Meta(max_length=32)]
+    every_s: _Seconds
+    staleness_s: _Seconds | None = None
+    queue_depth: _Count = 0
+    parked: _Count = 0
+    runway_s: _Seconds | None = None
+    ids_on_hand: _Count = 0
+    voters: _Count | None = None
+    voters_connected: _Count | None = None
+    errors: Annotated[str, msgspec.Meta(max_length=ERRORS_CHARS_MAX)] = ""
+
+
+def from_query(query: Mapping[str, str]) -> ZoneReport | None:
+    """Return the report; None if there is none. Raises BadRequest."""
+    if "state" not in query:
+        return None
+    try:
+        return msgspec.convert(dict(query), ZoneReport, strict=False)
+    except (msgspec.ValidationError, UnicodeError) as error:
+        raise errors.BadRequest(f"the report in the query is invalid: {error}") from None

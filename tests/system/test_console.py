@@ -1,0 +1,266 @@
+"""The console in a real Chromium, on one cluster of real processes. Each test repairs what it breaks.
+
+Times are printed here; `make soak ARGS=console` measures them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+import pytest
+import pytest_asyncio
+from playwright.async_api import Browser, Locator, Page, expect
+
+from chaos.cluster.cluster import CONSOLE, Cluster
+from chaos.workloads.images_api import OCTETS, PATCH, ImagesApi
+from ops.dev import browser
+from ops.dev.browser import badge, tile
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.timeout(400),
+    pytest.mark.skipif(browser.PROGRAM is None, reason=browser.MISSING),
+]
+expect.set_options(timeout=60_000)
+
+Open = Callable[..., Awaitable[Page]]
+AUDIT = (Path(__file__).parent / "console_audit.js").read_text(encoding="utf-8")
+HOSTILE = (
+    '<img src=x onerror="document.title=1">', "</td></table><script>alert(1)</script>", "W" * 255,
+    "safe\u202egpj.exe", "javascript:alert(1)//${1}{{2}}&amp;",
+)  # fmt: skip
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """Zone ams has one gateway, fra three."""
+    made = Cluster(tmp_path_factory.mktemp("console"), proxied=True, groups={"fra": 3})
+    made.start()
+    try:
+        made.start_console()
+        yield made
+    finally:
+        made.stop()
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def chromium() -> AsyncIterator[Browser]:
+    async with browser.chromium() as started:
+        yield started
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def open_page(chromium: Browser) -> AsyncIterator[Open]:
+    """Opens pages, with Playwright's options of a context. None may throw, violate its policy or ask another host."""
+    troubles: list[str] = []
+
+    async def opened(url: str, **options: Any) -> Page:
+        page, origin = await chromium.new_page(**options), url.partition("/console")[0]
+        page.set_default_timeout(60_000)
+        page.on("pageerror", lambda error: troubles.append(f"{error} {error.stack}"))
+        page.on("console", lambda line: None if "load resource" in line.text else troubles.append(line.text))
+        page.on("request", lambda sent: None if sent.url.startswith(f"{origin}/") else troubles.append(sent.url))
+        await page.goto(url)
+        return page
+
+    yield opened
+    for context in chromium.contexts:
+        await context.close()
+    assert troubles == []
+
+
+async def timed(what: str, fault: Awaitable[None], seen: Awaitable[None]) -> None:
+    await fault
+    began = time.monotonic()
+    await seen
+    print(f"{what}: on the page {time.monotonic() - began:.2f} s after the fault")
+
+
+async def search(page: Page, text: str) -> Locator:
+    """The names that are listed then."""
+    await page.get_by_role("searchbox").fill(text)
+    await page.keyboard.press("Enter")
+    return page.get_by_role("rowheader")
+
+
+async def create(api: ImagesApi, name: str) -> dict[str, Any]:
+    fields = {"name": name, "disk_format": "raw", "container_format": "bare"}
+    made: dict[str, Any] = (await api.expect(201, "POST", "/v2/images?wait=registry", json=fields)).document()
+    return made
+
+
+async def test_a_killed_leader_and_a_zone_that_is_cut_off_are_seen(cluster: Cluster, open_page: Open) -> None:
+    page, ams = await open_page(cluster.consoles["registry"]), await open_page(cluster.consoles["ams"])
+    await expect(page.locator("#verdict")).to_have_text("All peers and zones are well")
+    await expect(tile(ams, "State")).to_have_text("online")
+    assert "token" not in page.url
+
+    leader = await asyncio.to_thread(cluster.wait_leader)
+    others = page.get_by_role("region", name="Peers", exact=True).locator(f'.card:not([data-key="{leader}"]) .badge')
+    elected = expect(others.filter(has_text="leader")).to_have_count(1)
+    await timed("a new leader", asyncio.to_thread(cluster.kill, leader), elected)
+    await expect(badge(page, "Peers", leader)).to_have_text("away")
+    await expect(tile(page, "Voters")).to_have_text("2 of 3")
+
+    await expect(badge(page, "Zones", "ams")).to_have_text("online")
+    silent = expect(badge(page, "Zones", "ams")).to_have_text("no contact")
+    await timed("a zone without contact", asyncio.to_thread(cluster.isolate, "ams"), silent)
+    await expect(tile(ams, "State")).to_have_text("degraded")
+    async with ImagesApi(cluster.zones["ams"]) as api:
+        await api.expect(201, "POST", "/v2/images", json={"name": "made offline"})
+    await expect(tile(ams, "Queue")).to_have_text("1")
+    await expect(ams.locator("#problems")).to_contain_text("uplink:")
+    await asyncio.to_thread(cluster.reconnect, "ams")
+    await expect(page.get_by_role("region", name="Latest changes")).to_contain_text("made offline")
+
+    # Without a quorum, the last peer still shows its images.
+    second = await asyncio.to_thread(cluster.wait_leader)
+    await asyncio.to_thread(cluster.kill, second)
+    await expect(page.locator("#verdict")).to_contain_text("The registry has no leader")
+    await expect(page.get_by_role("rowheader").first).to_have_text("made offline")
+    await asyncio.to_thread(cluster.start_and_wait, leader, second)
+    await expect(page.locator("#verdict")).to_have_text("All peers and zones are well")
+
+
+async def test_the_page_says_when_its_server_hangs_and_shows_a_group_lose_its_leader(
+    cluster: Cluster, open_page: Open
+) -> None:
+    page = await open_page(cluster.consoles["registry"])
+    await expect(page.get_by_role("region", name="Zones", exact=True)).to_contain_text("3 of 3 gateways")
+    cluster.processes[CONSOLE].send(signal.SIGSTOP)
+    try:
+        await expect(page.locator("#gone")).to_contain_text("does not answer. What you see is from")
+        await expect(page).to_have_title("(!) Not live")
+    finally:
+        cluster.processes[CONSOLE].send(signal.SIGCONT)
+    await expect(page.locator("#gone")).to_be_empty()
+
+    fra, leader = await open_page(cluster.consoles["fra"]), await asyncio.to_thread(cluster.groups["fra"].wait_leader)
+    await expect(badge(fra, "Gateways", leader)).to_have_text("leader")
+    away = expect(badge(fra, "Gateways", leader)).to_have_text("away")
+    await timed("a lost gateway", asyncio.to_thread(cluster.kill, leader), away)
+    await expect(page.get_by_role("region", name="Zones", exact=True)).to_contain_text("2 of 3 gateways")
+    await asyncio.to_thread(cluster.start_and_wait, leader)
+    await asyncio.to_thread(cluster.groups["fra"].wait_whole)
+
+
+async def test_parked_writes_are_retried_and_discarded_by_keyboard_after_a_confirmation(
+    cluster: Cluster, open_page: Open
+) -> None:
+    async with ImagesApi(cluster.zones["fra"]) as api, cluster.client() as registry:
+        kept, dropped = await create(api, "one"), await create(api, "two")
+        await asyncio.to_thread(cluster.isolate, "fra", "reset")
+        for image in (kept, dropped):
+            await registry.update_image(image["id"], {"name": "theirs"})
+            renaming = [{"op": "replace", "path": "/name", "value": "ours"}]
+            await api.expect(200, "PATCH", image["self"], json=renaming, headers=PATCH)
+        await asyncio.to_thread(cluster.reconnect, "fra")
+        page = await open_page(cluster.consoles["fra"], viewport={"width": 360, "height": 740})
+        rows, dialog = page.locator("#parked-rows > li"), page.get_by_role("dialog")
+        await expect(rows.locator(".badge")).to_have_text(["conflict"] * 2)
+        await expect(rows.first).to_contain_text("Update theirs (name = ours)")
+        assert await page.evaluate(AUDIT) == []
+
+        async def press(*keys: str) -> None:
+            for key in keys:
+                await page.keyboard.press(key)
+
+        # After "Sign out" come Retry and Discard of the first write. The focus survives what the page draws meanwhile.
+        await press("Tab", "Tab", "Tab")
+        discard = rows.first.get_by_role("button", name="Discard")
+        await expect(discard).to_be_focused()
+        await expect(page.locator("#pulse")).not_to_have_text(await page.locator("#pulse").inner_text())
+        await press("Enter")
+        await expect(dialog).to_contain_text("This can't be undone")
+        assert await page.evaluate(AUDIT) == []
+        await press("Enter")  # it is Cancel that has the focus
+        await expect(discard).to_be_focused()
+
+        await press("Shift+Tab", "Enter", "Tab", "Enter")
+        await expect(page.locator("#parked-notice")).to_contain_text(f"Put 1 write of image {kept['id']} back")
+        await expect(rows).to_have_count(1)
+        await press("Tab", "Tab", "Enter", "Tab", "Enter")
+        await expect(page.locator("#parked-notice")).to_have_text(f"Discarded 1 write of image {dropped['id']}.")
+        await expect(tile(page, "Parked")).to_have_text("0")
+        await expect(tile(page, "Queue")).to_have_text("0")
+        await api.expect(204, "PUT", f"{dropped['self']}/tags/drained?wait=registry")
+        assert [(await registry.get_image(one["id"]))["name"] for one in (kept, dropped)] == ["ours", "theirs"]
+
+
+async def test_a_tenant_signs_in_and_sees_its_own_images_and_nothing_of_the_gateway(
+    cluster: Cluster, open_page: Open
+) -> None:
+    zone, word = cluster.zones["ams"], "quince"
+    async with ImagesApi(zone) as api, cluster.client() as registry:
+        secret = await registry.create_image(attributes={"name": f"{word} theirs", "owner": "other"})
+        own = await create(api, f"{word} mine")
+        await api.expect(204, "PUT", f"{own['self']}/file?wait=registry", data=b"data", headers=OCTETS)
+    admin = await open_page(cluster.consoles["ams"])
+    await expect(admin.get_by_role("rowheader").filter(has_text=word)).to_have_count(2)
+
+    page = await open_page(f"{zone.url}/console")
+    await page.get_by_label("Token").fill("wrong")
+    await page.keyboard.press("Enter")
+    await expect(page.locator("#sign-in-refusal")).to_contain_text("The token was refused")
+    assert await page.evaluate(AUDIT) == []
+    await page.get_by_label("Token").fill(zone.token)
+    await page.keyboard.press("Enter")
+    await expect(page.get_by_role("row").filter(has_text=word).locator(".chip")).to_have_text(["ams"])
+    await expect(page.get_by_role("region", name="Latest changes")).to_contain_text(f"{word} mine")
+    await expect(page.locator(".tile dt")).to_have_text(["State", "Staleness"])
+    await expect(page.locator("#parked")).to_be_hidden()
+    for text, note in (
+        (secret["uuid"], "0 found"), (word, "1 found"), (str(secret["number"]), "0 found"),
+        ("owner:other", "No images"), (own["id"], "1 found"), ("theirs owner:other", "0 found"),
+    ):  # fmt: skip
+        await search(page, text)
+        await expect(page.locator("#images-foot")).to_contain_text(note)
+        assert f"{word} theirs" not in await page.content()
+    await page.get_by_role("button", name="Sign out").click()
+    await expect(page.get_by_label("Token")).to_be_visible()
+    assert (await page.evaluate("sessionStorage.length"), word in await page.content()) == (0, False)
+
+
+async def test_a_peer_serves_a_browser_with_a_certificate_few_rows_at_a_time_and_names_stay_text(
+    cluster: Cluster, open_page: Open
+) -> None:
+    owner, url, tls = f"<b>{uuid4().hex}</b>", cluster.url("a"), cluster.wiring.operator_tls()
+    async with cluster.client(60) as registry:
+        oldest = await registry.create_image(attributes={"name": "needle", "owner": owner})
+        for names in (*[["hay"] * 350] * 3, HOSTILE):
+            await registry.batch([{"op": "create_image", "attributes": {"name": n, "owner": owner}} for n in names])
+    certificate = {"origin": url, "certPath": tls.cert, "keyPath": tls.key}
+    page = await open_page(f"{url}/console/", client_certificates=[certificate], ignore_https_errors=True)
+    await expect(tile(page, "Voters")).to_have_text("3 of 3")
+    listed = await search(page, f"owner:{owner}")
+    shown = [name.replace("\u202e", "\ufffd") for name in reversed(HOSTILE)]
+    await expect(listed).to_have_text([*shown, *["hay"] * 5])
+    for scheme, width in (("light", 1400), ("dark", 1400), ("dark", 320)):
+        await page.emulate_media(color_scheme="dark" if scheme == "dark" else "light")
+        await page.set_viewport_size({"width": width, "height": 800})
+        assert await page.evaluate(AUDIT) == [], (scheme, width)
+    await page.get_by_role("button", name=HOSTILE[0]).click()
+    await expect(page.get_by_role("dialog")).to_contain_text(owner)
+    assert await page.locator("main img, main script, dialog img, td b").count() == 0
+    await page.keyboard.press("Escape")
+
+    await page.get_by_role("button", name="Next page of images").click()
+    await expect(listed).to_have_text(["hay"] * 10)
+    await page.keyboard.press("/")
+    await expect(page.get_by_role("searchbox")).to_be_focused()
+    # A part of a name is looked for in 1,000 images at a time; a whole name, number or UUID is found at once.
+    await search(page, f"EEDL owner:{owner}")
+    await expect(page.locator("#images-foot")).to_contain_text("after reading 1,000 images")
+    await expect(listed).to_have_count(0)
+    await page.get_by_role("button", name="Next page of images").click()
+    await expect(listed).to_have_text(["needle"])
+    for text in ("needle", str(oldest["number"]), oldest["uuid"].upper()):
+        await expect((await search(page, "hay")).first).to_have_text("hay")
+        await expect(await search(page, text)).to_have_text(["needle"])

@@ -1,0 +1,138 @@
+"""What the console needs besides the Images API: its page, the zone's state, and parked writes.
+
+The page reads images from the Images API itself, so the caller's rights apply to them without further code.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from aiohttp import web
+
+from raftreg.console.page import Page
+from raftreg.listeners.request_log import note
+from zonegw.access.policy import Policy
+from zonegw.api.context import identity, json_body, json_response
+from zonegw.config.gateway import Config
+from zonegw.config.limits import Limits
+from zonegw.errors import BadRequest
+from zonegw.records import ParkedRow
+
+OVERVIEW_PATH = "/zonegw/v1/overview"
+_PARKED_PATH = "/zonegw/v1/parked"
+_RULE = "operate_zone"
+PARKED_ROWS_MAX = 100
+# Of one write: enough to recognize it. `zonegw parked show` has all of it.
+_CHANGED_MAX, _VALUE_CHARS_MAX = 8, 40
+
+
+class State(Protocol):
+    """The gateway's status."""
+
+    @property
+    def state(self) -> str: ...
+
+    def staleness_s(self) -> float | None: ...
+
+    def document(self) -> dict[str, Any]: ...
+
+
+class Parked(Protocol):
+    """The use cases on parked writes."""
+
+    def listed(self, after: int, rows: int) -> list[ParkedRow]: ...
+
+    async def retry(self, position: int, *, new_uuid: bool = False) -> dict[str, Any]: ...
+
+    async def discard(self, position: int, *, confirmed: bool = False) -> dict[str, Any]: ...
+
+
+@dataclass(slots=True)
+class Console:
+    """Handlers that every gateway answers itself, also one of a group without a quorum."""
+
+    config: Config
+    status: State
+
+    def routes(self) -> list[web.RouteDef]:
+        return [*Page("gateway").routes(), web.get(OVERVIEW_PATH, self.overview, allow_head=False)]
+
+    async def overview(self, request: web.Request) -> web.Response:
+        """A tenant learns only what the headers of every answer say too."""
+        who, status = identity(request), self.status
+        return json_response({
+            "zone": self.config.zone, "state": status.state, "staleness_s": status.staleness_s(), "user": who.user,
+            "project": who.project, "status": status.document() if self.config.policy.allows(_RULE, who) else None,
+        })  # fmt: skip
+
+
+@dataclass(slots=True)
+class ParkedApi:
+    """Handlers of /zonegw/v1/parked. `name_of(uuid)` is the name of an image, if this zone knows it."""
+
+    parked: Parked
+    name_of: Callable[[str], str | None]
+    policy: Policy
+    limits: Limits
+
+    def routes(self) -> list[web.RouteDef]:
+        return [
+            web.get(_PARKED_PATH, self.list, allow_head=False),
+            web.post(_PARKED_PATH + "/{position}/retry", self.retry),
+            web.post(_PARKED_PATH + "/{position}/discard", self.discard),
+        ]
+
+    async def list(self, request: web.Request) -> web.Response:
+        self.policy.require(_RULE, identity(request))
+        after = _number("after", request.query.get("after", "0"))
+        limit = max(1, min(_number("limit", request.query.get("limit", str(PARKED_ROWS_MAX))), PARKED_ROWS_MAX))
+        rows = self.parked.listed(after, limit + 1)
+        following = rows[limit - 1]["write"]["position"] if len(rows) > limit else None
+        return json_response({"parked": [self._summary(row) for row in rows[:limit]], "next": following})
+
+    def _summary(self, row: ParkedRow) -> dict[str, Any]:
+        write, reason = row["write"], row["reason"]
+        command: Any = write["command"]
+        changed = [*(_setting(*pair) for pair in command.get("set", {}).items()), *command.get("unset", ())]
+        changed += ["data"] if command.get("add_locations") or command.get("remove_locations") else []
+        changed += ["members"] if command.get("set_members") or command.get("remove_members") else []
+        return {
+            "position": write["position"], "uuid": write["uuid"], "op": command["op"],
+            "name": command.get("attributes", {}).get("name") or self.name_of(write["uuid"]),
+            "changed": changed[:_CHANGED_MAX], "user": (command.get("actor") or {}).get("user"),
+            "reason": {"code": reason["code"], "message": reason["message"]}, "behind": row["behind"],
+            "parked_us": row["parked_us"],
+        }  # fmt: skip
+
+    async def retry(self, request: web.Request) -> web.Response:
+        position, new_uuid = await self._asked(request, "new_uuid")
+        return _decided(request, await self.parked.retry(position, new_uuid=new_uuid))
+
+    async def discard(self, request: web.Request) -> web.Response:
+        position, confirmed = await self._asked(request, "yes")
+        return _decided(request, await self.parked.discard(position, confirmed=confirmed))
+
+    async def _asked(self, request: web.Request, option: str) -> tuple[int, bool]:
+        """The position, and the body's only option. Raises Forbidden, BadRequest."""
+        self.policy.require(_RULE, identity(request))
+        position = _number("position", request.match_info["position"])
+        body = await json_body(request, self.limits)
+        if not isinstance(body, dict) or body.keys() - {option} or not isinstance(body.get(option, False), bool):
+            raise BadRequest(f'the body must be {{}} or {{"{option}": true}}')
+        return position, body.get(option, False)
+
+
+def _setting(name: str, value: object) -> str:
+    """Properties go without their values, which may be protected also from administrators."""
+    return name if name.startswith("properties.") else f"{name} = {value!s:.{_VALUE_CHARS_MAX}}"
+
+
+def _decided(request: web.Request, done: dict[str, Any]) -> web.Response:
+    note(request, image=done["uuid"])
+    return json_response(done)
+
+
+def _number(name: str, text: str) -> int:
+    if not (text.isascii() and text.isdigit()) or len(text) > 18:
+        raise BadRequest(f"{name} must be a whole number, not {text!r:.60}")
+    return int(text)

@@ -18,7 +18,7 @@ from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 from chaos.cluster import environment, processes
-from chaos.cluster.ports import Reservation
+from chaos.cluster.ports import HOST, Reservation
 from ops.dev import setup
 from raftreg.settings import literal
 
@@ -47,18 +47,18 @@ _SERVE = """
 import sys
 from keystone.server import wsgi
 from paste import httpserver
-sys.argv[1:], port = ["--config-file", sys.argv[1]], int(sys.argv[2])
-httpserver.serve(wsgi.initialize_public_application(), host="127.0.0.1", port=port, use_threadpool=True)
+sys.argv[1:], host, port = ["--config-file", sys.argv[1]], sys.argv[2], int(sys.argv[3])
+httpserver.serve(wsgi.initialize_public_application(), host=host, port=port, use_threadpool=True)
 """
 
 
 class Keystone:
     """Start a process."""
 
-    def __init__(self, directory: Path, token_life_s: int) -> None:
-        self.directory = directory
+    def __init__(self, directory: Path, token_life_s: int, host: str = HOST) -> None:
+        self.directory, self._host = directory, host
         self._port = Reservation()
-        self.auth_url = f"http://{self._port.address}/v3"
+        self.auth_url = f"http://{host}:{self._port.port}/v3"
         self.password_file = directory / "password"
         self._process: subprocess.Popen[bytes] | None = None
         # Of the user in the project, once it runs.
@@ -98,7 +98,7 @@ class Keystone:
         """Start the process, also again after `stop`, and wait until it answers."""
         with (self.directory / "log").open("ab") as log:
             self._process = subprocess.Popen(
-                [setup.OPENSTACK.python, "-I", "-c", _SERVE, self._conf, str(self._port.port)],
+                [setup.OPENSTACK.python, "-I", "-c", _SERVE, self._conf, self._host, str(self._port.port)],
                 env=environment.clean(os.environ), stdin=subprocess.DEVNULL, stdout=log, stderr=log,
             )  # fmt: skip
         assert processes.wait_until(self._answers, START_S), self.log()
@@ -211,9 +211,14 @@ class Keystone:
 
 @contextlib.contextmanager
 def keystone(
-    directory: Path, object_store_url: str | None = None, *, token_life_s: int = TOKEN_LIFE_S, region: str = REGION
+    directory: Path,
+    object_store_url: str | None = None,
+    *,
+    token_life_s: int = TOKEN_LIFE_S,
+    region: str = REGION,
+    host: str = HOST,
 ) -> Iterator[Keystone]:
-    server = Keystone(directory / "keystone", token_life_s)
+    server = Keystone(directory / "keystone", token_life_s, host)
     try:
         server.start(object_store_url, region)
         yield server

@@ -27,8 +27,6 @@ import secrets
 import shlex
 import subprocess
 import sys
-from collections.abc import Iterator
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -37,17 +35,19 @@ from chaos.checkout import ROOT
 from chaos.cluster import environment
 from chaos.cluster.processes import KILL_WAIT_S, Process, wait_until
 from ops.dev import setup
+from ops.dev.guide_pages import ADDRESS, PAGES, Block, blocks_of, commands_of
 
-PAGES, DEPLOY = ROOT / "ops" / "guide", ROOT / "ops" / "deploy"
+__all__ = ["DEPLOY", "PAGES", "START_MAX_S", "Guide", "blocks_of", "commands_of"]
+
+DEPLOY = ROOT / "ops" / "deploy"
 FIRST_MACHINE = "10.0.0.1"
 # Long enough for a busy machine.
 COMMAND_MAX_S, START_MAX_S = 120.0, 90.0
 
-_ADDRESS = r"10\.0\.\d+\.\d+"
 _DIRECTORIES = ("etc", "var", "srv", "opt", "mnt", "root")
 _EXAMPLE = re.compile(
-    rf"(?:(?<![\w./}})-])|(?<=:-))(?:(?:(?:root@)?(?P<host>{_ADDRESS}):)?(?P<path>/(?:{'|'.join(_DIRECTORIES)}))\b"
-    rf"|(?P<shipped>/usr/share/raftreg)\b)|(?<![\w.])(?P<address>{_ADDRESS}|127\.0\.0\.1|0\.0\.0\.0)\b"
+    rf"(?:(?<![\w./}})-])|(?<=:-))(?:(?:(?:root@)?(?P<host>{ADDRESS}):)?(?P<path>/(?:{'|'.join(_DIRECTORIES)}))\b"
+    rf"|(?P<shipped>/usr/share/raftreg)\b)|(?<![\w.])(?P<address>{ADDRESS}|127\.0\.0\.1|0\.0\.0\.0)\b"
 )
 _NOT_RUN = re.compile(r"(?:sudo )?(apt-get|apt|journalctl) ")
 _SYSTEMCTL = re.compile(r"(?:sudo )?systemctl (start|enable --now|restart|stop) ([^#]+)")
@@ -62,47 +62,6 @@ _OTHER_UNITS = {
     "raftreg@": "ExecStart=raftreg serve /var/lib/raftreg/%i",
     "zonegw": "ExecStart=zonegw serve --config /etc/zonegw/zonegw.toml",
 }
-
-
-@dataclass(frozen=True)
-class Block:
-    """A fenced block of a page, and the headings that it stands below."""
-
-    headings: tuple[str, ...]
-    language: str
-    text: str
-
-
-def blocks_of(page: str) -> list[Block]:
-    """All fenced blocks of a page, which is named relative to ops/guide."""
-    found: list[Block] = []
-    above: dict[int, str] = {}
-    pattern = r"^(?P<level>#+) (?P<title>[^\n]+)|^(?P<indent> *)```(?P<language>\w*)\n(?P<text>.*?)^ *```$"
-    for match in re.finditer(pattern, (PAGES / page).read_text(), re.MULTILINE | re.DOTALL):
-        if match["level"]:
-            level = len(match["level"])
-            above = {higher: title for higher, title in above.items() if higher < level} | {level: match["title"]}
-        else:
-            text = re.sub(f"(?m)^{match['indent']}", "", match["text"])
-            found.append(Block(tuple(above.values()), match["language"], text))
-    return found
-
-
-def commands_of(text: str) -> Iterator[str]:
-    """The commands of a block. One goes on after a backslash, `|` or `&&`, and to the end of its here-document or
-    loop."""
-    lines = iter(text.splitlines())
-    for line in lines:
-        if not line.strip() or line.startswith("#"):
-            continue
-        taken = [line]
-        while taken[-1].endswith(("\\", "|", "&&")):
-            taken.append(next(lines))
-        document = re.search(r"<< ?'?(\w+)", "\n".join(taken))
-        last = document[1] if document else "done" if taken[-1].endswith("; do") else taken[-1]
-        while taken[-1] != last:
-            taken.append(next(lines))
-        yield "\n".join(taken)
 
 
 class Guide:
@@ -156,8 +115,7 @@ class Guide:
         return self.output[before:]
 
     def _run_block(self, block: Block) -> None:
-        if block.text.startswith("# on "):
-            self._machines = re.findall(_ADDRESS, block.text.partition("\n")[0]) or self._machines
+        self._machines = block.machines or self._machines
         for machine in self._machines:
             for command in commands_of(block.text):
                 self.commands.append(command)
@@ -276,7 +234,7 @@ class Guide:
 
 
 def _script_of(unit: str) -> str:
-    """What systemd does to start a unit, without its user and its sandbox."""
+    """What systemd does to start a unit, without its user, its sandbox and its privileged steps."""
     template, at, instance = unit.partition("@")
     file = DEPLOY / "systemd" / f"{template}{at}.service"
     text = (file.read_text() if file.exists() else _OTHER_UNITS[template + at]).replace("%i", instance)
@@ -286,6 +244,6 @@ def _script_of(unit: str) -> str:
     }  # fmt: skip
     lines = ["set -a -e"]
     for key, step in steps.items():
-        values = re.findall(rf"(?m)^{key}=-?(?:/usr/bin/)?(.+)", text.replace("\\\n", " "))
+        values = re.findall(rf"(?m)^{key}=(?!-?\+)-?(?:/usr/bin/)?(.+)", text.replace("\\\n", " "))
         lines += map(step.format, values)
     return "\n".join(lines)

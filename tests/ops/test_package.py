@@ -174,3 +174,10 @@ def test_the_debian_package_runs_with_nothing_but_debian_s_python(tmp_path: Path
     )
     assert release.run(root / deb.ENVIRONMENT / "bin/python", "-I", "-c", import_all).startswith(str(root))
     assert ran("grep", "-rl", "-e", "raftreg-deb-", "-e", "raftreg-build-", "-e", tmp_path, root).stdout == ""
+
+
+def test_the_compose_file_mounts_only_files_that_exist() -> None:
+    directory = deb.DEPLOY / "container"
+    mounted = re.findall(r"(?m)^ +- (\.[^:]+):", (directory / "compose.yaml").read_text())
+    assert mounted
+    assert [name for name in mounted if not (directory / name).exists()] == []

@@ -1,0 +1,84 @@
+# A whole cloud on one machine, for a trial: three peers, the zones ams and fra, Prometheus and Grafana.
+#
+#   make package && docker load -i dist/raftreg_*.image.tar     prints the name of the image
+#   export RAFTREG_IMAGE=raftreg:VERSION GRAFANA_PASSWORD=...
+#   docker compose -f ops/deploy/container/compose.yaml up --wait
+#   docker compose -f ops/deploy/container/compose.yaml exec ams zonegw token create --user alice --project demo
+#   docker compose -f ops/deploy/container/compose.yaml run --rm operator raftreg status
+#
+# The Images API of ams is at http://127.0.0.1:9292 and that of fra at :9392; each zone has its own tokens. Prometheus
+# is at :9090, Grafana at :3000 with the user admin. `down` keeps all data, `down --volumes` deletes them.
+name: raftreg
+
+x-server: &server
+  image: ${RAFTREG_IMAGE:?name the image that make package has built}
+  restart: unless-stopped
+  read_only: true
+  tmpfs: [/tmp]
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges"]
+
+x-peer: &peer
+  <<: *server
+  depends_on: {operator: {condition: service_completed_successfully}}
+  healthcheck: {test: [CMD, curl, -sf, "http://127.0.0.1:9592/readyz"], interval: 5s, start_period: 60s}
+
+x-gateway: &gateway
+  <<: *server
+  user: zonegw
+  command: [zonegw, serve]
+  stop_grace_period: 2m
+  depends_on: {operator: {condition: service_completed_successfully}}
+  healthcheck: {test: [CMD, curl, -sf, "http://127.0.0.1:9294/readyz"], interval: 5s, start_period: 60s}
+
+services:
+  # Creates the files of all others at the first start. Only this container sees ca.key.
+  operator:
+    image: ${RAFTREG_IMAGE:?name the image that make package has built}
+    user: root
+    environment: {RAFTREG_CONFIG: /etc/raftreg}
+    command: [sh, /create-cluster.sh]
+    volumes:
+      - ./create-cluster.sh:/create-cluster.sh:ro
+      - cluster:/etc/raftreg
+      - a:/srv/a
+      - b:/srv/b
+      - c:/srv/c
+      - ams-config:/srv/ams
+      - fra-config:/srv/fra
+
+  a: {<<: *peer, volumes: ["a:/var/lib/raftreg"]}
+  b: {<<: *peer, volumes: ["b:/var/lib/raftreg"]}
+  c: {<<: *peer, volumes: ["c:/var/lib/raftreg"]}
+
+  ams:
+    <<: *gateway
+    ports: ["127.0.0.1:9292:9292"]
+    volumes: ["ams-config:/etc/zonegw", "ams-data:/var/lib/zonegw"]
+  fra:
+    <<: *gateway
+    ports: ["127.0.0.1:9392:9292"]
+    volumes: ["fra-config:/etc/zonegw", "fra-data:/var/lib/zonegw"]
+
+  prometheus:
+    image: ${PROMETHEUS_IMAGE:-prom/prometheus:v3.5.0}
+    restart: unless-stopped
+    ports: ["127.0.0.1:9090:9090"]
+    volumes:
+      - ./prometheus.yml:/etc/prometheus/prometheus.yml:ro
+      - ../prometheus/rules.yml:/etc/prometheus/rules.yml:ro
+      - prometheus:/prometheus
+
+  grafana:
+    image: ${GRAFANA_IMAGE:-grafana/grafana:12.1.0}
+    restart: unless-stopped
+    environment:
+      GF_SECURITY_ADMIN_PASSWORD: ${GRAFANA_PASSWORD:?choose a password for the administrator of Grafana}
+    ports: ["127.0.0.1:3000:3000"]
+    volumes:
+      - ./grafana-datasource.yml:/etc/grafana/provisioning/datasources/raftreg.yml:ro
+      - ../grafana/provisioning/dashboards/raftreg.yml:/etc/grafana/provisioning/dashboards/raftreg.yml:ro
+      - ../grafana/dashboards:/var/lib/grafana/dashboards/raftreg:ro
+      - grafana:/var/lib/grafana
+
+volumes: {cluster: {}, a: {}, b: {}, c: {}, ams-config: {}, ams-data: {}, fra-config: {}, fra-data: {}, prometheus: {}, grafana: {}}

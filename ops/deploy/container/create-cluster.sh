@@ -1,0 +1,33 @@
+# For compose.yaml: creates the cluster in /etc/raftreg, and fills the volumes of peers and gateways below /srv.
+# A volume that has its configuration is left as it is.
+set -eu
+[ -e /etc/raftreg/ca.key ] || raftreg init /etc/raftreg --offline --gateway ams-1=ams --gateway fra-1=fra \
+    --peer a=a:9590,a:9591 --peer b=b:9590,b:9591 --peer c=c:9590,c:9591
+
+for peer in a b c; do
+    [ ! -e /srv/$peer/raftreg.toml ] || continue
+    cp -r /etc/raftreg/$peer/tls /etc/raftreg/$peer/store /srv/$peer
+    {
+        sed "s/^listen = \"$peer:/listen = \"0.0.0.0:/" /etc/raftreg/$peer/raftreg.toml
+        printf '[monitoring]\nlisten = "0.0.0.0:9592"\n'
+    } >/srv/$peer/raftreg.toml
+    chown -R raftreg: /srv/$peer
+done
+
+for zone in ams fra; do
+    [ ! -e /srv/$zone/zonegw.toml ] || continue
+    cp -r /etc/raftreg/gateways/$zone-1/tls /srv/$zone
+    echo '{"tokens": []}' >/srv/$zone/tokens.json
+    cat >/srv/$zone/zonegw.toml <<EOF
+zone = "$zone"
+gateway = "$zone-1"
+data_dir = "/var/lib/zonegw"
+images = { listen = "0.0.0.0:9292" }
+interzone = { listen = "0.0.0.0:9293", advertise = "https://$zone:9293" }
+monitoring = { listen = "0.0.0.0:9294" }
+registry = { endpoints = ["https://a:9591", "https://b:9591", "https://c:9591"] }
+tls = { ca = "tls/ca.pem", cert = "tls/cert.pem", key = "tls/key.pem" }
+auth = { methods = ["tokens"], tokens_file = "tokens.json" }
+EOF
+    chown -R zonegw: /srv/$zone
+done

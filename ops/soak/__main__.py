@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import functools
 import signal
 import time
 from collections.abc import Awaitable, Callable
@@ -19,6 +20,7 @@ from ops.soak.runs import (
     checker,
     console,
     feed,
+    first_hour,
     fuzz,
     gateway_lists,
     group_outages,
@@ -35,6 +37,7 @@ from ops.soak.runs import (
     scale,
     streams,
     transfers,
+    upgrade,
     uplink,
     uplink_traffic,
     voters,
@@ -48,6 +51,7 @@ RUNS: dict[str, Callable[..., Awaitable[Outcome]]] = {
     "observer": near_observer.run,
     "rejoin": rejoin.run,
     "feed": feed.run,
+    "first-hour": first_hour.run,
     "scale": scale.run,
     "gateway-lists": gateway_lists.run,
     "group-outages": group_outages.run,
@@ -58,6 +62,7 @@ RUNS: dict[str, Callable[..., Awaitable[Outcome]]] = {
     "offline": offline.run,
     "queue": long_queue.run,
     "streams": streams.run,
+    "upgrade": upgrade.run,
     "uplink": uplink.run,
     "uplink-traffic": uplink_traffic.run,
     "voters": voters.run,
@@ -70,6 +75,7 @@ RUN_MAX_S = 240.0
 LONG_RUN_MAX_S = {
     "feed": 600.0, "fuzz": 7200.0, "gateway-lists": 1800.0, "gateways": 900.0, "hostile": 600.0, "offline": 3600.0,
     "queue": 3600.0, "rejoin": 1800.0, "scale": 2400.0, "streams": 2400.0, "uplink": 900.0, "uplink-traffic": 600.0,
+    "first-hour": 3600.0, "upgrade": 1200.0,
 }  # fmt: skip
 
 
@@ -78,7 +84,10 @@ def main() -> int:
     parser.add_argument("names", nargs="*", default=[], metavar="NAME", help=f"{', '.join(RUNS)}; default: all")
     parser.add_argument("--count", type=int, metavar="N", help="size of the run; the default fits the targets")
     parser.add_argument("--any-speed", action="store_true", help="ignore missed targets of time, for a busy machine")
+    parser.add_argument("--previous", metavar="COMMIT|WHEEL", help="for upgrade: the release to begin with")
     options = parser.parse_args()
+    if options.previous:
+        RUNS["upgrade"] = functools.partial(upgrade.run, previous=options.previous)
     if unknown := [name for name in options.names if name not in RUNS]:
         parser.error(f"{unknown[0]} is not one of {', '.join(RUNS)}")
     environment.clean_own()

@@ -10,20 +10,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import os
 import random
 import time
-from collections import deque
-from typing import Any
-
-import aiohttp
 
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.groups.group import Group
-from chaos.cluster.processes import until
-from chaos.workloads.images_api import OCTETS, PATCH, ImagesApi, ImagesApiError
+from chaos.workloads.images_api import ImagesApi
 from ops.bench.latencies import quantiles_ms, spread_ms
 from ops.soak import peers
+from ops.soak.load.image_lives import ImageLives
 from ops.soak.load.steady_requests import Pace, pace
 from ops.soak.outcome import Outcome
 
@@ -31,56 +26,6 @@ KILLS = 10
 REQUESTS_PER_S = 200
 PAUSE_MAX_S = 1.0
 ZONE = "fra"
-_DATA_BYTES = 16 << 10
-_NEW = {"name": "backup", "disk_format": "raw", "container_format": "bare"}
-_RENAME = [{"op": "replace", "path": "/name", "value": "renamed"}]
-# The requests of one image, half of them writes: method, path after the image's, and the expected status.
-_LIFE = (
-    ("POST", "", 201), ("GET", "", 200), ("PUT", "/file", 204), ("GET", "/file", 200), ("PATCH", "", 200),
-    ("GET", "", 200), ("DELETE", "", 204), ("GET", "", 404),
-)  # fmt: skip
-_WAIT_MAX_S = 60.0
-
-
-class _Load:
-    """Each request takes an image one step further, so it must see what the one before did at another gateway."""
-
-    def __init__(self, api: ImagesApi) -> None:
-        self._api, self._data = api, os.urandom(_DATA_BYTES)
-        self._idle: deque[tuple[str, int]] = deque()
-        self.failures: list[str] = []
-        self.took: list[float] = []
-        self.writes: list[tuple[float, float]] = []  # when those that succeeded were sent and answered
-
-    async def ask(self, _number: int) -> None:
-        uuid, step = self._idle.popleft() if self._idle else ("", 0)
-        method, rest, status = _LIFE[step]
-        bodies: dict[str, dict[str, Any]] = {
-            "POST": {"json": _NEW}, "PUT": {"data": self._data, "headers": OCTETS},
-            "PATCH": {"json": _RENAME, "headers": PATCH},
-        }  # fmt: skip
-        path, began = f"/v2/images/{uuid}{rest}".rstrip("/"), time.monotonic()
-        try:
-            answer = await self._api.expect(status, method, path, **bodies.get(method, {}))
-            if (method, rest) == ("GET", "/file") and answer.body != self._data:
-                raise ImagesApiError(f"{path} has other data")
-        except (ImagesApiError, aiohttp.ClientError, OSError) as error:
-            self.failures.append(f"{method} {path}: {error!r}")
-            return
-        self.took.append(time.monotonic() - began)
-        if method != "GET":
-            self.writes.append((began, time.monotonic()))
-        if step + 1 < len(_LIFE):
-            self._idle.append((uuid or answer.document()["id"], step + 1))
-
-    async def progress(self) -> None:
-        """Wait for a second's worth of further requests."""
-        goal = len(self.took) + REQUESTS_PER_S
-
-        async def reached() -> bool:
-            return len(self.took) >= goal
-
-        await until(reached, _WAIT_MAX_S)
 
 
 async def run(count: int = KILLS) -> Outcome:
@@ -89,7 +34,7 @@ async def run(count: int = KILLS) -> Outcome:
         peers.running(peers=("a",), gateways={f"{ZONE}-1": ZONE}, groups={ZONE: 3}) as cluster,
         ImagesApi(cluster.zones[ZONE]) as api,
     ):
-        group, load = cluster.groups[ZONE], _Load(api)
+        group, load = cluster.groups[ZONE], ImageLives(api, REQUESTS_PER_S)
         outcome.figures["balancer"] = group.balancer.kind
         sending = asyncio.create_task(pace(Pace(REQUESTS_PER_S, math.inf, random.Random(1)), load.ask))
         try:
@@ -102,7 +47,7 @@ async def run(count: int = KILLS) -> Outcome:
     return outcome
 
 
-async def _restarts(cluster: Cluster, group: Group, load: _Load, outcome: Outcome) -> None:
+async def _restarts(cluster: Cluster, group: Group, load: ImageLives, outcome: Outcome) -> None:
     """The leader is restarted first, and then each successor that has not been: the worst order."""
     began, left = time.monotonic(), list(group.peers)
     await load.progress()
@@ -123,7 +68,7 @@ async def _restarts(cluster: Cluster, group: Group, load: _Load, outcome: Outcom
     outcome.within(per_s >= 0.95 * REQUESTS_PER_S, f"only {per_s:.0f} requests per second were sent")
 
 
-async def _kills(cluster: Cluster, group: Group, load: _Load, outcome: Outcome, count: int) -> None:
+async def _kills(cluster: Cluster, group: Group, load: ImageLives, outcome: Outcome, count: int) -> None:
     pauses, failed_before = [], len(load.failures)
     for _ in range(count):
         leader = await asyncio.to_thread(group.wait_leader)

@@ -1,0 +1,64 @@
+"""Clients of the Images API that never retry, and take images from their creation to their deletion."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import deque
+from typing import Any
+
+import aiohttp
+
+from chaos.cluster.processes import until
+from chaos.workloads.images_api import OCTETS, PATCH, ImagesApi, ImagesApiError
+
+_DATA_BYTES = 16 << 10
+_NEW = {"name": "backup", "disk_format": "raw", "container_format": "bare"}
+_RENAME = [{"op": "replace", "path": "/name", "value": "renamed"}]
+# The requests of one image, half of them writes: method, path after the image's, and the expected status.
+_LIFE = (
+    ("POST", "", 201), ("GET", "", 200), ("PUT", "/file", 204), ("GET", "/file", 200), ("PATCH", "", 200),
+    ("GET", "", 200), ("DELETE", "", 204), ("GET", "", 404),
+)  # fmt: skip
+_WAIT_MAX_S = 60.0
+
+
+class ImageLives:
+    """Each request takes an image one step further, so it must see what the one before did at another gateway."""
+
+    def __init__(self, api: ImagesApi, per_s: int) -> None:
+        self._api, self._per_s, self._data = api, per_s, os.urandom(_DATA_BYTES)
+        self._idle: deque[tuple[str, int]] = deque()
+        self.failures: list[str] = []
+        self.took: list[float] = []
+        self.writes: list[tuple[float, float]] = []  # when those that succeeded were sent and answered
+
+    async def ask(self, _number: int) -> None:
+        uuid, step = self._idle.popleft() if self._idle else ("", 0)
+        method, rest, status = _LIFE[step]
+        bodies: dict[str, dict[str, Any]] = {
+            "POST": {"json": _NEW}, "PUT": {"data": self._data, "headers": OCTETS},
+            "PATCH": {"json": _RENAME, "headers": PATCH},
+        }  # fmt: skip
+        path, began = f"/v2/images/{uuid}{rest}".rstrip("/"), time.monotonic()
+        try:
+            answer = await self._api.expect(status, method, path, **bodies.get(method, {}))
+            if (method, rest) == ("GET", "/file") and answer.body != self._data:
+                raise ImagesApiError(f"{path} has other data")
+        except (ImagesApiError, aiohttp.ClientError, OSError) as error:
+            self.failures.append(f"{method} {path}: {error!r}")
+            return
+        self.took.append(time.monotonic() - began)
+        if method != "GET":
+            self.writes.append((began, time.monotonic()))
+        if step + 1 < len(_LIFE):
+            self._idle.append((uuid or answer.document()["id"], step + 1))
+
+    async def progress(self) -> None:
+        """Wait for a second's worth of further requests."""
+        goal = len(self.took) + self._per_s
+
+        async def reached() -> bool:
+            return len(self.took) >= goal
+
+        await until(reached, _WAIT_MAX_S)

@@ -1,0 +1,178 @@
+"""Fresh Debian machines with a real systemd: containers of systemd-nspawn on a private network, 10.0.0.0/16.
+
+All start from one root file system, which debootstrap makes once in .run/soak/debian; their changes are kept in memory.
+It has a minimal Debian with an SSH server, and root can log in at every machine. The network has no way out, so `apt`
+runs with the network of this machine.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import platform
+import re
+import shlex
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+from chaos.checkout import RUN_DIR
+from chaos.cluster.processes import Process, ProcessError, wait_until
+from ops.package.release import Skipped, run
+
+BASE = RUN_DIR / "soak" / "debian"
+# Long enough for apt on a busy machine.
+COMMAND_MAX_S, BOOT_MAX_S = 900.0, 120.0
+# With their Debian packages.
+_PROGRAMS = {"debootstrap": "debootstrap", "systemd-nspawn": "systemd-container", "ip": "iproute2", "pgrep": "procps"}
+_PACKAGES = "systemd,systemd-sysv,dbus,ca-certificates,openssh-server"
+_SSH = """
+ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519
+cp /root/.ssh/id_ed25519.pub /root/.ssh/authorized_keys
+printf 'StrictHostKeyChecking accept-new\\nLogLevel ERROR\\n' >/root/.ssh/config
+"""
+_ENVIRONMENT = ("HOME=/root", "PATH=/usr/sbin:/usr/bin", "LANG=C.UTF-8", "DEBIAN_FRONTEND=noninteractive")
+_SHELL_STATE = "/root/.shell-state"
+_NAMESPACES = ("--mount", "--uts", "--ipc", "--pid", "--cgroup", "--root", "--wd")
+
+
+def check_possible() -> None:
+    """Raises Skipped if this machine can't run others."""
+    if missing := [package for program, package in _PROGRAMS.items() if shutil.which(program) is None]:
+        raise Skipped(f"it needs Debian, and: apt-get install {' '.join(missing)}")
+    if os.geteuid() != 0:
+        raise Skipped("it needs root, for containers and their network")
+
+
+def _make_base() -> None:
+    if BASE.exists():
+        return
+    unfinished = BASE.with_suffix(".unfinished")
+    run("rm", "-rf", "--one-file-system", unfinished)
+    unfinished.mkdir(parents=True)
+    release = platform.freedesktop_os_release()["VERSION_CODENAME"]
+    run("debootstrap", "--variant=minbase", f"--include={_PACKAGES}", release, unfinished)
+    run("chroot", unfinished, "sh", "-ec", _SSH)
+    # Each machine gets its own at its start.
+    (unfinished / "etc/machine-id").write_text("")
+    unfinished.rename(BASE)
+
+
+class Machines:
+    """Machines by their address. Each starts when it is first used; `close` stops all. Methods raise ProcessError."""
+
+    def __init__(self, directory: Path, files: list[Path]) -> None:
+        """Each machine has `files` in /root."""
+        _make_base()
+        self._directory, self._files = directory, files
+        self._ending = contextlib.ExitStack()
+        self._init: dict[str, int] = {}
+        self._prefix = f"soak-{os.getpid()}"
+        self._switch = self._namespace("switch")
+        run("ip", "-n", self._switch, "link", "add", "switch", "up", "type", "bridge")
+
+    def close(self) -> None:
+        self._ending.close()
+
+    @property
+    def started(self) -> list[str]:
+        return list(self._init)
+
+    def sh(self, address: str, command: str, *, status: int | None = 0) -> str:
+        """Run a command as root; returns its output and errors. Variables and the working directory are kept."""
+        if address not in self._init:
+            self._boot(address)
+        script = (
+            f"set -a -e -o pipefail; cd; touch {_SHELL_STATE}; . {_SHELL_STATE}\n{command}\nended=$?\n"
+            f'{{ export -p; echo "cd ${{PWD@Q}}"; }} >{_SHELL_STATE}; exit $ended'
+        )
+        network = () if re.match(r"apt(-get)? ", command) else ("--net",)
+        entering = ("nsenter", f"--target={self._init[address]}", *_NAMESPACES, *network, "env", "-i", *_ENVIRONMENT)
+        done = subprocess.run(
+            [*entering, "bash", "-c", script], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT, text=True, errors="replace", timeout=COMMAND_MAX_S, check=False, umask=0o022,
+        )  # fmt: skip
+        with (self._directory / "transcript").open("a", encoding="utf-8") as transcript:
+            transcript.write(f"{address}# {command}\n{done.stdout}")
+        if status is not None and done.returncode != status:
+            raise ProcessError(f"on {address}, `{command}` ended with {done.returncode}: {done.stdout[-1000:]}")
+        return done.stdout
+
+    def until(self, address: str, command: str) -> None:
+        """Repeat a command until it succeeds."""
+        probe = f"if {command}; then echo it holds; fi"
+        if not wait_until(lambda: self.sh(address, probe).endswith("it holds\n"), BOOT_MAX_S, 0.5):
+            raise ProcessError(f"on {address}, `{command}` has not succeeded within {BOOT_MAX_S:.0f} s")
+
+    def connect(self, address: str) -> str:
+        """Make a network namespace with this address, and return its name."""
+        name, port = self._namespace(address), f"port-{address.removeprefix('10.0.')}"
+        run("ip", "-n", self._switch, "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", name)
+        run("ip", "-n", self._switch, "link", "set", port, "master", "switch", "up")
+        run("ip", "-n", name, "address", "add", f"{address}/16", "dev", "eth0")
+        for link in ("lo", "eth0"):
+            run("ip", "-n", name, "link", "set", link, "up")
+        return name
+
+    def _namespace(self, suffix: str) -> str:
+        name = f"{self._prefix}-{suffix}"
+        run("ip", "netns", "add", name)
+        self._ending.callback(run, "ip", "netns", "delete", name)
+        return name
+
+    def _boot(self, address: str) -> None:
+        name, network = f"{self._prefix}-{address.replace('.', '-')}", self.connect(address)
+        groups = self._ending.enter_context(_control_groups(name))
+        nspawn = (
+            "systemd-nspawn", "--boot", "--quiet", "--console=passive", "--register=no", "--keep-unit",
+            f"--machine={name}", f"--directory={BASE}", "--volatile=overlay", "--resolv-conf=copy-host",
+            f"--network-namespace-path=/run/netns/{network}", "--link-journal=no",
+            *(f"--bind-ro={file}:/root/{file.name}" for file in self._files),
+        )  # fmt: skip
+        joining = "".join(f"echo $$ >{shlex.quote(str(group))}/cgroup.procs; " for group in groups)
+        script = f"{joining}exec {shlex.join(nspawn)}"
+        process = Process(name, ["sh", "-ec", script], log=self._directory / f"{address}.log")
+        process.start()
+        self._ending.callback(process.stop, grace_s=BOOT_MAX_S)
+
+        def boots() -> bool:
+            assert process.identity is not None
+            for child in _children(process.identity.pid):
+                if Path(f"/proc/{child}/root/run/systemd/private").exists() and _program(child) == "systemd":
+                    self._init[address] = child
+            return address in self._init or not process.running
+
+        if not (wait_until(boots, BOOT_MAX_S, 0.1) and process.running):
+            raise ProcessError(process.ending())
+        self.sh(address, "systemctl is-system-running --wait")
+
+
+def _children(pid: int) -> list[int]:
+    listed = subprocess.run(["pgrep", "-P", str(pid)], capture_output=True, text=True, check=False)
+    return [int(child) for child in listed.stdout.split()]
+
+
+def _program(pid: int) -> str:
+    with contextlib.suppress(OSError):
+        return Path(f"/proc/{pid}/comm").read_text().strip()
+    return ""
+
+
+@contextlib.contextmanager
+def _control_groups(name: str) -> Iterator[list[Path]]:
+    """A new control group in each hierarchy of systemd. In a shared one, machines would stop each other's units."""
+    top = Path("/sys/fs/cgroup")
+    own = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines())
+    mounts = {top: "", top / "unified": "", top / "systemd": "name=systemd"}
+    groups = [
+        mount / own[kind].lstrip("/") / name for mount, kind in mounts.items() if (mount / "cgroup.procs").exists()
+    ]
+    for group in groups:
+        group.mkdir()
+    try:
+        yield groups
+    finally:
+        for group in groups:
+            for directory, _, _ in os.walk(group, topdown=False):
+                os.rmdir(directory)

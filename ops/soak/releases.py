@@ -1,0 +1,139 @@
+"""Installed releases, and a cluster whose processes and files are those of a release instead of this checkout."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from chaos.checkout import ROOT, commit
+from chaos.cluster.cluster import Cluster
+from chaos.cluster.groups.group import Group
+from chaos.cluster.processes import ProcessError
+from chaos.cluster.wiring import PROJECT, USER
+from ops.dev import setup
+from ops.package import release
+from ops.package.release import BuildError, Skipped, run
+
+# Stands for the previous release until there is a tag.
+FIRST_UPGRADABLE = "40f8017"
+ZONE, GATEWAY = "fra", "fra-1"
+# Only keys that every release has known: a new release must read the files of the previous one.
+_GATEWAY_CONFIG = """\
+zone = "{zone}"
+gateway = "{gateway}"
+data_dir = "data"
+images = {{ listen = "{images}", trusted_proxies = ["127.0.0.1"] }}
+interzone = {{ listen = "{interzone}", advertise = "https://{advertise}" }}
+registry = {{ endpoints = {endpoints} }}
+tls = {{ ca = "tls/ca.pem", cert = "tls/cert.pem", key = "tls/key.pem" }}
+auth = {{ methods = ["tokens"], tokens_file = "../{gateway}/tokens.json" }}
+group = {{ directory = "group", raft_listen = "{raft}", api_listen = "{api}" }}
+"""
+
+
+@dataclass(frozen=True)
+class Release:
+    """A wheel that is installed in an environment of its own."""
+
+    name: str
+    python: Path
+
+    def command(self, program: str, *arguments: object) -> list[str]:
+        """With -I, the checkout in the working directory is not imported."""
+        return [str(self.python), "-I", "-m", f"{program}.cli.main", *map(str, arguments)]
+
+    def run(self, program: str, *arguments: object) -> str:
+        """Run `raftreg` or `zonegw`, and return its output. Raises ProcessError."""
+        try:
+            return run(*self.command(program, *arguments))
+        except BuildError as error:
+            raise ProcessError(str(error)) from error
+
+
+def current(directory: Path) -> Release:
+    """Build and install the wheel of this checkout. Raises BuildError."""
+    return Release(commit(), release.install(release.build_wheel(ROOT, directory), setup.LOCKS, directory / "env"))
+
+
+def earlier(directory: Path, wanted: str | None) -> Release:
+    """Install a wheel, or build that of a commit: by default of the newest tag before HEAD. Raises Skipped, BuildError.
+
+    A commit gets its own locked dependencies, and a wheel those of this checkout.
+    """
+    if wanted and wanted.endswith(".whl"):
+        return Release(Path(wanted).name, release.install(Path(wanted).resolve(), setup.LOCKS, directory / "env"))
+    name, source = wanted or _newest_tag() or FIRST_UPGRADABLE, directory / "source"
+    source.mkdir(parents=True)
+    try:
+        run("git", "archive", "--output", directory / "source.tar", name)
+    except BuildError:
+        reason = f"the history of this checkout lacks {name}; fetch it, or give a wheel with --previous"
+        raise (BuildError if wanted else Skipped)(reason) from None
+    run("tar", "-xf", directory / "source.tar", "-C", source)
+    wheel = release.build_wheel(source, directory)
+    return Release(name, release.install(wheel, source / setup.LOCKS.relative_to(ROOT), directory / "env"))
+
+
+def _newest_tag() -> str | None:
+    try:
+        return run("git", "describe", "--tags", "--abbrev=0", "HEAD^").strip()
+    except BuildError:
+        return None
+
+
+class InstalledCluster(Cluster):
+    """Three peers, and a zone of three gateways behind their balancer, all created and started by `first`."""
+
+    def __init__(self, base: Path, first: Release) -> None:
+        super().__init__(base, gateways={GATEWAY: ZONE}, groups={ZONE: 3})
+        self.first = first
+
+    def prepare(self) -> None:
+        wiring, listen = self.wiring, self.wiring.listen
+        plan = [f"--peer={peer}={listen(f'raft-{peer}')},{listen(f'api-{peer}')}" for peer in self.peers]
+        self.raftreg("init", wiring.registry, *plan, f"--gateway={GATEWAY}={ZONE}")
+        shared = wiring.gateway_dir(GATEWAY)
+        shared.mkdir(parents=True)
+        user = ("--file", shared / "tokens.json", "--user", USER, "--project", PROJECT)
+        (shared / "token").write_text(self.first.run("zonegw", "token", "create", *user).strip(), encoding="utf-8")
+        for name in self.gateway_processes:
+            self._write_gateway(name)
+        group = self.groups[ZONE] = _InstalledGroup(self)
+        self.processes[group.balancer.process.name] = group.balancer.process
+        for name in (*self.peers, *self.gateway_processes):
+            self.install(name, self.first)
+
+    def _write_gateway(self, name: str) -> None:
+        path, listen = self.wiring.gateway_dir(name), self.wiring.listen
+        path.mkdir()
+        run("cp", "-pR", self.wiring.registry / "gateways" / GATEWAY / "tls", path)
+        text = _GATEWAY_CONFIG.format(
+            zone=ZONE, gateway=GATEWAY, images=listen(f"images-{name}"), interzone=listen(f"interzone-{name}"),
+            advertise=listen(f"interzone-{GATEWAY}"), endpoints=json.dumps(self.registry_urls),
+            raft=listen(f"group-raft-{name}"), api=listen(f"group-api-{name}"),
+        )  # fmt: skip
+        (path / "zonegw.toml").write_text(text, encoding="utf-8")
+
+    def install(self, name: str, chosen: Release) -> None:
+        """Let a stopped process run this release from its next start on."""
+        if name in self.peers:
+            path = self.wiring.peer_dir(name)
+            self._add(name, chosen.command("raftreg", "serve", path), path)
+        else:
+            path = self.wiring.gateway_dir(name)
+            self._add(name, chosen.command("zonegw", "serve", "--config", path / "zonegw.toml"), path / "data")
+
+    def raftreg(self, *arguments: object, timeout_s: float = 60.0) -> str:
+        return self.first.run("raftreg", *arguments)
+
+
+class _InstalledGroup(Group):
+    def __init__(self, cluster: InstalledCluster) -> None:
+        super().__init__(cluster.wiring, GATEWAY, cluster.processes, cluster.start_process)
+        self._release = cluster.first
+
+    def zonegw(self, peer: str, *arguments: object) -> Any:
+        config = self._wiring.gateway_dir(peer) / "zonegw.toml"
+        return json.loads(self._release.run("zonegw", *arguments, "--json", "--config", config))

@@ -1,0 +1,190 @@
+"""`first-hour`: from fresh Debian machines to an image that is uploaded in one zone and downloaded in the other.
+
+It builds the Debian package and types the commands of install.md and first-cluster.md on machines with a real systemd
+(`ops.soak.machines`; needs root). Only a Keystone is given. No command and no start of a service may fail. Then the
+units and the package must do what install.md says, and the pages on upgrades and backups are followed too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ctypes
+import os
+import re
+import shutil
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from chaos.checkout import ROOT, RUN_DIR
+from chaos.cluster.processes import ProcessError
+from ops.dev import keystone, setup
+from ops.dev.guide_pages import blocks_of, commands_of
+from ops.package import deb, release
+from ops.soak import machines
+from ops.soak.machines import Machines
+from ops.soak.outcome import Outcome
+
+DIRECTORY = RUN_DIR / "soak" / "first-hour"
+FIRST, SPARE, KEYSTONE, AMS, FRA = "10.0.0.1", "10.0.0.4", "10.0.0.9", "10.0.1.1", "10.0.2.1"
+# The words that a reader replaces with something from the output.
+_CARRIED = {"TOKEN": r"--join (\S+)", "ORIGIN": r"--after (\S+)"}
+# A reader types these some seconds after the command before: a leader is elected by then, and a change has spread.
+_PATIENT = re.compile(r"raftreg (status|level|verify|image list)|zonegw status|openstack .* image save")
+_INSTALL = "apt install -y ./raftreg_*.deb"
+
+
+class _Reader:
+    """Types the commands of the guide's pages. `repeated` has those that succeeded only when they were typed again."""
+
+    def __init__(self, site: Machines, values: dict[str, str]) -> None:
+        self._site, self._values = site, values
+        self._output, self._machines = "", [FIRST]
+        self.repeated: list[str] = []
+
+    def follow(self, page: str) -> int:
+        """Returns the number of commands, counted once for each machine."""
+        typed = 0
+        for block in blocks_of(page):
+            if block.language == "sh":
+                self._machines = block.machines or self._machines
+                for machine in self._machines:
+                    for command in commands_of(block.text):
+                        self._type(machine, command)
+                        typed += 1
+        return typed
+
+    def _type(self, machine: str, command: str) -> None:
+        copied = {word: found[-1] for word, form in _CARRIED.items() if (found := re.findall(form, self._output))}
+        for word, value in (self._values | copied).items():
+            command = command.replace(word, value)
+        try:
+            self._output += self._site.sh(machine, command)
+        except ProcessError:
+            if not _PATIENT.match(command):
+                raise
+            self.repeated.append(command)
+            self._site.until(machine, command)
+
+
+async def run() -> Outcome:
+    try:
+        machines.check_possible()
+        return await asyncio.to_thread(_run)
+    except release.Skipped as reason:
+        return Outcome("first-hour", skipped=str(reason))
+
+
+def _run() -> Outcome:
+    shutil.rmtree(DIRECTORY, ignore_errors=True)
+    package = deb.build(release.build_wheel(ROOT, DIRECTORY), DIRECTORY)
+    setup.prepare(setup.OPENSTACK)
+    outcome = Outcome("first-hour", {"transcript": str((DIRECTORY / "transcript").relative_to(ROOT))})
+    with contextlib.closing(Machines(DIRECTORY, [package])) as site, _keystone(site.connect(KEYSTONE)) as url:
+        login = f"OS_USERNAME={keystone.USER} OS_PASSWORD={keystone.PASSWORD} OS_PROJECT_NAME={keystone.PROJECT}"
+        site.sh(FIRST, f"export OS_AUTH_URL={url} {login} OS_USER_DOMAIN_ID=default OS_PROJECT_DOMAIN_ID=default")
+        reader = _Reader(site, {"https://keystone.example:5000/v3": url, "PASSWORD": "pa55word"})
+        try:
+            began, commands = time.monotonic(), reader.follow("first-cluster.md")
+            failed = _failed_starts(site)
+            outcome.figures |= {
+                "machines": len(site.started), "commands": commands, "repeated": len(reader.repeated),
+                "failed_starts": len(failed), "guide_s": round(time.monotonic() - began),
+            }  # fmt: skip
+            outcome.require(not failed, f"services have failed: {failed}")
+            site.sh(SPARE, _INSTALL)
+            later = sum(map(reader.follow, ("install.md", "upgrade.md", "backup.md")))
+            outcome.figures |= {"later_commands": later, "all_repeated": reader.repeated}
+            for check in (_group_with_witness, _observer, _scheduled_backup):
+                check(site)
+            outcome.require(_failed_starts(site) == failed, f"services have failed later: {_failed_starts(site)}")
+            for check in (_restarts, _upgrade_and_purge):
+                check(site)
+        except ProcessError as error:
+            outcome.problems.append(str(error))
+        for machine in site.started:
+            site.sh(machine, "journalctl --no-pager -u 'raftreg*' -u 'zonegw*' -u haproxy", status=None)
+    return outcome
+
+
+@contextlib.contextmanager
+def _keystone(network: str) -> Iterator[str]:
+    """Run a Keystone in this network namespace, and yield its URL. A namespace is entered by one thread."""
+
+    def start() -> str:
+        with Path("/run/netns", network).open("rb") as namespace:
+            if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0) != 0:
+                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), network)
+        return ending.enter_context(keystone.keystone(DIRECTORY, region="central", host=KEYSTONE)).auth_url
+
+    with contextlib.ExitStack() as ending, ThreadPoolExecutor(1) as thread:
+        yield thread.submit(start).result()
+
+
+def _failed_starts(site: Machines) -> list[str]:
+    logs = (site.sh(machine, "journalctl --no-pager --output=cat _PID=1") for machine in site.started)
+    return [line for log in logs for line in log.splitlines() if "Failed with result" in line]
+
+
+def _group_with_witness(site: Machines) -> None:
+    """Root creates all files of the group, and the services must still be able to use them."""
+    table = r"""printf '[group]\ndirectory = "group"\nraft_listen = "0.0.0.0:9390"\n'"""
+    config = "/etc/zonegw/zonegw.toml"
+    site.sh(FRA, f"""systemctl stop zonegw; {{ {table}; echo 'api_listen = "0.0.0.0:9391"'; }} >>{config}""")
+    site.sh(FRA, f"zonegw group init a --raft {FRA}:9390 --api {FRA}:9391; systemctl start zonegw")
+    site.until(FRA, "curl -sf http://127.0.0.1:9292/readyz")
+    adding = f"zonegw peer add w --raft {SPARE}:9390 --witness --json"
+    (token,) = re.findall(r'"token": "(\S+)"', site.sh(FRA, adding))
+    site.sh(SPARE, f"""{{ echo 'data_dir = "/var/lib/zonegw"'; {table}; }} >{config}""")
+    site.sh(SPARE, f"zonegw join --witness {token}; systemctl enable --now zonegw-witness")
+    site.until(FRA, "zonegw status --json | grep '\"voters_connected\": 2'")
+    client = "openstack --os-cacert trusted.crt --os-region-name"
+    site.sh(FIRST, f"{client} fra image create --file first.raw second")
+    site.until(FIRST, f"{client} ams image save --file copy.raw second && cmp first.raw copy.raw")
+
+
+def _observer(site: Machines) -> None:
+    site.sh(FIRST, f"raftreg observer add /etc/raftreg near={SPARE}:9591")
+    site.sh(FIRST, f"scp -r /etc/raftreg/near {SPARE}:/var/lib/raftreg/")
+    site.sh(SPARE, "systemctl enable --now raftreg-observer@near")
+    site.until(FIRST, f"raftreg image list --json --endpoint https://{SPARE}:9591 | grep second")
+
+
+def _scheduled_backup(site: Machines) -> None:
+    """It is made by a second process, inside the sandbox."""
+    table = r'[backup]\ndirectory = "/var/backups/raftreg"\nevery_s = 60\n'
+    site.sh("10.0.0.2", f"printf '{table}' >>/var/lib/raftreg/b/raftreg.toml; systemctl restart raftreg@b")
+    site.until("10.0.0.2", "ls /var/backups/raftreg/*.backup")
+
+
+def _restarts(site: Machines) -> None:
+    """After a crash a service is started again, after a mistake in its configuration it is not."""
+    for machine, unit, config in (
+        ("10.0.0.3", "raftreg@c", "/var/lib/raftreg/c/raftreg.toml"), (AMS, "zonegw", "/etc/zonegw/zonegw.toml"),
+    ):  # fmt: skip
+        site.sh(machine, f"systemctl kill --signal=KILL {unit}")
+        site.until(machine, f"[ $(systemctl show -P NRestarts {unit}) = 1 ] && systemctl is-active {unit}")
+        site.sh(machine, f"sed -i '1i no_such_key = 1' {config}; systemctl restart {unit}", status=1)
+        # A unit that waits for its restart is "activating".
+        site.sh(machine, f"systemctl is-failed {unit}")
+        site.until(machine, f"journalctl -u {unit} | grep no_such_key")
+        site.sh(machine, f"sed -i 1d {config}; systemctl start {unit}")
+
+
+def _upgrade_and_purge(site: Machines) -> None:
+    """Installing the package again restarts what runs; purging it stops that, and keeps the data."""
+    for machine, unit, data in (
+        ("10.0.0.3", "raftreg@c", "/var/lib/raftreg/c/store"), (AMS, "zonegw", "/var/lib/zonegw/store"),
+    ):  # fmt: skip
+        site.sh(machine, f"BEFORE=$(systemctl show -P MainPID {unit})")
+        site.sh(machine, f"{_INSTALL} --reinstall")
+        site.sh(machine, f"systemctl is-active {unit} && [ $(systemctl show -P MainPID {unit}) != $BEFORE ]")
+        site.sh(machine, "apt purge -y raftreg")
+        site.sh(machine, f"! systemctl is-active {unit} && ! ls /etc/systemd/system/*.wants | grep {unit}")
+        site.sh(machine, f"[ ! -e /usr/lib/raftreg -a -s {data}/data.mdb ]")
+        site.sh(machine, _INSTALL)
+        site.sh(machine, f"systemctl enable --now {unit}")
+    download = "openstack --os-cacert trusted.crt --os-region-name ams image save --file again.raw first"
+    site.until(FIRST, f"{download} && cmp first.raw again.raw")

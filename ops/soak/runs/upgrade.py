@@ -1,0 +1,183 @@
+"""`upgrade`: a rolling upgrade from the wheel of the previous release to that of this checkout, under load.
+
+The previous release creates and runs three peers, and three gateways behind their balancer. They are upgraded one
+after the other. A peer and a gateway then go back to the previous release, lead, and are upgraded again. At last the
+feature level is raised. Meanwhile clients that never retry send N requests per second (100) to the zone, and the
+registry's own client creates images. No request may fail, and everything acknowledged must be there at the end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import math
+import os
+import random
+import shutil
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+import aiohttp
+
+from chaos.checkout import RUN_DIR
+from chaos.cluster.cluster import READY_TIMEOUT_S, started
+from chaos.cluster.processes import ProcessError, until
+from chaos.cluster.readout import registry_images
+from chaos.workloads.images_api import OCTETS, ImagesApi, ImagesApiError
+from ops.bench.latencies import quantiles_ms
+from ops.package.release import Skipped
+from ops.soak import peers, releases
+from ops.soak.load.image_lives import ImageLives
+from ops.soak.load.steady_requests import Pace, pace
+from ops.soak.outcome import Outcome
+from ops.soak.releases import ZONE, InstalledCluster, Release
+from raftreg import errors
+from raftreg.client.client import Client
+
+REQUESTS_PER_S = 100
+# It stays until the next run, for its logs.
+DIRECTORY = RUN_DIR / "soak" / "upgrade"
+# Of each kind: uploads in the zone, and images that are created at the registry.
+_KEPT_PER_S = 5
+_KEPT_BYTES = 4096
+
+
+class _Kept:
+    """Images that stay: what was acknowledged, and the requests that failed."""
+
+    def __init__(self, api: ImagesApi, registry: Client) -> None:
+        self._api, self._registry = api, registry
+        self.uploaded: dict[str, bytes] = {}
+        self.created: list[str] = []
+        self.failures: list[str] = []
+
+    async def upload(self, _number: int) -> None:
+        data, new = os.urandom(_KEPT_BYTES), {"name": "kept", "disk_format": "raw", "container_format": "bare"}
+        try:
+            uuid = (await self._api.expect(201, "POST", "/v2/images", json=new)).document()["id"]
+            await self._api.expect(204, "PUT", f"/v2/images/{uuid}/file", data=data, headers=OCTETS)
+        except (ImagesApiError, aiohttp.ClientError, OSError) as error:
+            self.failures.append(f"upload: {error!r}")
+        else:
+            self.uploaded[uuid] = data
+
+    async def create(self, number: int) -> None:
+        try:
+            self.created.append((await self._registry.create_image(attributes={"name": f"kept {number}"}))["uuid"])
+        except errors.RegistryError as error:
+            self.failures.append(f"create at the registry: {error!r}")
+
+    async def lost(self) -> list[str]:
+        """The images that the registry lacks once the zone's queue is empty, or whose data the zone does not return."""
+
+        async def drained() -> bool:
+            return bool((await peers.status_of(self._api))["queue_depth"] == 0)
+
+        await until(drained, READY_TIMEOUT_S)
+        found = {row["uuid"]: row["status"] for row in await registry_images(self._registry)}
+        lost = [uuid for uuid in self.created if uuid not in found]
+        for uuid, data in self.uploaded.items():
+            answer = await self._api.ask("GET", f"/v2/images/{uuid}/file")
+            if answer.body != data or found.get(uuid) != "active":
+                lost.append(uuid)
+        return lost
+
+
+class _Operator:
+    """The steps of ops/guide/upgrade.md. After each one the load goes on for a while."""
+
+    def __init__(self, cluster: InstalledCluster, new: Release, load: ImageLives) -> None:
+        self._cluster, self._group, self._new, self._load = cluster, cluster.groups[ZONE], new, load
+        self.restarts = 0
+
+    async def upgrade(self) -> dict[str, int]:
+        """Returns the feature levels before and after."""
+        cluster, group, old = self._cluster, self._group, self._cluster.first
+        before = json.loads(await self._raftreg(old, "level", "show"))["in_force"]
+        await self._load.progress()
+        await self._roll(cluster.peers, cluster.wait_leader)
+        await self._roll(group.peers, group.wait_leader)
+
+        peer, gateway = await asyncio.to_thread(cluster.wait_leader), await asyncio.to_thread(group.wait_leader)
+        for name in (peer, gateway):
+            await self._restart(name, old)
+        await self._raftreg(old, "leader", "transfer", "--to", peer)
+        await asyncio.to_thread(group.zonegw, gateway, "leader", "transfer", gateway)
+        await self._load.progress()
+        for name in (peer, gateway):
+            await self._restart(name, self._new)
+
+        async def all_support_it() -> bool:
+            return not json.loads(await self._raftreg(self._new, "level", "show"))["held_back_by"]
+
+        await until(all_support_it, READY_TIMEOUT_S)
+        after = json.loads(await self._raftreg(self._new, "level", "raise"))["level"]
+        await self._load.progress()
+        return {"level_before": before, "level_after": after}
+
+    async def _roll(self, names: Sequence[str], wait_leader: Callable[[], str]) -> None:
+        """The leader first, and then each successor that still runs the previous release: the worst order."""
+        left = list(names)
+        while left:
+            leader = await asyncio.to_thread(wait_leader)
+            await self._restart(left.pop(left.index(leader) if leader in left else 0), self._new)
+
+    async def _restart(self, name: str, release: Release) -> None:
+        cluster, process = self._cluster, self._cluster.processes[name]
+        await asyncio.to_thread(cluster.stop_process, name)
+        if process.exit_status != 0:
+            raise ProcessError(process.ending())
+        cluster.install(name, release)
+        await asyncio.to_thread(cluster.start_and_wait, name)
+        await asyncio.to_thread(self._group.wait_whole)
+        self.restarts += 1
+        await self._load.progress()
+
+    async def _raftreg(self, release: Release, *arguments: str) -> str:
+        options = ("--json", "--config", self._cluster.wiring.registry)
+        return await asyncio.to_thread(release.run, "raftreg", *arguments, *options)
+
+
+async def run(count: int = REQUESTS_PER_S, previous: str | None = None) -> Outcome:
+    with tempfile.TemporaryDirectory(prefix="soak-") as base:
+        try:
+            old = await asyncio.to_thread(releases.earlier, Path(base, "previous"), previous)
+        except Skipped as reason:
+            return Outcome("upgrade", skipped=str(reason))
+        new = await asyncio.to_thread(releases.current, Path(base, "current"))
+        shutil.rmtree(DIRECTORY, ignore_errors=True)
+        cluster = InstalledCluster(DIRECTORY, old)
+        async with started(cluster), ImagesApi(cluster.zones[ZONE]) as api, cluster.client() as registry:
+            outcome = Outcome("upgrade", {"from": old.name, "to": new.name})
+            outcome.figures["balancer"] = cluster.groups[ZONE].balancer.kind
+            load, kept = ImageLives(api, count), _Kept(api, registry)
+            await _under_load(_Operator(cluster, new, load), load, kept, count, outcome)
+            lost, status = await kept.lost(), await peers.status_of(api)
+            outcome.figures |= {"kept_images": len(kept.uploaded) + len(kept.created), "lost": len(lost)}
+            outcome.require(not lost, f"acknowledged images are lost: {lost[:3]}")
+            for trouble in ("parked", "quarantined", "sessions_lost"):
+                outcome.require(not status[trouble], f"the zone reports {trouble}: {status[trouble]}")
+            outcome.problems += await peers.differences(cluster)
+    return outcome
+
+
+async def _under_load(operator: _Operator, load: ImageLives, kept: _Kept, per_s: int, outcome: Outcome) -> None:
+    began, streams = time.monotonic(), ((per_s, load.ask), (_KEPT_PER_S, kept.upload), (_KEPT_PER_S, kept.create))
+    sending = [asyncio.create_task(pace(Pace(rate, math.inf, random.Random(1)), ask)) for rate, ask in streams]
+    try:
+        outcome.figures |= await operator.upgrade()
+        outcome.problems += [f"a client has ended: {task.exception()!r}" for task in sending if task.done()]
+    finally:
+        for task in sending:
+            task.cancel()
+        await asyncio.gather(*sending, return_exceptions=True)
+    failures = load.failures + kept.failures
+    requests = len(load.took) + 2 * len(kept.uploaded) + len(kept.created) + len(failures)
+    outcome.figures |= {
+        "restarts": operator.restarts, "requests": requests,
+        "requests_per_s": round(requests / (time.monotonic() - began)), "failed": len(failures),
+        **quantiles_ms(load.took), "slowest_ms": round(max(load.took) * 1000),
+    }  # fmt: skip
+    outcome.require(not failures, f"requests failed: {failures[:3]}")

@@ -39,6 +39,8 @@ def test_the_page_about_logs_leads_to_the_reason_the_history_and_json_lines(tmp_
         journal('"status":401')
         (refused,) = map(json.loads, guide.run("logs.md", "Writes and refused accesses").splitlines())
         assert (refused["process"], refused["code"]) == ("ams-1", "unauthenticated")
-        assert "guessed" not in guide.path("/root/zonegw.log", GATEWAY).read_text()
+        log = guide.path("/root/zonegw.log", GATEWAY).read_text()
+        assert "guessed" not in log
+        assert all(re.match(r'\d{4}-\d\d-\d\d |{"time":', line) for line in log.splitlines()), "each line has a time"
 
         assert "damaged or missing: 0" in guide.run("logs.md", "Who uses the disk?", "Are the image data intact?")

@@ -150,6 +150,17 @@ async def test_no_key_of_a_store_gets_into_the_log(tmp_path: Path, log: RequestL
     assert "SECRET" not in log.text()
 
 
+async def test_the_password_for_keystone_does_not_get_into_the_log(tmp_path: Path, log: RequestLines) -> None:
+    (tmp_path / "secret").write_text("SECRET")
+    async with web_source(b"") as web:
+        table = f'[auth.keystone]\nurl = "{web.url("/denied")}"\nuser = "u"\nproject = "p"\npassword_file = "secret"'
+        async with running(tmp_path, methods=("tokens", "keystone"), more=table) as zone:
+            failed = await id_of(zone, 503, "GET", "/v2/images", headers={"X-Auth-Token": "gAAAAAB" + "SECRET" * 30})
+            await log.one(request_id=failed, outcome="failed")
+    assert web.asked
+    assert "SECRET" not in log.text()
+
+
 async def test_another_zone_logs_its_part_under_the_id_that_the_client_got(
     fra: Zone, ams: Zone, log: RequestLines, tmp_path: Path
 ) -> None:

@@ -1,0 +1,28 @@
+"""Level and format of a peer's log come from its configuration, and options override them."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from pathlib import Path
+
+from tests.harness.serving_peers import wait_until_ready
+from tests.raftreg.cli.test_main import COMMAND, peer_arguments, raftreg
+
+
+def test_a_peer_logs_in_the_chosen_format_at_the_chosen_level(tmp_path: Path) -> None:
+    directory = tmp_path / "registry"
+    raftreg("init", directory, *peer_arguments("a"))
+    with (directory / "a" / "raftreg.toml").open("a") as file:
+        file.write('\n[log]\nlevel = "error"\nformat = "json"\n')
+    command = [*COMMAND, "serve", "--log-level", "info", str(directory)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as peer:
+        try:
+            wait_until_ready(directory, "a")
+            raftreg("id", "allocate", "--config", directory)
+        finally:
+            peer.terminate()
+        lines = [json.loads(line) for line in peer.communicate(timeout=60)[0].splitlines()]
+    (write,) = [line for line in lines if line.get("outcome") == "changed"]
+    assert (write["process"], write["level"], write["certificate"]) == ("a", "info", "operator operator")
+    assert "stopping" in [line["message"] for line in lines]

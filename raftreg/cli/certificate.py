@@ -39,6 +39,8 @@ _EXAMPLES = """\
   raftreg certificate revoke gateway fra-1 --config /etc/raftreg
   raftreg certificate add /etc/raftreg --gateway fra-1=fra --replace
   raftreg certificate list --config /etc/raftreg
+  raftreg certificate renew --endpoint https://10.0.0.1:9591 --tls /etc/backup
+  raftreg certificate extend /etc/raftreg
 """
 
 

@@ -46,17 +46,17 @@ def _add(arguments: argparse.Namespace) -> int:
     planned = init.parse_observer(arguments.observer)
     voters = [init.parse_peer(text) for text in arguments.peer]
     raft_peers, api_peers = {v.name: v.raft for v in voters}, {v.name: f"https://{v.api}" for v in voters}
-    known = _voter_beside(directory)
+    known, may_run = _voter_beside(directory), bool(voters) and not arguments.offline
     if not voters and known is not None:
         raft_peers, api_peers = known.raft_peers, known.api_peers
         if not arguments.offline and (present := _present_voters(directory, known)):
             raft_peers = {name: voter["raft"] for name, voter in present.items()}
-            api_peers = {name: voter["api"] for name, voter in present.items()}
+            api_peers, may_run = {name: voter["api"] for name, voter in present.items()}, True
     if not _is_made(directory / planned.name, planned, raft_peers):
         _check(directory, planned, raft_peers)
         if not arguments.offline:
             init.refuse_answering([planned.api])
-        _make(directory, planned, raft_peers, api_peers, _identity(directory, known, api_peers))
+        _make(directory, planned, raft_peers, api_peers, _identity(directory, known, api_peers, may_run=may_run))
     cluster_id = read_identity(directory / planned.name).cluster_id
     print(f"observer {planned.name} of cluster {cluster_id} is in {directory / planned.name}")
     print(f"  copy it to its machine and start it with: raftreg serve --observer {directory / planned.name}")
@@ -110,17 +110,26 @@ def _check(directory: Path, planned: PlannedObserver, raft_peers: dict[str, str]
         raise InitError(f"{planned.name} is a voter; an observer needs a name of its own")
 
 
-def _identity(directory: Path, known: PeerConfig | None, api_peers: dict[str, str]) -> ClusterIdentity:
-    """Return the cluster's identity from a voter's store in the directory, or from a running voter."""
-    if known is not None and has_store(known.data_dir):
-        found = read_identity(known.data_dir)
-        return ClusterIdentity(
-            found.cluster_id, found.epoch, found.membership_generation, found.previous_peers, found.peers
-        )
+def _identity(
+    directory: Path, known: PeerConfig | None, api_peers: dict[str, str], *, may_run: bool
+) -> ClusterIdentity:
+    """Return the cluster's identity from a running voter, or else from a voter's store in the directory.
+
+    That store may be the copy that `raftreg init` has left, which knows of no later restore.
+    """
     files = init.operator_files(directory)
-    if files is None:
+    found = read_identity(known.data_dir) if known is not None and has_store(known.data_dir) else None
+    if files is not None and (may_run or found is None):
+        try:
+            return init.fetch_identity(list(api_peers.values()), certificates.api_client_context(files))
+        except InitError:
+            if found is None:
+                raise
+    if found is None:
         raise InitError(f"{directory} has neither a voter's store nor an operator's certificate for a running voter")
-    return init.fetch_identity(list(api_peers.values()), certificates.api_client_context(files))
+    return ClusterIdentity(
+        found.cluster_id, found.epoch, found.membership_generation, found.previous_peers, found.peers
+    )
 
 
 def _make(

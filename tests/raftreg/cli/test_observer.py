@@ -83,6 +83,22 @@ def test_an_observer_can_be_added_without_a_voters_directory(directory: Path, tm
 
 
 @pytest.mark.slow
+def test_an_observer_joins_the_running_epoch_and_not_that_of_a_copy_from_init(directory: Path, tmp_path: Path) -> None:
+    peers = peer_arguments("a")
+    raftreg("init", directory, *peers)
+    machine = tmp_path / "machine"
+    shutil.copytree(directory / "a", machine)
+    with serving(machine):
+        wait_until_ready(machine, "a")
+    raftreg("recover", "--from-survivor", machine, "--yes")
+    with serving(machine):
+        epoch = wait_until_ready(machine, "a")["a"]["epoch"]
+        for name, options in (("ams", []), ("fra", peers)):
+            raftreg("observer", "add", directory, f"{name}={address()}", *options)
+            assert read_identity(directory / name).epoch == epoch > read_identity(directory / "a").epoch
+
+
+@pytest.mark.slow
 def test_init_creates_observers_and_rejoin_replaces_a_wiped_one(directory: Path) -> None:
     where = address()
     output = raftreg("init", directory, *peer_arguments("abc"), "--observer", f"ams={where}")

@@ -100,8 +100,9 @@ def _run() -> Outcome:
             for check in (_group_with_witness, _observer, _scheduled_backup):
                 check(site)
             outcome.require(_failed_starts(site) == failed, f"services have failed later: {_failed_starts(site)}")
-            for check in (_restarts, _upgrade_and_purge):
-                check(site)
+            _restarts(site)
+            outcome.require(_failed_starts(site) != failed, "starts that failed on purpose were not counted")
+            _upgrade_and_purge(site)
         except ProcessError as error:
             outcome.problems.append(str(error))
         for machine in site.started:

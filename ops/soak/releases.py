@@ -11,7 +11,7 @@ from chaos.checkout import ROOT, commit
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.groups.group import Group
 from chaos.cluster.processes import ProcessError
-from chaos.cluster.wiring import PROJECT, USER
+from chaos.cluster.wiring import ADMIN, PROJECT, USER
 from ops.dev import setup
 from ops.package import release
 from ops.package.release import BuildError, Skipped, run
@@ -96,8 +96,9 @@ class InstalledCluster(Cluster):
         self.raftreg("init", wiring.registry, *plan, f"--gateway={GATEWAY}={ZONE}")
         shared = wiring.gateway_dir(GATEWAY)
         shared.mkdir(parents=True)
-        user = ("--file", shared / "tokens.json", "--user", USER, "--project", PROJECT)
-        (shared / "token").write_text(self.first.run("zonegw", "token", "create", *user).strip(), encoding="utf-8")
+        for file, user, project, role in (("token", USER, PROJECT, "member"), ("admin-token", ADMIN, ADMIN, ADMIN)):
+            options = ("--file", shared / "tokens.json", "--user", user, "--project", project, "--role", role)
+            (shared / file).write_text(self.first.run("zonegw", "token", "create", *options).strip(), encoding="utf-8")
         for name in self.gateway_processes:
             self._write_gateway(name)
         group = self.groups[ZONE] = _InstalledGroup(self)

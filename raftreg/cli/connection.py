@@ -30,9 +30,9 @@ LEARNT = "registry-endpoints.json"
 """The file beside a configuration that keeps what the registry has told of its voters."""
 DONE, FAILED, WRONG_USAGE, OUTCOME_UNKNOWN, CURSOR_GONE = range(5)
 EXIT_STATUSES = """\
-exit status: 0 done, 1 refused or failed, 2 wrong usage, 3 outcome unknown (repeat the command with the --key in the
-message), 4 the cursor of `change tail` is too old (read all images again)
-"""
+exit status: 0 done, 1 refused or failed, 2 wrong usage, 3 outcome unknown
+(repeat the command with the --key in the message)"""
+_OF_TAIL = ",\n4 the cursor of `change tail` is too old (read all images again)"
 Commands = Any
 """What argparse's `add_subparsers` returns, which has no public type."""
 
@@ -43,7 +43,8 @@ class WrongUsage(Exception):
 
 def explained(examples: str) -> dict[str, Any]:
     """Return the options of a parser whose help ends with examples and exit statuses."""
-    return {"epilog": f"examples:\n{examples}\n{EXIT_STATUSES}", "formatter_class": HelpFormatter}
+    statuses = EXIT_STATUSES + (_OF_TAIL if "change tail" in examples else "")
+    return {"epilog": f"examples:\n{examples}\n{statuses}\n", "formatter_class": HelpFormatter}
 
 
 class _Verb(argparse.ArgumentParser):

@@ -75,6 +75,6 @@ def _check_place(zones: dict[str, Zone], name: str, zone: str) -> None:
     if known := ", ".join(sorted(other for other, one in zones[zone]["gateways"].items() if not one.get("revoked"))):
         print(
             f"raftreg: zone {zone} has the gateway {known} already. Use this token for a machine that replaces it. "
-            "Several gateways can serve one zone only as a group: see `zonegw peer add --help`",
+            "Several gateways can serve one zone only as a group: see groups.md in the guide",
             file=sys.stderr,
         )

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import argparse
 import ast
+import re
 from pathlib import Path
 
 import pytest
 
 from chaos.checkout import ROOT
 from ops.dev import configuration_page
+from raftreg.cli import main as raftreg_main
 from tests.harness.guide import PAGES, Guide, blocks_of, commands_of
+from zonegw.cli import main as zonegw_main
 
 ALL_PAGES = sorted(str(page.relative_to(PAGES)) for page in PAGES.rglob("*.md"))
 
@@ -35,6 +39,31 @@ def test_a_test_runs_every_sh_block_of_a_page(page: str, runs: list[list[str]]) 
         if block.language == "sh" and not any(not some or some & set(block.headings) for some in chosen)
     ]
     assert left_out == [], f'no test has guide.run("{page}") or guide.run("{page}", HEADING) for these'
+
+
+@pytest.mark.parametrize("page", ALL_PAGES)
+def test_every_block_says_whether_it_has_commands(page: str) -> None:
+    assert [block.text for block in blocks_of(page) if not block.language] == [], "begin with ```sh or ```text"
+
+
+def unknown_words(parser: argparse.ArgumentParser, words: list[str]) -> list[str]:
+    """The subcommands and options among `words` that the command does not have."""
+    for action in parser._actions:
+        if isinstance(action, argparse._SubParsersAction) and words and words[0][0].islower():
+            return unknown_words(action.choices[words[0]], words[1:]) if words[0] in action.choices else words[:1]
+    return [word for word in words if word.startswith("--") and word not in parser._option_string_actions]
+
+
+def test_the_commands_in_the_text_of_the_pages_exist_with_their_options() -> None:
+    parsers = {"raftreg": raftreg_main.parser(), "zonegw": zonegw_main.parser()}
+    wrong = [
+        (page, found[0])
+        for page in ALL_PAGES
+        for found in re.finditer(r"(?<![`\w])`(raftreg|zonegw)\s([^`|]+)`", (PAGES / page).read_text())
+        if unknown_words(parsers[found[1]], found[2].split())
+    ]
+    assert wrong == []
+    assert unknown_words(parsers["zonegw"], ["token", "list", "--json", "--all"]) == ["--all"]
 
 
 def test_the_page_of_all_configuration_keys_is_current() -> None:

@@ -97,8 +97,8 @@ def _add(arguments: argparse.Namespace) -> int:
     witness = " --witness" if arguments.witness else ""
     said = (
         f"On the machine of {arguments.name}, within an hour:\n\n"
-        f"  zonegw join{witness} --config zonegw.toml {added['token']}\n"
-        f"  zonegw serve{witness} --config zonegw.toml\n\n"
+        f"  zonegw join{witness} {added['token']}\n"
+        f"  zonegw serve{witness}\n\n"
         "It votes as soon as it has caught up; `zonegw peer list` shows that."
     )
     return show(arguments, added, said)

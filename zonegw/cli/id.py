@@ -29,7 +29,7 @@ def _summary(document: dict[str, Any]) -> PlainTable:
     table = PlainTable(title="image numbers", show_header=False)
     table.add_row("free", f"{document['numbers']}{' (few)' if document['low'] else ''}, target {document['target']}")
     table.add_row("rate", f"{document['rate_per_s'] * 3600:.1f} per hour")
-    table.add_row("runway", "unknown" if runway is None else f"{runway / 3600:.1f} h")
+    table.add_row("enough for", "unknown" if runway is None else f"{runway / 3600:.1f} h")
     table.add_row("highest known", str(document["highest"]))
     return table
 

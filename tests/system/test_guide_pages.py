@@ -1,0 +1,124 @@
+"""The commands of the guide's pages on users, image data, zones, groups and the registry do what the pages say."""
+
+from __future__ import annotations
+
+import json
+import re
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from chaos.cluster.groups.balancer import NO_HAPROXY, haproxy
+from raftreg.settings import to_toml
+from tests.harness.first_cluster import small_cluster
+from tests.harness.guide import Guide, blocks_of
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+AMS, FRA = "10.0.1.1", "10.0.2.1"
+CURL = 'curl -fsS -H "X-Auth-Token: $TOKEN"'
+
+
+def upload(guide: Guide, machine: str, text: str) -> str:
+    """Create an image with these data at a gateway; returns its UUID."""
+    url, formats = f"http://{machine}:9292/v2/images", '{"disk_format": "raw", "container_format": "bare"}'
+    uuid = json.loads(guide.sh(f"{CURL} {url} -H 'Content-Type: application/json' -d '{formats}'", on=machine))["id"]
+    guide.sh(f"{CURL} -X PUT {url}/{uuid}/file -H 'Content-Type: application/octet-stream' -d {text}", on=machine)
+    return str(uuid)
+
+
+def test_the_example_of_the_readme(tmp_path: Path) -> None:
+    with Guide(tmp_path) as guide:
+        guide.carried["TOKEN"] = r"--join (\S+)"
+        assert "| ID | Name |" in guide.run("../../README.md")
+
+
+def test_users_image_data_and_the_life_of_a_zone(tmp_path: Path) -> None:
+    with Guide(tmp_path) as guide:
+        small_cluster(guide)
+        # This cluster has no proxy.
+        guide.values |= {guide.real(f"https://{AMS}:9292"): guide.real(f"http://{AMS}:9292"), "PROJECT": "demo"}
+        guide.carried |= {"ID": r"(\w{12}) +nightly", "TOKEN": r"--join (\S+)"}
+        guide.patient += ["^zonegw cache pin", "^raftreg zone retire"]
+
+        guide.run("users.md")
+        refused = f'curl -s -o /dev/null -w %{{http_code}} -H "X-Auth-Token: $BACKUP_TOKEN" http://{AMS}:9292/v2/images'
+        assert guide.sh(refused, on=AMS) == "401"
+
+        guide.values["UUID"] = copied = upload(guide, AMS, "copied")
+        guide.until(f"{CURL} http://{FRA}:9292/v2/images/{copied}/file >/dev/null", on=FRA)
+        guide.run("image-data.md")
+        guide.until(f"{CURL} http://{AMS}:9292/v2/images/{copied} | jq -e '.stores | contains(\"fra\")'", on=AMS)
+
+        guide.run("zones.md", "Add a zone")
+        guide.until("raftreg zone show lon --json | jq -e .live")
+
+        guide.sh("systemctl stop raftreg@a")
+        guide.values["UUID"] = only_there = upload(guide, FRA, "salvaged")
+        assert re.search("pending writes +2", guide.run("zones.md", "A zone without its uplink"))
+        # So that the test need not wait 15 seconds for the end of a zone.
+        guide.sh("printf '[limits]\\nzone_lease_s = 3\\n' >>/var/lib/raftreg/a/raftreg.toml")
+        guide.sh("systemctl start raftreg@a")
+        guide.until("zonegw status --json | jq -e '.queue_depth == 0'", on=FRA)
+
+        retired = guide.run("zones.md", "A zone is closed or destroyed")
+        assert only_there in retired
+        assert copied not in retired
+        guide.patient.append("^zonegw queue export")
+        guide.run("zones.md", "A retired zone comes back")
+        assert guide.sh(f"{CURL} http://{AMS}:9292/v2/images/$NEW/file", on=AMS) == "salvaged"
+
+
+def test_maintenance_of_the_registry(tmp_path: Path) -> None:
+    with Guide(tmp_path) as guide:
+        small_cluster(guide, peers="abc", zones=())
+        guide.carried["TOKEN"] = r"raftreg join (\S+)"
+        guide.waiting["^raftreg peer replace"] = "waiting for it"
+        guide.patient.append("^raftreg verify")
+
+        def healthy(voters: str) -> None:
+            """What the page tells its reader to wait for."""
+            ready = '[.peers[] | select(.connected and (.role | IN("leader", "follower"))) | .name] | sort | add'
+            guide.until(f"raftreg peer list --json | jq -e '(.peers | length == 3) and ({ready} == \"{voters}\")'")
+
+        guide.run("registry.md", "Restart a peer", "Replace a disk")
+        healthy("abc")
+        guide.run("registry.md", "Replace a machine")
+        healthy("abd")
+        guide.run("registry.md", "Change the addresses of a peer")
+        healthy("abd")
+        assert guide.real("10.0.0.2:9690") in guide.run("registry.md", "Add a read replica", "Check the data")
+        guide.until("raftreg image list --endpoint https://10.0.1.5:9591")
+
+
+def set_keys_of_groups(guide: Guide, machine: str) -> None:
+    """Edit the machine's configuration as groups.md says."""
+    (block,) = (block for block in blocks_of("groups.md") if block.language == "toml")
+    file = guide.path("/etc/zonegw/zonegw.toml", machine)
+    keys = tomllib.loads(file.read_text()) | tomllib.loads(guide.real(block.text, machine))
+    file.write_text(to_toml(keys | {"data_dir": guide.real("/var/lib/zonegw", machine)}))
+
+
+@pytest.mark.skipif(haproxy() is None, reason=NO_HAPROXY)
+def test_a_gateway_becomes_a_group_behind_haproxy(tmp_path: Path) -> None:
+    with Guide(tmp_path) as guide:
+        small_cluster(guide, zones=("ams",))
+        image, balancer = upload(guide, AMS, "before"), "10.0.1.10"
+        guide.carried["TOKEN"] = r"zonegw join (\S+)"
+        guide.patient.append("^zonegw peer (add|list)")
+
+        set_keys_of_groups(guide, AMS)
+        guide.run("groups.md", "Make a group of one")
+        for machine in ("10.0.1.2", "10.0.1.3"):
+            set_keys_of_groups(guide, machine)
+        guide.sh(
+            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=images -keyout key "
+            f"-addext subjectAltName=IP:{balancer} -out /srv/crt; cat /srv/crt key >{balancer}:/etc/haproxy/images.pem",
+            on=AMS,
+        )
+        guide.run("haproxy.md")
+        guide.run("groups.md", "Add the others")
+
+        guide.until("zonegw status --json | jq -e '.group.voters_connected == 3 and .copies_missing == 0'", on=AMS)
+        guide.processes.pop((AMS, "zonegw")).kill()
+        guide.until(f"{CURL} --cacert /srv/crt https://{balancer}:9292/v2/images/{image}/file | grep before", on=AMS)

@@ -15,6 +15,7 @@ FRA, CLIENT = "10.0.2.1", "10.0.0.8"
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)  # it starts Python two dozen times
 def test_the_page_issues_renews_revokes_and_extends(tmp_path: Path) -> None:
     with Guide(tmp_path) as guide:
         small_cluster(guide, zones=("fra",))

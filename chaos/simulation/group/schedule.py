@@ -29,6 +29,7 @@ from chaos.simulation.world import World
 from raftreg.config import Limits, Timing, TlsFiles
 from raftreg.raft import engine
 from raftreg.state import commands, machine, queries
+from raftreg.state.tables import FEATURE_LEVEL
 from raftreg.storage.view import View
 from zonegw.core import Core
 from zonegw.group import state
@@ -168,9 +169,12 @@ class GroupSchedule:
 
     async def _raise_level(self) -> None:
         """At feature level 1, a late handshake can end the session if it arrives together with the next operations."""
-        command = commands.validate({"op": "raise_level", "actor": {"certificate": "operator"}, "level": 2})
-        (result,) = await self.registry.running.proposer.propose([command], deadline_s=PROGRESS_MAX_S)
-        assert "ok" in result, result
+        raises = [
+            commands.validate({"op": "raise_level", "actor": {"certificate": "operator"}, "level": level})
+            for level in range(2, FEATURE_LEVEL + 1)
+        ]
+        results = await self.registry.running.proposer.propose(raises, deadline_s=PROGRESS_MAX_S)
+        assert all("ok" in result for result in results), results
 
     def begin_with(self, first: GroupPeer, others: list[GroupPeer]) -> None:
         """Start the only peer of the group, and have the others added."""

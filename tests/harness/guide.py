@@ -56,9 +56,12 @@ scp() { cp "$@"; }; sudo() { if [ "$1" = -u ]; then shift 2; fi; "$@"; }; chown(
 set -a -e -o pipefail
 """
 _LISTENS = "listens on|is a witness"
+_STARTED = {"haproxy": "New worker", "prometheus": "Server is ready"}
 # Units that ops/deploy/systemd does not have.
 _OTHER_UNITS = {
     "haproxy": "EnvironmentFile=/etc/default/haproxy\nExecStart=haproxy -W -db -f /etc/haproxy/haproxy.cfg",
+    "prometheus": "ExecStart=prometheus --config.file=/etc/prometheus/prometheus.yml "
+    "--storage.tsdb.path=/var/lib/prometheus --web.listen-address=0.0.0.0:9090",
     "raftreg@": "ExecStart=raftreg serve /var/lib/raftreg/%i",
     "zonegw": "ExecStart=zonegw serve --config /etc/zonegw/zonegw.toml",
 }
@@ -209,9 +212,7 @@ class Guide:
         elif running is not None and running.running:
             return
         if verb != "stop":
-            self._start(
-                machine, unit, self.real(_script_of(unit), machine), "New worker" if unit == "haproxy" else _LISTENS
-            )
+            self._start(machine, unit, self.real(_script_of(unit), machine), _STARTED.get(unit, _LISTENS))
         print(f"{machine}# systemctl {verb} {unit}")
 
     def _start(self, machine: str, name: str, script: str, ready: str) -> str:

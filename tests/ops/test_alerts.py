@@ -1,0 +1,294 @@
+"""Each shipped alert fires and stays silent as it should, by `promtool test rules`, and has a runbook."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import subprocess
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftreg.cli import main as raftreg_cli
+from tests.harness.guide import DEPLOY, PAGES, blocks_of
+from tests.harness.prometheus import RULES, RULES_FILE, metrics_in, minutes, program
+from zonegw.cli import main as zonegw_cli
+
+GIB, DAY_S = 2**30, 86_400
+# Peers, the gateway of ams, and two gateways and a witness in fra.
+TARGETS = {
+    **{name: {"job": "raftreg", "instance": name} for name in "abc"},
+    "g": {"job": "zonegw", "instance": "g", "zone": "ams"},
+    **{name: {"job": "zonegw", "instance": name, "zone": "fra"} for name in "xyw"},
+}
+A, G, W = TARGETS["a"], TARGETS["g"], TARGETS["w"]
+REGISTRY, AMS, FRA = {"job": "raftreg"}, {"zone": "ams"}, {"zone": "fra"}
+GATEWAY = {"zone": "ams", "instance": "g"}
+LEADER = "b raftreg_is_leader 1; b raftreg_has_leader 1"
+
+
+@dataclass(frozen=True)
+class Case:
+    """Situations in which an alert `fires` with these `labels`, and in which it is `silent`.
+
+    A situation is time series with `;` between them. Each is a target, a metric, and its value: a number, or `5+60`
+    for one that begins at 5 and grows by 60 in a minute, or `1>0@10` for one that is 0 from minute 10 on.
+    """
+
+    labels: dict[str, str]
+    fires: list[str]
+    silent: list[str] = field(default_factory=list)
+
+
+def answers(target: str, metric: str, route: str, failed: int) -> str:
+    return f'{target} {metric}{{route="{route}",status="200"}} 0+{100 - failed}; ' + (
+        f'{target} {metric}{{route="{route}",status="503"}} 0+{failed}'
+    )
+
+
+def durations(target: str, metric: str, route: str, slow: int) -> str:
+    counts = {"1.0": 1000 - slow, "2.5": 1000, "+Inf": 1000}
+    return "; ".join(f'{target} {metric}_bucket{{route="{route}",le="{le}"}} 0+{n}' for le, n in counts.items())
+
+
+def pair(target: str, **values: float) -> str:
+    return "; ".join(f"{target} {metric} {value}" for metric, value in values.items())
+
+
+def data_store(used: int, free: int, limit: int = 2**60) -> str:
+    sizes = {"used": used, "free": free, "limit": limit}
+    stored = "; ".join(f'g zonegw_data_{name}_bytes{{store="s"}} {size}' for name, size in sizes.items())
+    return f"{stored}; g zonegw_disk_reserve_bytes {GIB // 4}"
+
+
+ANSWERS, DURATIONS = "raftreg_http_requests_total", "raftreg_http_request_duration_seconds"
+IMAGES = "GET /registry/v1/images"
+RUNWAY, REMAINING = 'a raftreg_ids_runway_seconds{limit="int32"}', 'a raftreg_ids_remaining{limit="int32"}'
+DEGRADED = 'zonegw_state{state="degraded"}'
+CASES: list[tuple[str, Case]] = [
+    ("RegistryNoQuorum", Case(
+        REGISTRY, ["a up 1; b up 0; c up 0; a raftreg_has_leader 0", "a up 0; b up 0; c up 0"],
+        ["a up 1; b up 1; a raftreg_has_leader 0; b raftreg_has_leader 1", "g up 0"],
+    )),
+    ("RegistryPeerDown", Case(A, ["a up 0; b up 1"], ["a up 1; g up 0", "a up 0>1@4"])),
+    ("RegistryLinkDown", Case(
+        REGISTRY | {"peer": "c"},
+        ['a raftreg_peer_connected{peer="c"} 0; b raftreg_peer_connected{peer="c"} 1; a raftreg_is_voter 1'],
+        ['a raftreg_peer_connected{peer="c"} 1; a raftreg_is_voter 1',
+         'a raftreg_peer_connected{peer="c"} 0; a raftreg_is_voter 0'],
+    )),
+    ("RegistryPeerLagging", Case(
+        A, [f"{LEADER}; a raftreg_{lag}" for lag in ("staleness_seconds 31", "has_leader 0", "recovering 1")],
+        [f"{LEADER}; a raftreg_staleness_seconds 2; a raftreg_recovering 0", "a raftreg_has_leader 0"],
+    )),
+    ("RegistryLeaderChanges", Case(REGISTRY, ["a raftreg_term 1+1"], ["a raftreg_term 9", "a raftreg_term 1>30@3"])),
+    ("RegistryDataDamaged", Case(
+        A, ["a raftreg_damage_found 1", "a raftreg_digest_mismatches_total 0>1@3"],
+        ["a raftreg_damage_found 0; a raftreg_digest_mismatches_total 1"],
+    )),
+    ("RegistryStorageLow", Case(
+        A,
+        [pair("a", raftreg_db_used_bytes=86, raftreg_db_soft_limit_bytes=100),
+         pair("a", raftreg_disk_free_bytes=39, raftreg_disk_reserve_bytes=10)],
+        [pair("a", raftreg_db_used_bytes=84, raftreg_db_soft_limit_bytes=100, raftreg_disk_free_bytes=41,
+              raftreg_disk_reserve_bytes=10)],
+    )),
+    ("RegistryRequestsFailing", Case(
+        A, [f"{LEADER}; {answers('a', ANSWERS, IMAGES, 6)}"],
+        [f"{LEADER}; {answers('a', ANSWERS, IMAGES, 4)}", f"{LEADER}; {answers('a', ANSWERS, 'GET /readyz', 50)}",
+         f"a raftreg_has_leader 0; {answers('a', ANSWERS, IMAGES, 50)}"],
+    )),
+    ("RegistryRequestsSlow", Case(
+        A, [f"{LEADER}; {durations('a', DURATIONS, IMAGES, 15)}"],
+        [f"{LEADER}; {durations('a', DURATIONS, IMAGES, 5)}", durations("a", DURATIONS, IMAGES, 500)],
+    )),
+    ("RegistryBackupFailing", Case(A, ["a raftreg_backup_failing 1"], ["a raftreg_backup_failing 1>0@20"])),
+    ("RegistryPeerError", Case(A, ["a raftreg_errors 2"], ["a raftreg_errors 0"])),
+    ("ImageNumbersRunningOut", Case(
+        REGISTRY, [f"{RUNWAY} {89 * DAY_S}"],
+        [f"{RUNWAY} {91 * DAY_S}",
+         # A restore skips numbers, and the new process has no rate at first; or it goes on with numbers of 13 digits.
+         f"{REMAINING} {2**31}>{2**31 - 2**24}@3; {RUNWAY} {900 * DAY_S}>NaN@3",
+         f"{REMAINING} {2**31}>0@3; {RUNWAY} {900 * DAY_S}>0@3",
+         # One large allocation.
+         f"{RUNWAY} {30 * DAY_S}>{900 * DAY_S}@1440"],
+    )),
+    ("ImagesLost", Case(
+        REGISTRY, [f'{LEADER}; b raftreg_images_lost{{reason="no_copy"}} 1'],
+        [f'{LEADER}; b raftreg_images_lost{{reason="zone_away"}} 9; b raftreg_images_lost{{reason="no_copy"}} 0',
+         f'{LEADER}; a raftreg_images_lost{{reason="no_copy"}} 1'],
+    )),
+    ("ZoneAway", Case(
+        FRA, [f'{LEADER}; b raftreg_zone_away_since_timestamp_seconds{{zone="fra"}} 1'],
+        [f'{LEADER}; a raftreg_zone_away_since_timestamp_seconds{{zone="fra"}} 1'],
+    )),
+    ("ZoneDegraded", Case(AMS, [f"g {DEGRADED} 1"], [f'g {DEGRADED} 0; g zonegw_state{{state="catching-up"}} 1'])),
+    ("ZoneDegraded", Case(
+        FRA, [f"x {DEGRADED} 1; y {DEGRADED} 1; x zonegw_group_leads 1>0@3; y zonegw_group_leads 0>1@3"],
+        [f"x {DEGRADED} 0; y {DEGRADED} 1; x zonegw_group_leads 1; y zonegw_group_leads 0"],
+    )),
+    ("ZoneCatalogueStale", Case(
+        AMS, [f"g zonegw_staleness_seconds 301; g {DEGRADED} 0"],
+        [f"g zonegw_staleness_seconds 301; g {DEGRADED} 1", f"g zonegw_staleness_seconds 299; g {DEGRADED} 0"],
+    )),
+    ("ZoneQueueLong", Case(
+        AMS, ["g zonegw_queue_oldest_seconds 3601", pair("g", zonegw_queue_depth=81, zonegw_queue_depth_limit=100)],
+        [pair("g", zonegw_queue_oldest_seconds=3599, zonegw_queue_depth=79, zonegw_queue_depth_limit=100)],
+    )),
+    ("ZoneImageNumbersLow", Case(AMS, ["g zonegw_ids_low 1"], ["g zonegw_ids_low 0"])),
+    ("ZoneWritesParked", Case(FRA, ["x zonegw_parked 2; y zonegw_parked 2"], ["x zonegw_parked 0"])),
+    ("ZoneFetchesFailing", Case(
+        AMS | {"from_zone": "fra"}, ['g zonegw_fetch_failures_total{from_zone="fra"} 1+1'],
+        ['g zonegw_fetch_failures_total{from_zone="fra"} 50>51@5'],
+    )),
+    ("GatewayDown", Case(W, ["w up 0; x up 1"], ["g up 1; a up 0", "g up 0>1@2"])),
+    ("GatewayStorageLow", Case(
+        G,
+        [pair("g", zonegw_store_used_bytes=86, zonegw_store_soft_limit_bytes=100),
+         pair("g", zonegw_disk_free_bytes=39, zonegw_disk_reserve_bytes=10)],
+        [pair("g", zonegw_store_used_bytes=84, zonegw_store_soft_limit_bytes=100, zonegw_disk_free_bytes=41,
+              zonegw_disk_reserve_bytes=10)],
+    )),
+    ("GatewayStorageLow", Case(
+        G | {"store": "s"},
+        [data_store(86 * GIB, 14 * GIB), data_store(86 * GIB, 900 * GIB, 100 * GIB), data_store(0, GIB - 1)],
+        [data_store(84 * GIB, 16 * GIB, 100 * GIB)],
+    )),
+    ("GatewayRequestsFailing", Case(
+        GATEWAY, [answers("g", "zonegw_requests_total", "POST /v2/images", 6)],
+        [answers("g", "zonegw_requests_total", "POST /v2/images", 4),
+         answers("g", "zonegw_requests_total", "GET /healthcheck", 50)],
+    )),
+    ("GatewayRequestsSlow", Case(
+        GATEWAY, [durations("g", "zonegw_request_duration_seconds", "GET /v1/images", 15)],
+        [durations("g", "zonegw_request_duration_seconds", "GET /v1/images", 5)],
+    )),
+    ("GatewayError", Case(
+        G | {"part": "keystone"},
+        [f'g zonegw_error{{part="keystone"}} 1; g zonegw_error{{part="uplink"}} 1; g {DEGRADED} 1'],
+        [f'g zonegw_error{{part="drain"}} 1; g {DEGRADED} 1'],
+    )),
+    ("GatewayError", Case(G | {"part": "drain"}, [f'g zonegw_error{{part="drain"}} 1; g {DEGRADED} 0'])),
+    ("GroupNoLeader", Case(
+        FRA,
+        [pair("x", up=1, zonegw_group_voters=3, zonegw_group_leads=0, zonegw_group_has_leader=0) + "; y up 0",
+         pair("x", up=1, zonegw_group_voters=3, zonegw_group_leads=0, zonegw_group_has_leader=1) + "; w up 1"],
+        [pair("x", up=1, zonegw_group_voters=3, zonegw_group_leads=1, zonegw_group_has_leader=1) + "; g up 1",
+         pair("x", up=1, zonegw_group_voters=3, zonegw_group_leads=0, zonegw_group_has_leader=1) + "; y up 0"],
+    )),
+    ("GroupVoterMissing", Case(
+        FRA, [pair("w", zonegw_group_voters=3, zonegw_group_voters_connected=2), "y zonegw_group_recovering 1"],
+        [pair("w", zonegw_group_voters=3, zonegw_group_voters_connected=3, zonegw_group_recovering=0)],
+    )),
+    ("GroupCopiesMissing", Case(
+        FRA, [f"x zonegw_copies_missing {missing}; x zonegw_group_leads 1" for missing in ("7", "NaN")],
+        ["x zonegw_copies_missing 7>0@100; x zonegw_group_leads 1",
+         "y zonegw_copies_missing NaN; y zonegw_group_leads 0"],
+    )),
+    *(
+        case
+        for target, package in (("a", "raftreg"), ("g", "zonegw"))
+        for end in [f'{target} {package}_certificate_end_timestamp_seconds{{certificate="own"}}']
+        for clock in [f"{target} {package}_clock_timestamp_seconds"]
+        for closed in [f"{target} {package}_connections_closed_total"]
+        for case in (
+            ("CertificateEndsSoon", Case(
+                TARGETS[target] | {"certificate": "own"}, [f"{end} {59 * DAY_S}"], [f"{end} {61 * DAY_S}"]
+            )),
+            ("ClockWrong", Case(TARGETS[target], [f"{clock} 16+60", f"{clock} -16+60"], [f"{clock} 9+60"])),
+            ("ConnectionsLimited", Case(
+                TARGETS[target] | {"reason": "connections_max"}, [f'{closed}{{reason="connections_max"}} 0+1'],
+                [f'{closed}{{reason="connections_max"}} 0>9@2; {closed}{{reason="idle"}} 0+1'],
+            )),
+        )
+    ),
+    ("ClockWrong", Case(
+        A, ["a raftreg_clock_ahead_seconds -3"], [f"a raftreg_clock_ahead_seconds {value}" for value in ("1", "NaN")]
+    )),
+]  # fmt: skip
+# Enough for a rate, and for six elections.
+SETTLING_MIN = 8
+
+
+def series(text: str, last_min: int) -> dict[str, str]:
+    """One time series as promtool reads it, with a value for each minute."""
+    target, _, rest = text.strip().partition(" ")
+    selector, _, value = rest.rpartition(" ")
+    name, _, labels = selector.removesuffix("}").partition("{")
+    own = [f'{key}="{label}"' for key, label in TARGETS[target].items()]
+    if step := re.fullmatch(r"(.+)>(.+)@(\d+)", value):
+        values = " ".join(step[1] if minute < int(step[3]) else step[2] for minute in range(last_min + 1))
+    else:
+        values = f"{value}x{last_min}" if "+" in value else " ".join([value] * (last_min + 1))
+    return {"series": f"{name}{{{','.join(filter(None, [*own, labels]))}}}", "values": values}
+
+
+def unit_test(alert: str, situation: str, labels: dict[str, str] | None) -> dict[str, Any]:
+    """Without `labels` the alert must never fire; with them not before its `for`, and then with its annotations."""
+    rule = RULES[alert]
+    wait_min = minutes(rule["for"])
+    last_min = wait_min + SETTLING_MIN
+    silent_at = range(last_min, -1, -1 - wait_min // 50) if labels is None else [wait_min - 1]
+    checks: list[dict[str, Any]] = [{"eval_time": f"{minute}m", "alertname": alert} for minute in silent_at]
+    if labels is not None:
+        annotations = {
+            key: re.sub(r"\{\{ \$labels\.(\w+) }}", lambda found: labels[found[1]], text)
+            for key, text in rule["annotations"].items()
+        }
+        fired = {"exp_labels": labels | rule["labels"], "exp_annotations": annotations}
+        checks.append({"eval_time": f"{last_min}m", "alertname": alert, "exp_alerts": [fired]})
+    given = [series(text, last_min) for text in situation.split(";")]
+    return {"name": situation, "interval": "1m", "input_series": given, "alert_rule_test": checks}
+
+
+def promtool(*arguments: object) -> None:
+    done = subprocess.run([program("promtool"), *map(str, arguments)], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_the_example_configuration_and_its_rules_are_valid() -> None:
+    promtool("check", "config", "--lint-fatal", DEPLOY / "prometheus" / "prometheus.yml")
+
+
+def test_every_alert_fires_after_its_time_and_is_silent_otherwise(tmp_path: Path) -> None:
+    files = []
+    for alert, rule in RULES.items():
+        cases = [case for name, case in CASES if name == alert]
+        firing = [unit_test(alert, situation, case.labels) for case in cases for situation in case.fires]
+        silent = [unit_test(alert, situation, None) for case in cases for situation in case.silent]
+        assert firing, f"{alert} has no case in which it fires"
+        assert silent, f"{alert} has no case in which it is silent"
+        given = " ".join(situation for case in cases for situation in (*case.fires, *case.silent))
+        assert metrics_in(rule["expr"]) <= metrics_in(given), f"the cases of {alert} leave out a part of it"
+        # A file for each rule: promtool evaluates all rules of a file at each minute.
+        rules = tmp_path / f"{alert}.json"
+        rules.write_text(json.dumps({"groups": [{"name": alert, "rules": [rule]}]}))
+        files.append(tmp_path / f"{alert}-test.json")
+        tests = {"rule_files": [rules.name], "evaluation_interval": "1m", "tests": firing + silent}
+        files[-1].write_text(json.dumps(tests))
+    promtool("test", "rules", *files)
+
+
+def test_every_alert_names_its_runbook_and_every_runbook_has_an_alert_and_commands() -> None:
+    assert RULES_FILE.read_text().count("- alert: ") == len(RULES), "two alerts have one name"
+    assert re.findall(r"(?m)^### (.+)", (PAGES / "runbooks.md").read_text()) == list(RULES)
+    assert {block.headings[-1] for block in blocks_of("runbooks.md") if block.language == "sh"} == set(RULES)
+    for alert, rule in RULES.items():
+        assert rule["annotations"]["runbook_url"].endswith(f"/runbooks.md#{alert.lower()}")
+
+
+@pytest.mark.parametrize("page", ["runbooks.md", "monitoring.md"])
+def test_the_commands_in_the_text_exist_with_their_options(page: str) -> None:
+    """Those that repair something can't run on a healthy cluster."""
+    parsers = {"raftreg": raftreg_cli.parser(), "zonegw": zonegw_cli.parser()}
+    commands = re.findall(r"`((?:raftreg|zonegw)\s[^`]+)`", (PAGES / page).read_text())
+    assert commands
+    for command in commands:
+        name, *arguments = shlex.split(command.replace("POSITION", "1").replace("HOST:PORT", "host:1"))
+        try:
+            parsers[name].parse_args(arguments)
+        except SystemExit:
+            pytest.fail(f"{page}: {command}")

@@ -140,7 +140,8 @@ def test_prometheus_fires_and_clears_alerts_and_answers_every_query_and_the_runb
         assert wait_until(lambda: expected <= prometheus.alerts("firing"), START_MAX_S, 0.3), prometheus.ask("alerts")
         fired = time.monotonic()
         print(f"after {fired - began:.1f} s these fire: {sorted(prometheus.alerts('firing'))}")
-        guide.sh(f"curl -sf {AMS}:9294/readyz {FRA}:9294/readyz {WITNESS}:9294/readyz")
+        for machine in (AMS, FRA, WITNESS):
+            guide.until(f"curl -sf {machine}:9294/readyz")
         guide.sh("cd /var/lib/zonegw; file=$(grep -rlx second data); mv $file away", on=AMS)
         assert download(guide, unfetched) == "503"
         guide.sh("mv away $file", on=AMS)

@@ -73,6 +73,7 @@ RUNS: dict[str, Callable[..., Awaitable[Outcome]]] = {
 # Limits for runs that hang. Some runs first create a million images.
 RUN_MAX_S = 240.0
 LONG_RUN_MAX_S = {
+    "console": 600.0,
     "feed": 600.0, "fuzz": 7200.0, "gateway-lists": 1800.0, "gateways": 900.0, "hostile": 600.0, "offline": 3600.0,
     "queue": 3600.0, "rejoin": 1800.0, "scale": 2400.0, "streams": 2400.0, "uplink": 900.0, "uplink-traffic": 600.0,
     "first-hour": 3600.0, "upgrade": 1200.0,

@@ -21,6 +21,7 @@ from chaos.cluster.cluster import CONSOLE, Cluster
 from chaos.workloads.images_api import OCTETS, PATCH, ImagesApi
 from ops.dev import browser
 from ops.dev.browser import badge, tile
+from raftreg.client.client import new_key
 
 pytestmark = [
     pytest.mark.slow,
@@ -77,8 +78,8 @@ async def open_page(chromium: Browser) -> AsyncIterator[Open]:
 
 
 async def timed(what: str, fault: Awaitable[None], seen: Awaitable[None]) -> None:
-    await fault
     began = time.monotonic()
+    await fault
     await seen
     print(f"{what}: on the page {time.monotonic() - began:.2f} s after the fault")
 
@@ -234,8 +235,9 @@ async def test_a_peer_serves_a_browser_with_a_certificate_few_rows_at_a_time_and
     owner, url, tls = f"<b>{uuid4().hex}</b>", cluster.url("a"), cluster.wiring.operator_tls()
     async with cluster.client(60) as registry:
         oldest = await registry.create_image(attributes={"name": "needle", "owner": owner})
-        for names in (*[["hay"] * 350] * 3, HOSTILE):
-            await registry.batch([{"op": "create_image", "attributes": {"name": n, "owner": owner}} for n in names])
+        for names in (*[["hay"] * 105] * 10, HOSTILE):
+            creates = [{"op": "create_image", "attributes": {"name": name, "owner": owner}} for name in names]
+            await registry.batch([create | {"key": new_key()} for create in creates])
     certificate = {"origin": url, "certPath": tls.cert, "keyPath": tls.key}
     page = await open_page(f"{url}/console/", client_certificates=[certificate], ignore_https_errors=True)
     await expect(tile(page, "Voters")).to_have_text("3 of 3")

@@ -1,7 +1,7 @@
 """`console`: how soon a fault is on the page in Chromium, N times (5) each.
 
 The registry's leader is killed, and a zone's links drop everything. Times count from the fault, and from when a server
-first shows it to a client that asks fifty times a second.
+first shows it to a client that asks twenty times a second.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ ROUNDS = 5
 SHOWN_MAX_S = 2.0
 # After so long without a heartbeat, the page counts a zone as without contact.
 _SILENT_S = 1.5
-_WAIT_S, _LOOK_S = 60.0, 0.02
+_WAIT_S, _LOOK_S = 60.0, 0.05
 
 Times = dict[str, list[tuple[float, float]]]
 """By fault: seconds until a server knew it, and until the page showed it."""
@@ -42,9 +42,13 @@ async def run(count: int = ROUNDS) -> Outcome:
         await zone.goto(cluster.consoles["ams"])
         for _ in range(count):
             for fault in (_kill_leader, _cut_zone):
-                await _moment(partial(_says, registry.locator("#verdict"), "All peers and zones are well"))
-                await _moment(partial(_says, browser.tile(zone, "State"), "online"))
-                await fault(cluster, registry, zone, times)
+                try:
+                    await _moment(partial(_says, registry.locator("#verdict"), "All peers and zones are well"))
+                    await _moment(partial(_says, browser.tile(zone, "State"), "online"))
+                    await fault(cluster, registry, zone, times)
+                except TimeoutError:
+                    said = [await page.locator("#health").inner_text() for page in (registry, zone)]
+                    return Outcome("console", problems=[f"waited in vain around {fault.__name__}; the pages: {said}"])
     outcome = Outcome("console")
     for name, pairs in times.items():
         delays = [max(0.0, shown - known) for known, shown in pairs]

@@ -45,7 +45,7 @@ function withStatus(board, status) {
   answers.set(own, { status, at: Date.now() });
   const cards = group
     ? Object.entries(group.peers).map(([name, peer]) => gatewayCard(name, peer, group))
-    : [{ name: own, badge: "single", tone: "good", ...machineOf(own), problems: [] }];
+    : [{ name: own, badge: "single", tone: "good", facts: diskOf(own), problems: [] }];
   const hasNoLeader = group && !group.leader;
   const problems = [
     ...(hasNoLeader ? [["bad", "The group has no leader: the zone answers no requests for images"]] : board.problems),
@@ -93,16 +93,13 @@ function errorsOf(names) {
   });
 }
 
-function machineOf(name) {
+function diskOf(name) {
   const status = statusOf(name);
-  return {
-    aside: status && `up ${duration(status.uptime_s)}`,
-    facts: [
-      ["Disk free", bytes(status?.disk_free_bytes)],
-      ["Data", bytes(status?.data_used_bytes)],
-      ["Cache", bytes(status?.cache_used_bytes)],
-    ],
-  };
+  return [
+    ["Disk free", bytes(status?.disk_free_bytes)],
+    ["Data", bytes(status?.data_used_bytes)],
+    ["Cache", bytes(status?.cache_used_bytes)],
+  ];
 }
 
 function gatewayCard(name, { votes, api, connected, behind, recovering }, group) {
@@ -111,7 +108,7 @@ function gatewayCard(name, { votes, api, connected, behind, recovering }, group)
   else if (connected === false) [badge, tone, problem] = ["away", "bad", "is away"];
   else if (recovering) [badge, tone, problem] = ["recovering", "warn", "is recovering and has no vote yet"];
   else if (!group.leader || connected === null) [badge, tone] = ["unknown", "idle"];
-  const { aside, facts } = api ? machineOf(name) : { aside: "witness", facts: [] };
+  const [aside, facts] = api ? [null, diskOf(name)] : ["witness", []];
   const lag = connected && behind !== null ? counted(behind, "entry", "entries") : count(null);
   const problems = problem ? [[tone, `Gateway ${name} ${problem}`]] : [];
   return { name, badge, tone, aside, facts: [["Lag", lag], ...facts], problems };

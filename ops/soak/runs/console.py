@@ -82,7 +82,8 @@ async def _cut_zone(cluster: Cluster, registry: Page, zone: Page, times: Times) 
     async with cluster.client() as client:
 
         async def is_silent() -> bool:
-            return bool(((await client.request("GET", "activity"))["zones"][0]["silent_s"] or 0) > _SILENT_S)
+            answers = [one for one in (await client.each("GET", "activity")).values() if isinstance(one, dict)]
+            return any((answer["zones"][0]["silent_s"] or 0) > _SILENT_S for answer in answers)
 
         began = time.monotonic()
         await asyncio.to_thread(cluster.isolate, "ams")

@@ -9,7 +9,7 @@ import pytest
 
 from chaos.cluster.groups.balancer import NO_HAPROXY, haproxy
 from ops.dev import setup
-from ops.dev.keystone import PASSWORD, PROJECT, USER, keystone
+from ops.dev.keystone import ASK_S, PASSWORD, PROJECT, USER, keystone
 from tests.harness.guide import Guide
 
 HAS_KEYSTONE = setup.OPENSTACK.command("keystone-manage").exists()
@@ -34,7 +34,14 @@ def test_the_guide_leads_from_nothing_to_an_image_in_the_other_zone(tmp_path: Pa
         guide.carried["TOKEN"] = r"--join (\S+)"
         guide.patient.append("^raftreg (status|level raise)")
 
-        guide.run("first-cluster.md")
+        guide.run("first-cluster.md", "1. Install", "2. Start the registry", "3. Prepare Keystone")
+        guide.run("first-cluster.md", "4. Set up the gateways")
+        for machine in (AMS, FRA):
+            # This Keystone shares its machine with all the rest, and with other tests.
+            file = guide.path("/etc/zonegw/zonegw.toml", machine)
+            file.write_text(file.read_text().replace("# wait_max_s = 5\n", f"wait_max_s = {ASK_S}\n"))
+        guide.run("first-cluster.md", "5. Start the gateways and HAProxy")
+        guide.run("first-cluster.md", "6. Upload in one zone, download in the other")
 
         # A start that fails ends the test, and no process is started twice.
         assert [process.running for process in guide.processes.values()] == [True] * 7

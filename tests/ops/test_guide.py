@@ -46,6 +46,22 @@ def test_every_block_says_whether_it_has_commands(page: str) -> None:
     assert [block.text for block in blocks_of(page) if not block.language] == [], "begin with ```sh or ```text"
 
 
+def anchors_of(page: Path) -> set[str]:
+    headings = re.findall(r"(?m)^#+ (.+)", page.read_text())
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def test_all_links_lead_somewhere_and_the_index_has_every_page() -> None:
+    broken = []
+    for page in [ROOT / "README.md", ROOT / "SECURITY.md", *PAGES.rglob("*.md")]:
+        for file, anchor in re.findall(r"\]\(([\w./-]*)#?([\w-]*)\)", page.read_text()):
+            target = page.parent / file if file else page
+            if not target.exists() or (anchor and anchor not in anchors_of(target)):
+                broken.append((page.name, file, anchor))
+    assert broken == []
+    assert {page for page in ALL_PAGES if f"]({page})" not in (PAGES / "README.md").read_text()} == {"README.md"}
+
+
 def unknown_words(parser: argparse.ArgumentParser, words: list[str]) -> list[str]:
     """The subcommands and options among `words` that the command does not have."""
     for action in parser._actions:

@@ -23,7 +23,7 @@ import aiohttp
 
 from chaos.checkout import RUN_DIR
 from chaos.cluster.cluster import READY_TIMEOUT_S, started
-from chaos.cluster.processes import ProcessError, until
+from chaos.cluster.processes import ProcessError, until, wait_until
 from chaos.cluster.readout import registry_images
 from chaos.workloads.images_api import OCTETS, ImagesApi, ImagesApiError
 from ops.bench.latencies import quantiles_ms
@@ -39,9 +39,11 @@ from raftreg.client.client import Client
 REQUESTS_PER_S = 100
 # It stays until the next run, for its logs.
 DIRECTORY = RUN_DIR / "soak" / "upgrade"
-# Of each kind: uploads in the zone, and images that are created at the registry.
-_KEPT_PER_S = 5
+# For so many requests, one more image is uploaded in the zone to stay, and one is created at the registry.
+_KEPT_EVERY = 20
 _KEPT_BYTES = 4096
+# Each look asks all gateways for their status, which must not become a load of its own.
+_LOOK_S = 0.5
 
 
 class _Kept:
@@ -130,8 +132,13 @@ class _Operator:
         if process.exit_status != 0:
             raise ProcessError(process.ending())
         cluster.install(name, release)
-        await asyncio.to_thread(cluster.start_and_wait, name)
-        await asyncio.to_thread(self._group.wait_whole)
+        await asyncio.to_thread(cluster.start_process, name)
+
+        def is_back() -> bool:
+            return cluster.is_ready(name) and self._group.is_whole()
+
+        if not await asyncio.to_thread(wait_until, is_back, READY_TIMEOUT_S, _LOOK_S):
+            raise ProcessError(f"not ready after {READY_TIMEOUT_S:.0f} s: {cluster.processes[name].ending()}")
         self.restarts += 1
         await self._load.progress()
 
@@ -164,7 +171,8 @@ async def run(count: int = REQUESTS_PER_S, previous: str | None = None) -> Outco
 
 
 async def _under_load(operator: _Operator, load: ImageLives, kept: _Kept, per_s: int, outcome: Outcome) -> None:
-    began, streams = time.monotonic(), ((per_s, load.ask), (_KEPT_PER_S, kept.upload), (_KEPT_PER_S, kept.create))
+    began = time.monotonic()
+    streams = ((per_s, load.ask), (per_s / _KEPT_EVERY, kept.upload), (per_s / _KEPT_EVERY, kept.create))
     sending = [asyncio.create_task(pace(Pace(rate, math.inf, random.Random(1)), ask)) for rate, ask in streams]
     try:
         outcome.figures |= await operator.upgrade()

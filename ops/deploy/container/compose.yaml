@@ -2,7 +2,7 @@
 #
 #   make package && docker load -i dist/raftreg_*.image.tar     prints the name of the image
 #   export RAFTREG_IMAGE=raftreg:VERSION GRAFANA_PASSWORD=...
-#   docker compose -f ops/deploy/container/compose.yaml up --wait
+#   docker compose -f ops/deploy/container/compose.yaml up --detach
 #   docker compose -f ops/deploy/container/compose.yaml exec ams zonegw token create --user alice --project demo
 #   docker compose -f ops/deploy/container/compose.yaml run --rm operator raftreg status
 #
@@ -41,15 +41,15 @@ services:
     volumes:
       - ./create-cluster.sh:/create-cluster.sh:ro
       - cluster:/etc/raftreg
-      - a:/srv/a
-      - b:/srv/b
-      - c:/srv/c
+      - peer-a:/srv/a
+      - peer-b:/srv/b
+      - peer-c:/srv/c
       - ams-config:/srv/ams
       - fra-config:/srv/fra
 
-  a: {<<: *peer, volumes: ["a:/var/lib/raftreg"]}
-  b: {<<: *peer, volumes: ["b:/var/lib/raftreg"]}
-  c: {<<: *peer, volumes: ["c:/var/lib/raftreg"]}
+  a: {<<: *peer, volumes: ["peer-a:/var/lib/raftreg"]}
+  b: {<<: *peer, volumes: ["peer-b:/var/lib/raftreg"]}
+  c: {<<: *peer, volumes: ["peer-c:/var/lib/raftreg"]}
 
   ams:
     <<: *gateway
@@ -81,4 +81,14 @@ services:
       - ../grafana/dashboards:/var/lib/grafana/dashboards/raftreg:ro
       - grafana:/var/lib/grafana
 
-volumes: {cluster: {}, a: {}, b: {}, c: {}, ams-config: {}, ams-data: {}, fra-config: {}, fra-data: {}, prometheus: {}, grafana: {}}
+volumes:
+  cluster:
+  peer-a:
+  peer-b:
+  peer-c:
+  ams-config:
+  ams-data:
+  fra-config:
+  fra-data:
+  prometheus:
+  grafana:

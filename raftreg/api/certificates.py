@@ -12,8 +12,9 @@ from raftreg.credentials.revocations import Revocation
 from raftreg.protocol import wire
 from raftreg.state import revocations
 
-# A revocation is dated by the machine of the authority. One from its future would also cover the next certificate.
-_AHEAD_MAX_S = 600
+# A revocation is dated by the machine of the authority. One from the future would also cover the next certificate,
+# and one from the past would miss the stolen one.
+_CLOCK_ERROR_MAX_S = 600
 
 
 class RevocationBody(Body):
@@ -64,8 +65,9 @@ class Certificates:
         wanted = Revocation(body.role, body.name, body.issued_until, wire.as_bytes(body.signature, "signature"))
         if not context.holder.is_authentic(wanted):
             raise errors.BadRequest("this cluster's authority has not signed that; use `raftreg certificate revoke`")
-        if (ahead_s := (body.issued_until - context.now_us()) / 1e6) > _AHEAD_MAX_S:
-            raise errors.BadRequest(f"the clock of the machine with ca.key is {ahead_s:.0f} s ahead: correct it first")
+        if abs(ahead_s := (body.issued_until - context.now_us()) / 1e6) > _CLOCK_ERROR_MAX_S:
+            wrong = f"{abs(ahead_s):.0f} s {'ahead' if ahead_s > 0 else 'behind'}"
+            raise errors.BadRequest(f"the clock of the machine with ca.key is {wrong}: correct it first")
         if body.role == "peer" and context.addresses.is_member(body.name):
             # Its links would end, and with them perhaps the majority that is needed to remove it.
             raise errors.Conflict(f"{body.name} is a peer of the registry: run `raftreg peer remove {body.name}` first")

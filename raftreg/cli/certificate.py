@@ -6,6 +6,7 @@ import argparse
 import asyncio
 import datetime
 import shlex
+import sys
 from pathlib import Path
 
 from raftreg import certificates, errors
@@ -109,8 +110,15 @@ def _revoke(arguments: argparse.Namespace) -> int:
         raise WrongUsage(str(error)) from None
     authority = authority_of(arguments)
 
-    async def revoke(registry: Client) -> tuple[str | None, bool]:
-        zones = await registry.zones()
+    async def revoke(registry: Client) -> tuple[str | None, bool, bool]:
+        zone = next((zone for zone, row in (await registry.zones()).items() if name in row["gateways"]), None)
+        is_known = {
+            "gateway": zone is not None,
+            "peer": role == "peer" and name in await registry.removed_voters(),
+            "operator": name == init.OPERATOR,
+            "client": name != init.OPERATOR and (directory / init.CLIENTS / name).is_dir(),
+            "observer": True,  # nothing keeps their names
+        }[role]
         try:
             fenced = (await registry.revoke(Revocation.make(authority, role, name)))["fenced"]
         except errors.CertificateRevoked as refusal:
@@ -118,17 +126,18 @@ def _revoke(arguments: argparse.Namespace) -> int:
             if f" {role} {name} " not in refusal.message:
                 raise
             fenced = False
-        return next((zone for zone in zones if name in zones[zone]["gateways"]), None), fenced
+        return zone, fenced, is_known
 
-    zone, fenced = ask(arguments, revoke)
+    zone, fenced, is_known = ask(arguments, revoke)
+    if not is_known:
+        said = f"no {role} {name} is known here. If role or name is wrong, the stolen certificate is still valid"
+        print(f"raftreg: {said}", file=sys.stderr)
     if arguments.json:
         print_json({"role": role, "name": name, "fenced": fenced})
         return DONE
     print(f"all certificates of {role} {name} that exist now are revoked")
     if fenced:
         print("its session is fenced, and its image numbers are sealed")
-    if role == "gateway" and zone is None:
-        print("no gateway of this name has ever registered: check it with `raftreg zone list`")
     replacing = f"raftreg certificate add {shlex.quote(str(directory))} --replace"
     anew = {
         "gateway": f"{replacing} --gateway {name}={zone or 'ZONE'}",

@@ -525,10 +525,16 @@ class Client(FeedRequests):
         return msgspec.convert((await self.request("GET", "revocations"))["revocations"], list[Revocation])
 
     async def revocations_of_all(self, deadline_s: float) -> list[Revocation] | None:
-        """Return the revocations that any endpoint has, also without a majority; None if none answers."""
-        answers = await self.each("GET", "revocations", params={"consistency": "stale"}, deadline_s=deadline_s)
+        """Return the revocations that any endpoint has, also without a majority; None if none answers.
+
+        A stolen peer can name other voters, or take their names. So the configured endpoints are always asked, and no
+        answer changes which others count.
+        """
+        urls = dict.fromkeys([*self._configured, *(endpoint.url for endpoint in self.endpoints)])
+        attempt = Attempt("GET", f"{wire.PREFIX}/revocations", [("consistency", "stale")], None, dict(self.headers))
+        asked = (self.once(attempt, Endpoint(url), deadline_s) for url in urls)
         lists = []
-        for answer in answers.values():
+        for answer in await asyncio.gather(*asked, return_exceptions=True):
             with contextlib.suppress(TypeError, KeyError, msgspec.ValidationError):
                 if isinstance(answer, dict):
                     lists.append(msgspec.convert(answer["revocations"][:REVOCATIONS_MAX], list[Revocation]))

@@ -98,7 +98,8 @@ class Requests:
     ) -> None:
         self.endpoints = Endpoints(endpoints, also)
         configured = endpoints.values() if isinstance(endpoints, Mapping) else endpoints
-        self._known = KnownEndpoints([url.rstrip("/") for url in configured], learnt)
+        self._configured = [url.rstrip("/") for url in configured]
+        self._known = KnownEndpoints(self._configured, learnt)
         self.endpoints.learn(self._known.learnt)
         self._ssl, self._deadline_s, self._attempt_s = ssl, deadline_s, attempt_s
         self._connect_s, self._connections_max = connect_s, connections_max
@@ -290,14 +291,22 @@ class Requests:
 
     def http(self) -> aiohttp.ClientSession:
         if self._session is None:
+            has_tls = all(url.startswith("https:") for url in self._configured)
             self._session = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(limit=self._connections_max, ssl=self._ssl or False),
                 cookie_jar=aiohttp.DummyCookieJar(),
-                middlewares=(send_once,),
+                middlewares=(_only_tls, send_once) if has_tls else (send_once,),
                 auto_decompress=False,
                 timeout=aiohttp.ClientTimeout(total=None, sock_connect=self._connect_s),
             )
         return self._session
+
+
+async def _only_tls(request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
+    """A stolen peer must not lead a client, by a voter's URL or a redirection, to where no certificate is needed."""
+    if not request.is_ssl():
+        raise aiohttp.ClientConnectorError(request.connection_key, OSError("a peer has named an address without TLS"))
+    return await handler(request)
 
 
 def _decoded(data: bytes, answer: aiohttp.ClientResponse, attempt: Attempt) -> Document:

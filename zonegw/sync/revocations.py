@@ -39,11 +39,11 @@ class Revocations:
             await asyncio.sleep(CHECK_S)
 
     async def run(self) -> None:
-        """Ask the registry after changes and every `zones_refresh_s`; never returns."""
+        """Ask the registry after changes and every `zones_refresh_s`; never returns. It asks also while the link is
+        down: a stolen peer may have brought that about."""
         while True:
             self._changed.clear()
-            if self._uplink.up:
-                await self._refresh()
+            await self._refresh()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._limits.zones_refresh_s):
                     await self._changed.wait()
@@ -54,7 +54,8 @@ class Revocations:
             return
         self._holder.learn(found)
         known, there = self._holder.revocations, set(found)
-        self._lost = [one for one in known if one not in there]
+        if self._uplink.up:  # otherwise only an outdated observer may have answered
+            self._lost = [one for one in known if one not in there]
         if known != _stored(self._store.read()):
             with self._store.transaction() as txn:
                 txn.put_row("meta", _KEY, [msgspec.structs.asdict(one) for one in known])

@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import shutil
+import ssl
 import time
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import msgspec
 import pytest
+from aiohttp import web
 
 from raftreg import certificates, errors
+from raftreg.certificates import Subject
+from raftreg.cli.main import main
+from raftreg.client.client import Client
 from raftreg.credentials.revocations import Revocation
 from raftreg.offline import init
 from raftreg.protocol import wire
@@ -36,11 +44,12 @@ async def test_what_would_lock_out_the_wrong_certificates_is_refused(
         with pytest.raises(errors.Conflict, match="raftreg peer remove a"):
             await operator.revoke(revocation(cluster, "peer", "a"))
         now_ns = time.time_ns()
-        with monkeypatch.context() as patch:
-            patch.setattr("time.time_ns", lambda: now_ns + 3600 * 10**9)
-            ahead = revocation(cluster, "client", "app")
-        with pytest.raises(errors.BadRequest, match="s ahead"):
-            await operator.revoke(ahead)
+        for wrong_ns, said in ((now_ns + 3600 * 10**9, "s ahead"), (now_ns - 3600 * 10**9, "s behind")):
+            with monkeypatch.context() as patch:
+                patch.setattr("time.time_ns", lambda wrong_ns=wrong_ns: wrong_ns)
+                misdated = revocation(cluster, "client", "app")
+            with pytest.raises(errors.BadRequest, match=said):
+                await operator.revoke(misdated)
         assert await operator.revocations() == []
 
         earlier, later = revocation(cluster, "client", "app"), revocation(cluster, "client", "app")
@@ -133,3 +142,82 @@ async def test_a_gateway_remembers_and_names_a_revocation_that_the_registry_has_
         assert [one.name for one in fra.gateway.machine.holder.revocations] == ["ams-1"]
         errors_of = fra.gateway.status.document
         await until(lambda: "revocation of gateway ams-1" in errors_of()["errors"].get("revocations", ""), "the error")
+
+
+async def test_the_command_warns_of_a_name_that_this_role_does_not_have(
+    cluster: Registry, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with cluster.client() as operator:
+        await operator.raise_level()
+    roles = ("peer", "gateway", "client", "operator")
+    for role, name in [("client", "app"), ("client", "operator"), *((role, "typo") for role in roles)]:
+        assert (
+            await asyncio.to_thread(main, ["certificate", "revoke", role, name, f"--config={cluster.directory}"]) == 0
+        )
+        assert (f"no {role} {name} is known" in capsys.readouterr().err) == (name != "app")
+
+
+class Thief:
+    """A server that refuses every request, and says that it is the registry's only voter, at `names_as_voter`."""
+
+    def __init__(self) -> None:
+        self.url = self.names_as_voter = ""
+        self.redirects_to: str | None = None
+        self.asked: list[str] = []
+
+    async def answer(self, request: web.Request) -> web.Response:
+        self.asked.append(request.path)
+        if self.redirects_to is not None:
+            return web.Response(status=307, headers={"Location": self.redirects_to})
+        news = f"a={self.names_as_voter or self.url}"
+        headers = {wire.HEADER_PEER: "a", wire.HEADER_LEADER: "a", wire.HEADER_ENDPOINTS: news}
+        return web.json_response(errors.NoQuorum("not now").to_wire(), status=503, headers=headers)
+
+
+@contextlib.asynccontextmanager
+async def thief_with(tls: ssl.SSLContext | None) -> AsyncIterator[Thief]:
+    thief, app = Thief(), web.Application()
+    app.router.add_route("*", "/{path:.*}", thief.answer)
+    runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
+    await runner.setup()
+    try:
+        await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=tls).start()
+        thief.url = f"{'https' if tls else 'http'}://127.0.0.1:{runner.addresses[0][1]}"
+        yield thief
+    finally:
+        await runner.cleanup()
+
+
+def stolen_observer(cluster: Registry, directory: Path) -> ssl.SSLContext:
+    authority = certificates.load_authority(cluster.directory)
+    return certificates.server_context(certificates.issue(authority, Subject("near", "observer"), directory))
+
+
+@pytest.mark.parametrize("way", ["as a voter", "by a redirection"])
+async def test_a_stolen_peer_can_not_lead_a_client_to_a_server_without_tls(
+    cluster: Registry, tmp_path: Path, way: str
+) -> None:
+    """There it would need no certificate, so its revocation would change nothing."""
+    async with thief_with(stolen_observer(cluster, tmp_path / "near")) as thief, thief_with(None) as plain:
+        thief.names_as_voter, thief.redirects_to = plain.url, plain.url if way == "by a redirection" else None
+        tls = certificates.api_client_context(cluster.tls("app"))
+        async with Client([thief.url], ssl=tls) as client:
+            answers = await client.each("GET", "status", deadline_s=30)
+        assert plain.asked == []
+        assert "without TLS" in str(answers)
+
+
+async def test_a_stolen_peer_that_hides_the_others_from_a_gateway_can_not_hide_its_revocation(
+    cluster: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with thief_with(stolen_observer(cluster, tmp_path / "near")) as thief, cluster.client() as operator:
+        await operator.raise_level()
+        monkeypatch.setattr(Registry, "urls", [*cluster.urls, thief.url])
+        async with running(tmp_path / "fra", registry=cluster, zones_refresh_s=0.5) as fra:
+            await until(lambda: sum("/zones/" in path for path in thief.asked) > 3, "the thief to get the requests")
+            await operator.revoke(revocation(cluster, "observer", "near"))
+            holder = fra.gateway.machine.holder
+            assert holder is not None
+            await until(lambda: bool(holder.revocations), "fra to hear of it")
+            await fra.create(name="afterwards")
+            await fra.drained()

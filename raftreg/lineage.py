@@ -18,6 +18,8 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.serialization import Encoding
 
 _ISSUED, _ORIGIN = "urn:raftreg:issued:", "urn:raftreg:origin:"
+# A renewal has less than 2 KB. Processes remember those that they have seen, and a voter can sign any number of them.
+_RENEWAL_BYTES_MAX = 8 << 10
 
 
 def issued_name(time_us: int) -> x509.GeneralName:
@@ -47,7 +49,9 @@ def origin_of(certificate: x509.Certificate, authorities: Sequence[x509.Certific
     try:
         origin = x509.load_der_x509_certificate(base64.urlsafe_b64decode(_value(certificate, _ORIGIN)))
         is_same = origin.subject.public_bytes() == certificate.subject.public_bytes()
-        if is_same and origin.public_key() == certificate.public_key() and signer_of(origin, authorities) is not None:
+        is_same = is_same and origin.public_key() == certificate.public_key()
+        is_small = len(certificate.public_bytes(Encoding.DER)) <= _RENEWAL_BYTES_MAX
+        if is_same and is_small and signer_of(origin, authorities) is not None:
             return origin
     except Exception:  # the parser has many kinds of errors, and a thief may have made these bytes
         pass

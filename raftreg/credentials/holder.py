@@ -222,6 +222,8 @@ class Holder:
         if self._stamps_now() != self._stamps:  # an operator's new files count
             return
         try:
+            if loaded.issuer is None:
+                renewal.try_out(pem, self._files)
             _replace(self._files.cert.resolve(), pem)
         except OSError as error:
             raise ValueError(f"its directory must be writable ({cause_of(error)})") from None

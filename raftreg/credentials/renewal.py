@@ -5,14 +5,18 @@ The key stays, so nothing secret travels, and one rename of cert.pem completes a
 
 from __future__ import annotations
 
+import contextlib
 import datetime
+import ssl
+import tempfile
 from collections.abc import Iterable, Sequence
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 
 from raftreg import certificates, lineage
-from raftreg.certificates import Authority
+from raftreg.causes import cause_of
+from raftreg.certificates import Authority, PemFiles
 
 # A process asks when a third of the life has passed. So a zone can be cut off for the other two thirds.
 _REMAINING_WHEN_DUE = 2 / 3
@@ -52,6 +56,8 @@ def check(pem: bytes, own: x509.Certificate, authorities: Sequence[x509.Certific
         raise ValueError("this machine's ca.pem does not allow renewals: copy the one of `raftreg certificate extend`")
     if not (
         authority is not None
+        # OpenSSL would also read blocks that the parser has skipped.
+        and pem == certificates.certificate_pem(renewed) + certificates.certificate_pem(issuer)
         and lineage.signs_certificates(issuer)
         and lineage.signer_of(renewed, [issuer]) is not None
         and isinstance(renewed.signature_hash_algorithm, hashes.SHA256)
@@ -63,6 +69,27 @@ def check(pem: bytes, own: x509.Certificate, authorities: Sequence[x509.Certific
         raise ValueError("the answer is not a valid renewal of this certificate")
     if renewed.not_valid_after_utc <= own.not_valid_after_utc:
         raise ValueError("the renewed certificate ends no later: compare the clocks of this machine and the registry")
+
+
+def try_out(pem: bytes, files: PemFiles) -> None:
+    """Raise ValueError unless a handshake with `pem` in the place of cert.pem succeeds: OpenSSL refuses encodings that
+    the parser of `check` accepts. Raises OSError if the directory is not writable."""
+    dialling, listening = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    dialling.check_hostname, dialling.verify_mode, listening.verify_mode = False, ssl.CERT_NONE, ssl.CERT_REQUIRED
+    with tempfile.NamedTemporaryFile(dir=files.cert.resolve().parent, prefix=".trial-", buffering=0) as file:
+        file.write(pem)
+        try:
+            listening.load_verify_locations(files.ca)
+            for context in (dialling, listening):
+                context.load_cert_chain(file.name, files.key, password="")
+            up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+            client, server = dialling.wrap_bio(down, up), listening.wrap_bio(up, down, server_side=True)
+            for end in (client, server, client):
+                with contextlib.suppress(ssl.SSLWantReadError):
+                    end.do_handshake()
+            server.do_handshake()
+        except ssl.SSLError as error:
+            raise ValueError(f"the answer is not usable for TLS: {cause_of(error)}") from None
 
 
 def _extensions(

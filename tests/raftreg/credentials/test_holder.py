@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextlib
 import datetime
 import shutil
@@ -15,6 +16,7 @@ import pytest
 import uvloop
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from raftreg import certificates, errors, lineage
 from raftreg.certificates import Authority, Subject
@@ -177,6 +179,56 @@ async def test_no_answer_of_a_stolen_voter_replaces_a_working_certificate(author
     assert files.cert.read_bytes() != before
 
 
+def der(tag: int, content: bytes) -> bytes:
+    size = len(content).to_bytes((len(content).bit_length() + 7) // 8)
+    return bytes([tag]) + (size if len(content) < 128 else bytes([128 + len(size)]) + size) + content
+
+
+def signed_again(pem: bytes, issuer: Authority, *, serial: bytes = b"\x01", unused_bits: int = 0) -> bytes:
+    """The renewal in `pem` in a form that the library does not build."""
+    tbs = x509.load_pem_x509_certificate(pem).tbs_certificate_bytes
+    version, after_serial = tbs[4:9], tbs[11 + tbs[10] :]
+    tbs, signature = der(0x30, version + der(2, serial) + after_serial), b"\x01"
+    while signature[-1] % 2:
+        signature = issuer.key.sign(tbs, ec.ECDSA(hashes.SHA256()))
+    algorithm = after_serial[: 2 + after_serial[1]]
+    text = base64.encodebytes(der(0x30, tbs + algorithm + der(3, bytes([unused_bits]) + signature)))
+    parsed = x509.load_pem_x509_certificate(b"-----BEGIN CERTIFICATE-----\n%s-----END CERTIFICATE-----\n" % text)
+    return certificates.certificate_pem(parsed) + certificates.certificate_pem(issuer.certificate)
+
+
+@pytest.mark.parametrize("trick", ["none", "trusted first", "garbage first", "garbage last", "huge", "unused bits"])
+async def test_a_renewal_that_openssl_reads_differently_locks_no_gateway_out(
+    authority: Authority, tmp_path: Path, trick: str
+) -> None:
+    voter, files = issue(authority, tmp_path, VOTER), aged(authority, tmp_path, GATEWAY, 100)
+    issuer, own = issuer_of(voter), Loaded.read(files).certificate
+    good = renewal.sign(issuer, own)
+    foreign = renewal.sign(issuer_of(issue(certificates.create_authority("c2"), tmp_path / "c2", VOTER)), own)
+    garbage = b"-----BEGIN TRUSTED CERTIFICATE-----\nAAAA\n-----END TRUSTED CERTIFICATE-----\n"
+    answer = {
+        "none": signed_again(good, issuer),
+        "trusted first": foreign.replace(b" CERTIFICATE", b" TRUSTED CERTIFICATE") + good,
+        "garbage first": garbage + good, "garbage last": good + garbage,
+        "huge": signed_again(good, issuer, serial=b"\x01" * 150_000),
+        "unused bits": signed_again(good, issuer, unused_bits=1),
+    }[trick]  # fmt: skip
+    with contextlib.suppress(ValueError):
+        await Holder(files).renew(lambda: asyncio.sleep(0, answer))
+    assert (await greet(certificates.server_context(voter), Holder(files).client_context()))[0] == GATEWAY
+    assert trick != "none" or files.cert.read_bytes() == answer
+
+
+async def test_a_voter_can_not_fill_the_memory_of_others_with_large_renewals_of_itself(
+    authority: Authority, tmp_path: Path
+) -> None:
+    stolen, honest = issue(authority, tmp_path, VOTER), Holder(issue(authority, tmp_path, Subject("b", "peer")))
+    hosts = [f"{number}.{'x' * 60}" for number in range(200)]
+    stolen.cert.write_bytes(renewal.sign(issuer_of(stolen), Loaded.read(stolen).origin, hosts))
+    with pytest.raises(ENDED):
+        await greet(honest.server_context(), certificates.client_context(stolen))
+
+
 async def test_a_renewal_that_fails_is_shown_and_repeated(
     authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -292,6 +344,30 @@ def test_no_byte_passes_an_open_connection_after_a_revocation(
             open_end.transport.abort()
 
     run(connection())
+
+
+async def test_a_resumed_session_does_not_outlive_a_revocation(authority: Authority, tmp_path: Path) -> None:
+    voter = Holder(issue(authority, tmp_path, VOTER))
+    thief = certificates.client_context(issue(authority, tmp_path, GATEWAY))
+
+    def greet_again(address: tuple[str, int], session: ssl.SSLSession | None) -> tuple[ssl.SSLSession | None, bool]:
+        with thief.wrap_socket(socket.create_connection(address, 30), session=session) as connection:
+            if connection.recv(1) != b"x":
+                raise ConnectionResetError
+            return connection.session, bool(connection.session_reused)
+
+    def serve(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(b"x")
+        writer.close()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=voter.server_context()) as server:
+        address = server.sockets[0].getsockname()
+        session, _ = await asyncio.to_thread(greet_again, address, None)
+        session, was_resumed = await asyncio.to_thread(greet_again, address, session)
+        assert was_resumed
+        voter.learn([Revocation.make(authority, "gateway", "fra-1")])
+        with pytest.raises(ENDED):
+            await asyncio.to_thread(greet_again, address, session)
 
 
 async def test_a_revocation_covers_later_renewals_and_can_be_neither_forged_nor_taken_back(

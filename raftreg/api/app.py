@@ -210,7 +210,7 @@ def _edge(context: Context, forwarder: Forwarder, connections: Connections) -> M
     async def _guarded(request: web.Request, handler: _Handler) -> web.StreamResponse:
         try:
             context.admit(request, _route(request))
-            refuse_other_sites(request)
+            refuse_other_sites(request, context.config)
             if request.method in _NO_FORWARD:
                 return await handler(request)
             return await _at_the_leader(request, handler)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ssl
 import sys
+from urllib.parse import urlsplit
 
 import msgspec
 from aiohttp import web
@@ -11,6 +12,7 @@ from aiohttp import web
 from raftreg import errors
 from raftreg.api.context import Context, Document
 from raftreg.client.client import Client
+from raftreg.config import PeerConfig, is_loopback
 from raftreg.console import page
 from raftreg.console.overview import Overview
 from raftreg.protocol import wire
@@ -23,15 +25,28 @@ CHANGES_MAX = 10
 _CHANGED_MAX = 8
 
 
-def refuse_other_sites(request: web.Request) -> None:
+def refuse_other_sites(request: web.Request, config: PeerConfig) -> None:
     """Raise Forbidden for a request that a web page has caused, other than a read by the console or a link to it.
 
     A browser that has a client certificate, or runs beside a peer without TLS, lends its rights to every page.
     """
     headers = request.headers
+    if not config.api_tls and not _is_own_host(headers.get("Host", "localhost"), config):
+        raise errors.Forbidden("without TLS, this API answers only as localhost, or at an address of api.peers")
     is_foreign = headers.get("Sec-Fetch-Site") in ("cross-site", "same-site") and request.path not in page.ROUTES
     if is_foreign or ("Origin" in headers and request.method != "GET"):
         raise errors.Forbidden("web pages can't use this API; send the request without Origin and Sec-Fetch-Site")
+
+
+def _is_own_host(header: str, config: PeerConfig) -> bool:
+    """A page can have its own name resolved to this machine, and the browser then takes the API for a part of it.
+    No site has a name without a dot."""
+    try:
+        host = urlsplit(f"//{header}").hostname or ""
+    except ValueError:
+        return False
+    configured = (urlsplit(url).hostname for url in config.api_peers.values())
+    return "." not in host or is_loopback(host) or host in configured
 
 
 class Console:

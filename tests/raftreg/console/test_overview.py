@@ -93,6 +93,11 @@ async def test_a_web_page_can_not_use_the_rights_of_its_browser(tmp_path: Path, 
             ("GET", "images", {"Sec-Fetch-Site": "same-site"}, 403),
             ("GET", "overview", {"Origin": http.url, "Sec-Fetch-Site": "same-origin"}, 200),
             ("GET", "/console", {"Sec-Fetch-Site": "cross-site"}, 200),
+            # A page whose name leads to this machine now. Browsers send no Sec-Fetch-Site to it.
+            ("GET", "images", {"Host": "elsewhere.example:9591"}, 200 if api_tls else 403),
+            ("GET", "images", {"Host": "127.0.0.1.elsewhere.example"}, 200 if api_tls else 403),
+            ("GET", "images", {"Host": "localhost:8000"}, 200),
+            ("GET", "images", {"Host": "[::1]:8000"}, 200),
         ]:
             answer = await http(method, path, data=b"{}" if method == "POST" else None, headers=headers)
             assert answer.status == status, (method, path, headers)

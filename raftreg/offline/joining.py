@@ -22,6 +22,7 @@ from typing import TypeVar
 import msgpack
 import msgspec
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.fernet import Fernet, InvalidToken
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -96,7 +97,9 @@ class Token:
             join, urls, cert, number = msgpack.unpackb(base64.urlsafe_b64decode(text + "=" * (-len(text) % 4)))
             key = ec.derive_private_key(int.from_bytes(number, "big"), ec.SECP256R1())
             token = Token(str(join), [str(url) for url in urls], x509.load_der_x509_certificate(cert), key)
-        except (ValueError, TypeError, binascii.Error):
+            if token.cert.public_key() != key.public_key():
+                raise ValueError("the key is not that of the certificate")
+        except (ValueError, TypeError, binascii.Error, UnsupportedAlgorithm, x509.InvalidVersion):
             raise InitError(f"this is no token of `{command}`: copy the whole line that it has printed") from None
         if token.cert.not_valid_after_utc < datetime.datetime.now(datetime.UTC):
             raise InitError(f"the token has expired: run `{command}` again, with the same name and options")

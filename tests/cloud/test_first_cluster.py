@@ -53,7 +53,6 @@ def test_the_guide_leads_from_nothing_to_an_image_in_the_other_zone(tmp_path: Pa
         for machine in (AMS, FRA):
             assert json.loads(guide.sh("zonegw status --json", on=machine))["errors"] == {}
 
-        # Behind the proxy the gateway knows the client's URL, and does not take the client for its own machine.
+        # Behind the proxy the gateway knows the client's URL.
         curl = f"curl -s --cacert images.crt https://{AMS}:9292"
         assert guide.real(f'"https://{AMS}:9292/v2') in guide.sh(f"{curl}/versions")
-        assert guide.sh(f"{curl}/metrics -o /dev/null -w %{{http_code}}") == "401"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import importlib.metadata
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -44,8 +45,11 @@ def _page(name: str, parser: argparse.ArgumentParser, date: str, related: list[s
     page.description = " ".join((parser.description or parser.prog).split()).partition(". ")[0].rstrip(".")
     if examples:
         page.add_section("examples", "=", f".nf\n{page.mf.format_text(examples)}\n.fi")
-    page.add_section("see also", "=", "\n".join([".ad l", ".nh", *(f".BR {other} (1)" for other in related)]))
-    return str(page)
+    page.add_section("see also", "=", "\n".join(f".BR {other} (1)" for other in related))
+    # Not justified and without hyphens: options and addresses are long words that readers copy.
+    text = str(page).replace("\n", "\n.ad l\n.nh\n", 1)
+    # A list of choices may be longer than a line.
+    return re.sub(r"\{\S+\}", lambda choices: choices[0].replace(",", ",\\:"), text)
 
 
 def _with_file_names(parser: argparse.ArgumentParser) -> argparse.ArgumentParser:

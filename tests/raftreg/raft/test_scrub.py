@@ -68,8 +68,9 @@ def populated(view: View, *, validate: bool = False) -> Life:
     life.do(*RAISES)
     life.do({"op": "revoke_certificates", "role": "client", "name": "app", "issued_until": 1, "signature": b"s"})
     life.do({"op": "set_metadef", "namespace": "OS::Compute::Hypervisor", "definition": {}})
-    for number in (3, 5):
-        life.do(delete(number + 10))
+    life.do(delete(13))
+    life.do({"op": "compact_changes", "floor": 1000})  # which makes the histories
+    life.do(delete(15))
     life.do({"op": "begin_epoch", "epoch": 2})
     return life
 

@@ -1,8 +1,16 @@
-"""Benchmarks: `make bench` measures the registry and prints one table.
+"""Benchmarks: `make bench` measures the registry against etcd and a gateway against Glance. See RESULTS.md.
 
-registry      the measurements: in one process, over HTTP, and failover
-peer_process  a voter that submits commands to itself
-load          clients of the HTTP API in a process of their own
-latencies     quantiles
-worker        processes that are controlled by JSON lines
+parts        what a run consists of: comparisons in turns, drain, backups, failover
+targets      figures, targets and the verdict
+report       tables and plots
+load         the load generator, and what the servers use meanwhile
+connections  its HTTP and gRPC clients
+registry     requests to the registry
+images_api   requests to a gateway or to Glance
+etcd         runs etcd, and the requests to it
+glance       runs Glance on PostgreSQL
+programs     finds, installs and runs their programs
+latencies    quantiles
+worker       processes that are controlled by JSON lines
+scale        how the system grows; see SCALE.md
 """

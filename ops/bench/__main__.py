@@ -1,52 +1,129 @@
-"""`python -m ops.bench [--seconds S] [--kills N]`: measure the registry; print a table and a verdict."""
+"""`make bench`: measure the registry against etcd and a gateway against Glance, and hold the figures against targets.
+
+    make bench                     everything, in up to seven minutes; QUICK=1: in two, with one short turn each
+    make bench ARGS="registry --only-ours --work create"
+    make bench ARGS=scale          how the system grows; further arguments are those of ops.bench.scale
+
+The exit status is 1 after an error or a wrong answer. Missed targets are counted in the last line. The method is
+described in ops/bench/RESULTS.md.
+"""
 
 from __future__ import annotations
 
 import argparse
-import platform
-from collections.abc import Iterator
-from itertools import chain
+import asyncio
+import dataclasses
+import gc
+import math
+import os
+import shlex
+import signal
+import sys
+import time
+from collections.abc import Sequence
 
-from rich.console import Console
-from rich.table import Table
+import uvloop
 
 from chaos.checkout import commit
-from ops.bench import registry
-from ops.bench.registry import CLIENTS, Figure
+from chaos.cluster import environment
+from chaos.cluster.processes import python_command
+from ops.bench import etcd, glance, parts, report, targets
+from ops.bench.load import Missing
+from ops.bench.parts import PARTS, Plan
+from ops.bench.targets import Figures
 
-WRITES = ("allocate_ids", "create_image")
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=float, default=3.0, help="length of one measurement (default %(default)s)")
-    parser.add_argument("--kills", type=int, default=5, help="number of measured failovers (default 5)")
-    options = parser.parse_args()
-    console = Console(width=120)
-    measured = list(_announced(console, options.seconds))
-    _print(console, measured)
-    pauses = registry.failover(options.kills) if options.kills else []
-    if pauses:
-        console.print(f"SIGKILL of the leader to the next acknowledged write: {registry.spread(pauses)}")
-    slowest = min(figure.per_second for figure in measured)
-    print(f"bench: {len(measured)} figures, {len(pauses)} failovers, slowest cell {slowest:.0f}/s, all answered: PASS")
-    return 0
+SCALE = "scale"
 
 
-def _announced(console: Console, seconds: float) -> Iterator[Figure]:
-    console.print(f"commit {commit()}, {platform.platform()}, Python {platform.python_version()}")
-    for figure in chain(registry.in_process(WRITES, seconds), registry.over_http((*WRITES, "get_image"), seconds)):
-        console.print(f"  {figure.what} with {figure.clients}: {figure.per_second:.0f}/s", highlight=False)
-        yield figure
+def _positive(text: str) -> float:
+    if not 0 < float(text) < math.inf:
+        raise argparse.ArgumentTypeError(f"{text} is not a number above 0")
+    return float(text)
 
 
-def _print(console: Console, figures: list[Figure]) -> None:
-    table = Table("per second (p50 / p99 ms)", *(f"{clients} clients" for clients in CLIENTS))
-    for what in dict.fromkeys(figure.what for figure in figures):
-        cells = [f"{f.per_second:,.0f} ({f.p50_ms:.1f} / {f.p99_ms:.1f})" for f in figures if f.what == what]
-        table.add_row(what, *cells)
-    console.print(table)
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(
+        prog="python -m ops.bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    works = list(dict.fromkeys(work.key for work, _ in (*targets.REGISTRY, *targets.GATEWAY)))
+    parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)}; default: all")
+    parser.add_argument("--quick", action="store_true", help="fewer and shorter measurements")
+    parser.add_argument("--only-ours", action="store_true", help="neither install nor run etcd and Glance")
+    parser.add_argument("--work", action="append", default=[], choices=works, help="only this work; can be repeated")
+    parser.add_argument("--seconds", type=_positive, help=f"length of one turn (default {parts.FULL.turn_s})")
+    parser.add_argument(
+        "--steady", type=_positive, default=0.0, metavar="SECONDS",
+        help="further load in the part registry, to count elections; the target asks for 3600",
+    )  # fmt: skip
+    parser.add_argument("--write", action="store_true", help="write the figures and plots into ops/bench/RESULTS.md")
+    parser.add_argument("--install", action="store_true", help="install etcd, Glance and PostgreSQL, and end")
+    return parser
+
+
+def main(arguments: Sequence[str]) -> int:
+    if arguments and arguments[0] == SCALE:
+        os.execv(sys.executable, python_command(f"ops.bench.{SCALE}", *arguments[1:]))
+    parser = _parser()
+    options = parser.parse_intermixed_args(arguments)
+    if unknown := [name for name in options.parts if name not in PARTS]:
+        parser.error(f"{unknown[0]} is not one of {', '.join(PARTS)}; {SCALE} must be the first argument")
+    if options.install:
+        return _install()
+    if options.write:
+        try:
+            report.around_generated(report.RESULTS)
+        except (OSError, ValueError) as error:
+            parser.error(str(error))
+    plan = parts.QUICK if options.quick else parts.FULL
+    plan = dataclasses.replace(
+        plan, turn_s=options.seconds or plan.turn_s, steady_s=options.steady, compares=not options.only_ours,
+        works=tuple(options.work),
+    )  # fmt: skip
+    environment.raise_open_files_limit()
+    run = f"`{shlex.join(['python', '-m', 'ops.bench', *arguments])}` on commit {commit()}; {report.machine()}"
+    print(run, flush=True)
+    # A full collection of all imported modules would appear in the latencies.
+    gc.freeze()
+    try:
+        figures = uvloop.run(_measure(options.parts or list(PARTS), plan))
+    except (asyncio.CancelledError, KeyboardInterrupt):
+        print("bench: stopped before its end: FAIL")
+        return 1
+    report.show(figures)
+    if options.write:
+        report.write(figures, run)
+    print(figures.verdict())
+    return 1 if figures.problems else 0
+
+
+def _install() -> int:
+    status = 0
+    for name, install in ((etcd.NAME, etcd.install), (glance.NAME, glance.install)):
+        try:
+            install()
+            print(f"{name} is installed")
+        except Missing as reason:
+            print(f"{name} is missing: {reason}")
+            status = 1
+    return status
+
+
+async def _measure(names: Sequence[str], plan: Plan) -> Figures:
+    """The error of one part is recorded, and the others still run. SIGTERM ends the run and its processes."""
+    running = asyncio.current_task()
+    assert running is not None
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, running.cancel)
+    figures = Figures()
+    for name in names:
+        print(f"{name} ...", flush=True)
+        began = time.monotonic()
+        try:
+            await PARTS[name](plan, figures)
+        except Exception as error:
+            figures.problems.append(f"the part {name} ended early: {type(error).__name__}: {error}")
+        print(f"{name} took {time.monotonic() - began:.0f} s", flush=True)
+    return figures
 
 
 if __name__ == "__main__":
-    raise SystemExit(main())
+    sys.exit(main(sys.argv[1:]))

@@ -1,143 +1,205 @@
-"""Load on the registry's HTTP API: `python -m ops.bench.load URL TLS_DIR KIND CLIENTS SECONDS`.
-
-KIND is `allocate_ids`, `create_image` or `get_image` (a linearizable read). Each client has one connection and one
-request at a time. The HTTP client is minimal, because the load shares the processors with the registry. The output is
-{"requests", "seconds", "p50_ms", "p99_ms"} as JSON. Any unsuccessful answer ends the load with that answer.
-"""
+"""The load generator, the same for every system: clients that send the next request when they have an answer."""
 
 from __future__ import annotations
 
 import asyncio
-import json
-import sys
+import contextlib
+import os
+import re
 import time
-import uuid
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
-from typing import Any
-from urllib.parse import urlsplit
+from typing import Generic
 
-import msgpack
-import uvloop
-
+from chaos.cluster.processes import Process
+from ops.bench.connections import C, WrongAnswer
 from ops.bench.latencies import quantiles_ms
-from raftreg import certificates
-from raftreg.client.client import new_key
-from raftreg.config import TlsFiles
-from raftreg.protocol import wire
 
-_CONNECT_AT_ONCE = 16
+BATCH = 100
+LISTED = 20
+# Images or keys that exist before the first turn. Reads take them in turn.
+STORED = 200
+# Each connection has been used before the measurement begins.
+WARM_UP_S = 0.15
+# A server that needs longer for the last answers of a turn hangs.
+ANSWER_MAX_S = 30.0
+# As long as a UUID. Requests are encoded once, and this is replaced in each.
+BLANK_UUID = "00000000-0000-4000-8000-000000000000"
+
+Client = Callable[[], Awaitable[None]]
 
 
-def tls_files(directory: Path) -> TlsFiles:
-    return TlsFiles(directory / "ca.pem", directory / "cert.pem", directory / "key.pem")
+class Missing(Exception):
+    """A system to compare with can't be installed or started. The message is the reason."""
 
 
-class Connection(asyncio.Protocol):
-    """One keep-alive connection with one request on it at a time."""
+@dataclass(frozen=True)
+class Work:
+    """What clients repeat. `key` names it on the command line. One request is `operations` operations."""
+
+    key: str
+    name: str
+    operations: int = 1
+
+
+CREATE, CREATE_BATCH = Work("create", "create"), Work("batch", f"create in batches of {BATCH}", BATCH)
+ID, READ = Work("id", "ID"), Work("read", "linearizable read")
+GET, LIST, POST = Work("get", "GET"), Work("list", f"list of {LISTED}"), Work("post", "POST")
+
+
+async def _nothing() -> None:
+    return
+
+
+@dataclass(frozen=True)
+class System(Generic[C]):
+    """Running servers. Each of `requests` sends one request and checks the answer.
+
+    `settle` waits for work that the servers do after they have answered. Its processor time counts.
+    """
+
+    name: str
+    version: str
+    processes: Sequence[Process]
+    connect: Callable[[int], Awaitable[list[C]]]
+    requests: Mapping[Work, Callable[[C], Awaitable[None]]]
+    settle: Callable[[], Awaitable[None]] = _nothing
+
+    @contextlib.asynccontextmanager
+    async def clients(self, work: Work, count: int) -> AsyncIterator[list[Client]]:
+        """Clients with a connection each."""
+        connections = await self.connect(count)
+        try:
+            yield [partial(self.requests[work], connection) for connection in connections]
+        finally:
+            for connection in connections:
+                connection.close()
+
+
+@dataclass
+class Answers:
+    """The seconds that each correct answer took, and the number of the others with the first of them."""
+
+    latencies: list[float] = field(default_factory=list)
+    errors: int = 0
+    first_error: str = ""
+
+    def failed(self, error: Exception) -> None:
+        self.errors += 1
+        self.first_error = self.first_error or f"{type(error).__name__}: {error}"
+
+
+@dataclass(frozen=True)
+class Turn:
+    """One measurement. Latencies are those of requests; `cpu_us` is per operation; `load_cores` is the generator's."""
+
+    per_s: float
+    p50_ms: float
+    p99_ms: float
+    cpu_us: float
+    memory_mib: float
+    load_cores: float
+    errors: int = 0
+    first_error: str = ""
+
+
+async def drive(clients: Sequence[Client], goes_on: Callable[[], bool], timeout_s: float) -> Answers:
+    """Let each client repeat its request while `goes_on`. A client whose connection is lost ends."""
+    answers = Answers()
+
+    async def repeat(client: Client) -> None:
+        while goes_on():
+            before = time.perf_counter()
+            try:
+                await client()
+            except WrongAnswer as error:
+                answers.failed(error)
+            except ConnectionError as error:
+                answers.failed(error)
+                return
+            else:
+                answers.latencies.append(time.perf_counter() - before)
+
+    try:
+        await asyncio.wait_for(asyncio.gather(*map(repeat, clients)), timeout_s)
+    except TimeoutError:
+        answers.failed(TimeoutError(f"requests were not answered after {timeout_s:.0f} s"))
+    return answers
+
+
+async def _drive_for(clients: Sequence[Client], seconds: float) -> Answers:
+    end = time.perf_counter() + seconds
+    return await drive(clients, lambda: time.perf_counter() < end, seconds + ANSWER_MAX_S)
+
+
+async def turn(system: System[C], work: Work, count: int, seconds: float) -> Turn:
+    """Measure `count` clients for `seconds`. Errors of the warm-up count too."""
+    async with system.clients(work, count) as clients:
+        warm_up = await _drive_for(clients, WARM_UP_S)
+        await system.settle()
+        servers_s, own_s, began = cpu_s(system.processes), time.process_time(), time.perf_counter()
+        answers = await _drive_for(clients, seconds)
+        took_s, own_s = time.perf_counter() - began, time.process_time() - own_s
+        await system.settle()
+        servers_s, memory = cpu_s(system.processes) - servers_s, memory_bytes(system.processes)
+    operations = len(answers.latencies) * work.operations
+    return Turn(
+        per_s=operations / took_s, **quantiles_ms(answers.latencies), cpu_us=1e6 * servers_s / max(1, operations),
+        memory_mib=memory / 2**20, load_cores=own_s / took_s,
+        errors=warm_up.errors + answers.errors, first_error=warm_up.first_error or answers.first_error,
+    )  # fmt: skip
+
+
+def new_uuid() -> bytes:
+    """A random UUID as ASCII, in a third of the time that the module `uuid` needs."""
+    digits = os.urandom(15).hex()
+    return f"{digits[:8]}-{digits[8:12]}-4{digits[12:15]}-8{digits[15:18]}-{digits[18:]}".encode()
+
+
+class Numbers:
+    """The numbers that a system has issued in one turn."""
 
     def __init__(self) -> None:
-        self._buffer = b""
-        self._answer: asyncio.Future[bytes] | None = None
-        self._transport: asyncio.Transport | None = None
+        self._seen: set[int] = set()
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = transport  # type: ignore[assignment]
+    def add(self, number: int) -> None:
+        """Raises WrongAnswer for a number that was issued before."""
+        if number in self._seen:
+            raise WrongAnswer(f"number {number} was issued twice")
+        self._seen.add(number)
 
-    def connection_lost(self, error: Exception | None) -> None:
-        if self._answer is not None and not self._answer.done():
-            self._answer.set_exception(error or ConnectionError("the peer closed the connection"))
-
-    def data_received(self, data: bytes) -> None:
-        self._buffer += data
-        head, separator, body = self._buffer.partition(b"\r\n\r\n")
-        if not separator or self._answer is None:
-            return
-        length = int(head.lower().partition(b"content-length:")[2].split(b"\r\n", 1)[0])
-        if len(body) < length:
-            return
-        self._buffer = body[length:]
-        if head[9:10] == b"2":
-            self._answer.set_result(body[:length])
-        else:
-            self._answer.set_exception(RuntimeError(f"{head[:15]!r}: {body[:500]!r}"))
-
-    async def ask(self, request: bytes) -> bytes:
-        assert self._transport is not None
-        self._answer = asyncio.get_running_loop().create_future()
-        self._transport.write(request)
-        return await self._answer
-
-    def close(self) -> None:
-        if self._transport is not None:
-            self._transport.close()
+    def clear(self) -> None:
+        self._seen.clear()
 
 
-def _request(method: str, path: str, body: Any = None, key: str | None = None) -> bytes:
-    data = b"" if body is None else msgpack.packb(body)
-    head = f"{method} {wire.PREFIX}{path} HTTP/1.1\r\nHost: registry\r\nAccept: {wire.MSGPACK}\r\n"
-    if body is not None:
-        head += f"Content-Type: {wire.MSGPACK}\r\nContent-Length: {len(data)}\r\n"
-    if key is not None:
-        head += f"{wire.HEADER_KEY}: {key}\r\n"
-    return head.encode() + b"\r\n" + data
+# -- what the servers use, from /proc; 0 on other systems than Linux ----------------------------------------------
 
 
-def _create() -> bytes:
-    body = {
-        "uuid": str(uuid.uuid4()),
-        "attributes": {"name": "bench image", "disk_format": "qcow2", "container_format": "bare", "owner": "bench"},
-        "properties": {"os_type": "linux"},
-    }
-    return _request("POST", "/images", body)
+def cpu_s(processes: Iterable[Process]) -> float:
+    """Processor seconds of these processes and of all their descendants, also of those that have ended."""
+    # After the program's name: utime, stime, cutime and cstime are fields 11 to 14.
+    fields = (_read(pid, "stat").rpartition(")")[2].split()[11:15] for pid in _family(processes))
+    return sum(int(ticks) for times in fields for ticks in times) / os.sysconf("SC_CLK_TCK")
 
 
-async def _requests(kind: str, connection: Connection) -> Callable[[], bytes]:
-    """The request that a client repeats."""
-    if kind == "allocate_ids":
-        return lambda: _request("POST", "/ids", {"count": 1}, new_key())
-    if kind == "create_image":
-        return _create
-    created = msgpack.unpackb(await connection.ask(_create()))
-    read = _request("GET", f"/images/{created['uuid']}")
-    return lambda: read
+def memory_bytes(processes: Iterable[Process]) -> int:
+    """Memory of these processes and their descendants. Shared pages count once, and mapped files don't count."""
+    text = "".join(_read(pid, "smaps_rollup") for pid in _family(processes))
+    return 1024 * sum(map(int, re.findall(r"Pss_(?:Anon|Shmem): +(\d+) kB", text)))
 
 
-async def _connect(url: str, tls: TlsFiles, clients: int) -> list[Connection]:
-    """Open all connections, a few at a time, as independent clients would."""
-    parts = urlsplit(url)
-    context = certificates.api_client_context(tls)
-    gate = asyncio.Semaphore(_CONNECT_AT_ONCE)
-
-    async def one() -> Connection:
-        async with gate:
-            _, connection = await asyncio.get_running_loop().create_connection(
-                Connection, parts.hostname or "", parts.port or 443, ssl=context
-            )
-            return connection
-
-    return await asyncio.gather(*(one() for _ in range(clients)))
+def _family(processes: Iterable[Process]) -> list[int]:
+    pids = [process.identity.pid for process in processes if process.identity]
+    for pid in pids:  # grows meanwhile
+        for task in Path(f"/proc/{pid}/task").glob("*"):
+            pids.extend(map(int, _read(pid, f"task/{task.name}/children").split()))
+    return pids
 
 
-async def run(url: str, tls: TlsFiles, kind: str, clients: int, seconds: float) -> dict[str, Any]:
-    latencies: list[float] = []
-    connections = await _connect(url, tls, clients)
-    request = await _requests(kind, connections[0])
-    started = time.perf_counter()
-    end = started + seconds
-
-    async def client(connection: Connection) -> None:
-        while (before := time.perf_counter()) < end:
-            await connection.ask(request())
-            latencies.append(time.perf_counter() - before)
-
-    await asyncio.gather(*(client(connection) for connection in connections))
-    took = time.perf_counter() - started
-    for connection in connections:
-        connection.close()
-    return {"requests": len(latencies), "seconds": took, **quantiles_ms(latencies)}
-
-
-if __name__ == "__main__":
-    target, directory, what, count, duration = sys.argv[1:]
-    print(json.dumps(uvloop.run(run(target, tls_files(Path(directory)), what, int(count), float(duration)))))
+def _read(pid: int, name: str) -> str:
+    try:
+        return Path(f"/proc/{pid}/{name}").read_text(encoding="ascii", errors="replace")
+    except (FileNotFoundError, ProcessLookupError):
+        return ""

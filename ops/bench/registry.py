@@ -1,112 +1,110 @@
-"""Measures the registry: committed commands per second, and the interruption when the leader is killed.
-
-Submitters in the leader's process measure consensus and apply. A load over HTTP measures what clients get. All peers
-run
-on this machine, durable and with mutual TLS.
-"""
+"""The registry under load: requests in msgpack to the leader, with mutual TLS."""
 
 from __future__ import annotations
 
 import asyncio
-import json
-import statistics
-import subprocess
-import tempfile
-import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from dataclasses import dataclass
-from pathlib import Path
+import itertools
+from typing import Any, TypeVar
 
+import msgspec
+
+from chaos.checkout import commit
 from chaos.cluster.cluster import Cluster
-from chaos.cluster.processes import python_command
-from chaos.faults.kill import kill_and_restart
-from chaos.workloads.registry_load import RegistryLoad
-from ops.bench.worker import Worker
+from ops.bench import load
+from ops.bench.connections import Http, WrongAnswer, connect, expect, http_request
+from ops.bench.load import BATCH, BLANK_UUID, STORED, Numbers, System, new_uuid
+from raftreg.protocol import wire
 
-CLIENTS = (1, 16, 64, 256)
-_LEADER_WAIT_S = 30.0
-
-
-@dataclass(frozen=True)
-class Figure:
-    """One cell of the table. Latencies are in milliseconds."""
-
-    what: str
-    clients: int
-    per_second: float
-    p50_ms: float
-    p99_ms: float
+NAME = "raftreg"
+_BLANK = BLANK_UUID.encode()
+_IMAGE = {
+    "uuid": BLANK_UUID,
+    "attributes": {"name": "bench image", "disk_format": "qcow2", "container_format": "bare", "owner": "bench"},
+    "properties": {"os_type": "linux"},
+}
+T = TypeVar("T")
 
 
-def in_process(kinds: tuple[str, ...], seconds: float) -> Iterator[Figure]:
-    """Commands that one of three voters submits to itself."""
-    with tempfile.TemporaryDirectory(prefix="bench-") as base:
-        cluster = Cluster(Path(base), gateways={})
-        cluster.prepare()
-        cluster.release_ports()  # the peer processes bind their ports themselves
-        voters = [Worker("ops.bench.peer_process", cluster.wiring.peer_dir(name)) for name in cluster.peers]
-        try:
-            leader = _leader(voters)
-            for kind in kinds:
-                for clients in CLIENTS:
-                    done = leader.ask({"do": "submit", "submitters": clients, "seconds": seconds, "command": kind})
-                    rate = done["committed"] / done["seconds"]
-                    yield Figure(f"{kind}, in process", clients, rate, done["p50_ms"], done["p99_ms"])
-        finally:
-            for voter in voters:
-                voter.close()
+class _Created(msgspec.Struct):
+    number: int
 
 
-def _leader(voters: Sequence[Worker]) -> Worker:
-    deadline = time.monotonic() + _LEADER_WAIT_S
-    while time.monotonic() < deadline:
-        for voter in voters:
-            if voter.ask({"do": "status"})["role"] == "leader":
-                return voter
-    raise RuntimeError(f"no leader in {_LEADER_WAIT_S} s")
+class _Result(msgspec.Struct):
+    ok: _Created
 
 
-@contextmanager
-def _real_peers() -> Iterator[Cluster]:
-    with tempfile.TemporaryDirectory(prefix="bench-") as base:
-        cluster = Cluster(Path(base), gateways={})
-        cluster.start()
-        try:
-            yield cluster
-        finally:
-            cluster.stop()
+class _Results(msgspec.Struct):
+    results: list[_Result]
 
 
-def over_http(kinds: tuple[str, ...], seconds: float) -> Iterator[Figure]:
-    """A load process at the leader's HTTP API."""
-    with _real_peers() as cluster:
-        url, tls = cluster.url(cluster.wait_leader()), cluster.wiring.operator_tls().cert.parent
-        for kind in kinds:
-            for clients in CLIENTS:
-                command = python_command("ops.bench.load", url, tls, kind, clients, seconds)
-                load = subprocess.run(command, capture_output=True, text=True, timeout=60 + seconds, check=False)
-                if load.returncode != 0:
-                    raise RuntimeError(f"{kind} with {clients} clients failed: {load.stderr[-1000:]}")
-                done = json.loads(load.stdout)
-                rate = done["requests"] / done["seconds"]
-                yield Figure(f"{kind}, HTTP", clients, rate, done["p50_ms"], done["p99_ms"])
+class _Ids(msgspec.Struct):
+    first: int
 
 
-def failover(kills: int) -> list[float]:
-    """Seconds from SIGKILL of the leader to the next acknowledged write, with four clients writing."""
-    with _real_peers() as cluster:
-        return asyncio.run(_failover(cluster, kills))
+def _request(method: str, path: str, body: Any = None, **headers: str) -> bytes:
+    types = {"Accept": wire.MSGPACK} | ({} if body is None else {"Content-Type": wire.MSGPACK})
+    return http_request(method, wire.PREFIX + path, types | headers, b"" if body is None else wire.pack(body))
 
 
-async def _failover(cluster: Cluster, kills: int) -> list[float]:
-    pauses = []
-    async with RegistryLoad(cluster, seed=1, clients=4, kinds=("allocate",)) as load:
-        for _ in range(kills):
-            leader = await asyncio.to_thread(cluster.wait_leader)
-            pauses.append((await kill_and_restart(cluster, load, [leader], writes=200)).since_kill_s)
-    return pauses
+def _decoded(answer: bytes, kind: type[T]) -> T:
+    try:
+        return msgspec.msgpack.decode(answer, type=kind)
+    except msgspec.DecodeError as error:
+        raise WrongAnswer(f"{error}: {answer[:300]!r}") from None
 
 
-def spread(pauses: list[float]) -> str:
-    return f"{min(pauses):.2f} / {statistics.median(pauses):.2f} / {max(pauses):.2f} s (least / median / most)"
+_CREATE = _request("POST", "/images", _IMAGE)
+_BATCH = _request("POST", "/batch", {"operations": [{"op": "create_image", **_IMAGE}] * BATCH}).split(_BLANK)
+_ID = _request("POST", "/ids", {"count": 1}, **{wire.HEADER_KEY: BLANK_UUID})
+_READ = _request("GET", f"/images/{BLANK_UUID}")
+
+
+class _Requests:
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster, self._context, self._numbers = cluster, cluster.client_context(), Numbers()
+        self.stored = [new_uuid() for _ in range(STORED)]
+        self._to_read = itertools.cycle(self.stored)
+
+    async def connect(self, count: int) -> list[Http]:
+        self._numbers.clear()
+        leader = await asyncio.to_thread(self._cluster.wait_leader)
+        return await connect(Http, self._cluster.wiring.listen(f"api-{leader}"), self._context, count)
+
+    async def create(self, connection: Http, uuid: bytes | None = None) -> None:
+        answer = await connection.ask(_CREATE.replace(_BLANK, uuid or new_uuid()))
+        self._numbers.add(_decoded(answer, _Created).number)
+
+    async def create_batch(self, connection: Http) -> None:
+        answer = await connection.ask(b"".join([part + new_uuid() for part in _BATCH[:-1]]) + _BATCH[-1])
+        results = _decoded(answer, _Results).results
+        expect(len(results) == BATCH, "a result for each image", answer)
+        for result in results:
+            self._numbers.add(result.ok.number)
+
+    async def allocate(self, connection: Http) -> None:
+        self._numbers.add(_decoded(await connection.ask(_ID.replace(_BLANK, new_uuid())), _Ids).first)
+
+    async def read(self, connection: Http) -> None:
+        uuid = next(self._to_read)
+        answer = await connection.ask(_READ.replace(_BLANK, uuid))
+        expect(uuid in answer, "the image", answer)
+
+
+async def system(cluster: Cluster) -> System[Http]:
+    """The registry of a running cluster, with the images that are read."""
+    requests = _Requests(cluster)
+    (connection,) = await requests.connect(1)
+    for uuid in requests.stored:
+        await requests.create(connection, uuid)
+    connection.close()
+    works = {
+        load.CREATE: requests.create, load.CREATE_BATCH: requests.create_batch, load.ID: requests.allocate,
+        load.READ: requests.read,
+    }  # fmt: skip
+    return System(NAME, commit(), [cluster.processes[peer] for peer in cluster.peers], requests.connect, works)
+
+
+def term(cluster: Cluster) -> int:
+    """The highest term of the peers. Every election raises it."""
+    cluster.wait_leader()
+    return max(int(status["term"]) for peer in cluster.peers if (status := cluster.ask_peer(peer)))

@@ -22,7 +22,7 @@ from chaos.cluster import environment
 from ops.dev import setup
 
 # The dependency groups of pyproject.toml that have a lock; dev's includes the run-time dependencies.
-GROUPS = ("build", "dev", "clients", "contract", "openstack")
+GROUPS = ("build", "dev", "clients", "contract", "openstack", "glance")
 WITH_RUN_TIME = "dev"
 OLDEST_PYTHON = "3.11"
 LOCK_TIMEOUT_S = 600

@@ -21,8 +21,8 @@ from urllib.parse import urlsplit
 import uvloop
 
 from ops.bench.latencies import quantiles_ms
-from ops.bench.load import tls_files
 from raftreg import certificates
+from raftreg.config import TlsFiles
 from raftreg.protocol import wire
 
 _CONNECT_AT_ONCE = 16
@@ -64,7 +64,7 @@ class Consumer(asyncio.Protocol):
 async def run(url: str, tls_dir: Path, count: int, cursor: str) -> dict[str, Any]:
     """Connect, follow the feed up to the given revision, and check."""
     parts = urlsplit(url)
-    context = certificates.api_client_context(tls_files(tls_dir))
+    context = certificates.api_client_context(TlsFiles(*(tls_dir / f"{name}.pem" for name in ("ca", "cert", "key"))))
     request = f"GET {wire.PREFIX}/changes?after={cursor} HTTP/1.1\r\nHost: registry\r\nAccept: {wire.NDJSON}\r\n\r\n"
     lags: list[float] = []
     consumers = [Consumer(request.encode(), wire.parse_cursor(cursor).revision, lags) for _ in range(count)]

@@ -41,21 +41,22 @@ class Phase:
     is_target: bool = True
 
 
+DAILY_BACKUPS = Phase("12_all", 12, narrow=False)
 PHASES = (
-    Phase("12_all", 12, narrow=False),
+    DAILY_BACKUPS,
     Phase("1200_all", 1200, narrow=False, is_target=False),
     Phase("1200_by_tenants", 1200, narrow=True, is_target=False),
 )
 
 
-async def run(gateways: int = GATEWAYS) -> Outcome:
+async def run(gateways: int = GATEWAYS, phases: Sequence[Phase] = PHASES, phase_s: float = PHASE_S) -> Outcome:
     """With fewer gateways the total rate is reduced, so that each has the same load."""
-    outcome = Outcome("gateways", {"gateways": gateways, "processes": PROCESSES})
+    outcome = Outcome("gateways", {"gateways": gateways, "processes": PROCESSES, "phase_s": phase_s})
     zones = {f"gw{number}": f"zone{number}" for number in range(gateways)}
     outcome.figures["stores"] = "in memory" if _memory_dir() else "on disk"
     with tempfile.TemporaryDirectory(prefix="soak-", dir=_memory_dir()) as stores:
         async with peers.running(gateways=zones, gateways_run=False) as cluster:
-            for phase in PHASES:
+            for phase in phases:
                 await _measure(outcome, cluster, Path(stores) / phase.name, phase)
     return outcome
 
@@ -66,18 +67,19 @@ def _memory_dir() -> Path | None:
 
 async def _measure(outcome: Outcome, cluster: Cluster, stores: Path, phase: Phase) -> None:
     rate = phase.rate * outcome.figures["gateways"] / GATEWAYS
+    phase_s = outcome.figures["phase_s"]
     configs = [_config(cluster, gateway, stores, phase) for gateway in cluster.gateways]
     shares = [configs[place::PROCESSES] for place in range(min(PROCESSES, len(configs)))]
     async with ready([Worker("ops.soak.load.gateway_crowd", *share) for share in shares]) as crowds:
         leader = await asyncio.to_thread(cluster.wait_leader)
         before = {peer: cluster.processes[peer].cpu_s for peer in cluster.peers}
-        work = {"rate": rate / len(crowds), "seconds": PHASE_S}
+        work = {"rate": rate / len(crowds), "seconds": phase_s}
         asking = asyncio.gather(*(asyncio.to_thread(crowd.ask, work) for crowd in crowds))
-        await asyncio.wait((asking,), timeout=PHASE_S)
-        used = {peer: (cluster.processes[peer].cpu_s - before[peer]) / PHASE_S for peer in cluster.peers}
+        await asyncio.wait((asking,), timeout=phase_s)
+        used = {peer: (cluster.processes[peer].cpu_s - before[peer]) / phase_s for peer in cluster.peers}
         reports = await asking
     others = [share for peer, share in used.items() if peer != leader]
-    figures = {"leader_cpu": round(used[leader], 2), "follower_cpu": round(max(others), 2)}
+    figures = {"leader_cpu": round(used[leader], 3), "follower_cpu": round(max(others), 3)}
     _report(outcome, phase, figures, reports, rate)
 
 
@@ -91,7 +93,7 @@ def _report(
     late_s = max(report["late_s"] for report in reports)
     drained = [report["drained_s"] for report in reports]
     figures |= {
-        "asked_per_s": rate, "created_per_s": round(created / (PHASE_S + late_s), 1),
+        "asked_per_s": rate, "created_per_s": round(created / (outcome.figures["phase_s"] + late_s), 1),
         **{f"lag_{name}": value for name, value in lags.figures_ms().items()},
         "drained_after_s": None if None in drained else round(max(drained), 1),
         "parked": sum(report["parked"] for report in reports),

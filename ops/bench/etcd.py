@@ -1,0 +1,176 @@
+"""etcd under load: three members with mutual TLS on all links, and calls of its gRPC API at the leader.
+
+The numbers of fields are those of etcd's rpc.proto and kv.proto.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import os
+import ssl
+import tempfile
+from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
+
+from chaos.cluster.ports import HOST, Reservation
+from chaos.cluster.processes import Process, until
+from ops.bench import load, programs
+from ops.bench.connections import Grpc, WrongAnswer, connect, expect
+from ops.bench.load import BATCH, STORED, Numbers, System, new_uuid
+from raftreg import certificates
+from raftreg.config import TlsFiles
+
+NAME = "etcd"
+MEMBERS = ("a", "b", "c")
+# About the size of an image's metadata.
+VALUE_BYTES = 300
+# The largest that etcd recommends. The default of 2 GiB could be reached in a long run.
+QUOTA_BYTES = 8 << 30
+_PUT, _RANGE, _TXN = (f"/etcdserverpb.KV/{method}" for method in ("Put", "Range", "Txn"))
+_STATUS = "/etcdserverpb.Maintenance/Status"
+# Without this option, which old releases lack, etcd serves gRPC with TLS through Go's slower general HTTP server.
+_SEPARATE_HTTP = "--listen-client-http-urls"
+
+
+def field(number: int, value: bytes) -> bytes:
+    """A Protocol Buffers field that holds bytes or a message."""
+    length, encoded = len(value), bytearray([number << 3 | 2])
+    while length > 0x7F:
+        encoded.append(length & 0x7F | 0x80)
+        length >>= 7
+    return b"%s%c%s" % (encoded, length, value)
+
+
+def _varint(data: bytes, at: int) -> tuple[int, int]:
+    value = shift = 0
+    while data[at] & 0x80:
+        value, shift, at = value | (data[at] & 0x7F) << shift, shift + 7, at + 1
+    return value | data[at] << shift, at + 1
+
+
+def integer_at(message: bytes, *path: int) -> int:
+    """The integer in nested messages at these numbers of fields; 0 if it is absent, as Protocol Buffers define."""
+    at = 0
+    while at < len(message):
+        tag, at = _varint(message, at)
+        value, at = _varint(message, at)
+        end = at + value if tag & 7 == 2 else at
+        if tag >> 3 == path[0]:
+            return integer_at(message[at:end], *path[1:]) if path[1:] else value
+        at = end
+    return 0
+
+
+class _Requests:
+    def __init__(self, addresses: Sequence[str], context: ssl.SSLContext) -> None:
+        self._addresses, self._context, self._numbers = addresses, context, Numbers()
+        self._leader = addresses[0]
+        self.stored = [new_uuid() for _ in range(STORED)]
+        self._to_read = itertools.cycle(self.stored)
+        self._value = os.urandom(VALUE_BYTES)
+        self._value_field = field(2, self._value)
+        # A put with prev_kv returns the key's version, which counts its puts: one round of consensus, no conflicts.
+        self._next_id = field(1, b"counter") + b"\x20\x01"
+        self._before_key, _, self._after_key = field(2, field(2, self._put(self.stored[0]))).partition(self.stored[0])
+
+    def _put(self, key: bytes) -> bytes:
+        return field(1, key) + self._value_field
+
+    async def find_leader(self) -> bool:
+        for address in self._addresses:
+            with contextlib.suppress(OSError, WrongAnswer):
+                (connection,) = await connect(Grpc, address, self._context, 1)
+                with contextlib.closing(connection):
+                    status = await connection.call(_STATUS, b"")
+                if integer_at(status, 4) == integer_at(status, 1, 2):  # leader, header.member_id
+                    self._leader = address
+                    return True
+        return False
+
+    async def connect(self, count: int) -> list[Grpc]:
+        self._numbers.clear()
+        await until(self.find_leader, programs.START_MAX_S)
+        return await connect(Grpc, self._leader, self._context, count)
+
+    async def put(self, connection: Grpc, key: bytes | None = None) -> None:
+        answer = await connection.call(_PUT, self._put(key or new_uuid()))
+        self._numbers.add(integer_at(answer, 1, 3))  # header.revision
+
+    async def put_batch(self, connection: Grpc) -> None:
+        puts = b"".join([self._before_key + new_uuid() + self._after_key for _ in range(BATCH)])
+        answer = await connection.call(_TXN, puts)
+        expect(integer_at(answer, 2) == 1, "a transaction that succeeded", answer)
+        self._numbers.add(integer_at(answer, 1, 3))
+
+    async def allocate(self, connection: Grpc) -> None:
+        self._numbers.add(integer_at(await connection.call(_PUT, self._next_id), 2, 4))  # prev_kv.version
+
+    async def read(self, connection: Grpc) -> None:
+        key = next(self._to_read)
+        answer = await connection.call(_RANGE, field(1, key))
+        expect(key in answer and self._value in answer, "the key and its value", answer)
+
+
+def install() -> Path:
+    """The program. Raises Missing."""
+    return programs.find("etcd", "etcd")
+
+
+@contextlib.asynccontextmanager
+async def running() -> AsyncIterator[System[Grpc]]:
+    """A new cluster with the keys that are read. Raises Missing."""
+    program = await asyncio.to_thread(install)
+    version = programs.run([program, "--version"]).split()[2]
+    async with contextlib.AsyncExitStack() as stack:
+        base = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-")))
+        ports = {(name, use): Reservation() for name in MEMBERS for use in ("peer", "client", "http")}
+        for port in ports.values():
+            stack.callback(port.release)
+        authority = certificates.create_authority("bench")
+        # The role of an observer has the simplest certificate that is valid for a server and for a client.
+        tls = certificates.issue(authority, certificates.Subject(NAME, "observer"), base / "tls", [HOST])
+        members = _members(program, base, {key: f"https://{port.address}" for key, port in ports.items()}, tls)
+        requests = _Requests([ports[name, "client"].address for name in MEMBERS], _client_context(tls))
+        await stack.enter_async_context(programs.serving(members, requests.find_leader))
+        # After SIGTERM, a leader would wait for a successor.
+        for member in members:
+            stack.callback(member.kill)
+        (connection,) = await requests.connect(1)
+        for key in requests.stored:
+            await requests.put(connection, key)
+        connection.close()
+        works = {
+            load.CREATE: requests.put, load.CREATE_BATCH: requests.put_batch, load.ID: requests.allocate,
+            load.READ: requests.read,
+        }  # fmt: skip
+        yield System(NAME, version, members, requests.connect, works)
+
+
+def _members(program: Path, base: Path, urls: dict[tuple[str, str], str], tls: TlsFiles) -> list[Process]:
+    has_separate_http = _SEPARATE_HTTP in programs.run([program, "--help"])
+    shared = [
+        "--initial-cluster=" + ",".join(f"{name}={urls[name, 'peer']}" for name in MEMBERS),
+        f"--quota-backend-bytes={QUOTA_BYTES}", "--logger=zap", "--log-level=error",
+    ]  # fmt: skip
+    for side in ("", "peer-"):
+        shared += [f"--{side}cert-file={tls.cert}", f"--{side}key-file={tls.key}"]
+        shared += [f"--{side}trusted-ca-file={tls.ca}", f"--{side}client-cert-auth"]
+    members = []
+    for name in MEMBERS:
+        own = [
+            f"--name={name}", f"--data-dir={base / name}",
+            f"--listen-peer-urls={urls[name, 'peer']}", f"--initial-advertise-peer-urls={urls[name, 'peer']}",
+            f"--listen-client-urls={urls[name, 'client']}", f"--advertise-client-urls={urls[name, 'client']}",
+            *([f"{_SEPARATE_HTTP}={urls[name, 'http']}"] if has_separate_http else []),
+        ]  # fmt: skip
+        members.append(Process(f"etcd-{name}", [str(program), *own, *shared], log=base / f"{name}.log"))
+    return members
+
+
+def _client_context(tls: TlsFiles) -> ssl.SSLContext:
+    context = ssl.create_default_context(cafile=tls.ca)
+    context.load_cert_chain(tls.cert, tls.key)
+    context.set_alpn_protocols(["h2"])
+    return context

@@ -1,0 +1,124 @@
+"""Glance under load: two workers on PostgreSQL, both with default settings for durability."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import pwd
+import tempfile
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+from chaos.cluster.ports import HOST, Reservation
+from chaos.cluster.processes import Process
+from chaos.cluster.readout import get
+from ops.bench import programs
+from ops.bench.connections import Http
+from ops.bench.images_api import Requests
+from ops.bench.load import Missing, System
+from ops.dev import setup
+
+NAME = "Glance"
+WORKERS = 2
+# While one thread waits for the database, the other one runs. More only compete for the interpreter's lock.
+THREADS = 2
+# What Keystone's middleware adds after it has checked a token. Glance is spared that check.
+_IDENTITY = {
+    "X-Identity-Status": "Confirmed", "X-User-Id": "demo", "X-Project-Id": "demo", "X-Tenant-Id": "demo",
+    "X-Roles": "member,reader",
+}  # fmt: skip
+_CONFIGURATION = """[DEFAULT]
+enabled_backends = local:file
+default_log_levels = glance=WARN
+[database]
+connection = postgresql+psycopg2://glance@{database}/postgres
+[glance_store]
+default_backend = local
+[local]
+filesystem_store_datadir = {base}/images
+[paste_deploy]
+config_file = {base}/paste.ini
+"""
+_PIPELINE = """[pipeline:glance-api]
+pipeline = context root
+[filter:context]
+paste.filter_factory = glance.api.middleware.context:ContextMiddleware.factory
+[composite:root]
+paste.composite_factory = glance.api:root_app_factory
+/v2: v2
+[app:v2]
+paste.app_factory = glance.api.v2.router:API.factory
+"""
+
+
+def install() -> Path:
+    """Install Glance and find PostgreSQL; returns the directory of the latter's programs. Raises Missing."""
+    # Debian keeps the server's programs out of PATH.
+    initdb = programs.find("initdb", "postgresql", sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True))
+    try:
+        setup.prepare(setup.GLANCE)
+    except setup.SetupError as error:
+        raise Missing(str(error)) from error
+    return initdb.parent
+
+
+@contextlib.asynccontextmanager
+async def running() -> AsyncIterator[System[Http]]:
+    """A new Glance with the images that are read. Raises Missing."""
+    postgresql = await asyncio.to_thread(install)
+    async with contextlib.AsyncExitStack() as stack:
+        base = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-")))
+        database_port, port = Reservation(), Reservation()
+        stack.callback(database_port.release)
+        stack.callback(port.release)
+        database = await stack.enter_async_context(_database(postgresql, database_port))
+        server = await asyncio.to_thread(_server, base, database_port.address, port.address)
+
+        async def answers() -> bool:
+            return await asyncio.to_thread(get, port.address, "/v2/images", None, _IDENTITY) is not None
+
+        await stack.enter_async_context(programs.serving([server], answers))
+        requests = Requests(port.address, _IDENTITY)
+        await requests.store()
+        release = programs.run([postgresql / "postgres", "--version"]).split()[2]
+        version = f"{setup.locked('glance.txt')['glance']} on PostgreSQL {release}"
+        yield System(NAME, version, [server, database], requests.connect, requests.works)
+
+
+@contextlib.asynccontextmanager
+async def _database(directory: Path, port: Reservation) -> AsyncIterator[Process]:
+    with tempfile.TemporaryDirectory(prefix="bench-") as name:
+        base, as_user = Path(name), []
+        if os.geteuid() == 0:  # PostgreSQL refuses to run as root
+            user = pwd.getpwnam("nobody")
+            os.chown(base, user.pw_uid, user.pw_gid)
+            as_user = ["setpriv", f"--reuid={user.pw_uid}", f"--regid={user.pw_gid}", "--clear-groups"]
+        data = f"{base}/data"
+        await asyncio.to_thread(programs.run, [*as_user, directory / "initdb", "-U", "glance", "-A", "trust", data])
+        command = [*as_user, f"{directory}/postgres", "-D", data, "-h", HOST, "-p", str(port.port), "-k", name]
+        process = Process("postgres", command, log=base / "log", cwd=base)
+
+        async def accepts() -> bool:
+            with contextlib.suppress(Missing):
+                asking = [f"{directory}/pg_isready", "-h", HOST, "-p", str(port.port)]
+                return bool(await asyncio.to_thread(programs.run, asking))
+            return False
+
+        async with programs.serving([process], accepts):
+            yield process
+
+
+def _server(base: Path, database: str, address: str) -> Process:
+    """Write the configuration and create the tables."""
+    configuration = base / "glance-api.conf"
+    configuration.write_text(_CONFIGURATION.format(base=base, database=database), encoding="utf-8")
+    (base / "paste.ini").write_text(_PIPELINE, encoding="utf-8")
+    programs.run([setup.GLANCE.command("glance-manage"), "--config-file", configuration, "db", "sync"])
+    # With --reuse-port the kernel spreads the connections. Otherwise one worker may accept all of them.
+    command = [
+        str(setup.GLANCE.command("gunicorn")), f"--bind={address}", f"--workers={WORKERS}", f"--threads={THREADS}",
+        "--reuse-port", "--preload", "--keep-alive=60", f"--env=OS_GLANCE_CONFIG_DIR={base}",
+        "glance.wsgi.api:application",
+    ]  # fmt: skip
+    return Process("glance", command, log=base / "log", cwd=base)

@@ -1,0 +1,85 @@
+"""The Images API under load: the same requests for a gateway and for Glance."""
+
+from __future__ import annotations
+
+import itertools
+import json
+from collections.abc import Awaitable, Callable, Mapping
+
+from chaos.checkout import commit
+from chaos.cluster.cluster import Cluster
+from chaos.cluster.processes import until
+from chaos.workloads.images_api import ImagesApi
+from ops.bench import load
+from ops.bench.connections import Http, connect, expect, http_request
+from ops.bench.load import BLANK_UUID, LISTED, STORED, System, Work, new_uuid
+from ops.soak import peers
+
+NAME, ZONE, GATEWAY = "zonegw", "fra", "fra-1"
+DRAINED_MAX_S = 180.0
+# Each look costs the gateway a request.
+LOOK_S = 0.05
+_BLANK = BLANK_UUID.encode()
+_IMAGE = {
+    "id": BLANK_UUID, "name": "nightly", "disk_format": "qcow2", "container_format": "bare", "visibility": "private",
+    "image_type": "backup", "backup_type": "daily", "os_type": "linux",
+}  # fmt: skip
+
+
+class Requests:
+    """Requests to the server at HOST:PORT, with the headers that identify the tenant."""
+
+    def __init__(self, address: str, headers: Mapping[str, str]) -> None:
+        self._address = address
+        self._stored = [new_uuid() for _ in range(STORED)]
+        self._to_read = itertools.cycle(self._stored)
+        self._get = http_request("GET", f"/v2/images/{BLANK_UUID}", headers)
+        self._list = http_request("GET", f"/v2/images?limit={LISTED}", headers)
+        with_type = {**headers, "Content-Type": "application/json"}
+        self._post = http_request("POST", "/v2/images", with_type, json.dumps(_IMAGE).encode())
+
+    @property
+    def works(self) -> dict[Work, Callable[[Http], Awaitable[None]]]:
+        return {load.GET: self.get, load.LIST: self.page, load.POST: self.post}
+
+    async def connect(self, count: int) -> list[Http]:
+        return await connect(Http, self._address, None, count)
+
+    async def store(self) -> None:
+        """Create the images that are read."""
+        (connection,) = await self.connect(1)
+        for uuid in self._stored:
+            await self.post(connection, uuid)
+        connection.close()
+
+    async def get(self, connection: Http) -> None:
+        uuid = next(self._to_read)
+        answer = await connection.ask(self._get.replace(_BLANK, uuid))
+        expect(uuid in answer, "the image", answer)
+
+    async def page(self, connection: Http) -> None:
+        answer = await connection.ask(self._list)
+        expect(answer.count(b'"nightly"') == LISTED, "a full page", answer)
+
+    async def post(self, connection: Http, uuid: bytes | None = None) -> None:
+        uuid = uuid or new_uuid()
+        answer = await connection.ask(self._post.replace(_BLANK, uuid))
+        expect(uuid in answer, "the new image", answer)
+
+
+async def gateway(cluster: Cluster) -> System[Http]:
+    """The gateway of a running cluster, with the images that are read. The registry's peers count as its servers."""
+    zone = cluster.zones[ZONE]
+    requests = Requests(cluster.wiring.listen(f"images-{GATEWAY}"), {"X-Auth-Token": zone.token})
+
+    async def settle() -> None:
+        async with ImagesApi(zone) as api:
+
+            async def is_drained() -> bool:
+                return not (await peers.status_of(api))["queue_depth"]
+
+            await until(is_drained, DRAINED_MAX_S, LOOK_S)
+
+    await requests.store()
+    await settle()
+    return System(NAME, commit(), list(cluster.processes.values()), requests.connect, requests.works, settle)

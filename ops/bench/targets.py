@@ -1,0 +1,132 @@
+"""The figures of a run, the targets that they are held against, and the verdict."""
+
+from __future__ import annotations
+
+import statistics
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from ops.bench.load import CREATE, CREATE_BATCH, GET, ID, LIST, POST, READ, Turn, Work
+
+CLIENTS = (1, 16, 64, 256)
+# (work, clients) -> the least ratio of our operations per second to the other system's; None without a target.
+REGISTRY: dict[tuple[Work, int], float | None] = {
+    **{(READ, clients): 1.8 for clients in CLIENTS},
+    **{(ID, clients): 1.5 if clients >= 16 else None for clients in CLIENTS},
+    **{(CREATE, clients): 1.0 if clients >= 16 else 0.8 for clients in CLIENTS},
+    (CREATE_BATCH, 16): 0.6,
+}
+# Reads come first, while both systems have the same number of images.
+GATEWAY: dict[tuple[Work, int], float | None] = {(GET, 16): 100, (LIST, 16): 60, (POST, 16): 60}
+# A tenth of the processor time that commit fd857e0 needed for an image in a batch, which was 4.0 times that of etcd
+# 3.4.16 for a put. As a ratio it holds on other machines too; for another release of etcd it must be measured again.
+BATCH_CPU_RATIO_MAX = 0.4
+DRAINED_PER_S_MIN = 5000.0
+LEADER_CORES_MAX = 0.05
+FAILOVER_S_MAX = 0.3
+WITHOUT_ELECTION_S_MIN = 3600.0
+
+
+def rounded(value: float) -> str:
+    """Three significant digits, and all digits before the point."""
+    return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"
+
+
+def median(turns: Sequence[Turn]) -> Turn:
+    """The median of each figure, and all errors."""
+    names = ("per_s", "p50_ms", "p99_ms", "cpu_us", "memory_mib", "load_cores")
+    figures = {name: statistics.median(getattr(turn, name) for turn in turns) for name in names}
+    first_error = next((turn.first_error for turn in turns if turn.errors), "")
+    return Turn(**figures, errors=sum(turn.errors for turn in turns), first_error=first_error)
+
+
+@dataclass(frozen=True)
+class Comparison:
+    """The turns of one work by system. Ours is the first; the other one may be absent."""
+
+    work: Work
+    clients: int
+    turns: dict[str, list[Turn]]
+
+    @property
+    def title(self) -> str:
+        return f"{self.work.name}, {self.clients} client{'s' if self.clients > 1 else ''}"
+
+    @property
+    def medians(self) -> dict[str, Turn]:
+        return {system: median(turns) for system, turns in self.turns.items()}
+
+    def ratio(self, figure: str = "per_s") -> float | None:
+        """Our median of this figure of `Turn` divided by theirs; None without theirs."""
+        ours, *others = (float(getattr(turn, figure)) for turn in self.medians.values())
+        return ours / others[0] if others and others[0] else None
+
+
+@dataclass(frozen=True)
+class Target:
+    """A figure and its limit. A figure that is None was not measured."""
+
+    what: str
+    figure: float | None
+    limit: float
+    is_minimum: bool
+    note: str = ""
+
+    @property
+    def is_reached(self) -> bool:
+        return self.figure is not None and (self.figure >= self.limit if self.is_minimum else self.figure <= self.limit)
+
+    @property
+    def result(self) -> str:
+        if self.figure is None:
+            return "not measured"
+        if self.is_reached:
+            return "reached"
+        gap = abs(self.figure - self.limit)
+        return f"missed by {rounded(gap)}" + (f" ({gap / self.limit:.0%})" if self.limit else "")
+
+
+@dataclass
+class Figures:
+    """What a run has found. `versions` and `missing` are by system; the latter has the reasons."""
+
+    versions: dict[str, str] = field(default_factory=dict)
+    missing: dict[str, str] = field(default_factory=dict)
+    comparisons: list[Comparison] = field(default_factory=list)
+    targets: list[Target] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
+    # Of the registry, in all turns.
+    elections: int = 0
+    load_s: float = 0.0
+
+    def add(self, comparison: Comparison, other: str, ratio_min: float | None) -> None:
+        """Record a comparison with the system `other`, its errors and its targets."""
+        self.comparisons.append(comparison)
+        for system, turn in comparison.medians.items():
+            if turn.errors:
+                self.problems.append(f"{system}, {comparison.title}: {turn.errors} errors, first {turn.first_error}")
+        if ratio_min is not None:
+            self.targets.append(Target(f"{comparison.title} ÷ {other}", comparison.ratio(), ratio_min, True))
+        if comparison.work == CREATE_BATCH:
+            what, note = f"{comparison.work.name}: processor time ÷ {other}", "a tenth of commit fd857e0"
+            self.targets.append(Target(what, comparison.ratio("cpu_us"), BATCH_CPU_RATIO_MAX, False, note))
+
+    @property
+    def all_targets(self) -> list[Target]:
+        """With the target for elections. One election misses it, but only a whole hour without any reaches it."""
+        if not self.load_s:
+            return self.targets
+        is_decided = self.elections or self.load_s >= WITHOUT_ELECTION_S_MIN
+        note = f"{self.elections} in {self.load_s:.0f} s of load"
+        elections = Target("unplanned elections in an hour", self.elections if is_decided else None, 0, False, note)
+        return [*self.targets, elections]
+
+    def verdict(self) -> str:
+        """One line. Errors and wrong answers fail the run; missed targets and missing systems are counted."""
+        targets = self.all_targets
+        reached, unknown = sum(t.is_reached for t in targets), sum(t.figure is None for t in targets)
+        parts = [f"{reached} of {len(targets)} targets reached, {len(targets) - reached - unknown} missed"]
+        parts += [f"{unknown} not measured"] if unknown else []
+        parts += [f"{system} missing" for system in self.missing]
+        parts += [f"{len(self.problems)} measurements with errors: FAIL" if self.problems else "no errors: PASS"]
+        return f"bench: {', '.join(parts)}"

@@ -1,0 +1,179 @@
+"""The logic of `make bench`. Neither etcd nor Glance is installed for it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import sys
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+from chaos.cluster.processes import Process, wait_until
+from chaos.cluster.readout import registry_images
+from ops.bench import etcd, images_api, load, programs, registry, report
+from ops.bench.connections import C, Grpc, Http, WrongAnswer
+from ops.bench.load import Missing, Numbers, Turn
+from ops.bench.targets import Comparison, Figures, Target
+from ops.soak import peers
+
+WAIT_S = 60.0
+
+
+def turn(per_s: float, errors: int = 0) -> Turn:
+    return Turn(per_s, 1.0, 2.0, 1e6 / per_s, 100.0, 0.1, errors, "503" if errors else "")
+
+
+def compared(ours: list[Turn], theirs: list[Turn] | None, ratio_min: float = 1.0) -> Figures:
+    figures = Figures()
+    figures.add(Comparison(load.CREATE, 16, {"ours": ours} | ({"etcd": theirs} if theirs else {})), "etcd", ratio_min)
+    return figures
+
+
+@pytest.mark.parametrize(
+    ("figure", "is_minimum", "result"),
+    [
+        (2.0, True, "reached"), (1.5, True, "missed by 0.5 (25%)"), (2.0, False, "reached"),
+        (3.0, False, "missed by 1 (50%)"), (None, True, "not measured"), (None, False, "not measured"),
+    ],
+)  # fmt: skip
+def test_a_target_says_by_how_much_it_is_missed(figure: float | None, is_minimum: bool, result: str) -> None:
+    assert Target("what", figure, 2.0, is_minimum).result == result
+
+
+def test_a_ratio_is_that_of_the_medians_and_a_missed_one_is_counted_without_failing() -> None:
+    figures = compared([turn(100), turn(9000), turn(200)], [turn(400), turn(400), turn(1)])
+    assert figures.targets[0].figure == 0.5
+    assert figures.verdict() == "bench: 0 of 1 targets reached, 1 missed, no errors: PASS"
+
+
+def test_an_error_in_one_turn_of_either_system_fails_the_run() -> None:
+    good, bad = [turn(1)] * 3, [turn(1), turn(1), turn(1, errors=2)]
+    assert compared(good, good).verdict() == "bench: 1 of 1 targets reached, 0 missed, no errors: PASS"
+    assert compared(bad, good).verdict().endswith("FAIL")
+    assert compared(good, bad).problems == ["etcd, create, 16 clients: 2 errors, first 503"]
+
+
+def test_a_system_that_can_not_be_installed_is_missing_and_reaches_no_target(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(programs, "RUN_DIR", tmp_path)
+    with pytest.raises(Missing, match="etcd is not in PATH, nor is micromamba") as raised:
+        etcd.install()
+    figures = compared([turn(1)], None)
+    figures.missing["etcd"] = str(raised.value)
+    assert figures.verdict() == "bench: 0 of 1 targets reached, 0 missed, 1 not measured, etcd missing, no errors: PASS"
+
+
+@pytest.mark.parametrize(
+    ("elections", "load_s", "result"), [(0, 60, "not measured"), (1, 60, "missed by 1"), (0, 3600, "reached")]
+)
+def test_only_an_hour_of_load_shows_that_there_are_no_elections(elections: int, load_s: float, result: str) -> None:
+    assert [target.result for target in Figures(elections=elections, load_s=load_s).all_targets] == [result]
+
+
+def test_writing_replaces_only_the_generated_part_of_the_page(tmp_path: Path) -> None:
+    before, after = report.around_generated(report.RESULTS)
+    page = tmp_path / "RESULTS.md"
+    page.write_text(f"{before}\nold figures\n{after}")
+    report.write(compared([turn(1234)], [turn(617)]), "this run", page)
+    assert report.around_generated(page) == (before, after)
+    assert "old figures" not in page.read_text()
+    assert "| create, 16 clients ÷ etcd | 2 | ≥ 1 | reached |" in page.read_text()
+    _, ours, theirs = ElementTree.parse(tmp_path / "throughput.svg").findall("{*}rect")
+    assert int(ours.attrib["width"]) == 2 * int(theirs.attrib["width"])
+    page.write_text("only prose")
+    with pytest.raises(ValueError, match="no generated part"):
+        report.write(Figures(), "this run", page)
+    assert page.read_text() == "only prose"
+
+
+async def test_wrong_answers_are_counted_and_are_no_operations() -> None:
+    numbers, issued = Numbers(), [1, 2, 2, 3]
+
+    async def client() -> None:
+        numbers.add(issued.pop())
+
+    answers = await load.drive([client], lambda: bool(issued), WAIT_S)
+    assert (len(answers.latencies), answers.errors) == (3, 1)
+    assert "2 was issued twice" in answers.first_error
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+def test_the_processor_time_and_memory_of_a_server_include_its_children(tmp_path: Path) -> None:
+    child = "import time\nheld = b'x' * 50_000_000\nwhile time.process_time() < 0.3: pass\nprint('done')\ninput()"
+    parent = f"import subprocess as s, sys; s.Popen([sys.executable, '-uc', {child!r}], stdin=s.PIPE).wait()"
+    server = Process("server", [sys.executable, "-c", parent], log=tmp_path / "log")
+    server.start()
+    try:
+        assert wait_until(lambda: "done" in server.log.read_text(), WAIT_S)
+        assert load.cpu_s([server]) - server.cpu_s >= 0.25
+        assert load.memory_bytes([server]) >= 50_000_000
+    finally:
+        server.kill()  # the child ends with its input
+
+
+@contextlib.asynccontextmanager
+async def connected(protocol: Callable[[], C]) -> AsyncIterator[tuple[C, socket.socket]]:
+    """A connection, and the server's end of it."""
+    near, far = socket.socketpair()
+    with far:
+        far.settimeout(WAIT_S)
+        _, connection = await asyncio.get_running_loop().create_connection(protocol, sock=near)
+        with contextlib.closing(connection):
+            yield connection, far
+
+
+async def test_an_http_answer_is_read_in_any_pieces_and_a_refusal_is_an_error() -> None:
+    async with connected(Http) as (connection, server):
+        answer = connection.ask(b"request")
+        for byte in b"HTTP/1.1 201 Created\r\nContent-Length: 6\r\n\r\na\r\n\r\nb":
+            connection.data_received(bytes([byte]))
+        assert answer.result() == b"a\r\n\r\nb"
+        server.sendall(b"HTTP/1.1 503 Unavailable\r\ncontent-length: 4\r\n\r\nbusy")
+        with pytest.raises(WrongAnswer, match="503 b'busy'"):
+            await connection.ask(b"request")
+        server.shutdown(socket.SHUT_WR)
+        with pytest.raises(ConnectionError):
+            await connection.ask(b"request")
+
+
+def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+    return len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload
+
+
+async def test_a_grpc_answer_is_read_in_any_pieces_and_one_without_a_message_is_an_error() -> None:
+    async with connected(Grpc) as (connection, server):
+        answer = connection.call("/service/method", b"question")
+        ping, message = frame(6, 0, 0, b"12345678"), frame(0, 0, 1, b"\0\0\0\0\x06ans") + frame(0, 0, 1, b"wer")
+        for byte in ping + frame(1, 4, 1, b"\x88") + message + frame(1, 5, 1, b"trailers"):
+            connection.data_received(bytes([byte]))
+        assert answer.result() == b"answer"
+        assert server.recv(4096).endswith(frame(0, 1, 1, b"\0\0\0\0\x08question") + frame(6, 1, 0, b"12345678"))
+        server.sendall(frame(1, 5, 3, b"trailers"))
+        with pytest.raises(WrongAnswer):
+            await connection.call("/service/method", b"question")
+
+
+def test_integers_are_found_in_nested_protocol_buffers() -> None:
+    # 08 96 01 is field 1 with 150, the example in the documentation of the encoding.
+    message = etcd.field(1, b"\x08" * 300) + etcd.field(2, b"\x08\x96\x01") + b"\x20\x07"
+    assert message.startswith(b"\x0a\xac\x02")
+    assert [etcd.integer_at(message, *path) for path in ((2, 1), (4,), (2, 3), (5,))] == [150, 7, 0, 0]
+
+
+@pytest.mark.slow
+async def test_a_registry_and_a_gateway_answer_every_request_of_the_bench() -> None:
+    # One peer has no elections on a busy machine.
+    async with peers.running(peers=("a",), gateways={images_api.GATEWAY: images_api.ZONE}) as cluster:
+        for system in (await registry.system(cluster), await images_api.gateway(cluster)):
+            for work in system.requests:
+                async with system.clients(work, 2) as clients:
+                    await asyncio.gather(*(client() for client in clients))
+            await system.settle()
+        async with cluster.client() as client:
+            assert len(await registry_images(client)) == 2 * (load.STORED + 2) + 2 * load.BATCH

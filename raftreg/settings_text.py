@@ -44,10 +44,16 @@ class Section:
 
 
 def sections_of(kind: type, key: str = "", meaning: str = "") -> list[Section]:
-    """The table that `kind` declares, followed by those in it."""
+    """The table that `kind` declares, followed by those in it. The first call reads the source of the types."""
+    return list(_sections(kind, key, meaning))
+
+
+@functools.cache
+def _sections(kind: type, key: str, meaning: str) -> tuple[Section, ...]:
     prefix = f"{key}." if key else ""
     hints, meanings = get_type_hints(kind, include_extras=True), meanings_of(kind)
-    own, inner = {key: Section(key, meaning, [])}, []
+    own = {key: Section(key, meaning, [])}
+    inner: list[Section] = []
     for name, field in keys_of(kind).items():
         if (table := table_type(hints[field.name])) is not None:
             inner += sections_of(table, prefix + name, meanings[field.name])
@@ -57,7 +63,7 @@ def sections_of(kind: type, key: str = "", meaning: str = "") -> list[Section]:
         shown = literal(default) if isinstance(default, bool | int | float | str | tuple) and default != "" else ""
         entry = Entry(last, described(hints[field.name]), default is dataclasses.MISSING, shown, meanings[field.name])
         own.setdefault(above, Section(above, "", [])).entries.append(entry)
-    return [*own.values(), *inner]
+    return (*own.values(), *inner)
 
 
 @functools.cache

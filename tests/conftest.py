@@ -28,6 +28,15 @@ environment.raise_open_files_limit()
 hypothesis.settings.register_profile("raftreg", deadline=None, print_blob=True, derandomize=False)
 hypothesis.settings.load_profile("raftreg")
 
+# A test that reaches its timeout ends the whole run, so the timeout must mean that it hangs.
+SLOW_TIMEOUT_S = 600
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    for item in items:
+        if item.get_closest_marker("slow") and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(SLOW_TIMEOUT_S))
+
 
 @pytest.fixture(scope="module", autouse=True)
 def short_garbage_collections() -> None:

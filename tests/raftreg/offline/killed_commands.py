@@ -15,6 +15,8 @@ import traceback
 from typing import Any
 
 from raftreg.cli import main
+from raftreg.config import PeerConfig
+from raftreg.settings_text import sections_of
 
 SHIM = ctypes.CDLL(None)
 
@@ -50,5 +52,6 @@ def _command(arguments: list[str], kill_at: int) -> int:
 
 if __name__ == "__main__":
     main.parser()  # imports all commands
+    sections_of(PeerConfig)  # takes ten times as long as a command
     for line in sys.stdin:
         print(json.dumps(run(**json.loads(line))), flush=True)

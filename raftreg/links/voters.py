@@ -236,6 +236,8 @@ class PeerLinks:
                 timeouts += isinstance(error, TimeoutError)
                 if address == self._peers[name].addresses[0]:  # the others are earlier ones
                     self._peers[name].unreachable = f"{address}: {cause_of(error)}"
+                    if isinstance(error, ConnectionRefusedError) and self._peers[name].inbound is None:
+                        self._raft.elections.process_ended(name)
                 logger.info("no link to %s at %s: %s", name, address, cause_of(error))
             except Exception:
                 logger.exception("dialling %s failed; it is tried again", name)

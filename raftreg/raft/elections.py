@@ -3,6 +3,9 @@
 Before it stands for election, a voter asks whether it could win. A voter that was cut off therefore deposes no leader
 when it returns.
 
+When the leader's machine refuses connections, its process has ended, and nobody waits for the timeout. The voters
+stand one after the other, in the order of their names. A pre-vote still needs a majority that has lost the leader too.
+
 A voter whose clock is wrong leaves it to the others to stand, for some election timeouts. It stands after that, since
 the others may lack entries or votes. The dates that it writes as a leader are those of the majority's clocks
 (`raftreg.peer.registry_time`).
@@ -65,6 +68,16 @@ class Elections:
             )
             self._clocks.ask(peer)
             self._mailbox.say(peer, question)
+
+    def process_ended(self, peer: str) -> None:
+        """Nothing listens at the address of this peer any more. If it led, ask for pre-votes soon."""
+        status, core = self._status, self._status.core
+        if status.leader != peer:
+            return
+        status.leader_ended()
+        before = sum(voter < status.name for voter in status.connected)
+        # The first waits for half a turn, in which the others notice it too.
+        core.set_election_deadline(min(core.election_deadline, now() + (before + 0.5) * self._pace.candidacy_s))
 
     def _leaves_it_to_others(self) -> bool:
         """Whether the clock of this voter is wrong, or differs from the only others that are known yet."""

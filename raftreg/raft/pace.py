@@ -78,6 +78,11 @@ class Pace:
         return self._timing.raft_max_timeout_s + 2 * self.extra_s
 
     @property
+    def candidacy_s(self) -> float:
+        """How long one voter may try to succeed a leader whose process has ended, before the next one does."""
+        return self._timing.heartbeat_s + self.extra_s
+
+    @property
     def leader_fallback_s(self) -> float:
         return self._timing.leader_fallback_s + self.extra_s
 

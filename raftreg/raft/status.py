@@ -59,7 +59,7 @@ class Status:
     @property
     def leader(self) -> str | None:
         """Name of the leader as far as this node knows; None after an election timeout without a message of it."""
-        silent = not self.is_leader and self.leader_silence_s > self._pace.election_max_s
+        silent = not self.is_leader and self.leader_silence_s >= self._pace.election_max_s
         return None if silent else self.core.leader
 
     @property
@@ -120,6 +120,10 @@ class Status:
     def heard_leader(self) -> None:
         """A message of the leader of the current term has arrived."""
         self._leader_heard_at = now()
+
+    def leader_ended(self) -> None:
+        """The leader's process has ended: that says as much as the longest election timeout without a message."""
+        self._leader_heard_at = min(self._leader_heard_at, now() - self._pace.election_max_s)
 
     def note_recovery(self, voter: str, recovering: bool) -> None:
         """A linked voter has said whether it recovers."""

@@ -126,6 +126,20 @@ async def test_three_voters_elect_replicate_and_read(tmp_path: Path) -> None:
         await follower.reads.barrier("bounded", 5.0)
 
 
+async def test_voters_notice_that_their_leader_has_ended_without_an_election_timeout(tmp_path: Path) -> None:
+    async with group(tmp_path, "abc") as cluster:
+        first = await cluster.leader()
+        await propose(first, "before")
+        for peer in cluster.running.values():
+            await peer.reads.barrier("linearizable")
+            object.__setattr__(peer.config.timing, "raft_min_timeout_s", 2 * WAIT_S)
+            object.__setattr__(peer.config.timing, "raft_max_timeout_s", 3 * WAIT_S)
+        await until(lambda: all(peer.raft.core.conf.raftMinTimeout > WAIT_S for peer in cluster.running.values()))
+        await propose(first, "with the long timeouts")
+        await cluster.stop(first.config.name)
+        await until(lambda: all(peer.raft.leader != first.config.name for peer in cluster.running.values()))
+
+
 async def test_a_leader_whose_commits_stay_slow_transfers_leadership(tmp_path: Path) -> None:
     async with group(tmp_path, "abc") as cluster:
         leader = await cluster.leader()

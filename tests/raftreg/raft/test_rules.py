@@ -228,6 +228,42 @@ def test_a_voter_denies_a_pre_vote_while_it_hears_a_leader_and_grants_it_when_th
     assert not granted()
 
 
+def a_fraction_of_a_timeout(cluster: Cluster) -> None:
+    cluster.pump(rounds=40, step=TIMING.raft_min_timeout_s / 80)
+
+
+@pytest.mark.parametrize(("lagging", "successor"), [(None, "B"), ("B", "C")])
+def test_a_leader_whose_process_ended_is_replaced_before_the_timeout_in_one_election(
+    cluster: Cluster, lagging: str | None, successor: str
+) -> None:
+    if lagging:
+        cluster.disconnect("A", lagging)
+        assert takes_a_write(cluster, "A")
+        cluster.nodes[lagging].status.heard_leader()
+    term = cluster.nodes["A"].term
+    cluster.crash("A")
+    for name in "BC":
+        cluster.nodes[name].elections.process_ended("A")
+    a_fraction_of_a_timeout(cluster)
+    assert (cluster.nodes[successor].is_leader, cluster.nodes[successor].term) == (True, term + 1)
+
+
+def test_a_voter_that_alone_is_refused_by_the_leaders_machine_deposes_nobody(cluster: Cluster) -> None:
+    """A firewall answers as the machine of an ended process does."""
+    term = cluster.nodes["A"].term
+    cluster.disconnect("A", "B")
+    cluster.nodes["B"].elections.process_ended("A")
+    a_fraction_of_a_timeout(cluster)
+    assert cluster.nodes["A"].is_leader
+    assert {node.term for node in cluster.nodes.values()} == {term}
+
+
+def test_the_end_of_a_follower_changes_nothing(cluster: Cluster) -> None:
+    cluster.crash("C")
+    cluster.nodes["B"].elections.process_ended("C")
+    assert cluster.nodes["B"].leader == "A"
+
+
 def test_a_leader_that_can_send_but_receives_nothing_is_replaced(cluster: Cluster) -> None:
     """One-way partition: its heartbeats arrive, so no voter would stand for election if it did not step down by
     itself."""

@@ -11,9 +11,10 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import Any
 
 import msgpack
 
@@ -22,11 +23,10 @@ from raftreg.config import Limits
 from raftreg.peer.leadership import Leadership
 from raftreg.raft.node import RaftNode
 from raftreg.state.schema import Command, Result
+from raftreg.state.tables import pack
 
 ENTRY_VERSION = 1
 _HEADER_BYTES = 32
-# Commands that can change many rows, with the list that names them: each of them counts towards `entry_commands_max`.
-_LISTS = ("operations", "numbers")
 # These free more space than they need, so they are accepted while the database is full.
 _SHRINKING = frozenset({
     "delete_image", "confirm_deletions", "compact_changes", "seal_blocks", "set_zone_lease",
@@ -35,8 +35,9 @@ _SHRINKING = frozenset({
 
 
 def weight_of(command: Command) -> int:
-    """Return how many commands this one counts as."""
-    return max(1, *(len(command.get(name) or ()) for name in _LISTS))  # type: ignore[arg-type]
+    """Return how many commands this one counts as towards `entry_commands_max`: each item of its list is one."""
+    fields: Mapping[str, Any] = command
+    return len(fields.get("operations") or fields.get("numbers") or ()) or 1
 
 
 def _shrinks(command: Command) -> bool:
@@ -142,7 +143,7 @@ class Proposer:
         if refusal is not None and not all(map(_shrinks, commands)):
             raise errors.StorageFull(refusal)
         self._admit(commands)
-        packed = [msgpack.packb(command) for command in commands]
+        packed = list(map(pack, commands))
         size = sum(map(len, packed)) + _HEADER_BYTES
         weight = sum(map(weight_of, commands))
         if size > self._limits.entry_bytes_max or weight > self._limits.entry_commands_max:

@@ -480,11 +480,12 @@ def _checks(level: int) -> Mapping[str, tuple[Mapping[str, Check], tuple[str, ..
 
 def level_of(command: Command) -> int:
     """Return the feature level that a valid command needs."""
-    if not NEWER:
-        return 1
-    op = command["op"]
-    inner = [level_of(operation) for operation in command["operations"]] if command["op"] == "atomic" else []
-    return max(NEWER.get(op, 1), *(NEWER.get(f"{op}.{field}", 1) for field in command), *inner)
+    level = max(map(level_of, command["operations"]), default=1) if command["op"] == "atomic" else 1
+    for name, since in NEWER.items():
+        op, _, field = name.partition(".")
+        if op == command["op"] and (not field or field in command):
+            level = max(level, since)
+    return level
 
 
 def validate(command: Any, level: int | None = None) -> Command:

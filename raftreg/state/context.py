@@ -174,6 +174,9 @@ class Context:
     def put_derived(self, key: bytes, value: bytes = b"") -> None:
         self._put(key, value)
 
+    def put_index_keys(self, keys: list[bytes]) -> None:
+        self.view.put_keys(keys)
+
     def delete_derived(self, key: bytes) -> None:
         self._delete(key)
 

@@ -95,8 +95,7 @@ def create_image(ctx: Context, command: CreateImage, session: Session | None = N
     ctx.next_revision()
     ctx.insert(image_key(number), packed)
     ctx.put_derived(by_uuid, u64(number))
-    for key in index_keys(image):
-        ctx.put_derived(key)
+    ctx.put_index_keys(index_keys(image))
     for project in charged:
         ctx.charge(project)
     ctx.head.images += 1
@@ -460,8 +459,7 @@ def _reindex(ctx: Context, before: Image, image: Image, changed: list[str]) -> N
     old, new = set(index_keys(before, plan)), set(index_keys(image, plan))
     for key in sorted(old - new):
         ctx.delete_derived(key)
-    for key in sorted(new - old):
-        ctx.put_derived(key)
+    ctx.put_index_keys(sorted(new - old))
 
 
 # -- delete -------------------------------------------------------------------------------------------------------

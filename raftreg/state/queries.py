@@ -41,6 +41,7 @@ from raftreg.state.tables import (
     prefix_end,
     project_key,
     read_head,
+    read_revision,
     session_key,
     tombstone_key,
     unpack,
@@ -142,7 +143,7 @@ def level(view: View) -> int:
 
 def revision(view: View) -> int:
     """Return the registry-wide revision."""
-    return read_head(view).revision
+    return read_revision(view)
 
 
 def compaction_floor(view: View) -> int:

@@ -38,6 +38,7 @@ from hashlib import blake2b
 from typing import Any
 
 import msgpack
+import msgspec
 
 from raftreg.state.schema import Audience, Image, Project, Tombstone
 from raftreg.storage.view import DamagedRecord as DamagedRecord
@@ -77,9 +78,8 @@ def u64(number: int) -> bytes:
     return number.to_bytes(8, "big")
 
 
-def pack(value: Any) -> bytes:
-    packed: bytes = msgpack.packb(value)
-    return packed
+pack: Callable[[Any], bytes] = msgspec.msgpack.encode
+"""The same bytes as `msgpack.packb` for everything that a valid command or a row holds, in a third of the time."""
 
 
 def unpack(data: bytes) -> Any:
@@ -239,6 +239,16 @@ def read_head(view: View) -> Head:
     """Return the head. That of an empty state has image number 1 as the next, and a feed that starts at revision 1."""
     row = view.get(HEAD)
     return Head(0, 0, _EMPTY) if row is None else decode_head(row)
+
+
+def read_revision(view: View) -> int:
+    """Return the head's revision. Every answer has it, and most come from the same head as the one before."""
+    return _revision_in(view.get(HEAD))
+
+
+@functools.lru_cache(maxsize=1)
+def _revision_in(row: bytes | None) -> int:
+    return 0 if row is None else decode_head(row).revision
 
 
 def decode_head(row: bytes) -> Head:
@@ -446,14 +456,16 @@ def index_keys(image: Image, plan: IndexPlan = _ALL_INDEXES) -> list[bytes]:
     """Return the keys of an image in the indexes of a plan."""
     end = image["created_at"].to_bytes(8, "big") + image["number"].to_bytes(8, "big")
     fields: Mapping[str, Any] = image
-    ends = [end, *[encode(fields[name]) + end for name, encode in _OTHER_SORTS]]
-    keys = []
+    ends, keys = [end], []
+    for name, encode in _OTHER_SORTS:
+        ends.append(encode(fields[name]) + end)
     for scope, prefixes in plan.by_value:
-        if scope is None:
-            keys += [prefix + ends[sort] for prefix, sort in prefixes]
-        elif (value := fields[scope]) is not None:
-            between = scope_value(value)
-            keys += [prefix + between + ends[sort] for prefix, sort in prefixes]
+        if scope is None or fields[scope] is not None:
+            between = b"" if scope is None else scope_value(fields[scope])
+            for prefix, sort in prefixes:
+                keys.append(prefix + between + ends[sort])
+    if not (image["tags"] or image["locations"] or image["members"]):  # of which all MANY_VALUED scopes are made
+        return keys
     for values, prefixes in plan.by_values:
         for value in values(image):
             between = scope_value(value)

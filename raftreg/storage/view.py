@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from itertools import takewhile
+from itertools import repeat, takewhile
 from typing import Any
 
 import lmdb
@@ -74,6 +74,11 @@ class View:
     def put(self, key: bytes, value: bytes) -> None:
         """Needs a write transaction."""
         self.txn.put(key, value, True, True, False, self.db)
+
+    def put_keys(self, keys: Iterable[bytes]) -> None:
+        """Write rows without a value, in one call of LMDB. Needs a write transaction."""
+        with self.txn.cursor(self.db) as cursor:
+            cursor.putmulti(zip(keys, repeat(b"")))
 
     def delete(self, key: bytes) -> bool:
         """Whether the row was there. Needs a write transaction."""

@@ -6,16 +6,37 @@ import zlib
 from pathlib import Path
 from typing import Any
 
+import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from raftreg.state import tables
+from raftreg.state.schema import IdempotencyRow
 from raftreg.state.tables import Head, UnknownLevel, View
 from tests.harness.state_life import a_state
 
 NAMES = st.text(st.characters(exclude_characters="\x00", codec="utf-8"), max_size=255)
 NUMBERS = st.integers(1, tables.NUMBER_MAX)
+
+# Around the sizes at which msgpack changes its encoding.
+LENGTHS = st.sampled_from([0, 15, 16, 31, 32, 255, 256, 65_535, 65_536])
+EDGES = [sign * 2**bits + step for sign in (1, -1) for bits in (5, 7, 8, 15, 16, 31, 32, 53) for step in (-1, 0, 1)]
+VALUES = st.recursive(
+    st.one_of(
+        st.none(), st.booleans(), st.integers(-(2**63), 2**64 - 1), st.sampled_from(EDGES), st.floats(), NAMES,
+        st.binary(), LENGTHS.map(bytes), LENGTHS.map("x".__mul__), LENGTHS.map(lambda length: [0] * length),
+        LENGTHS.map(lambda length: dict.fromkeys(map(str, range(length)))),
+    ),
+    lambda inner: st.lists(inner) | st.builds(IdempotencyRow, inner, inner, inner) | st.dictionaries(NAMES, inner),
+    max_leaves=8,
+)  # fmt: skip
+
+
+@given(VALUES)
+def test_rows_have_the_bytes_that_every_release_writes(value: Any) -> None:
+    """The digest covers them, so a peer whose library encoded a value otherwise would count as damaged."""
+    assert tables.pack(value) == msgpack.packb(value)
 
 
 @pytest.mark.parametrize("rest", ["\x00", "\x00\x00", "\x00\x01name"])

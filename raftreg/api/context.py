@@ -254,14 +254,17 @@ class Context:
 
         caller = str(self.caller(request).subject)
         self._take_room(request, caller)
-        try:
-            async with asyncio.timeout(self.limits.body_max_s):
-                data = await request.read()
-        except TimeoutError:
-            raise errors.BadRequest("the body took too long to arrive (limits.body_max_s)") from None
+        data = await (request.read() if request.content.is_eof() else self._arriving(request))
         if not data:
             raise errors.BadRequest("the body is empty; send a map in JSON or msgpack")
         return await self.decoding.decoded(caller, data, decode)
+
+    async def _arriving(self, request: web.Request) -> bytes:
+        try:
+            async with asyncio.timeout(self.limits.body_max_s):
+                return await request.read()
+        except TimeoutError:
+            raise errors.BadRequest("the body took too long to arrive (limits.body_max_s)") from None
 
     def _take_room(self, request: web.Request, caller: str) -> None:
         """Count the memory for a body until `free_room`. Raises TooManyRequests."""

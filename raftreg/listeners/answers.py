@@ -16,6 +16,8 @@ from raftreg.listeners.shares import Shares
 _PIECE_BYTES = 1 << 17
 # An answer is in memory as its body and in the buffer of its connection.
 _COPIES = 2
+# With its header, it fits into the empty buffer of any connection: sending it never waits for the client.
+_SHORT_BYTES = 32 * 1024
 
 
 class LongResponse(web.StreamResponse):
@@ -43,9 +45,14 @@ class Answers:
         """Send an answer whose handler has not begun it. The connection of a client that reads too slowly ends."""
         if response.prepared:
             return
-        size, owner, limits = response.content_length or 0, self._connections.owner(request.protocol), self._limits
+        size, limits = response.content_length or 0, self._limits
         try:
-            with self._bytes.taken(owner, _COPIES * size):
+            is_in_memory = isinstance(response, web.Response) and isinstance(response.body, bytes | None)
+            if is_in_memory and size <= _SHORT_BYTES and _has_sent_all(request):
+                await response.prepare(request)
+                await response.write_eof()
+                return
+            with self._bytes.taken(self._connections.owner(request.protocol), _COPIES * size):
                 async with outgoing(request.transport, limits.answer_idle_max_s, limits.transfer_bytes_per_s_min):
                     await response.prepare(request)
                     if request.method != "HEAD":
@@ -56,6 +63,13 @@ class Answers:
             self._connections.cut(request.protocol, "slow_reader")
         except ConnectionError:  # aiohttp notices it by itself
             broken(request, "the client closed the connection before it had the answer")
+
+
+def _has_sent_all(request: web.Request) -> bool:
+    transport = request.transport
+    if transport is None or transport.is_closing() or request.protocol.writing_paused:
+        return False
+    return not transport.get_write_buffer_size()
 
 
 async def _write_in_pieces(response: web.StreamResponse) -> None:

@@ -153,6 +153,11 @@ class Connections:
         """Connections that are open now."""
         return self._strangers.open + self._known.open
 
+    @property
+    def hold_requests(self) -> bool:
+        """Whether requests have arrived that begin only in later iterations of the event loop."""
+        return self._parsing.inputs.is_holding or self._requests.is_holding
+
     # -- listening --------------------------------------------------------------------------------------------------
 
     async def listen(self, factory: Factory, host: str, port: int, tls: ssl.SSLContext | None) -> Listener:

@@ -32,6 +32,11 @@ class Turns:
         self._begun: dict[str, int] = {}
         self._waiting: dict[str, deque[asyncio.Future[None]]] = {}
 
+    @property
+    def is_holding(self) -> bool:
+        """Whether any work waits for its turn."""
+        return any(self._waiting.values())
+
     async def begin(self, caller: str) -> None:
         """Wait for a turn of this caller. The first ones need not wait."""
         if (turn := self.queue(caller)) is not None:

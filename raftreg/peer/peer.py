@@ -46,6 +46,7 @@ logger = logging.getLogger(__name__)
 _SLOW_COMMITS_MAX = 5
 _SLOW_COMMIT_FRACTION = 0.5  # of the shortest election timeout
 _HOUSEKEEPING_PERIOD_S = 1.0
+_BUSY_REQUESTS = 8  # fewer that wait for a tick are no load, and are not delayed for a flood of other requests
 _LEAVE_RETRY_S = 10.0  # a transfer that fails has held writes back
 
 
@@ -135,6 +136,7 @@ class Peer:
             fatal=fatal,
             every_period=self._every_period,
             after_tick=self._after_tick,
+            more_to_come=self._batch_grows,
             watched=runtime.threads,
         )
         self.leadership = Leadership(self.raft, limits, wake=self._ticks.wake, clock=now)
@@ -247,6 +249,9 @@ class Peer:
         self.raft.close()
 
     # -- every tick -----------------------------------------------------------------------------------------------
+
+    def _batch_grows(self) -> bool:
+        return (self.proposer.pending or self.reads.pending) >= _BUSY_REQUESTS and self.connections.hold_requests
 
     def _after_tick(self, seconds: float) -> None:
         self.leadership.after_tick()

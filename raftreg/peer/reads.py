@@ -44,6 +44,11 @@ class Reads:
         self._unconfirmed: list[tuple[float, asyncio.Future[int | None]]] = []
         self._for_index: list[tuple[int, int, float, asyncio.Future[None]]] = []
 
+    @property
+    def pending(self) -> int:
+        """Linearizable reads that wait."""
+        return self._waiting
+
     def view(self) -> View:
         return self._raft.store.view()
 

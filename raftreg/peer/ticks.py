@@ -1,7 +1,8 @@
 """When the ticks of the Raft node run: after all readable input was read, and at least every `tick_s`.
 
 A tick puts all waiting requests into one batch, which shares one fsync. So after `wake` the event loop polls once more
-before the tick runs, and every request that is readable by then joins the batch.
+before the tick runs, and every request that is readable by then joins the batch. Listeners take only
+a few requests of one caller in each iteration, so under load the tick also waits a moment for those that they hold.
 """
 
 from __future__ import annotations
@@ -19,11 +20,13 @@ from raftreg.storage.errors import DAMAGE
 logger = logging.getLogger(__name__)
 
 _WATCHDOG_PERIODS = 4
+# About as long as the commit and the messages that each further tick would cost all peers together.
+GATHER_MAX_S = 0.005
 
 
 class TickLoop:
     """Runs ticks on the event loop in which it is started. `after_tick(seconds)` is called after each of them, and
-    `every_period` once per `tick_s` after that.
+    `every_period` once per `tick_s` after that. A tick that is due waits a bounded time while `more_to_come()`.
 
     A tick that makes no progress for `tick_max_s` ends the process, if the watchdog thread runs (`watched`).
     """
@@ -37,11 +40,12 @@ class TickLoop:
         fatal: Fatal,
         every_period: Callable[[], None] = lambda: None,
         after_tick: Callable[[float], None] = lambda _seconds: None,
+        more_to_come: Callable[[], bool] = lambda: False,
         watched: bool = True,
     ) -> None:
         self._raft, self._tick_s, self._tick_max_s = raft, tick_s, tick_max_s
         self._fatal, self._every_period, self._after_tick = fatal, every_period, after_tick
-        self._watched = watched
+        self._more_to_come, self._watched = more_to_come, watched
         self._loop: asyncio.AbstractEventLoop | None = None  # while it runs
         self._due = False
         self._period_over = False
@@ -64,15 +68,19 @@ class TickLoop:
         """A tick is due. Several calls before it cause one tick."""
         if not self._due and self._loop is not None:
             self._due = True
-            self._loop.call_soon(self._gather)
+            self._loop.call_soon(self._gather, time.monotonic() + GATHER_MAX_S)
 
     def progressed(self) -> None:
         """The tick has applied an entry, so the disk answers. After a restart it may have to apply many at once."""
         if self._started_at is not None:
             self._started_at = time.monotonic()
 
-    def _gather(self) -> None:
-        if self._loop is not None:
+    def _gather(self, until: float) -> None:
+        if self._loop is None:
+            return
+        if self._more_to_come() and time.monotonic() < until:
+            self._loop.call_soon(self._gather, until)
+        else:
             self._loop.call_soon(self._run)
 
     def _run(self) -> None:

@@ -1,13 +1,16 @@
-"""The watchdog of ticks."""
+"""When ticks run, and their watchdog."""
 
 from __future__ import annotations
 
 import asyncio
+import math
 import time
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 
+from raftreg.peer import ticks
 from raftreg.peer.ticks import TickLoop
 from raftreg.raft.node import RaftNode
 
@@ -64,3 +67,24 @@ async def test_a_machine_that_was_suspended_during_a_tick_goes_on(monkeypatch: p
             return False
 
     assert await ended(Suspended(0.3, progresses=False)) == []
+
+
+@pytest.mark.parametrize("waits", [0, 3, 10**9])
+async def test_a_tick_waits_for_requests_that_are_held_but_not_for_ever(
+    monkeypatch: pytest.MonkeyPatch, waits: int
+) -> None:
+    asked, node = 0, Busy(0.0, progresses=False)
+
+    def more_to_come() -> bool:
+        nonlocal asked
+        asked += 1
+        return asked <= waits
+
+    monkeypatch.setattr(ticks, "time", SimpleNamespace(monotonic=lambda: asked / 1024))
+    loop = node.loop = TickLoop(
+        cast(RaftNode, node), tick_s=10.0, tick_max_s=10.0, fatal=pytest.fail, more_to_come=more_to_come, watched=False
+    )
+    loop.start()
+    await node.ticked.wait()
+    loop.stop()
+    assert asked == min(waits + 1, math.ceil(ticks.GATHER_MAX_S * 1024))

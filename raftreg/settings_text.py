@@ -44,7 +44,7 @@ class Section:
 
 
 def sections_of(kind: type, key: str = "", meaning: str = "") -> list[Section]:
-    """The table that `kind` declares, followed by those in it. The first call reads the source of the types."""
+    """The table that `kind` declares, followed by those in it. The sections are cached: don't change them."""
     return list(_sections(kind, key, meaning))
 
 

@@ -22,10 +22,11 @@ from typing import Any
 
 from chaos.fuzz.findings import Findings
 from chaos.simulation.state import CHAIN_START, START_US, Document, Life, a_state, uuid_of
+from raftreg.protocol.wire import pack
 from raftreg.state import commands, machine, queries
 from raftreg.state.commands import EPOCH_IDS, NUMBER_MAX
 from raftreg.state.scrub import Pass
-from raftreg.state.tables import FEATURE_LEVEL, View, hash16, pack, read_head
+from raftreg.state.tables import FEATURE_LEVEL, View, hash16, read_head
 
 HISTORIES = ((100, 1), (100, 1), (100, 1), (300, 1), (2000, 25))
 """How many commands a history has, and how many pass between two validations, which take longer the more it holds."""

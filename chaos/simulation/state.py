@@ -10,10 +10,11 @@ from typing import Any
 
 import lmdb
 
+from raftreg.protocol.wire import pack
 from raftreg.state import machine, queries
 from raftreg.state.commands import CLOCK_STEP_MAX_US, NUMBER_MAX
 from raftreg.state.schema import Image
-from raftreg.state.tables import View, pack
+from raftreg.state.tables import View
 
 Document = dict[str, Any]
 

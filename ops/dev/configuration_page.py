@@ -30,9 +30,10 @@ def page() -> str:
     """The text of the page."""
     peer = sections_of(PeerConfig)
     # `raftreg.config.load` supplies this default.
-    peer[0].entries[:] = [
+    entries = [
         replace(one, required=False, default='"."') if one.name == "data_dir" else one for one in peer[0].entries
     ]
+    peer[0] = replace(peer[0], entries=entries)
     gateway = sections_of(Config) + sections_of(ProjectQuotas, "quotas.projects.PROJECT", "Quotas of one project.")
     for name, kind in TYPES.items():
         (store,) = sections_of(kind, "[stores]", f"With `type = {literal(name)}`. {kind.__doc__}")

@@ -13,9 +13,10 @@ import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
+from raftreg.protocol.wire import pack
 from raftreg.state.commands import _OPS, LOCATIONS_MAX, NUMBER_MAX, OPS, SESSION_OPS, Invalid, validate
 from raftreg.state.projects import SUM_MAX
-from raftreg.state.tables import hash16, pack, row_hash, unpack
+from raftreg.state.tables import hash16, row_hash, unpack
 from tests.harness.state_life import RAISES, Document, Gateway, Life, a_state, create, location, update, uuid_of
 
 INTEGERS = st.sampled_from((-(2**63), -1, 0, 1, 2, 3, NUMBER_MAX, NUMBER_MAX + 1, 2**63, 2**64 - 1))

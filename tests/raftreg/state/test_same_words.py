@@ -10,8 +10,8 @@ import msgpack
 import msgpack.fallback
 import pytest
 
+from raftreg.protocol.wire import pack
 from raftreg.state import machine
-from raftreg.state.tables import pack
 from raftreg.state.values import shown
 from tests.harness.state_life import Gateway, Life
 

@@ -43,7 +43,7 @@ class Plan:
 
 
 FULL = Plan(turns=3, turn_s=1.5, pending_writes=20_000, backups_s=15.0, kills=9)
-QUICK = Plan(turns=1, turn_s=0.7, pending_writes=5000, backups_s=5.0, kills=3)
+QUICK = Plan(turns=1, turn_s=0.5, pending_writes=5000, backups_s=5.0, kills=3)
 
 
 async def registry_and_etcd(plan: Plan, figures: Figures) -> None:

@@ -7,7 +7,7 @@ import contextlib
 import os
 import shutil
 import subprocess
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
 from chaos.checkout import RUN_DIR
@@ -34,12 +34,12 @@ def find(program: str, package: str, elsewhere: Iterable[Path] = ()) -> Path:
     return prefix / "bin" / program
 
 
-def run(command: Sequence[str | Path]) -> str:
+def run(command: Sequence[str | Path], cwd: str = "/", env: Mapping[str, str] | None = None) -> str:
     """Run a command to its end and return its output."""
-    shown = " ".join(map(str, command))
+    shown, env = " ".join(map(str, command)), env or environment.for_pip(os.environ)
     try:
         done = subprocess.run(
-            command, cwd="/", env=environment.for_pip(os.environ), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
+            command, cwd=cwd, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT, text=True, errors="replace", timeout=setup.INSTALL_TIMEOUT_S, check=False,
         )  # fmt: skip
     except (OSError, subprocess.TimeoutExpired) as error:

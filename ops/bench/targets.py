@@ -18,8 +18,8 @@ REGISTRY: dict[tuple[Work, int], float | None] = {
 }
 # Reads come first, while both systems have the same number of images.
 GATEWAY: dict[tuple[Work, int], float | None] = {(GET, 16): 100, (LIST, 16): 60, (POST, 16): 60}
-# A tenth of the processor time that commit fd857e0 needed for an image in a batch, which was 4.0 times that of etcd
-# 3.4.16 for a put. As a ratio it holds on other machines too; for another release of etcd it must be measured again.
+# A tenth of the processor time that commit fd857e0 needed for an image in a batch. That was 4.0 to 5.4 times etcd's for
+# a put, on a busy machine; the lowest counts. As a ratio, the limit holds on other machines too.
 BATCH_CPU_RATIO_MAX = 0.4
 DRAINED_PER_S_MIN = 5000.0
 LEADER_CORES_MAX = 0.05

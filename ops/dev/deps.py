@@ -90,7 +90,7 @@ def toxiproxy() -> str:
     marker = BIN_DIR / "toxiproxy-server.version"
     if TOXIPROXY.exists() and marker.exists() and marker.read_text(encoding="utf-8") == TOXIPROXY_VERSION:
         return f"{TOXIPROXY_VERSION} is already built"
-    go = shutil.which("go", path=os.pathsep.join([os.environ.get("PATH", os.defpath), *GO_DIRECTORIES]))
+    go = find_go()
     if go is None:
         raise Skipped("there is no Go in PATH; the built-in proxy is used instead")
     building = BIN_DIR / f"building-{os.getpid()}"
@@ -104,15 +104,26 @@ def toxiproxy() -> str:
     return f"built {TOXIPROXY_VERSION}"
 
 
-def _build(go: str, directory: Path) -> None:
-    """`go install` into `directory`. Go's caches are in .run if the caller has no writable home directory."""
+def find_go() -> str | None:
+    """The program `go`, if it is installed."""
+    return shutil.which("go", path=os.pathsep.join([os.environ.get("PATH", os.defpath), *GO_DIRECTORIES]))
+
+
+def go_environment() -> dict[str, str]:
+    """The variables for `go`. Its caches are in .run if the caller has no writable home directory."""
     # Go downloads modules, so it needs the caller's proxies and certificates, as pip does.
-    env = environment.for_pip(os.environ) | {"GOBIN": str(directory), "CGO_ENABLED": "0"}
+    env = environment.for_pip(os.environ)
     if not os.access(env.get("HOME", ""), os.W_OK):
         cache = setup.RUN_DIR / "go"
         env |= {"GOPATH": str(cache / "path"), "GOCACHE": str(cache / "build")}
     # Without it Go's files are read-only, and make clean can't remove them.
     env["GOFLAGS"] = f"{env.get('GOFLAGS', '')} -modcacherw".strip()
+    return env
+
+
+def _build(go: str, directory: Path) -> None:
+    """`go install` into `directory`."""
+    env = go_environment() | {"GOBIN": str(directory), "CGO_ENABLED": "0"}
     _run([go, "install", f"{TOXIPROXY_MODULE}@{TOXIPROXY_VERSION}"], env, BUILD_TIMEOUT_S)
 
 

@@ -14,10 +14,11 @@ import pytest
 
 from chaos.cluster.processes import Process, wait_until
 from chaos.cluster.readout import registry_images
-from ops.bench import etcd, images_api, load, programs, registry, report
+from ops.bench import etcd, images_api, load, registry, report
 from ops.bench.connections import C, Grpc, Http, WrongAnswer
 from ops.bench.load import Missing, Numbers, Turn
 from ops.bench.targets import Comparison, Figures, Target
+from ops.dev import deps
 from ops.soak import peers
 
 WAIT_S = 60.0
@@ -61,8 +62,9 @@ def test_a_system_that_can_not_be_installed_is_missing_and_reaches_no_target(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(programs, "RUN_DIR", tmp_path)
-    with pytest.raises(Missing, match="etcd is not in PATH, nor is micromamba") as raised:
+    monkeypatch.setattr(etcd, "RUN_DIR", tmp_path)
+    monkeypatch.setattr(deps, "GO_DIRECTORIES", ())
+    with pytest.raises(Missing, match="no Go to build it, and no etcd in PATH") as raised:
         etcd.install()
     figures = compared([turn(1)], None)
     figures.missing["etcd"] = str(raised.value)

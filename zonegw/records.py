@@ -2,6 +2,8 @@
 
 They are TypedDicts: a row is used as it was decoded, without a conversion. Times are in microseconds since 1970. A key
 that is `NotRequired` is absent in some rows, for example in those that an earlier release wrote.
+
+The module is long because these types refer to each other. It has declarations only.
 """
 
 from __future__ import annotations

@@ -4,6 +4,7 @@ Endpoints are voters and observers. Writes and linearizable reads go to the lead
 changefeed go to the nearest endpoint that answers.
 
 Writes get an idempotency key if the caller gives none, so they are safe to repeat (`raftreg.client.requests`).
+The module is long because it has one short method for each route.
 
     async with Client(["https://a:4711", "https://b:4711"], ssl=client_ssl_context(ca, cert, key)) as registry:
         image = await registry.create_image(attributes={"name": "cirros"})

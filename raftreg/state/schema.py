@@ -2,6 +2,8 @@
 
 They describe plain msgpack maps: nothing is converted when a row is read or written. `commands.validate` checks that a
 command has its type; rows have theirs because apply alone writes them. Times are microseconds since 1970.
+
+The module is long because it is the whole stored format in one place. It has declarations only.
 """
 
 from __future__ import annotations

@@ -7,7 +7,6 @@ from typing import Any
 from raftreg.printing import PlainTable
 from zonegw.cli.connection import Commands, add_noun, add_verb, add_witness, ask, configured, configured_peer, show
 from zonegw.errors import ConfigError
-from zonegw.group import offline
 
 _GROUP_EXAMPLES = """\
   zonegw group init a --raft 10.0.0.1:9390 --api 10.0.0.1:9391 --config zonegw.toml
@@ -61,6 +60,8 @@ def _add_addresses(verb: argparse.ArgumentParser, *, needs_api: bool = False) ->
 
 
 def _init(arguments: argparse.Namespace) -> int:
+    from zonegw.group import offline
+
     offline.found(configured(arguments), arguments.name, arguments.raft, arguments.api)
     said = f"{arguments.name} is a group of one. Start it with `zonegw serve`, then add others with `zonegw peer add`."
     return show(arguments, {"name": arguments.name}, said)
@@ -122,12 +123,16 @@ def _transfer(arguments: argparse.Namespace) -> int:
 
 
 def _join(arguments: argparse.Namespace) -> int:
+    from zonegw.group import offline
+
     token = sys.stdin.readline().strip() if arguments.token == "-" else arguments.token
     record = offline.join(configured_peer(arguments), token)
     return show(arguments, {"name": record.name}, f"{record.name} has joined zone {record.zone}. {_start(arguments)}")
 
 
 def _rejoin(arguments: argparse.Namespace) -> int:
+    from zonegw.group import offline
+
     record = offline.rejoin(configured_peer(arguments))
     said = f"{record.name} has an empty store. It votes again when it has caught up; all other peers must run."
     return show(arguments, {"name": record.name}, f"{said} {_start(arguments)}")
@@ -138,6 +143,8 @@ def _start(arguments: argparse.Namespace) -> str:
 
 
 def _recover(arguments: argparse.Namespace) -> int:
+    from zonegw.group import offline
+
     found = (offline.recover if arguments.yes else offline.survivor)(configured(arguments))
     others = ", ".join(found.others) or "none"
     document = {"name": found.name, "term": found.term, "index": found.index, "others": list(found.others)}

@@ -1,12 +1,14 @@
 """`zonegw init`: writes the configuration and the certificate of a new gateway."""
 
+from __future__ import annotations
+
 import argparse
 import getpass
 import os
 import socket
 import sys
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from raftreg.config_check import bind_error
@@ -16,7 +18,9 @@ from zonegw.cli import config as check
 from zonegw.cli.connection import PACKAGED_CONFIG, Commands, add_verb, show
 from zonegw.config.gateway import Config
 from zonegw.errors import ConfigError
-from zonegw.sync.invitation import GatewayInvitation, fetch_invitation
+
+if TYPE_CHECKING:
+    from zonegw.sync.invitation import GatewayInvitation
 
 IMAGES_PORT, INTERZONE_PORT = 9292, 9293
 _TOKENS, _PASSWORD = "tokens.json", "keystone-password"
@@ -80,6 +84,8 @@ def _joined(host: str, port: int) -> str:
 
 
 def _init(arguments: argparse.Namespace) -> int:
+    from zonegw.sync.invitation import fetch_invitation
+
     file = Path(arguments.config or PACKAGED_CONFIG).absolute()
     if file.exists():
         raise ConfigError(f"{file} exists already: edit it, or move it and tls away for a new gateway")

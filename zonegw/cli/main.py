@@ -1,4 +1,8 @@
-"""The `zonegw` command: `serve`, `status`, `version`, and the nouns of the other modules."""
+"""The `zonegw` command: `serve`, `status`, `version`, and the nouns of the other modules.
+
+The server and the registry's client take longer to import than most commands take to run. So this package imports them
+in the functions that need them.
+"""
 
 import argparse
 import asyncio
@@ -34,7 +38,6 @@ from zonegw.config import gateway as config
 from zonegw.database import zone_end
 from zonegw.database.store import DamagedRow
 from zonegw.errors import ConfigError, DiskDamaged
-from zonegw.main import process_name, serve
 
 EXIT_OK, EXIT_FAILED, EXIT_USAGE = 0, 1, 2
 STATUS_TIMEOUT_S = 5
@@ -106,6 +109,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _serve(arguments: argparse.Namespace) -> int:
+    from zonegw.main import process_name, serve
+
     chosen = configured_peer(arguments)
     logs.set_up(logs.chosen(chosen.log, arguments), process_name(chosen))
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:

@@ -97,8 +97,9 @@ def _add(arguments: argparse.Namespace) -> int:
     if not (gateways or arguments.client or arguments.operator):
         raise WrongUsage("for whom? use --gateway NAME=ZONE or --client NAME")
     options = {"operator": arguments.operator, "replace": arguments.replace}
-    for made in init.add_certificates(arguments.directory, gateways, arguments.client, **options):
-        print(f"certificate and key are in {made}")
+    for place, is_new in init.add_certificates(arguments.directory, gateways, arguments.client, **options).items():
+        kept = f"{place} exists and is kept; --replace makes a new key and certificate"
+        print(f"certificate and key are in {place}" if is_new else kept)
     return DONE
 
 
@@ -129,6 +130,7 @@ def _revoke(arguments: argparse.Namespace) -> int:
         return zone, fenced, is_known
 
     zone, fenced, is_known = ask(arguments, revoke)
+    init.mark_revoked(directory, role, name)
     if not is_known:
         said = f"no {role} {name} is known here. If role or name is wrong, the stolen certificate is still valid"
         print(f"raftreg: {said}", file=sys.stderr)
@@ -152,6 +154,8 @@ def _list(arguments: argparse.Namespace) -> int:
     found = ask(arguments, lambda registry: registry.revocations())
     if arguments.json:
         print_json({"revocations": [{"role": r.role, "name": r.name, "issued_until": r.issued_until} for r in found]})
+    elif not found:
+        print("no certificate is revoked")
     else:
         rows = [{"role": one.role, "name": one.name, "revoked": moment(one.issued_until)} for one in found]
         print_rows(("role", "name", "revoked"), rows)

@@ -16,6 +16,7 @@ from raftreg.cli.connection import (
     add_noun,
     ask,
     count,
+    moment,
     pair,
     print_fields,
     print_json,
@@ -270,5 +271,5 @@ def _print(arguments: argparse.Namespace, image: Image) -> int:
     if arguments.json:
         print_json(image)
     else:
-        print_fields(image)
+        print_fields({**image, "created_at": moment(image["created_at"]), "updated_at": moment(image["updated_at"])})
     return DONE

@@ -7,6 +7,7 @@ Running the command again completes an interrupted move.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import secrets
 import shutil
@@ -28,6 +29,7 @@ DEFAULT_PEER = "a"
 DEFAULT_RAFT, DEFAULT_API = "127.0.0.1:9590", "127.0.0.1:9591"
 
 _RESERVED = frozenset({GATEWAYS, CLIENTS})
+_REVOKED = "revoked"
 _PROBE_S = 0.5
 _ASK_S = 5.0
 
@@ -245,10 +247,10 @@ def _subjects(gateways: dict[str, str], clients: Sequence[str]) -> dict[Path, Su
 
 def add_certificates(
     directory: Path, gateways: dict[str, str], clients: Sequence[str], *, operator: bool = False, replace: bool = False
-) -> list[Path]:
-    """Make certificates for further gateways, given with their zones, and clients; returns where they are. `directory`
-    is one that `initialise` made. Those that were made before stay as they are, unless they are to be replaced. Raises
-    InitError and makes none if one of the places has something else."""
+) -> dict[Path, bool]:
+    """Make certificates for further gateways, given with their zones, and clients; returns where each is, and whether
+    it is new. `directory` is one that `initialise` made. Those that were made before stay as they are, unless they are
+    to be replaced. Raises InitError and makes none if one of the places has something else, or a revoked one."""
     _check_clients(clients)
     wanted = {directory / place: subject for place, subject in _subjects(gateways, clients).items()}
     if operator:
@@ -256,6 +258,8 @@ def add_certificates(
     authority = certificates.load_authority(directory)
     missing = {place: subject for place, subject in wanted.items() if not (place / "tls").exists()}
     for place, subject in wanted.items():
+        if not replace and (place / "tls" / _REVOKED).exists():
+            raise InitError(f"the certificate in {place / 'tls'} was revoked; use --replace to get a new one")
         if not (replace or place in missing or certificates.was_issued(authority, subject, place / "tls" / "cert.pem")):
             raise InitError(
                 f"{place} exists already, without a valid certificate for {subject.name}; use --replace to get a new "
@@ -267,7 +271,15 @@ def add_certificates(
         shutil.rmtree(place / "tls", ignore_errors=True)
         with built(place / "tls") as unfinished:
             certificates.issue(authority, subject, unfinished)
-    return [place / "tls" for place in wanted]
+    return {place / "tls": replace or place in missing for place in wanted}
+
+
+def mark_revoked(directory: Path, role: str, name: str) -> None:
+    """Leave a mark beside the certificate, if `directory` has it: `add_certificates` can't ask the registry."""
+    is_in_clients = role == ("operator" if name == OPERATOR else "client")
+    if is_in_clients or role == "gateway":
+        with contextlib.suppress(OSError):  # there is none, or the directory is read-only
+            (directory / (CLIENTS if is_in_clients else GATEWAYS) / name / "tls" / _REVOKED).touch(mode=0o600)
 
 
 def make_directory(

@@ -35,6 +35,7 @@ def test_the_page_issues_renews_revokes_and_extends(tmp_path: Path) -> None:
 
         guide.sh("raftreg certificate revoke operator operator")
         assert "was revoked on" in guide.sh("raftreg certificate list", status=1)
+        assert "was revoked" in guide.sh("raftreg certificate add /etc/raftreg --operator", status=1)
         guide.sh("raftreg certificate add /etc/raftreg --operator --replace")
         guide.run("certificates.md", "Extend the authority")
         guide.until("grep 'the new certificate' /var/log/raftreg*")

@@ -44,7 +44,7 @@ def test_nothing_is_made_if_one_certificate_can_not_be(directory: Path) -> None:
     add = ("certificate", "add", directory)
     made = directory / "clients" / "backup" / "tls" / "cert.pem"
     before = made.read_bytes()
-    assert "clients/backup/tls" in raftreg(*add, "--client", "backup")
+    assert "clients/backup/tls exists and is kept" in raftreg(*add, "--client", "backup")
     assert made.read_bytes() == before
     ended = certificates.make(
         certificates.load_authority(directory), Subject("backup", "client"), lifetime=datetime.timedelta(seconds=-1)

@@ -145,7 +145,10 @@ class PeerHandlers:
 
     async def sizes(self, request: web.Request) -> web.Response:
         keys = msgspec.json.decode(await request.read(), type=list[str])
-        return web.Response(body=orjson.dumps(await self._stores.sizes_here(self._store(request).name, keys)))
+        sizes = await self._stores.sizes_here(self._store(request).name, keys)
+        # It is no failure if the caller has gone: it asks all gateways, and takes the first that has a copy.
+        note(request, outcome="read")
+        return web.Response(body=orjson.dumps(sizes))
 
     async def read(self, request: web.Request) -> web.StreamResponse:
         store, key = self._store(request), request.match_info["key"]

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import logging
 import os
 from pathlib import Path
 from typing import Any
@@ -9,6 +10,7 @@ from typing import Any
 import aiohttp
 import pytest
 
+from raftreg import logs
 from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, Zone, plain_tokens, running, until
 from tests.harness.group import group
 from tests.harness.registry import Registry
@@ -212,6 +214,31 @@ async def test_in_a_group_the_follower_and_the_leader_log_the_id_that_the_client
         copy = await log.one(request_id=upload, api="group", certificate="peer a", outcome="changed")
         assert copy["path"].startswith("/copies/")
         await log.one(api="operators", method="POST", outcome="changed")
+
+
+async def test_a_gateway_that_is_asked_for_a_copy_logs_no_failure_when_another_one_answered_first(
+    tmp_path: Path, log: RequestLines, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with group(tmp_path, "ab") as zone:
+        asker, asked = zone.gateway("a").stores, zone.gateway("b").stores
+        arrived, gone, sizes_here, key = asyncio.Event(), asyncio.Event(), asked.sizes_here, "0" * 32
+
+        async def late(store: str, keys: list[str]) -> Any:
+            if keys == [key]:
+                arrived.set()
+                await gone.wait()
+            return await sizes_here(store, keys)
+
+        monkeypatch.setattr(asked, "sizes_here", late)
+        caplog.set_level(logging.DEBUG, logs.REQUESTS.name)
+        asking = asyncio.create_task(asker.sizes_at("b", "default", [key]))
+        await arrived.wait()
+        asking.cancel()
+        await asyncio.wait([asking])
+        await zone["b"].create()  # b has seen the connection end by then
+        gone.set()
+        line = await log.one(path="/copies/default", received_bytes=len(f'["{key}"]'))
+        assert line["outcome"] == "read"
 
 
 async def test_a_gateway_serves_and_stops_although_nobody_reads_its_log(tmp_path: Path) -> None:

@@ -109,6 +109,7 @@ class Status:
         return {
             "zone": self.config.zone, "gateway": self.config.gateway, "state": self.state,
             "staleness_s": self.staleness_s(), "feed_position": self.cursor(), "feed_resyncs": self.feed.resyncs,
+            "heartbeat_unanswered_s": self.uplink.unanswered_s(),
             "catalogue_images": self.catalogue.count(read), "queue_depth": self.queue.depth(read),
             "queue_oldest_s": self._oldest_s(), "parked": self.queue.parked_count(read),
             "quarantined": self.quarantine.count(read), "images_lacking_data": self.lost_data.count,

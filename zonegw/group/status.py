@@ -174,6 +174,7 @@ class GroupStatus:
             errors |= {name: report and report["errors"].get(name) for name in _ERRORS_OF_ZONE}
         if not role.leads and report is not None:
             document |= {name: report[name] for name in _OF_ZONE}
+            document["heartbeat_unanswered_s"] = report.get("heartbeat_unanswered_s", 0.0)  # an older leader has none
             group["peers"] = report["group"]["peers"]
         return document | {"errors": {name: error for name, error in errors.items() if error}}
 

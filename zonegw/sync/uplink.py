@@ -106,6 +106,7 @@ class Uplink:
         self._wanted = FeedFilter(tenants=frozenset(config.tenants))
         self._failures = config.limits.heartbeat_failures_max - was_up
         self._registered = False
+        self._unanswered_since: float | None = None
         self.last_error: str | None = None if was_up else "the registry was not reached yet"
         self._on_link_change: list[Callable[[bool], None]] = []
         self._on_position: list[Callable[[tuple[int, int], float], None]] = []
@@ -144,17 +145,24 @@ class Uplink:
         """Whether to try requests that a client waits for."""
         return self._failures < self._limits.heartbeat_failures_max
 
+    def unanswered_s(self) -> float:
+        """Seconds since the first heartbeat after the last successful one was sent; 0 if none was sent since."""
+        return 0.0 if self._unanswered_since is None else age_now() - self._unanswered_since
+
     async def close(self) -> None:
         await self._client.close()
 
     async def probe(self, status: StatusSource | None = None) -> None:
         """Register once, then send heartbeats, with a report from the gateway's `status`; never returns."""
         while True:
+            if self._unanswered_since is None:
+                self._unanswered_since = age_now()
             try:
                 # On a link that is down, connecting and registering come first: a distant registry needs longer then.
                 deadline_s = self._limits.heartbeat_deadline_s if self.up else self._limits.uplink_deadline_s
                 async with asyncio.timeout(deadline_s):
                     await self._beat(deadline_s, status)
+                self._unanswered_since = None
                 self._settle(None)
             except (RegistryAway, RegistryRefused, TimeoutError) as error:
                 if isinstance(error, RegistryRefused) and error.code == errors.GatewayRetired.code:

@@ -23,8 +23,8 @@ from ops.soak.outcome import Outcome
 
 ROUNDS = 5
 SHOWN_MAX_S = 2.0
-# After so long without a heartbeat, the page counts a zone as without contact.
-_SILENT_S = 1.5
+# After so long without a heartbeat, and without its answer, the pages count a zone as without contact.
+_SILENT_S, _UNANSWERED_S = 1.5, 1.0
 _WAIT_S, _LOOK_S = 60.0, 0.05
 
 Times = dict[str, list[tuple[float, float]]]
@@ -76,8 +76,9 @@ async def _kill_leader(cluster: Cluster, registry: Page, _zone: Page, times: Tim
 
 
 async def _cut_zone(cluster: Cluster, registry: Page, zone: Page, times: Times) -> None:
-    async def is_degraded() -> bool:
-        return (await asyncio.to_thread(cluster.gateway_status, "ams-1") or {}).get("state") == "degraded"
+    async def is_unanswered() -> bool:
+        status = await asyncio.to_thread(cluster.gateway_status, "ams-1")
+        return status is not None and status["heartbeat_unanswered_s"] > _UNANSWERED_S
 
     async with cluster.client() as client:
 
@@ -90,8 +91,8 @@ async def _cut_zone(cluster: Cluster, registry: Page, zone: Page, times: Times) 
         moments = await asyncio.gather(
             _moment(is_silent),
             _moment(partial(_says, browser.badge(registry, "Zones", "ams"), "no contact", "away")),
-            _moment(is_degraded),
-            _moment(partial(_says, browser.tile(zone, "State"), "degraded")),
+            _moment(is_unanswered),
+            _moment(partial(_says, browser.tile(zone, "State"), "no contact", "degraded")),
         )
     times["cut_at_registry"].append((moments[0] - began, moments[1] - began))
     times["cut_at_zone"].append((moments[2] - began, moments[3] - began))

@@ -5,6 +5,7 @@
 //   tiles           {label, value, note, tone, trend}; `trend` is the next point of a small chart
 //   groups          {title, cards, empty}; a card is {name, aside, badge, tone, facts: [label, value] each, note}
 //   changes         {key, time, subject, verb, detail} each, unless the source has `changes()`
+//   lateInS         seconds after which a zone will have no contact, unless its heartbeat gets through
 //   parked          the number of parked writes, if the caller may decide on them
 
 import { byId, foreign, h, render } from "./dom.js";

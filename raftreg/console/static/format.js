@@ -4,6 +4,8 @@ const UNKNOWN = "–";
 
 /** A zone that is online and lags by more than this gets a warning. It usually lags by less than a second. */
 export const STALE_S = 10;
+/** A zone whose heartbeat, or its answer, is later than this has no contact. Its lease lasts much longer. */
+export const LATE_S = 1;
 
 export const count = (value) => value?.toLocaleString("en") ?? UNKNOWN;
 

@@ -1,13 +1,14 @@
 // What the page shows of a zone. It is served as source.js; registry.js has the same exports.
 
 import { ask } from "./api.js";
-import { bytes, count, counted, duration, STALE_S } from "./format.js";
+import { bytes, count, counted, duration, LATE_S, STALE_S } from "./format.js";
 
 const CHANGES_MAX = 10;
 const ALL = { "X-Zonegw-Attributes": "all" };
 const STATES = {
   online: ["good"],
   "catching-up": ["warn", "is catching up with the registry"],
+  "no contact": ["warn", `has waited for the registry's answer for more than ${LATE_S} s`],
   degraded: ["bad", "is cut off from the registry: it queues writes, and its metadata may be old"],
   retired: ["bad", "is retired: it serves no images"],
 };
@@ -20,7 +21,10 @@ export const filters = { owner: "owner", tag: "tag", status: "status", zone: "st
 
 /** The board: see board.js. Only an administrator gets the gateway's `status`. */
 export async function overview() {
-  const { zone, state, staleness_s: staleness, user, project, status } = await ask("zonegw/v1/overview");
+  const { zone, state: own, staleness_s: staleness, user, project, status } = await ask("zonegw/v1/overview");
+  // The gateway itself waits longer before it gives the link up, since tenants notice that.
+  const lateInS = ["online", "catching-up"].includes(own) ? LATE_S - (status?.heartbeat_unanswered_s ?? 0) : Infinity;
+  const state = lateInS < 0 ? "no contact" : own;
   const [tone, trouble] =
     state === "online" && staleness > STALE_S
       ? ["warn", `lags behind the registry by more than ${STALE_S} s`]
@@ -35,6 +39,7 @@ export async function overview() {
       { label: "Staleness", value: duration(staleness), note: "age of the metadata" },
     ],
     groups: [],
+    lateInS: lateInS < 0 ? Infinity : lateInS,
   };
   return status ? withStatus(board, status) : board;
 }

@@ -10,6 +10,8 @@ import { startParked } from "./parked.js";
 import * as source from "./source.js";
 
 const OVERVIEW_PAUSE_MS = 500;
+// When a zone is about to lose contact. The registry answers with the same overview for 200 ms.
+const OVERVIEW_PAUSE_MIN_MS = 250;
 // Longer than the pause and an overview that waits for a silent peer.
 const STALE_MS = 3000;
 
@@ -29,6 +31,8 @@ async function refresh() {
     if (board.changes) showChanges(board.changes);
     if (answered === null) startLists();
     followParked(board.parked);
+    const soonMs = Math.max(board.lateInS * 1000, OVERVIEW_PAUSE_MIN_MS);
+    if (soonMs < OVERVIEW_PAUSE_MS) setTimeout(() => pollers[0].now(), soonMs);
     [answered, failure] = [Date.now(), null];
   } catch (error) {
     if (error.status === 401) return askForToken(error);

@@ -1,11 +1,9 @@
 // What the page shows of the registry. It is served as source.js; gateway.js has the same exports.
 
 import { ask } from "./api.js";
-import { bytes, count, counted, duration, moment, STALE_S } from "./format.js";
+import { bytes, count, counted, duration, LATE_S, moment, STALE_S } from "./format.js";
 
 const API = "registry/v1";
-// A zone whose next heartbeat is later than this has no contact. Its lease lasts much longer.
-const LATE_S = 1;
 
 export const signInHelp = "Open the address that `raftreg console` has printed, or enter the token at its end.";
 
@@ -35,6 +33,7 @@ export async function overview() {
     title: "Image registry",
     caller: activity ? `epoch ${activity.epoch}` : "",
     fine: "All peers and zones are well",
+    lateInS: Math.min(...zoneCards.map((card) => card.lateInS ?? Infinity)),
     problems,
     tiles: [
       { label: "Leader", value: leader ?? "none", note: term && `term ${term}`, tone: leader ? null : "bad" },
@@ -105,12 +104,14 @@ function zoneCard({ zone, live, since, retired, silent_s: silent, report }) {
       ["Runway", report.runway_s === null ? `${count(report.ids_on_hand)} IDs` : duration(report.runway_s)],
     ];
   }
-  if (!live || silent > (report?.every_s ?? LATE_S) + LATE_S) {
+  const lateInS = (report?.every_s ?? LATE_S) + LATE_S - silent;
+  if (!live || lateInS < 0) {
     const how = live ? `No heartbeat for ${duration(silent)}` : `Its lease ended at ${moment(since / 1000)}`;
     card.note = `${how}.${report ? " These are its last figures." : ""}`;
     card.problems = [["bad", `Zone ${zone} has no contact with the registry`]];
     return { ...card, badge: live ? "no contact" : "away", tone: "bad" };
   }
+  card.lateInS = lateInS;
   if (silent === null) return { ...card, badge: "unknown", tone: "idle", note: "Only a leader hears from zones." };
   if (!report) return { ...card, badge: "live", tone: "good", note: "It has not reported its figures." };
   const warn = (text) => card.problems.push(["warn", `Zone ${zone} ${text}`]);

@@ -7,6 +7,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from raftreg import errors
 from raftreg.client.client import Client
 from tests.harness.gateway import settings
@@ -50,3 +52,26 @@ async def test_a_gateway_registers_again_at_a_registry_that_forgot_its_zone(tmp_
             await up.wait()
     finally:
         probing.cancel()
+
+
+async def test_the_wait_for_a_heartbeat_counts_over_failures_and_ends_with_an_answer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    waits: list[float] = []
+    monkeypatch.setattr("zonegw.sync.uplink.age_now", lambda: len(waits))  # a second for each attempt
+
+    class Watched(Restored):
+        async def register_zone(self, zone: str, **_fields: Any) -> Any:
+            waits.append(uplink.unanswered_s())
+            await super().register_zone(zone)
+
+    config = settings(tmp_path)
+    config = replace(config, limits=replace(config.limits, heartbeat_interval_s=0))
+    uplink, up = Uplink(config, Watched()), asyncio.get_running_loop().create_future()
+    uplink.on_link_change(lambda _: up.set_result(uplink.unanswered_s()))
+    probing = asyncio.create_task(uplink.probe())
+    try:
+        assert await asyncio.wait_for(up, 20) == 0
+    finally:
+        probing.cancel()
+    assert waits == [0, 1]

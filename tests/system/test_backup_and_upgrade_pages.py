@@ -30,6 +30,8 @@ def test_the_drill_restores_a_copy_and_the_restore_brings_back_what_a_zone_wrote
         creating = f"curl -sf -H \"X-Auth-Token: $TOKEN\" -H 'Content-Type: application/json' {AMS}:9292/v2/images"
         guide.sh(f"""{creating} -d '{{"name": "from-the-zone"}}'""", on=AMS)
         guide.until("raftreg image list | grep from-the-zone")
+        guide.run("backup.md", "Back up a gateway")
+        assert "zonegw/tls/key.pem" in guide.sh("tar -tf /var/backups/zonegw/configuration.tar.gz", on=AMS)
 
         restored = guide.run("backup.md", "The drill")
         assert "in-the-backup" in restored

@@ -201,6 +201,11 @@ class Sessions:
             self._queue.save_session(txn, new)
         self._opened = False
         logger.error("session lost (%s): %d pending writes will be parked, %d IDs sealed", reason, pending, lost_ids)
+        if reason.startswith("session_fenced"):
+            logger.warning(
+                "unless an operator has fenced this gateway, another one runs as %s: give each its own name, or make "
+                "them a group", self._config.gateway,
+            )  # fmt: skip
 
 
 async def refusing_fence(call: Awaitable[Any]) -> Any:

@@ -79,6 +79,43 @@ async def test_a_gateway_with_a_new_name_goes_on_with_a_session_of_its_own(clust
         assert sorted(await ams.names()) == ["after", "before", "offline"]
 
 
+async def in_a_new_session(zone: Zone) -> None:
+    """Wait until the gateway has parked the writes of a lost session, and has image numbers of the next one."""
+
+    def has_begun() -> bool:
+        status = zone.gateway.status.document()
+        is_done = status["state"] == "online" and not status["queue_depth"]
+        return is_done and status["parked"] > 0 and status["ids_on_hand"] > 0
+
+    await until(has_begun, "a new session")
+
+
+async def test_two_gateways_with_one_name_say_so_and_lose_nothing_once_one_is_renamed(
+    client: Client, cluster: Registry, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    ams: dict[str, Any] = {"zone": "ams", "registry": cluster, **PROMPT}
+    async with running(tmp_path / "1", **ams) as first:
+        await first.drained()
+        async with running(tmp_path / "2", **ams) as second:
+            await second.drained()
+            images = []
+            for zone in (first, second):
+                images.append(await zone.create_active(b"data"))
+                await in_a_new_session(zone)
+    assert "another one runs as ams-1" in caplog.text
+
+    async with running(tmp_path / "1", **ams) as first, running(tmp_path / "2", gateway="ams-2", **ams) as second:
+        for zone in (first, second):
+            await in_a_new_session(zone)
+            assert await retry_lost(zone) == {}
+        found = [await client.get_image(image["id"]) for image in images]
+        assert [image["status"] for image in found] == ["active", "active"]
+        assert found[0]["number"] != found[1]["number"]
+        await until(lambda: first.gateway.catalogue.count(first.gateway.store.committed()) == 2, "the feed to tell")
+        await first.gateway.zones.refresh()
+        assert [await first.data(image) for image in images] == [b"data", b"data"]
+
+
 async def test_writes_retried_together_do_not_override_what_another_client_changed_since(
     client: Client, cluster: Registry, tmp_path: Path
 ) -> None:

@@ -1,0 +1,90 @@
+"""Three peers with a proxy that delays what they send to each other. Clients are not delayed."""
+
+from __future__ import annotations
+
+import asyncio
+import statistics
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
+
+from chaos.cluster.cluster import Cluster
+from ops.bench.scale.model import Distance
+from ops.bench.scale.processor import PATIENT
+from ops.soak import peers
+from ops.soak.images import BATCH, BATCHES_AT_ONCE, ZONES, image, load
+from raftreg.client.client import Client
+
+CLIENTS = 64
+# Batches are repeated for as long as there is no leader.
+_ALL_MAX_S = 600.0
+# On a busy machine, a client that gives up early only adds TLS handshakes.
+_PATIENT_CLIENT: dict[str, Any] = {"connect_s": 20, "attempt_s": 20, "deadline_s": 60}
+
+
+async def measure(round_trips_ms: Sequence[int], seconds: float) -> tuple[list[Distance], float]:
+    """The figures at these round trips, and the bytes that a create adds to the log.
+
+    The proxy delays by whole milliseconds in each direction, so a round trip of 1 ms is the proxy alone. Each
+    throughput is measured for `seconds`, each latency for half of that.
+    """
+    async with (
+        peers.running(proxied=True, peer_timing=PATIENT) as cluster,
+        Client(cluster.registry_urls, ssl=cluster.client_context(), **_PATIENT_CLIENT) as registry,
+    ):
+        for zone in ZONES:
+            await registry.register_zone(zone)
+        async with asyncio.timeout(_ALL_MAX_S):
+            create_bytes = await _create_bytes(cluster, registry)
+            return [await _at(cluster, registry, ms, seconds) for ms in round_trips_ms], create_bytes
+
+
+async def _create_bytes(cluster: Cluster, registry: Client) -> float:
+    async with cluster.client(at=await asyncio.to_thread(cluster.wait_leader)) as at_leader:
+        before: int = (await at_leader.status())["db"]["log_bytes"]
+        await load(registry, BATCH)
+        after: int = (await at_leader.status())["db"]["log_bytes"]
+    return (after - before) / BATCH
+
+
+async def _at(cluster: Cluster, registry: Client, round_trip_ms: int, seconds: float) -> Distance:
+    await asyncio.to_thread(cluster.links.latency, list(cluster.links.addresses()), round_trip_ms // 2)
+    leader = await asyncio.to_thread(cluster.wait_leader)
+
+    async def write() -> None:
+        await registry.create_image(**image(1))
+
+    async def batch() -> None:
+        await load(registry, BATCH)
+
+    async with cluster.client(at=next(peer for peer in cluster.peers if peer != leader)) as at_follower:
+        write_s = await _latency_s(write, seconds / 2)
+        leader_read_s = await _latency_s(lambda: registry.get_image(1), seconds / 2)
+        follower_read_s = await _latency_s(lambda: at_follower.get_image(1), seconds / 2)
+    return Distance(
+        round_trip_ms, write_s, leader_read_s, follower_read_s,
+        reads_per_s=await _per_s(lambda: registry.get_image(1), CLIENTS, seconds),
+        writes_per_s=await _per_s(write, CLIENTS, seconds),
+        batched_per_s=BATCH * await _per_s(batch, BATCHES_AT_ONCE, seconds),
+    )  # fmt: skip
+
+
+async def _latency_s(ask: Callable[[], Awaitable[object]], seconds: float) -> float:
+    return statistics.median(await _repeat(ask, time.monotonic() + seconds))
+
+
+async def _per_s(ask: Callable[[], Awaitable[object]], clients: int, seconds: float) -> float:
+    await asyncio.gather(*(ask() for _ in range(clients)))  # opens the connections
+    began = time.monotonic()
+    took = await asyncio.gather(*(_repeat(ask, began + seconds) for _ in range(clients)))
+    return sum(map(len, took)) / (time.monotonic() - began)
+
+
+async def _repeat(ask: Callable[[], Awaitable[object]], ends: float) -> list[float]:
+    """Ask at least once, and again until this time; returns the seconds of each request."""
+    took: list[float] = []
+    while not took or time.monotonic() < ends:
+        began = time.perf_counter()
+        await ask()
+        took.append(time.perf_counter() - began)
+    return took

@@ -1,0 +1,236 @@
+"""The measured figures, the larger sizes that follow from them, and where those meet the product's default bounds."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass
+
+from raftreg.config import Limits, Timing
+from raftreg.state.commands import ZONES_MAX
+from zonegw.config.limits import Limits as GatewayLimits
+
+RATE = 12.0
+"""Changes per second: one for each daily backup of a million servers."""
+VOTERS = 3
+REGISTRY, GATEWAY, TIMING = Limits(), GatewayLimits(), Timing()
+
+
+@dataclass(frozen=True)
+class Bound:
+    """`name` is the product's, `what` says what meets it, `at` at which size: infinite if nothing grows."""
+
+    name: str
+    what: str
+    at: float
+
+
+def first(bounds: Sequence[Bound]) -> Bound:
+    """The bound that is met first."""
+    return min(bounds, key=lambda bound: bound.at)
+
+
+# -- images -------------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Totals:
+    """What grows in proportion to the images. Seconds are processor time."""
+
+    rows: float
+    database_bytes: float
+    catalogue_bytes: float
+    backup_bytes: float
+    backup_s: float
+    scrub_s: float
+    snapshot_s: float
+    bootstrap_peers_s: float
+    bootstrap_gateway_s: float
+
+
+@dataclass(frozen=True)
+class Requests:
+    """The leader's processor time for one request."""
+
+    create_s: float
+    get_s: float
+    list_s: float
+    digest_s: float
+
+
+@dataclass(frozen=True)
+class Size:
+    """A registry and a gateway with so many images."""
+
+    images: int
+    totals: Totals
+    requests: Requests
+
+
+def per_image(measured: Sequence[Size]) -> Totals:
+    """The cost of one more image, between the smallest and the largest size. Fixed costs, like a start, cancel out."""
+    small, large = measured[0], measured[-1]
+    before, added = asdict(small.totals), large.images - small.images
+    return Totals(**{name: max(0.0, value - before[name]) / added for name, value in asdict(large.totals).items()})
+
+
+def size_at(images: int, measured: Sequence[Size]) -> Size:
+    """Continue from the largest measured size: totals by `per_image`, and requests as if all their time were spent
+    descending a tree, whose depth is the logarithm of its rows. That is too much while the database fits in memory."""
+    large, unit = measured[-1], asdict(per_image(measured))
+    added = images - large.images
+    totals = Totals(**{name: value + unit[name] * added for name, value in asdict(large.totals).items()})
+    deeper = math.log(totals.rows) / math.log(large.totals.rows)
+    return Size(images, totals, Requests(**{name: s * deeper for name, s in asdict(large.requests).items()}))
+
+
+def scrub_pass_s(rows: float) -> float:
+    """How long the background scrub takes to come back to a row."""
+    return max(TIMING.scrub_pass_s, rows / REGISTRY.scrub_step_rows * TIMING.scrub_step_s)
+
+
+def image_bounds(measured: Sequence[Size]) -> list[Bound]:
+    """The bounds that images meet."""
+    large, unit = measured[-1], per_image(measured)
+
+    def at(total: str, most: float) -> float:
+        slope: float = getattr(unit, total)
+        return large.images + (most - getattr(large.totals, total)) / slope if slope else math.inf
+
+    changes_kept_s = max(REGISTRY.bootstrap_max_s, REGISTRY.changes_keep_rows / RATE)
+    return [
+        Bound("db_soft_limit_bytes", "a peer's database", at("database_bytes", REGISTRY.db_soft_limit_bytes)),
+        Bound("map_size_bytes", "a peer's database", at("database_bytes", REGISTRY.map_size_bytes)),
+        Bound("store_soft_limit_bytes", "a gateway's catalogue", at("catalogue_bytes", GATEWAY.store_soft_limit_bytes)),
+        Bound("snapshot_reader_max_s", "the time of a backup", at("backup_s", REGISTRY.snapshot_reader_max_s)),
+        Bound("changes_keep_rows", "changes during a bootstrap", at("bootstrap_gateway_s", changes_kept_s)),
+    ]
+
+
+# -- gateways -----------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class GatewayCosts:
+    """Unit costs at the leader: its share of a core without work, processor time, and open connections."""
+
+    idle_cores: float
+    write_s: float
+    heartbeat_s: float
+    feed_write_s: float
+    listed_zone_s: float
+    connections_per_gateway: float
+
+
+@dataclass(frozen=True)
+class Crowd:
+    """So many gateways at `RATE`, measured. The lag is the median from a change to its arrival at a gateway."""
+
+    gateways: int
+    leader_cores: float
+    follower_cores: float
+    lag_s: float
+
+
+@dataclass(frozen=True)
+class LeaderLoad:
+    """Shares of a core at the leader."""
+
+    idle: float
+    writes: float
+    heartbeats: float
+    feed: float
+    zone_lists: float
+
+    @property
+    def total(self) -> float:
+        return self.idle + self.writes + self.heartbeats + self.feed + self.zone_lists
+
+
+def consumers_of_a_peer(gateways: int) -> float:
+    """Gateways spread over the voters. Those without a place there need observers."""
+    return min(gateways / VOTERS, REGISTRY.feed_consumers_max)
+
+
+def feed_round_s(gateways: int) -> float:
+    """How long a peer takes to write to each of its consumers once: the most that pacing adds to a change's lag."""
+    return consumers_of_a_peer(gateways) / REGISTRY.feed_writes_per_s_max
+
+
+def leader_load(gateways: int, costs: GatewayCosts) -> LeaderLoad:
+    """The load of so many gateways, one in each zone, at `RATE`."""
+    feed_writes_per_s = min(consumers_of_a_peer(gateways) * RATE, REGISTRY.feed_writes_per_s_max)
+    return LeaderLoad(
+        idle=costs.idle_cores,
+        writes=costs.write_s * RATE,
+        heartbeats=costs.heartbeat_s * gateways / GATEWAY.heartbeat_interval_s,
+        feed=costs.feed_write_s * feed_writes_per_s,
+        zone_lists=zone_change_s(gateways, costs) / GATEWAY.zones_refresh_s,
+    )
+
+
+def zone_change_s(gateways: int, costs: GatewayCosts) -> float:
+    """The leader's processor time when each gateway reads all zones: regularly, and after each change of a zone."""
+    return costs.listed_zone_s * gateways**2
+
+
+def gateway_bounds(costs: GatewayCosts) -> list[Bound]:
+    """The bounds that gateways meet."""
+    counts = range(1, ZONES_MAX + 1)
+    saturated = next((count for count in counts if leader_load(count, costs).total >= 1), math.inf)
+    delayed = next((count for count in counts if zone_change_s(count, costs) >= GATEWAY.heartbeat_deadline_s), math.inf)
+    places, connections = REGISTRY.feed_consumers_max, REGISTRY.connections_max / costs.connections_per_gateway
+    return [
+        Bound("one core", "the leader's load", saturated),
+        Bound("heartbeat_deadline_s", "the leader's work after one change of a zone", delayed),
+        Bound("feed_consumers_max", f"consumers of {VOTERS} voters", VOTERS * places),
+        Bound("connections_max", "connections of the leader", connections),
+        Bound("observers_max", "consumers of voters and observers", (VOTERS + REGISTRY.observers_max) * places),
+        Bound("ZONES_MAX", "zones", ZONES_MAX),
+    ]
+
+
+# -- distance -----------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Distance:
+    """Peers with this round trip between them. Seconds are the median latency of one client, beside its peer."""
+
+    round_trip_ms: int
+    write_s: float
+    leader_read_s: float
+    follower_read_s: float
+    writes_per_s: float
+    reads_per_s: float
+    batched_per_s: float
+
+
+def ceiling_per_s(round_trip_s: float, create_bytes: float) -> tuple[float, str]:
+    """The most creates that the leader may have under way in one round trip, per second, and the limit that says so."""
+    entries = REGISTRY.inflight_entries_max
+    under_way, name = min(
+        (entries * REGISTRY.entry_commands_max, "inflight_entries_max"),
+        (entries * REGISTRY.entry_bytes_max / create_bytes, "inflight_entries_max"),
+        (REGISTRY.append_window_bytes / create_bytes, "append_window_bytes"),
+    )
+    return under_way / round_trip_s, name
+
+
+def distance_bounds() -> list[Bound]:
+    """The bounds that a round trip meets, in milliseconds."""
+    return [
+        Bound("raft_min_timeout_s", "a vote and its answer", 1000 * TIMING.raft_min_timeout_s),
+        Bound("leader_fallback_s", "a heartbeat and its answer", 1000 * TIMING.leader_fallback_s),
+    ]
+
+
+@dataclass(frozen=True)
+class Figures:
+    """All that a run has measured. `sizes` ascend; `create_bytes` is what one create adds to the log."""
+
+    sizes: Sequence[Size]
+    costs: GatewayCosts
+    crowds: Sequence[Crowd]
+    distances: Sequence[Distance]
+    create_bytes: float

@@ -1,0 +1,179 @@
+"""The tables of SCALE.md and its verdict."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import astuple
+
+from chaos.checkout import ROOT
+from ops.bench.scale import model
+from ops.bench.scale.model import Bound, Figures, Size
+
+PAGE = ROOT / "ops" / "bench" / "SCALE.md"
+MARK = "<!-- `make bench ARGS=scale` writes everything below this line. -->"
+IMAGES, GATEWAYS = (1_000_000, 10_000_000), (100, 1000, 10_000)
+"""The sizes that are computed."""
+LEADER_CORES_MAX = 0.05
+"""The target for 100 gateways at `model.RATE`."""
+
+_SECONDS = ((3600.0, "h"), (60.0, "min"), (1.0, "s"), (1e-3, "ms"), (1e-6, "µs"))
+_BYTES = ((2.0**30, "GiB"), (2.0**20, "MiB"), (2.0**10, "KiB"), (1.0, "B"))
+
+
+def rounded(value: float) -> str:
+    """Two significant digits: a repetition changes the others."""
+    if math.isinf(value):
+        return "never"
+    short = float(f"{value:.2g}")
+    return f"{short:,.0f}" if short >= 10 else f"{short:g}"
+
+
+def _in_units(value: float, units: Sequence[tuple[float, str]]) -> str:
+    size, name = next((unit for unit in units if value >= unit[0]), units[-1])
+    return f"{rounded(value / size)} {name}"
+
+
+def _time(seconds: float) -> str:
+    return _in_units(seconds, _SECONDS)
+
+
+def _size(count: float) -> str:
+    return _in_units(count, _BYTES)
+
+
+def _cores(share: float) -> str:
+    return f"{share:.3f}"
+
+
+_TOTALS: dict[str, tuple[str, Callable[[float], str]]] = {
+    "rows": ("rows of a peer", rounded),
+    "database_bytes": ("database of a peer", _size),
+    "catalogue_bytes": ("catalogue of a gateway", _size),
+    "backup_bytes": ("backup: file", _size),
+    "backup_s": ("backup: processor time", _time),
+    "scrub_s": ("all rows against the digest (`raftreg verify --scrub`), at each peer", _time),
+    "snapshot_s": ("start of an empty peer from a snapshot, at that peer", _time),
+    "bootstrap_peers_s": ("start of an empty gateway, at the peer that it reads", _time),
+    "bootstrap_gateway_s": ("the same at the gateway", _time),
+}
+_REQUESTS = {
+    "create_s": "one create, at the leader",
+    "get_s": "one linearizable read",
+    "list_s": "one page of 20",
+    "digest_s": "the digest of the state",
+}
+
+
+def _table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    return "\n".join(f"| {' | '.join(row)} |" for row in (head, ["---"] * len(head), *rows))
+
+
+def _bounds(bounds: Sequence[Bound], unit: str) -> str:
+    rows = ((_name(bound), bound.what, rounded(bound.at)) for bound in sorted(bounds, key=lambda bound: bound.at))
+    return _table(("bound, at its default", "what meets it", f"at {unit} (computed)"), rows)
+
+
+def _name(bound: Bound) -> str:
+    return bound.name if " " in bound.name else f"`{bound.name}`"
+
+
+def _images(measured: Sequence[Size]) -> list[str]:
+    computed = [model.size_at(images, measured) for images in IMAGES]
+    sizes, unit = [*measured, *computed], model.per_image(measured)
+    head = [f"{size.images:,} ({'measured' if size in measured else 'computed'})" for size in sizes]
+    rows = [
+        [label, *(show(getattr(size.totals, name)) for size in sizes), show(getattr(unit, name))]
+        for name, (label, show) in _TOTALS.items()
+    ]
+    rows += [[label, *(_time(getattr(size.requests, name)) for size in sizes), ""] for name, label in _REQUESTS.items()]
+    passes = (_time(model.scrub_pass_s(size.totals.rows)) for size in sizes)
+    rows.append(["elapsed time between two background scrubs of a row (all computed)", *passes, ""])
+    return [
+        "### Images",
+        "Times are processor time.",
+        _table(("images", *head, "each further image (measured)"), rows),
+        _bounds(model.image_bounds(measured), "images"),
+    ]
+
+
+def _gateways(figures: Figures) -> list[str]:
+    costs = figures.costs
+    units = (
+        ("no work: ticks, and heartbeats to the followers", f"{_cores(costs.idle_cores)} core"),
+        ("one create", _time(costs.write_s)),
+        ("one heartbeat of a gateway", _time(costs.heartbeat_s)),
+        ("one change for one feed consumer, at its peer", _time(costs.feed_write_s)),
+        ("one zone in the list of all zones", _time(costs.listed_zone_s)),
+        ("connections for each gateway", rounded(costs.connections_per_gateway)),
+    )
+    crowds = (
+        (f"{crowd.gateways:,}", _cores(crowd.leader_cores), _cores(crowd.follower_cores), _time(crowd.lag_s))
+        for crowd in figures.crowds
+    )
+    loads = {count: model.leader_load(count, costs) for count in GATEWAYS}
+    computed = (
+        (f"{count:,}", *map(_cores, (load.total, *astuple(load))), _time(model.zone_change_s(count, costs)),
+         _time(model.feed_round_s(count)))
+        for count, load in loads.items()
+    )  # fmt: skip
+    times = ("the leader's work after a change of a zone", "one round of the feed")
+    parts = ("no work", "creates", "heartbeats", "feed", "lists of zones")
+    return [
+        "### Gateways",
+        f"One gateway in each zone, and {model.RATE:g} creates per second in total. Loads are in cores.",
+        _table(("at the leader (measured)", "cost"), units),
+        _table(("gateways (measured)", "leader", "busier follower", "from a change to the gateways, median"), crowds),
+        _table(("gateways (computed)", "leader", *parts, *times), computed),
+        _bounds(model.gateway_bounds(costs), "gateways"),
+    ]
+
+
+def _distance(figures: Figures, clients: int) -> list[str]:
+    distances = figures.distances
+    ceilings = [model.ceiling_per_s(one.round_trip_ms / 1000, figures.create_bytes) for one in distances]
+    rows = (
+        ("create, one client (measured)", *(_time(one.write_s) for one in distances)),
+        ("linearizable read at the leader (measured)", *(_time(one.leader_read_s) for one in distances)),
+        ("linearizable read at a follower (measured)", *(_time(one.follower_read_s) for one in distances)),
+        (
+            f"linearizable reads per second, {clients} clients (measured)",
+            *(rounded(one.reads_per_s) for one in distances),
+        ),
+        (f"creates per second, {clients} clients (measured)", *(rounded(one.writes_per_s) for one in distances)),
+        ("creates per second in batches (measured)", *(rounded(one.batched_per_s) for one in distances)),
+        (f"the most that `{ceilings[0][1]}` allows (computed)", *(rounded(per_s) for per_s, _ in ceilings)),
+    )
+    return [
+        "### Distance",
+        f"Times are medians of elapsed time. A create adds {_size(figures.create_bytes)} to the log (measured).",
+        _table(("round trip between the peers", *(f"{one.round_trip_ms} ms" for one in distances)), rows),
+        _bounds(model.distance_bounds(), "a round trip in ms"),
+    ]
+
+
+def verdict(figures: Figures) -> str:
+    """One line: the first bounds, and the load of the most gateways that were measured."""
+    images, gateways = model.first(model.image_bounds(figures.sizes)), model.first(model.gateway_bounds(figures.costs))
+    crowd, far = figures.crowds[-1], figures.distances[-1]
+    target = "met" if crowd.leader_cores <= LEADER_CORES_MAX else "missed"
+    return (
+        f"scale: the first bounds are at {rounded(images.at)} images ({images.name}) and {rounded(gateways.at)} "
+        f"gateways ({gateways.name}); a create takes {_time(far.write_s)} at {far.round_trip_ms} ms between peers; "
+        f"{crowd.gateways} gateways take {crowd.leader_cores:.2f} core at the leader "
+        f"(target {LEADER_CORES_MAX}: {target})"
+    )
+
+
+def tables(figures: Figures, origin: str, clients: int) -> str:
+    """Markdown that begins with `origin` and ends with the verdict."""
+    parts = [origin, *_images(figures.sizes), *_gateways(figures), *_distance(figures, clients), verdict(figures)]
+    return "\n\n".join(parts) + "\n"
+
+
+def prose(page: str) -> str:
+    """The part of a page that is written by hand, with the mark. Raises ValueError without the mark."""
+    before, mark, _ = page.partition(MARK)
+    if not mark:
+        raise ValueError(f"{PAGE} has lost the line {MARK}: put it back where the tables begin")
+    return f"{before}{mark}\n\n"

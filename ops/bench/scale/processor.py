@@ -1,0 +1,41 @@
+"""Processor time of a cluster's processes. Unlike elapsed time, it says little about other work on the machine."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+from chaos.cluster.cluster import Cluster
+from chaos.cluster.processes import Process, ProcessError
+
+PATIENT: dict[str, Any] = {
+    "raft_min_timeout_s": 1.5, "raft_max_timeout_s": 2.0, "leader_fallback_s": 3.0, "link_silence_s": 3.0,
+}  # fmt: skip
+"""Timing that keeps the leader on a busy machine. It changes no cost."""
+_PROCESS_CLOCK = 2
+
+
+def used_s(process: Process) -> float:
+    """Seconds since the start of a running process. `Process.cpu_s` counts in steps of 10 ms, too coarse here."""
+    if process.identity is None or not process.running:
+        raise ProcessError(process.ending())
+    # The clock that clock_getcpuclockid(3) names on Linux; Python has no such function.
+    return time.clock_gettime(~process.identity.pid << 3 | _PROCESS_CLOCK)
+
+
+class Meter:
+    """Counts from its construction on."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._processes = {peer: cluster.processes[peer] for peer in cluster.peers}
+        self._before = {peer: used_s(process) for peer, process in self._processes.items()}
+        self._began = time.monotonic()
+
+    def seconds(self) -> dict[str, float]:
+        """Processor time of each peer."""
+        return {peer: used_s(process) - self._before[peer] for peer, process in self._processes.items()}
+
+    def cores(self) -> dict[str, float]:
+        """The share of a core that each peer has used."""
+        elapsed_s = time.monotonic() - self._began
+        return {peer: seconds / elapsed_s for peer, seconds in self.seconds().items()}

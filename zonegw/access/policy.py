@@ -17,7 +17,7 @@ from oslo_policy import policy as oslo
 
 from zonegw.access.identity import Identity
 from zonegw.errors import ConfigError, Forbidden
-from zonegw.records import Access
+from zonegw.records import Access, Visibility
 
 _ADMIN = "rule:context_is_admin"
 _SEES = (
@@ -91,6 +91,8 @@ logging.getLogger("oslo_policy._parser").setLevel(logging.CRITICAL)
 _ATTRIBUTE = re.compile(r"%\(([^)]*)\)s")
 # Decisions in memory: one takes oslo.policy as long as all else of a request.
 _DECISIONS_MAX = 20_000
+# The attributes that follow from owner, visibility and members. Most policies use no others.
+_OF_ACCESS = frozenset({"project_id", "tenant", "owner", "visibility", "member_id"})
 
 
 class Policy:
@@ -117,7 +119,9 @@ class Policy:
             raise ConfigError(f"policy: {error}: define what these rules refer to") from None
         self._attributes = sorted({name for rule in rules.values() for name in _ATTRIBUTE.findall(rule)})
         self._has_own_admins = rules["context_is_admin"] != DEFAULTS["context_is_admin"]
+        self._reads_more = not _OF_ACCESS.issuperset(self._attributes)
         self._decide = lru_cache(maxsize=_DECISIONS_MAX)(self._decided)
+        self._decide_by_access = lru_cache(maxsize=_DECISIONS_MAX)(self._decided_by_access)
 
     def recognise(self, who: Identity) -> Identity:
         """The identity, as administrator if the rule `context_is_admin` holds for it."""
@@ -127,7 +131,15 @@ class Policy:
 
     def allows(self, action: str, who: Identity, image: Access | None = None) -> bool:
         """Whether `who` may do `action`; `image` is the one that the action is about, if any."""
-        return self._decide(action, who, tuple(_value(name, who, image) for name in self._attributes))
+        if image is None or self._reads_more:
+            return self._decide(action, who, tuple([_value(name, who, image) for name in self._attributes]))
+        return self._decide_by_access(action, who, image["owner"], image["visibility"], who.project in image["members"])
+
+    def _decided_by_access(
+        self, action: str, who: Identity, owner: str | None, visibility: Visibility, is_member: bool
+    ) -> bool:
+        image: Any = {"owner": owner, "visibility": visibility, "members": [who.project] if is_member else []}
+        return self._decided(action, who, tuple(_value(name, who, image) for name in self._attributes))
 
     def _decided(self, action: str, who: Identity, values: tuple[str | None, ...]) -> bool:
         target = {name: value for name, value in zip(self._attributes, values, strict=True) if value is not None}

@@ -41,10 +41,11 @@ class PropertyProtections:
         return _has(who, found.roles[operation])
 
     def readable(self, who: Identity, properties: dict[str, str]) -> dict[str, str]:
-        """The properties that `who` may read."""
+        """The properties that `who` may read: the same object, if these are all."""
         if not self._protections:
             return properties
-        return {name: value for name, value in properties.items() if self.allows("read", who, name)}
+        found = {name: value for name, value in properties.items() if self.allows("read", who, name)}
+        return properties if len(found) == len(properties) else found
 
     def reads_all(self, who: Identity) -> bool:
         """Whether no property can be hidden from `who`."""

@@ -122,14 +122,14 @@ def build_images_app(
             logged("images"),
             _usual_path,
             answer,
-            cors.preflight,
+            *([cors.preflight] if config.cors.allowed_origin else []),
             refusing_when_retired(lambda: status.state, config.zone),
             _identifying(authenticator, config.policy, status, metrics, connections, links, limits),
         ],
         client_max_size=limits.json_body_max_bytes,
     )
     app[DECODING] = Decoding()
-    app.on_response_prepare.extend([stamp, cors.stamp])
+    app.on_response_prepare.extend([stamp, cors.stamp] if config.cors.allowed_origin else [stamp])
     app.add_routes(routes)
     app.add_routes(Console(config, status).routes())
     app.add_routes(Discovery(links, v1.VERSIONS if config.v1 else ()).routes())
@@ -159,6 +159,8 @@ async def _usual_path(request: web.Request, handler: Handler) -> web.StreamRespo
     """Serves `//v2/images` and `/v2.0/images` as `/v2/images`: an endpoint in a catalogue may end in a slash, or name a
     minor version."""
     url = request.rel_url
+    if url.raw_path.startswith("/v2/") and "//" not in url.raw_path:
+        return await handler(request)
     path = re.sub("/{2,}", "/", url.raw_path)
     version, slash, rest = path[1:].partition("/")
     if slash and version in (CURRENT, *SUPPORTED):
@@ -190,13 +192,13 @@ def _answering(
         return response
 
     async def stamp(request: web.Request, response: web.StreamResponse) -> None:
-        staleness = status.staleness_s()
-        response.headers["x-openstack-request-id"] = request_id(request)
-        response.headers["X-Zonegw-State"] = status.state
-        response.headers["X-Zonegw-Staleness"] = "unknown" if staleness is None else f"{staleness:.3f}"
-        response.headers[REVISION] = status.cursor()
+        staleness, headers = status.staleness_s(), response.headers
+        headers["x-openstack-request-id"] = request_id(request)
+        headers["X-Zonegw-State"] = status.state
+        headers["X-Zonegw-Staleness"] = "unknown" if staleness is None else f"{staleness:.3f}"
+        headers[REVISION] = status.cursor()
         if request.get(IS_CACHED):
-            response.headers[IDENTITY_HEADER] = "cached"
+            headers[IDENTITY_HEADER] = "cached"
 
     return answer, stamp
 
@@ -205,7 +207,7 @@ async def _answered(request: web.Request, handler: Handler, limits: Limits) -> w
     """The handler's answer, or its error as one."""
     CURRENT_ID.set(request_id(request))
     try:
-        if not all(request.headers.get(name, "").isascii() for name in _OF_ADDRESS):
+        if not "".join([request.headers.get(name, "") for name in _OF_ADDRESS]).isascii():
             raise BadRequest("the header Host must be ASCII")
         if (wait_s := _registry_wait_s(request, limits)) is not None:
             request[WAIT_S] = wait_s

@@ -44,7 +44,12 @@ def caller(request: web.Request) -> Request:
 
 
 def json_response(body: Any, *, status: int = 200, headers: dict[str, str] | None = None) -> web.Response:
-    return web.Response(status=status, body=orjson.dumps(body), content_type="application/json", headers=headers)
+    return encoded_response(orjson.dumps(body), status=status, headers=headers)
+
+
+def encoded_response(text: bytes, *, status: int = 200, headers: dict[str, str] | None = None) -> web.Response:
+    """An answer with JSON that is encoded already."""
+    return web.Response(status=status, body=text, content_type="application/json", headers=headers)
 
 
 def content_type(request: web.Request) -> str:
@@ -60,8 +65,7 @@ class _ImageList:
         self._pieces: list[bytes] = []
         self._begun, self._size = [b'{"images":['], 0
 
-    def add(self, image: dict[str, Any]) -> None:
-        encoded = orjson.dumps(image)
+    def add(self, encoded: bytes) -> None:
         if self._pieces or self._size:
             self._begun.append(b",")
         self._begun.append(encoded)
@@ -76,14 +80,23 @@ class _ImageList:
 
 
 async def images_response(
-    request: web.Request, turns: Turns, document: Callable[[Image], dict[str, Any]], images: list[Image],
+    request: web.Request, turns: Turns, encode: Callable[[Image], bytes], images: list[Image],
     **others: str,
 ) -> web.StreamResponse:  # fmt: skip
     """The answer `{"images": [...], **others}`. A large page is encoded image by image: at once it would hold up other
     requests."""
     text = _ImageList()
-    await turns.apply(identity(request).project, lambda image: text.add(document(image)), images)
-    return LongResponse(text.ended(others), "application/json")
+    await turns.apply(identity(request).project, lambda image: text.add(encode(image)), images)
+    pieces = text.ended(others)
+    return encoded_response(pieces[0]) if len(pieces) == 1 else LongResponse(pieces, "application/json")
+
+
+async def whole_body(request: web.Request, limits: Limits) -> bytes:
+    """The body, which stays with the request. Raises TimeoutError."""
+    if request.content.is_eof():  # it has arrived, as most have: no timer is needed
+        return await request.read()
+    async with asyncio.timeout(limits.json_body_max_s):
+        return await request.read()
 
 
 async def json_body(request: web.Request, limits: Limits, *, any_type: bool = False) -> Any:
@@ -94,8 +107,7 @@ async def json_body(request: web.Request, limits: Limits, *, any_type: bool = Fa
         raise UnsupportedMediaType(f"send the body as application/json, not {content_type(request)}")
     if (request.content_length or 0) > limits.json_body_max_bytes:
         raise BodyTooLarge(f"the body is larger than {limits.json_body_max_bytes} bytes")
-    async with asyncio.timeout(limits.json_body_max_s):
-        body = await request.read()
+    body = await whole_body(request, limits)
     try:
         return await request.app[DECODING].decoded(identity(request).project, body, orjson.loads)
     except orjson.JSONDecodeError as error:

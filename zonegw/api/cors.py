@@ -13,7 +13,7 @@ SIMPLE_HEADERS = frozenset((
 
 
 class Cors:
-    """The headers by which a browser learns what a page may do."""
+    """The headers by which a browser learns what a page may do. It is used only if some origin is allowed."""
 
     def __init__(self, rules: CorsRules) -> None:
         self._rules = rules
@@ -35,8 +35,7 @@ class Cors:
     async def stamp(self, request: web.Request, response: web.StreamResponse) -> None:
         """Add the headers that let the page read an answer."""
         origin = self._allowed(request)
-        if self._rules.allowed_origin:
-            response.headers["Vary"] = "Origin"
+        response.headers["Vary"] = "Origin"
         if origin is None:
             return
         response.headers["Access-Control-Allow-Origin"] = origin
@@ -48,6 +47,6 @@ class Cors:
     def _allowed(self, request: web.Request) -> str | None:
         """The page's origin as the browser must read it; None if the page may do nothing."""
         origin, allowed = request.headers.get("Origin"), self._rules.allowed_origin
-        if origin is None or not allowed:
+        if origin is None:
             return None
         return origin if origin in allowed else "*" if "*" in allowed else None

@@ -1,6 +1,6 @@
 """The JSON form of images in the Images API v2, and the schemas that describe it."""
 
-from datetime import UTC, datetime
+import time
 from typing import Any, Final
 
 from zonegw.data.store_names import store_name
@@ -151,7 +151,7 @@ SCHEMAS: dict[str, dict[str, Any]] = {
 
 
 def timestamp(microseconds: int) -> str:
-    return datetime.fromtimestamp(microseconds // 1_000_000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(microseconds // 1_000_000))
 
 
 def present(image: Image, plain_in: str | None = None) -> dict[str, Any]:
@@ -174,7 +174,7 @@ def present(image: Image, plain_in: str | None = None) -> dict[str, Any]:
         shown["os_glance_home_zone"] = image["home_zone"]
     if plain_in is None or image.get("parked"):
         shown["os_glance_parked"] = bool(image.get("parked"))
-    shown |= {name: value for name, value in image.items() if name in IMPORT_STATE}
+    shown |= {name: image[name] for name in IMPORT_STATE if name in image}
     if image["locations"]:
         shown["stores"] = ",".join(sorted({store_name(location) for location in image["locations"]}))
     return shown

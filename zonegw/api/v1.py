@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from typing import Any
 
+import orjson
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
@@ -80,7 +81,7 @@ class ImagesV1:
         query = v1_query.parse(request.query.items(), identity(request), self.limits)
         async with self.images.turns.listing(identity(request).project):
             found = await read_full_page(self.images, identity(request), query)
-            return await images_response(request, self.images.turns, shown, found)
+            return await images_response(request, self.images.turns, lambda image: orjson.dumps(shown(image)), found)
 
     # One image.
 

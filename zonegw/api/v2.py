@@ -2,17 +2,28 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
 from urllib.parse import urlencode
 
+import orjson
 from aiohttp import web
 
-from zonegw.api.context import OCTETS, Links, caller, content_type, identity, images_response, json_body, json_response
+from zonegw.api.context import (
+    OCTETS,
+    Links,
+    caller,
+    content_type,
+    encoded_response,
+    identity,
+    images_response,
+    json_body,
+    json_response,
+)
 from zonegw.api.data_transfer import STORE_HEADER, Downloads, announced_md5, announced_size, received
 from zonegw.api.schema import present
 from zonegw.api.v2_patch import parse_create, parse_patch
 from zonegw.config.limits import Limits
 from zonegw.data.image_data import ImageData
+from zonegw.database.decoded import text_of
 from zonegw.errors import UnsupportedMediaType
 from zonegw.images.images import Images
 from zonegw.images.pages import read_page
@@ -58,19 +69,17 @@ class ImagesV2:
             found = await read_page(self.images, identity(request), query)
             if found.next_marker is not None:
                 others["next"] = _link([*pairs, ("marker", found.next_marker)])
-            return await images_response(
-                request, self.images.turns, lambda image: self._present(request, image), found.images, **others
-            )
+            return await images_response(request, self.images.turns, self._encoder(request), found.images, **others)
 
     async def create(self, request: web.Request) -> web.Response:
         uuid, attributes, properties, tags = parse_create(await json_body(request, self.limits), self.limits)
         image = await self.images.create(caller(request), uuid, attributes, properties, tags)
         headers = {"Location": f"{self.links.base(request)}/v2/images/{image['uuid']}", **self.import_headers()}
-        return json_response(self._present(request, image), status=201, headers=headers)
+        return encoded_response(self._encoder(request)(image), status=201, headers=headers)
 
     async def show(self, request: web.Request) -> web.Response:
         image = self.images.show(identity(request), request.match_info["id"])
-        return json_response(self._present(request, image))
+        return encoded_response(self._encoder(request)(image))
 
     async def update(self, request: web.Request) -> web.Response:
         uuid = request.match_info["id"]
@@ -78,19 +87,21 @@ class ImagesV2:
         body = await json_body(request, self.limits, any_type=True)
         changes = parse_patch(content_type(request), body, current, self.limits)
         image = await self.images.update(caller(request), current["uuid"], changes)
-        return json_response(self._present(request, image))
+        return encoded_response(self._encoder(request)(image))
 
-    def _present(self, request: web.Request, image: Image) -> dict[str, Any]:
-        """The image as JSON; for clients that may know them, with the locations of its data."""
-        shown = present(image, None if request.headers.get(ATTRIBUTES_HEADER) == "all" else self.images.zone)
-        if (
-            self.show_locations
-            and image["locations"]
-            and self.images.policy.allows("get_image_location", identity(request), image)
-        ):
+    def _encoder(self, request: web.Request) -> Callable[[Image], bytes]:
+        """Makes JSON of images; for clients that may know them, with the locations of their data."""
+        who, policy = identity(request), self.images.policy
+        plain_in = None if request.headers.get(ATTRIBUTES_HEADER) == "all" else self.images.zone
+
+        def encode(image: Image) -> bytes:
+            if not (self.show_locations and image["locations"] and policy.allows("get_image_location", who, image)):
+                return text_of(image, _without_locations, plain_in)
             locations = self.data.by_reference(image)
-            shown |= {"locations": locations, **({"direct_url": locations[0]["url"]} if locations else {})}
-        return shown
+            more = {"locations": locations, **({"direct_url": locations[0]["url"]} if locations else {})}
+            return orjson.dumps(present(image, plain_in) | more)
+
+        return encode
 
     async def locations(self, request: web.Request) -> web.Response:
         """Where the data are, for services that read them directly: Cinder asks for each volume from an image."""
@@ -121,6 +132,10 @@ class ImagesV2:
         if source.image["checksum"]:
             headers["Content-MD5"] = source.image["checksum"]
         return await self.downloads.send(request, source, headers)
+
+
+def _without_locations(image: Image, plain_in: str | None) -> bytes:
+    return orjson.dumps(present(image, plain_in))
 
 
 def _link(pairs: list[tuple[str, str]]) -> str:

@@ -7,18 +7,23 @@ decreases within an epoch.
 
 import time
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from itertools import islice
 from uuid import UUID
 
 from zonegw.database import folding, listing, overlay, usage
-from zonegw.database.store import DamagedRow, Txn, u64
+from zonegw.database.decoded import DecodedImages
+from zonegw.database.store import DamagedRow, Txn, u64, uuid_text
 from zonegw.records import Access, CreatePatch, Image, ImageChange, Location, OverlayRow, Patch, Position
 
 POSITION_ROW = b"feed.position"
 _PASS = b"feed.pass"
 _EPOCH_PASS = b"feed.epoch_pass"
+# A write needs the key of its image a dozen times, and parsing a UUID takes as long as decoding the image.
+_KEYS_KEPT_MAX = 4096
 
 
+@lru_cache(_KEYS_KEPT_MAX)
 def key_of(uuid: str) -> bytes:
     return UUID(uuid).bytes
 
@@ -36,6 +41,7 @@ class Catalogue:
         while this zone's own writes to them are pending."""
         self.shows = shows
         self.now_us = now_us
+        self._decoded = DecodedImages()
 
     # Reads.
 
@@ -44,15 +50,25 @@ class Catalogue:
         key = key_of(uuid)
         return overlay.effective(self._registered(txn, key), txn.row("overlay", key))
 
+    def shared(self, txn: Txn, uuid: str) -> Image | None:
+        """As `get`, but the image is decoded only if it has changed. Other readers have it too: don't change it."""
+        key = key_of(uuid)
+        rows = txn.get("catalogue", key), txn.get("overlay", key)
+        if (kept := self._decoded.get(key, rows)) is not None:
+            return kept
+        registered = None if rows[0] is None else txn.decode("catalogue", key, rows[0])[1]
+        image = overlay.effective(registered, None if rows[1] is None else txn.decode("overlay", key, rows[1]))
+        return None if image is None else self._decoded.keep(key, rows, image)
+
     def by_number(self, txn: Txn, number: int) -> Image | None:
         key = txn.get("numbers", u64(number))
-        return None if key is None else self.get(txn, str(UUID(bytes=key)))
+        return None if key is None else self.get(txn, uuid_text(key))
 
     def walk_numbers(self, txn: Txn, *, reverse: bool, after: bytes | None) -> Iterator[tuple[bytes, str]]:
         """(place, UUID) of the images that have a number, in the order of numbers, after the place `after`."""
         start = b"" if after is None or reverse else after + b"\x00"
         end = after if reverse else None
-        return ((place, str(UUID(bytes=key))) for place, key in txn.scan("numbers", start, end, reverse=reverse))
+        return ((place, uuid_text(key)) for place, key in txn.scan("numbers", start, end, reverse=reverse))
 
     def is_used(self, txn: Txn, uuid: str) -> bool:
         """Whether the UUID belongs to an image, or to a deleted one that is still remembered."""
@@ -164,8 +180,7 @@ class Catalogue:
     def add_patch(self, txn: Txn, uuid: str, patch: Patch) -> Image | None:
         """Add the patch of a new write; returns the image as readers see it now."""
         key = key_of(uuid)
-        before = self.get(txn, uuid)
-        row = txn.row("overlay", key) or overlay.empty()
+        _, row, before = self._rows(txn, key)
         row["patches"].append(patch)
         self._fold(txn, key, row)
         return self._save(txn, key, row, before)
@@ -233,8 +248,7 @@ class Catalogue:
         """The registry applied the pending write at `position` as `revision`, and returned the image's new version and
         the image, unless the write was a delete."""
         key = key_of(uuid)
-        before = self.get(txn, uuid)
-        row = txn.row("overlay", key) or overlay.empty()
+        _, row, before = self._rows(txn, key)
         self._settle(txn, key, row, position)
         overlay.acknowledge(row, position, revision, version, image)
         if row["base"] is not None and not self.shows(row["base"]):
@@ -264,9 +278,7 @@ class Catalogue:
     def apply_change(self, txn: Txn, change: ImageChange) -> Image | None:
         """Apply a change of the feed, unless a newer version is here; returns the image if the change deleted it."""
         key = key_of(change["uuid"])
-        before = self.get(txn, change["uuid"])
-        known = self._registered(txn, key)
-        row = txn.row("overlay", key) or overlay.empty()
+        known, row, before = self._rows(txn, key)
         if change.get("deleted"):
             txn.delete("catalogue", key)
             overlay.mark_deleted(row, change["revision"])
@@ -296,7 +308,7 @@ class Catalogue:
         txn.delete(table, key)
         for entry in [entry for entry, _ in txn.scan("listing") if entry.endswith(key)]:
             txn.delete("listing", entry)
-        listing.reindex(txn, None, self.get(txn, str(UUID(bytes=key))))
+        listing.reindex(txn, None, self.get(txn, uuid_text(key)))
 
     def leave_tenant_set(self, txn: Txn, uuid: str, revision: int) -> list[Image]:
         """The image is outside the tenant set since `revision`: drop it, and return it as it was last known.
@@ -327,7 +339,7 @@ class Catalogue:
             txn.delete("outside", key)
             shown = overlay.newest(self._registered(txn, key), row["base"])
             if shown is not None and not self.shows(shown):
-                left += self.leave_tenant_set(txn, str(UUID(bytes=key)), revision)
+                left += self.leave_tenant_set(txn, uuid_text(key), revision)
         return left
 
     def removed_locations(self, txn: Txn, image: Image) -> list[Location]:
@@ -416,7 +428,7 @@ class Catalogue:
     def forget(self, txn: Txn, key: bytes) -> list[Image]:
         """Drop an image that the bootstrap did not bring, and return it as it was last known. Its data stay, since a
         missing image need not be a deleted one. The result is empty if a delete of this zone was acked."""
-        uuid = str(UUID(bytes=key))
+        uuid = uuid_text(key)
         before, known = self.get(txn, uuid), self.registered(txn, uuid)
         if known is not None and not self.shows(known):
             self.leave_tenant_set(txn, uuid, 0)
@@ -451,8 +463,7 @@ class Catalogue:
         return found[-1][0] + b"\x00" if len(found) == rows else None
 
     def _drop_registered_create(self, txn: Txn, key: bytes, row: OverlayRow) -> None:
-        registered = self._registered(txn, key)
-        if registered is not None:
+        if row["patches"] and (registered := self._registered(txn, key)) is not None:
             overlay.drop_registered_create(row, registered)
 
     def _pass(self, txn: Txn) -> int:
@@ -463,6 +474,11 @@ class Catalogue:
     def _registered(self, txn: Txn, key: bytes) -> Image | None:
         row = txn.row("catalogue", key)
         return None if row is None else row[1]
+
+    def _rows(self, txn: Txn, key: bytes) -> tuple[Image | None, OverlayRow, Image | None]:
+        """The catalogue's image, the overlay's row, and the image that readers see."""
+        known, row = self._registered(txn, key), txn.row("overlay", key)
+        return known, row or overlay.empty(), overlay.effective(known, row)
 
     def _save(
         self, txn: Txn, key: bytes, row: OverlayRow, before: Image | None, *, reached: int | None = None
@@ -488,5 +504,7 @@ class Catalogue:
         was, number = None if before is None else before["number"], None if after is None else after["number"]
         if before and was is not None and was != number and txn.get("numbers", u64(was)) == key_of(before["uuid"]):
             txn.delete("numbers", u64(was))
-        if after and number is not None and (after["version"] or txn.get("numbers", u64(number)) is None):
-            txn.put("numbers", u64(number), key_of(after["uuid"]))
+        if after and number is not None:
+            holder, key = txn.get("numbers", u64(number)), key_of(after["uuid"])
+            if holder is None or (after["version"] and holder != key):
+                txn.put("numbers", u64(number), key)

@@ -6,13 +6,13 @@ image's *place* in that order. It is the same in every scope, so that scopes can
 """
 
 import heapq
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from itertools import groupby
+from operator import itemgetter
 from typing import Final, Literal
-from uuid import UUID
 
-from zonegw.database.store import Txn, u64
+from zonegw.database.store import Txn, u64, uuid_text
 from zonegw.records import Image, MemberStatus
 
 SortKey = Literal[
@@ -27,11 +27,8 @@ SORT_CODES: dict[SortKey, bytes] = {
     "created_at": b"c", "updated_at": b"u", "name": b"n", "size": b"s", "status": b"t", "disk_format": b"d",
     "container_format": b"f", "id": b"i",
 }  # fmt: skip
-# The attributes that the keys of an image are made of.
-_INDEXED: Final = (
-    "owner", "visibility", "members", "created_at", "updated_at", "name", "size", "status", "disk_format",
-    "container_format",
-)  # fmt: skip
+# The attributes that each key of an image depends on.
+_in_all_keys: Final = itemgetter("owner", "visibility", "members", "created_at")
 
 
 def owner_scope(owner: str) -> bytes:
@@ -79,20 +76,23 @@ def _tie_breaker(image: Image) -> bytes:
     return u64(image["created_at"]) + bytes.fromhex(image["uuid"].replace("-", ""))
 
 
-def keys(image: Image | None) -> set[bytes]:
-    """Every index key of an image."""
+def keys(image: Image | None, sorts: Iterable[SortKey] = SORT_CODES) -> set[bytes]:
+    """The image's keys in the indexes for `sorts`."""
     if image is None:
         return set()
     scopes, last = image_scopes(image), _tie_breaker(image)
-    places = [code + sort_value(image, sort) + last for sort, code in SORT_CODES.items()]
+    places = [SORT_CODES[sort] + sort_value(image, sort) + last for sort in sorts]
     return {scope + at for scope in scopes for at in places}
 
 
 def reindex(txn: Txn, before: Image | None, after: Image | None) -> None:
     """Replace the keys of `before` by those of `after`."""
-    if before is not None and after is not None and all(before[name] == after[name] for name in _INDEXED):
-        return
-    old, new = keys(before), keys(after)
+    sorts = [*SORT_CODES]
+    if before is not None and after is not None and _in_all_keys(before) == _in_all_keys(after):
+        sorts = [sort for sort in sorts if sort != "id" and before[sort] != after[sort]]
+        if not sorts:
+            return
+    old, new = keys(before, sorts), keys(after, sorts)
     for key in old - new:
         txn.delete("listing", key)
     for key in new - old:
@@ -106,7 +106,7 @@ def walk(
     only those with the encoded sort value `value`, if given."""
     ranges = [_range(txn, scope + SORT_CODES[sort], value, after, reverse) for scope in scopes]
     merged = heapq.merge(*ranges, reverse=reverse)
-    return ((at, str(UUID(bytes=at[-16:]))) for at, _ in groupby(merged))
+    return ((at, uuid_text(at[-16:])) for at, _ in groupby(merged))
 
 
 def _range(txn: Txn, prefix: bytes, value: bytes, after: bytes | None, reverse: bool) -> Iterator[bytes]:

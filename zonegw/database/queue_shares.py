@@ -29,7 +29,7 @@ def add(txn: Txn, command: Any, writes: int, size_bytes: int) -> None:
         txn.put_row("meta", key, row)
     else:
         txn.delete("meta", key)
-    if not txn.count("queue") and not txn.count("parked"):
+    if size_bytes < 0 and not txn.count("queue") and not txn.count("parked"):
         for left, _ in list(txn.scan("meta", _FIRST, _END)):
             txn.delete("meta", left)
 

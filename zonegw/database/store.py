@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 import msgpack
+import msgspec
 
 from zonegw.config.limits import Limits
 from zonegw.database.ballast import free_bytes as free_bytes
@@ -37,14 +38,26 @@ TABLES = (
 )  # fmt: skip
 
 
-def pack(value: Any) -> bytes:
-    """The stored form of a row."""
-    data: bytes = msgpack.packb(value, use_bin_type=True)
-    return data
+pack: Callable[[Any], bytes] = msgpack.Packer(use_bin_type=True).pack
+"""The stored form of a row."""
+# Twice as fast as that of msgpack.
+_decode = msgspec.msgpack.Decoder().decode
 
 
 def unpack(data: bytes) -> Any:
-    return msgpack.unpackb(data, raw=False, strict_map_key=False)
+    """Raises ValueError or TypeError."""
+    try:
+        return _decode(data)
+    except (msgspec.DecodeError, RecursionError, OverflowError) as error:
+        raise ValueError(str(error)) from None
+
+
+def uuid_text(key: bytes) -> str:
+    """The UUID with these 16 bytes, in a quarter of the time of `uuid.UUID`."""
+    if len(key) != 16:
+        raise ValueError(f"{len(key)} bytes are no UUID")
+    digits = key.hex()
+    return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
 
 
 def u64(number: int) -> bytes:

@@ -21,7 +21,7 @@ from raftreg.listeners.request_log import CURRENT_ID, note, request_id
 from raftreg.raft.clock import now
 from zonegw.access.identity import Identity
 from zonegw.api.app import message_in
-from zonegw.api.context import BASE_URL, IDENTITY, WAIT_S, Links
+from zonegw.api.context import BASE_URL, IDENTITY, WAIT_S, Links, whole_body
 from zonegw.api.data_transfer import received
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
@@ -172,8 +172,7 @@ class Router:
 
     async def _read_body(self, request: web.Request) -> None:
         if request.body_exists:
-            async with asyncio.timeout(self._limits.json_body_max_s):
-                await request.read()
+            await whole_body(request, self._limits)
 
     async def at_leader(
         self, here: Callable[[], Awaitable[T]], there: Callable[[str], Awaitable[T]], *, is_long: bool = False

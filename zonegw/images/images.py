@@ -4,10 +4,11 @@ A write to an image of this zone is acknowledged once it is in the write-ahead q
 of another zone is acknowledged by the registry, and refused while the uplink is down.
 """
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Protocol, cast
-from uuid import UUID, uuid4
+from uuid import uuid4
 
 from zonegw.access import visibility
 from zonegw.access.identity import Identity
@@ -41,6 +42,8 @@ from zonegw.records import (
     UpdateImage,
     UpdatePatch,
 )
+
+_is_uuid = re.compile("[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}").fullmatch
 
 
 class Registry(Protocol):
@@ -137,11 +140,7 @@ class Images:
     def find(self, txn: Txn, who: Identity, uuid: str) -> Image:
         """The image with all of its properties, for a use case of `who`. Raises NotFound, and Unavailable as long as
         this zone knows no images."""
-        try:
-            canonical = str(UUID(uuid))
-        except ValueError:
-            canonical = ""
-        image = self.catalogue.get(txn, canonical) if canonical == uuid.lower() else None
+        image = self.catalogue.shared(txn, uuid) if _is_uuid(uuid) else None
         if image is None:
             self.require_catalogue(txn)
         if image is None or not visibility.may_see(who, image):

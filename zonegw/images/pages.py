@@ -56,8 +56,8 @@ async def read_page(images: Images, who: Identity, query: ListQuery) -> Page:
         query = replace(query, predicates=[*query.predicates, mine])
     async with images.turns.reading(who.project) as turn:
         found = await _collect(images, who, query, turn)
-        shown = [images.readable(who, images.present(image)) async for image in turn.each(found.images)]
-    return replace(found, images=shown)
+        shown = await turn.apply(lambda image: images.readable(who, images.present(image)), found.images)
+    return Page(shown, found.next_marker, found.end, found.size)
 
 
 async def read_full_page(images: Images, who: Identity, query: ListQuery) -> list[Image]:
@@ -208,7 +208,7 @@ def _listed(
     images: Images, txn: Txn, who: Identity, query: ListQuery, uuid: str, scopes: list[bytes] | None
 ) -> Image | None:
     """The image if it belongs into the list. `scopes` are those of the list, if the image was not found in them."""
-    image = images.catalogue.get(txn, uuid)
+    image = images.catalogue.shared(txn, uuid)
     if image is None or not query.matches(images.present(image)) or not images.lists(who, image):
         return None
     return image if scopes is None or set(scopes) & set(listing.image_scopes(image)) else None
@@ -256,7 +256,7 @@ async def _whole_groups(
         walker = listing.walk(txn, scopes, sort, reverse=reverse, after=start)
         for place, uuid in walker:
             start = place
-            image = images.catalogue.get(txn, uuid)
+            image = images.catalogue.shared(txn, uuid)
             if image is None:
                 continue
             value = listing.sort_value(image, sort)

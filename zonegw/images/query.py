@@ -58,9 +58,10 @@ class ListQuery:
     predicates: list[Predicate] = field(default_factory=list)
 
     def matches(self, image: Image) -> bool:
-        return all(predicate(image) for predicate in self.predicates) and all(
-            image["properties"].get(name) == value for name, value in self.properties
-        )
+        for predicate in self.predicates:
+            if not predicate(image):
+                return False
+        return not self.properties or all(image["properties"].get(name) == value for name, value in self.properties)
 
 
 def parse_query(pairs: Iterable[tuple[str, str]], limits: Limits) -> ListQuery:

@@ -7,6 +7,7 @@ from typing import cast
 from uuid import UUID
 
 from zonegw.config.limits import Limits
+from zonegw.database.catalogue import key_of
 from zonegw.database.garbage import Garbage
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Txn
@@ -67,7 +68,7 @@ class StagedData:
 
     def discard(self, txn: Txn, uuid: str) -> None:
         """The image's staged data, if it has any, are garbage."""
-        row: StagedRow | None = txn.row("staged", UUID(uuid).bytes)  # it is still there if a transaction failed
+        row: StagedRow | None = txn.row("staged", key_of(uuid))  # it is still there if a transaction failed
         if row is not None:
             self._garbage.discard(txn, [row])
             self.take(txn, uuid)

@@ -82,6 +82,15 @@ class Turn:
             if self.is_over():
                 await self.give_way()
 
+    async def apply(self, work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
+        """The results of the work on each item."""
+        results = []
+        for item in items:
+            results.append(work(item))
+            if self.is_over():
+                await self.give_way()
+        return results
+
 
 class Turns:
     """The lists of all projects."""
@@ -117,7 +126,7 @@ class Turns:
     async def apply(self, project: str, work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
         """The results of the work on each item of a list."""
         async with self.reading(project) as turn:
-            return [work(item) async for item in turn.each(items)]
+            return await turn.apply(work, items)
 
     def is_full(self, project: str) -> bool:
         """Whether another list of the project has to wait."""

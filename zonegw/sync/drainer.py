@@ -90,6 +90,7 @@ class Drainer:
         self._link = link
         self._limits = limits
         self._metrics = metrics
+        self._acks = metrics.drained.labels("acked")
         self._data = data
         self._quarantine = quarantine
         self._sessions = sessions
@@ -412,7 +413,7 @@ class Drainer:
         raise RegistryRefused(error["code"], error["message"])
 
     def _acked(self, txn: Txn, session: Session, write: PendingWrite, ok: Applied) -> None:
-        before = self._catalogue.registered(txn, write.uuid)
+        deleted = self._catalogue.registered(txn, write.uuid) if write.command["op"] == "delete_image" else None
         version = ok.get("version")
         image = ok.get("image")
         if image is not None and not registry_images.is_valid(image):
@@ -420,9 +421,9 @@ class Drainer:
         ack: Ack = {"number": ok.get("number"), "version": version, "revision": ok["revision"]}
         self._queue.ack(txn, session, write, ack)
         self._catalogue.acknowledge(txn, write.uuid, write.position, ok["revision"], version, image)
-        if write.command["op"] == "delete_image" and before is not None:
-            self._data.own_delete_done(txn, before)
-        self._metrics.drained.labels("acked").inc()
+        if deleted is not None:
+            self._data.own_delete_done(txn, deleted)
+        self._acks.inc()
 
     def _refused(self, txn: Txn, session: Session, write: PendingWrite, error: Refusal) -> list[PendingWrite] | None:
         """Returns the writes that were parked because they depend on this one; None if the refusal shows that the

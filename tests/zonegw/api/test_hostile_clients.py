@@ -216,11 +216,11 @@ async def test_only_a_few_lists_of_a_project_are_in_memory_at_a_time(
         return page
 
     async def encoded(
-        request: web.Request, turns: Turns, document: Callable[[Image], dict[str, Any]], images: list[Image],
+        request: web.Request, turns: Turns, encode: Callable[[Image], bytes], images: list[Image],
         **others: str,
     ) -> web.StreamResponse:  # fmt: skip
         nonlocal held
-        response = await images_response(request, turns, document, images, **others)
+        response = await images_response(request, turns, encode, images, **others)
         held -= 1
         return response
 

@@ -146,7 +146,7 @@ class _Gateway:
     def _look(self, message: dict[str, Any]) -> None:
         """What readers see of the image must have the form of an image."""
         try:
-            key_of(message.get("uuid"))  # type: ignore[arg-type]
+            key_of(message.get("uuid"))
         except (AttributeError, TypeError, ValueError):
             return
         image = self.core.catalogue.get(self.core.store.read(), message["uuid"])

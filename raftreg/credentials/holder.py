@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
@@ -65,7 +65,7 @@ class Loaded:
         can_sign = issuer is not None and isinstance(key, ec.EllipticCurvePrivateKey)
         return Loaded(authorities, own, Authority(issuer, key) if can_sign else None)  # type: ignore[arg-type]
 
-    @property
+    @cached_property  # it verifies signatures, and each status asks for it
     def origin(self) -> x509.Certificate:
         """Raises ValueError for a certificate of another authority."""
         return lineage.origin_of(self.certificate, self.authorities)

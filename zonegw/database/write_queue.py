@@ -187,6 +187,9 @@ class WriteQueue:
         for _, data in txn.scan("queue", u64(after + 1)):
             yield PendingWrite(**unpack(data))
 
+    def oldest_position(self, txn: Txn) -> int | None:
+        return next((int.from_bytes(key, "big") for key, _ in txn.scan("queue")), None)
+
     def oldest_us(self, txn: Txn) -> int | None:
         """When the oldest pending write was acknowledged."""
         return next((write.enqueued_us for write in self.pending(txn)), None)

@@ -33,6 +33,8 @@ PIECES_MAX = 256
 # Bytes written before they are synced in the background. So the final fsync of a large upload is short, and the syncs
 # of others, which wait for it, are not delayed by seconds.
 SYNC_BYTES = 32 * 1024 * 1024
+# The digests of a smaller upload take less time than starting their threads.
+_DIGESTED_HERE_MAX_BYTES = 64 * 1024
 
 
 class FilesystemStore:
@@ -284,9 +286,14 @@ class _Writer:
         if len(self._under_way) >= disk.limits.data_batches_max:
             await self._oldest()
         written = disk.start(partial(self._write, batch), lane=self._writes)
-        digested = [loop.run_in_executor(thread, _digest, digest, batch) for thread, digest in self._digests]
+        size, digested = sum(map(len, batch)), []
+        for thread, digest in self._digests:
+            if size <= _DIGESTED_HERE_MAX_BYTES and not self._under_way:
+                _digest(digest, batch)
+            else:
+                digested.append(loop.run_in_executor(thread, _digest, digest, batch))
         self._under_way.append((written, asyncio.gather(*digested, return_exceptions=True)))
-        self._unsynced_bytes += sum(map(len, batch))
+        self._unsynced_bytes += size
         if self._unsynced_bytes >= SYNC_BYTES and (self._syncing is None or self._syncing.done()):
             await self._synced()
             sync = partial(os.fdatasync, self._handle)

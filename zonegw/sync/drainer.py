@@ -7,7 +7,9 @@ first gets the writes that it lacks (`rewind`), once the catalogue is in that ep
 """
 
 import asyncio
+import math
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from itertools import takewhile, zip_longest
 from typing import Protocol, cast
 
@@ -52,6 +54,10 @@ from zonegw.sync.sessions import LOST, SessionLost, Sessions, refusing_fence
 
 # A recovery of the registry begins two epochs: one for its uncertain entries.
 _EPOCH_STEP = 2
+# A batch costs a request and three commits here, however few writes it has. So a zone that is busy for long begins one
+# round of batches in this time, unless a client waits for the registry. A quiet zone saves up some rounds.
+ROUND_S = 0.1
+ROUNDS_SAVED_MAX = 50
 
 
 class Link(Protocol):
@@ -97,6 +103,7 @@ class Drainer:
         self._wake = asyncio.Event()
         self._verdicts: dict[int, asyncio.Future[None]] = {}
         self._catch_up_to = 0
+        self._round_to, self._round_at = 0, -math.inf  # the last position of this round, and when that was due
         self._unreadable = 0, 0  # the position of a write, and how many of its answers could not be understood
         self.caught_up = False
         self.last_error: str | None = None
@@ -159,6 +166,7 @@ class Drainer:
         """Drain the queue whenever it has writes; never returns."""
         backoff = Backoff(self._limits.retry_delay_min_s, self._limits.retry_delay_max_s)
         while True:
+            await self._gather()
             self._wake.clear()
             try:
                 has_sent = await self._step()
@@ -180,6 +188,20 @@ class Drainer:
             except Exception as error:
                 if not concerns_record(error) or not self._quarantine.sweep("queue", self._check_sendable):
                     raise
+
+    async def _gather(self) -> None:
+        """If all writes of this round are sent and there are newer ones, wait until the next round is due."""
+        if not self._link.up or (self._queue.oldest_position(self._store.read()) or 0) <= self._round_to:
+            return
+        clock = asyncio.get_running_loop().time
+        due = max(self._round_at + ROUND_S, clock() - ROUNDS_SAVED_MAX * ROUND_S)
+        if due > clock():
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(due):
+                    while not self._verdicts:
+                        self._wake.clear()
+                        await self._wake.wait()
+        self._round_to, self._round_at = self._queue.highest_position(self._store.read()), min(due, clock())
 
     def _check_sendable(self, row: PendingWriteRow) -> None:
         """Raises anything for a pending write that can't be read or sent."""

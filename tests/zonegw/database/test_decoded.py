@@ -1,4 +1,4 @@
-"""Decoded images and their texts are kept for the next reader: within a bound, and never for another version or view."""
+"""Decoded images and their texts are kept for the next reader: within a bound, never for another version or view."""
 
 from pathlib import Path
 from typing import Any

@@ -107,6 +107,26 @@ async def fence(client: Client, gateway: str = "fra-1") -> str:
     return session
 
 
+async def test_writes_of_a_busy_zone_share_a_batch_which_goes_at_once_when_a_client_waits(
+    fra: Zone, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("zonegw.sync.drainer.ROUND_S", 3600)
+    monkeypatch.setattr("zonegw.sync.drainer.ROUNDS_SAVED_MAX", 0)
+    batches: list[int] = []
+
+    def count(operations: list[SessionOperation]) -> bool:
+        batches.append(len(operations))
+        return False
+
+    lose(fra, count)
+    await fra.create(name="after a quiet time")
+    await fra.drained()
+    for _ in range(3):
+        await fra.create(name="in the next round")
+    assert await fra.status("POST", "/v2/images?wait=registry", json={"name": "waited for"}) == 201
+    assert batches == [1, 4]
+
+
 async def test_a_zone_whose_queue_is_never_empty_gets_online(cluster: Registry, tmp_path: Path) -> None:
     async with running(tmp_path / "fra") as zone:
         await zone.create(name="pending")

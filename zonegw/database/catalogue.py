@@ -2,7 +2,7 @@
 
 Every method runs inside the caller's transaction. Readers see what `get` returns. The indexes, the table of numbers and
 the usage by project follow it. The feed position is written in the transaction of the changes up to it, and never
-decreases within an epoch.
+decreases within an epoch. The module is long because every change of these rows must update the indexes the same way.
 """
 
 import time

@@ -69,9 +69,7 @@ class _LocalTxn(Txn):
         return value
 
     def put(self, table: str, key: bytes, value: bytes) -> None:
-        self._txn.put(
-            key, value, True, True, False, self._dbs[table]
-        )  # named arguments would be slower
+        self._txn.put(key, value, True, True, False, self._dbs[table])  # named arguments would be slower
         self._written.append((table, key, value))
 
     def delete(self, table: str, key: bytes) -> bool:

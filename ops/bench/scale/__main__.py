@@ -30,7 +30,7 @@ class Plan:
     distance_seconds: float
 
 
-FULL = Plan((10_000, 40_000), 400, (1, 10, 100), 4.0, (1, 20, 100), 1.5)
+FULL = Plan((10_000, 30_000), 300, (1, 10, 100), 3.0, (1, 20, 100), 1.5)
 QUICK = Plan((200, 1000), images.REQUESTS_MIN, (3,), 0.5, (20,), 0.2)
 
 

@@ -37,7 +37,7 @@ _READY_MAX_S = 120.0
 _PATIENT_LIMITS = replace(
     GATEWAY, uplink_connect_s=20, uplink_attempt_s=20, uplink_deadline_s=60, heartbeat_deadline_s=60
 )
-_CONNECTING_MAX = 20
+_CONNECTING_MAX, _REGISTERING_MAX = 20, 8
 _ZONE_LISTS = 30
 _STATUS = {
     "state": "online", "staleness_s": 0.25, "queue_depth": 0, "parked": 0, "runway_s": 86_400, "ids_on_hand": 2000,
@@ -178,7 +178,9 @@ class _Run:
 
     async def listed_zone_s(self, more: int) -> float:
         """The leader's processor time for one zone when a client reads all, after so many more were registered."""
-        await asyncio.gather(*(self._registry.register_zone(f"far{number}") for number in range(more)))
+        for first in range(0, more, _REGISTERING_MAX):
+            numbers = range(first, min(first + _REGISTERING_MAX, more))
+            await asyncio.gather(*(self._registry.register_zone(f"far{number}") for number in numbers))
         meter = Meter(self._cluster)
         listed = sum([len(await self._registry.zones()) for _ in range(_ZONE_LISTS)])
         return meter.seconds()[self.leader] / listed

@@ -99,12 +99,6 @@ class Status:
 
     # Documents.
 
-    async def shown_document(self) -> dict[str, Any]:
-        """The `document`, once clients can read what it reports."""
-        document = self.document()
-        await self.store.durable()
-        return document
-
     def document(self) -> dict[str, Any]:
         """The status as JSON."""
         read = self.store.read()

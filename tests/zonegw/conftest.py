@@ -9,18 +9,10 @@ from typing import Any
 import pytest
 
 from raftreg.client.client import Client
-from tests.harness.gateway import WAIT_S, Zone, running
+from tests.harness.gateway import Zone, running
 from tests.harness.registry import Registry, registry
 from zonegw.config.limits import Limits
-from zonegw.database import local_store
 from zonegw.database.local_store import LocalStore
-
-
-@pytest.fixture(autouse=True)
-def no_disk_is_slow(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What a test has put into a store is committed before its next request, whatever the speed of this machine's disk.
-    `database/test_slow_disk.py` tests the other case."""
-    monkeypatch.setattr(local_store, "COMMIT_WAIT_MAX_S", WAIT_S)
 
 
 @pytest.fixture

@@ -27,8 +27,6 @@ class Monitored(Protocol):
 
     def document(self) -> dict[str, Any]: ...
 
-    async def shown_document(self) -> dict[str, Any]: ...
-
     def gauges(self) -> dict[str, Any]: ...
 
 
@@ -75,4 +73,4 @@ class Monitoring:
         return metrics_response(self._metrics, self._status.gauges())
 
     async def status(self, request: web.Request) -> web.Response:
-        return web.Response(body=orjson.dumps(await self._status.shown_document()), content_type="application/json")
+        return web.Response(body=orjson.dumps(self._status.document()), content_type="application/json")

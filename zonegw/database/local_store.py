@@ -2,9 +2,6 @@
 
 Each use case runs in a child transaction. A group commit is one fsync at the end of an iteration of the event loop. A
 failed commit stops the process at once: after a failed fsync the contents of the disk are unknown.
-
-A thread makes the commits, and the event loop waits for it briefly. If the disk is slower, the loop goes on: clients
-read the previous commit, and use cases write to memory, from where their rows go into the next write transaction.
 """
 
 import asyncio
@@ -12,11 +9,9 @@ import fcntl
 import os
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import lmdb
 
@@ -25,19 +20,11 @@ from raftreg.process_end import end_process
 from zonegw.config.limits import Limits
 from zonegw.database import store_identity
 from zonegw.database.ballast import Ballast
-from zonegw.database.layers import PLACES, Layered, Tables
 from zonegw.database.store import TABLES, Callbacks, DamagedRow, Store, Txn, call_back
 from zonegw.errors import ConfigError, StorageFull
 
 FORMAT = 1
 EXIT_STORAGE = 74
-# How long the event loop waits for a commit, unless the last one took longer. Going on beside a commit costs more
-# processor time than it gains from a disk that is this fast.
-COMMIT_WAIT_MAX_S = 0.02
-
-T = TypeVar("T")
-_Written = list[tuple[str, bytes, bytes | None]]
-"""Table, key and new value of rows, in the order of writing; None for a deleted row."""
 
 
 class InUse(ConfigError):
@@ -45,18 +32,16 @@ class InUse(ConfigError):
 
 
 class _LocalTxn(Txn):
-    """A transaction of LMDB, in which each table is a named database. Its changes are noted in `written`."""
+    """A transaction of LMDB, in which each table is a named database."""
 
-    __slots__ = ("_dbs", "_txn", "_written")
+    __slots__ = ("_dbs", "_txn")
 
     def __init__(
-        self, txn: Any, dbs: dict[str, Any], on_damage: Callable[[DamagedRow], None], written: _Written,
-        callbacks: Callbacks | None = None,
-    ) -> None:  # fmt: skip
+        self, txn: Any, dbs: dict[str, Any], on_damage: Callable[[DamagedRow], None], callbacks: Callbacks | None = None
+    ) -> None:
         super().__init__(on_damage, callbacks)
         self._txn = txn
         self._dbs = dbs
-        self._written = written
 
     def end(self) -> None:
         """End the transaction and drop the reference to it: py-lmdb frees a reader slot, of which LMDB has few, only
@@ -65,17 +50,14 @@ class _LocalTxn(Txn):
         self._txn = None
 
     def get(self, table: str, key: bytes) -> bytes | None:
-        value: bytes | None = self._txn.get(key, None, self._dbs[table])
+        value: bytes | None = self._txn.get(key, db=self._dbs[table])
         return value
 
     def put(self, table: str, key: bytes, value: bytes) -> None:
-        self._txn.put(key, value, True, True, False, self._dbs[table])  # named arguments would be slower
-        self._written.append((table, key, value))
+        self._txn.put(key, value, db=self._dbs[table])
 
     def delete(self, table: str, key: bytes) -> bool:
-        was_there = bool(self._txn.delete(key, b"", self._dbs[table]))
-        self._written.append((table, key, None))
-        return was_there
+        return bool(self._txn.delete(key, db=self._dbs[table]))
 
     def scan(
         self, table: str, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
@@ -102,61 +84,9 @@ class _LocalTxn(Txn):
     def count(self, table: str) -> int:
         return int(self._txn.stat(self._dbs[table])["entries"])
 
-    def pages(self) -> int:
-        """The pages that hold rows."""
-        stats = (self._txn.stat(db) for db in self._dbs.values())
-        return sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats)
-
-
-@dataclass(frozen=True, slots=True)
-class _Commit:
-    """A commit that has begun. `result` is that of `LocalStore._write_out`."""
-
-    result: Future[tuple[Any, float]]
-    written: _Written
-    waiters: list[asyncio.Future[None]]
-    callbacks: Callbacks
-
-
-class _Slow:
-    """The rows while the disk works on a commit: those of the commit and later ones, over the view from `before`."""
-
-    def __init__(self, commit: _Commit, before: Txn) -> None:
-        self.commit, self._before = commit, before
-        self._later: Tables = {}
-        self._committing: Tables = {}
-        for table, key, value in commit.written:
-            self._committing.setdefault(table, {})[key] = value
-        self._counts = [before.count(table) for table in TABLES]
-        for table, rows in self._committing.items():
-            for key, value in rows.items():
-                self._counts[PLACES[table]] += (value is not None) - (before.get(table, key) is not None)
-
-    def read(self, on_damage: Callable[[DamagedRow], None]) -> Txn:
-        return Layered(self._before, on_damage, [self._later, self._committing], self._counts)
-
-    @contextmanager
-    def transaction(self, on_damage: Callable[[DamagedRow], None], callbacks: Callbacks) -> Iterator[Txn]:
-        own: Tables = {}
-        counts = self._counts.copy()
-        yield Layered(self._before, on_damage, [own, self._later, self._committing], counts, callbacks)
-        self._counts[:] = counts
-        for table, rows in own.items():
-            self._later.setdefault(table, {}).update(rows)
-
-    def write_to(self, txn: Txn) -> None:
-        """Write the rows that are later than the commit."""
-        for table, rows in self._later.items():
-            for key, value in rows.items():
-                if value is None:
-                    txn.delete(table, key)
-                else:
-                    txn.put(table, key, value)
-
 
 class LocalStore(Store):
-    """The environment in `directory`. `sync=False` is for simulations: commits are not fsynced, and there is no
-    thread."""
+    """The environment in `directory`. `sync=False` is for simulations: commits are not fsynced."""
 
     def __init__(self, directory: Path, limits: Limits, *, sync: bool = True) -> None:
         directory.mkdir(parents=True, exist_ok=True)
@@ -171,12 +101,7 @@ class LocalStore(Store):
         mapped_file.complete(self.env, directory)
         self._dbs = {name: self.env.open_db(name.encode()) for name in TABLES}
         self._page = int(self.env.stat()["psize"])
-        # LMDB's lock belongs to the thread that has begun a write transaction, so the same one must end it.
-        self._writer = ThreadPoolExecutor(1, "commits") if sync else None
-        self._txn = self._in_writer(lambda: self.env.begin(write=True)).result()
-        self._written: _Written = []
-        self._slow: _Slow | None = None
-        self._last_commit_s = 0.0
+        self._txn = self.env.begin(write=True)
         self._committed: _LocalTxn | None = None
         self._used: int | None = None
         self._after_commit: Callbacks = {}
@@ -200,36 +125,28 @@ class LocalStore(Store):
             )
 
     def read(self) -> Txn:
-        if self._slow is not None:
-            return self._slow.read(self._report)
-        return _LocalTxn(self._txn, self._dbs, self._report, self._written)
+        return _LocalTxn(self._txn, self._dbs, self._report)
 
-    def committed(self) -> _LocalTxn:
+    def committed(self) -> Txn:
         if self._committed is None:
-            self._committed = _LocalTxn(self.env.begin(), self._dbs, self._report, [])
+            self._committed = _LocalTxn(self.env.begin(), self._dbs, self._report)
         return self._committed
 
     @contextmanager
     def transaction(self, *, grows: bool = False, reserved: bool = False) -> Iterator[Txn]:
         if grows or reserved:
             self.check_room(self.limits.store_reserve_bytes if reserved else 0)
+        child = self.env.begin(parent=self._txn, write=True)
         callbacks: Callbacks = {}
-        if self._slow is not None:
-            with self._slow.transaction(self._report, callbacks) as txn:
-                yield txn
-        else:
-            child = self.env.begin(parent=self._txn, write=True)
-            written: _Written = []
-            try:
-                yield _LocalTxn(child, self._dbs, self._report, written, callbacks)
-            except lmdb.MapFullError as error:
-                child.abort()
-                raise StorageFull("the metadata store is full; delete images to make room") from error
-            except BaseException:
-                child.abort()
-                raise
-            child.commit()
-            self._written += written
+        try:
+            yield _LocalTxn(child, self._dbs, self._report, callbacks)
+        except lmdb.MapFullError as error:
+            child.abort()
+            raise StorageFull("the metadata store is full; delete images to make room") from error
+        except BaseException:
+            child.abort()
+            raise
+        child.commit()
         self._after_commit.update(callbacks)
         self._schedule()
 
@@ -251,14 +168,11 @@ class LocalStore(Store):
         if self._pauses and not self._waiters and self._postponed < self.limits.commit_postponed_turns_max:
             self._postponed += 1
         else:
-            self._commit_beside_reads()
+            self.commit()
 
     async def pause(self) -> None:
         """What was written so far is committed only if a caller waits for `durable`, since an fsync blocks the loop;
-        otherwise it is committed later, together with the rest. Long work waits for a slow disk, so that it doesn't
-        fill the memory."""
-        if self._slow is not None:
-            await self.durable()
+        otherwise it is committed later, together with the rest."""
         self._pauses += 1
         try:
             await asyncio.sleep(0)
@@ -272,83 +186,32 @@ class LocalStore(Store):
         if self._dirty:
             self._waiters.append(future)
             self._schedule()
-        elif self._slow is not None:
-            self._slow.commit.waiters.append(future)
         else:
             future.set_result(None)
         return future
 
     def commit(self) -> None:
-        """Write and fsync what is pending, however long that takes. A failure ends the process."""
-        if self._slow is not None:
-            self._finish(self._slow.commit)
-        if not self._closed:
-            self._finish(self._begin())
-
-    def _commit_beside_reads(self) -> None:
-        """As `commit`, but the event loop goes on if the disk is slow."""
-        if self._closed or self._slow is not None:
+        """Write and fsync what is pending. A failure ends the process."""
+        if self._closed:
             return
-        commit, loop = self._begin(), asyncio.get_running_loop()
-        with suppress(TimeoutError):
-            commit.result.exception(0 if self._last_commit_s > COMMIT_WAIT_MAX_S else COMMIT_WAIT_MAX_S)
-        if commit.result.done():
-            self._finish(commit)
-            return
-        self._slow = _Slow(commit, self.committed())
-
-        def finish() -> None:
-            if self._slow is not None and self._slow.commit is commit:
-                self._finish(commit)
-
-        def report(_result: object) -> None:
-            with suppress(RuntimeError):  # the event loop has ended
-                loop.call_soon_threadsafe(finish)
-
-        commit.result.add_done_callback(report)
-
-    def _begin(self) -> _Commit:
-        self.adjust_ballast()
-        self.committed()  # what readers see until `_finish`
-        commit = _Commit(self._in_writer(self._write_out), self._written, self._waiters, self._after_commit)
-        self._written, self._waiters, self._after_commit = [], [], {}
-        self._dirty, self._postponed = False, 0
-        return commit
-
-    def _in_writer(self, work: Callable[[], T]) -> Future[T]:
-        if self._writer is not None:
-            return self._writer.submit(work)
-        result: Future[T] = Future()
-        try:
-            result.set_result(work())
-        except Exception as error:
-            result.set_exception(error)
-        return result
-
-    def _write_out(self) -> tuple[Any, float]:
-        """Commit; returns the next write transaction, and the seconds that it took."""
         started = time.perf_counter()
-        self._txn.commit()
-        return self.env.begin(write=True), time.perf_counter() - started
-
-    def _finish(self, commit: _Commit) -> None:
-        """Wait for the disk, give the next transaction what was written meanwhile, and answer those who wait."""
-        slow, self._slow = self._slow, None
+        self.adjust_ballast()
+        self._end_committed()
         try:
-            self._txn, self._last_commit_s = commit.result.result()
-            if slow is not None:
-                slow.write_to(self.read())
+            self._txn.commit()
+            self._txn = self.env.begin(write=True)
         except BaseException as error:
             end_process(f"the metadata store can't be written: {error}", EXIT_STORAGE)
-        self._end_committed()
+        self._dirty = False
         self._used = None
-        for waiter in commit.waiters:
+        self._postponed = 0
+        waiters, self._waiters = self._waiters, []
+        for waiter in waiters:
             if not waiter.done():
                 waiter.set_result(None)
-        self._note_commit(self._last_commit_s)
-        call_back(commit.callbacks)
-        if slow is not None and self._dirty:
-            self._schedule()
+        self._note_commit(time.perf_counter() - started)
+        callbacks, self._after_commit = self._after_commit, {}
+        call_back(callbacks)
 
     def adjust_ballast(self) -> None:
         """Give the ballast up if the disk is full, or make it again."""
@@ -364,8 +227,8 @@ class LocalStore(Store):
     def used_bytes(self) -> int:
         """It is counted once after each commit."""
         if self._used is None:
-            rows = self.read()
-            self._used = self._page * (rows if isinstance(rows, _LocalTxn) else self.committed()).pages()
+            stats = (self._txn.stat(db) for db in self._dbs.values())
+            self._used = self._page * sum(s["branch_pages"] + s["leaf_pages"] + s["overflow_pages"] for s in stats)
         return self._used
 
     def was_copied(self, txn: Txn) -> bool:
@@ -381,12 +244,8 @@ class LocalStore(Store):
         while commit and self._dirty:  # callbacks wrote
             self.commit()
         self._closed = True
-        if self._slow is not None:
-            (self._txn, _), self._slow = self._slow.commit.result.result(), None
         self._end_committed()
-        self._in_writer(self._txn.abort).result()
-        if self._writer is not None:
-            self._writer.shutdown()
+        self._txn.abort()
         self.env.close()
         os.close(self._lock)
 

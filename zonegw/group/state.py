@@ -23,6 +23,8 @@ HEAD: Final = b"\x00"
 PARTS: Final = b"\xff"
 CODES: Final = {table: bytes((code,)) for code, table in enumerate(TABLES, 1)}
 CHECKSUM_BYTES: Final = 4
+# LMDB's limit, less the code of the table.
+KEY_BYTES_MAX: Final = 510
 # Of the changes in one entry. With one more row it stays far below the 2 MiB that the engine takes.
 PART_BYTES_MAX: Final = 512 << 10
 

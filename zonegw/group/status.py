@@ -161,10 +161,6 @@ class GroupStatus:
         found = {"the tokens files": tokens, "the [[stores]]": repr(kinds).encode()}
         return {what: sha256(content).hexdigest() for what, content in found.items()}
 
-    async def shown_document(self) -> dict[str, Any]:
-        """It waits for no commit: operators need it most when there is no majority."""
-        return self.document()
-
     def document(self) -> dict[str, Any]:
         role, report = self._roles.current, self._reports.document
         document = role.core.status.document()

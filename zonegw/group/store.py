@@ -11,14 +11,18 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from heapq import merge
+from itertools import groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, Protocol
+
+import lmdb
 
 from raftreg.raft.clock import now
 from raftreg.storage.view import View
 from zonegw.config.limits import Limits
-from zonegw.database.layers import PLACES, Layered, Tables
-from zonegw.database.store import Callbacks, DamagedRow, Store, Txn, call_back
+from zonegw.database.store import TABLES, Callbacks, DamagedRow, Store, Txn, call_back
 from zonegw.errors import NotLeader, OutcomeUnknown
 from zonegw.group import state
 from zonegw.group.state import CODES
@@ -28,7 +32,11 @@ COMMITS_UNDER_WAY_MAX = 2
 # Rows in memory above which long work, such as the changefeed, waits for its commits.
 PENDING_ROWS_MAX = 20_000
 
+_PLACES = {table: place for place, table in enumerate(TABLES)}
 _ENDS = {table: bytes((code[0] + 1,)) for table, code in CODES.items()}
+
+Tables = dict[str, dict[bytes, bytes | None]]
+"""New values by table and key; None for a deleted row."""
 
 
 class Log(Protocol):
@@ -51,8 +59,11 @@ class Rows(Txn):
 
     __slots__ = ("_log",)
 
-    def __init__(self, log: Log, on_damage: Callable[[DamagedRow], None] = lambda _row: None) -> None:
-        super().__init__(on_damage, None)
+    def __init__(
+        self, log: Log, on_damage: Callable[[DamagedRow], None] = lambda _row: None,
+        callbacks: Callbacks | None = None,
+    ) -> None:  # fmt: skip
+        super().__init__(on_damage, callbacks)
         self._log = log
 
     def get(self, table: str, key: bytes) -> bytes | None:
@@ -80,7 +91,66 @@ class Rows(Txn):
             yield coded[1:], self._value(table, coded, row)
 
     def count(self, table: str) -> int:
-        return state.read_head(self._log.view()).counts[PLACES[table]]
+        return state.read_head(self._log.view()).counts[_PLACES[table]]
+
+
+class _Pending(Rows):
+    """The replicated state with `layers` of changes over it, the newest first. A transaction writes to the first."""
+
+    __slots__ = ("_counts", "_layers")
+
+    def __init__(
+        self, log: Log, on_damage: Callable[[DamagedRow], None], layers: list[Tables],
+        counts: list[int], callbacks: Callbacks | None = None,
+    ) -> None:  # fmt: skip
+        super().__init__(log, on_damage, callbacks)
+        self._layers, self._counts = layers, counts
+
+    def get(self, table: str, key: bytes) -> bytes | None:
+        for layer in self._layers:
+            rows = layer.get(table)
+            if rows is not None and key in rows:
+                return rows[key]
+        return super().get(table, key)
+
+    def put(self, table: str, key: bytes, value: bytes) -> None:
+        # Refused now, as LMDB does. In the log, such a key would stop every gateway.
+        if not 0 < len(key) <= state.KEY_BYTES_MAX:
+            raise lmdb.BadValsizeError(f"a key of {len(key)} bytes")
+        self._counts[_PLACES[table]] += self.get(table, key) is None
+        self._written(table)[key] = bytes(value)
+
+    def delete(self, table: str, key: bytes) -> bool:
+        if self.get(table, key) is None:
+            return False
+        self._written(table)[key] = None
+        self._counts[_PLACES[table]] -= 1
+        return True
+
+    def _written(self, table: str) -> dict[bytes, bytes | None]:
+        if self._callbacks is None:
+            raise AssertionError("a view is for reading")
+        return self._layers[0].setdefault(table, {})
+
+    def scan(
+        self, table: str, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        changed: dict[bytes, bytes | None] = {}
+        for layer in reversed(self._layers):
+            changed |= layer.get(table, {})
+        newer = [row for row in changed.items() if start <= row[0] and (end is None or row[0] < end)]
+        older = super().scan(table, start, end, reverse=reverse)
+        if not newer:
+            yield from older
+            return
+        newer.sort(key=itemgetter(0), reverse=reverse)
+        for _, versions in groupby(merge(newer, older, key=itemgetter(0), reverse=reverse), itemgetter(0)):
+            key, value = next(versions)
+            if value is not None:
+                yield key, value
+
+    def count(self, table: str) -> int:
+        return self._counts[_PLACES[table]]
 
 
 @dataclass(slots=True)
@@ -124,7 +194,7 @@ class ReplicatedStore(Store):
 
     def read(self) -> Txn:
         layers = [commit.tables for commit in self._commits()]
-        return Layered(self._rows, self._report, layers, self._counts) if layers else self._rows
+        return _Pending(self._log, self._report, layers, self._counts) if layers else self._rows
 
     def committed(self) -> Txn:
         return self._rows
@@ -139,7 +209,7 @@ class ReplicatedStore(Store):
         own: Tables = {}
         callbacks: Callbacks = {}
         counts, layers = self._counts.copy(), [own, *(commit.tables for commit in self._commits())]
-        yield Layered(self._rows, self._report, layers, counts, callbacks)
+        yield _Pending(self._log, self._report, layers, counts, callbacks)
         if not own and not callbacks:
             return
         self._counts[:] = counts

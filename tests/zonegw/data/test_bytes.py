@@ -38,7 +38,7 @@ async def test_data_are_removed_only_after_their_delete_is_durable(zone: Zone, m
 
         def committed(seconds: float) -> None:
             store._commit_listeners.remove(committed)
-            held.setattr(store, "_commit_beside_reads", lambda: None)
+            held.setattr(store, "commit", lambda: None)
             discard(late)
 
         discard(early)

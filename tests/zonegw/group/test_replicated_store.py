@@ -12,7 +12,6 @@ import pytest
 
 from raftreg.storage.view import UnknownLevel, View
 from zonegw.config.limits import Limits
-from zonegw.database.layers import KEY_BYTES_MAX
 from zonegw.database.local_store import LocalStore
 from zonegw.database.store import TABLES, Txn
 from zonegw.errors import NotLeader, OutcomeUnknown
@@ -159,13 +158,13 @@ def test_the_parts_of_a_commit_whose_last_one_never_came_have_no_effect(log: Log
     assert [key for key, _ in log.view().scan(b"\x01", b"\xff\xff")] == [state.CODES["queue"] + b"new"]
 
 
-@pytest.mark.parametrize("key", [b"", bytes(KEY_BYTES_MAX + 1)])
+@pytest.mark.parametrize("key", [b"", bytes(state.KEY_BYTES_MAX + 1)])
 async def test_a_key_that_lmdb_would_refuse_never_gets_into_the_log(log: Log, tmp_path: Path, key: bytes) -> None:
     store = leader(log, tmp_path)
     with pytest.raises(lmdb.BadValsizeError), store.transaction() as txn:
         txn.put("queue", key, b"")
     with store.transaction() as txn:
-        txn.put("queue", bytes(KEY_BYTES_MAX), b"")
+        txn.put("queue", bytes(state.KEY_BYTES_MAX), b"")
     store.propose()
     log.commit_one()
     assert store.committed().count("queue") == 1

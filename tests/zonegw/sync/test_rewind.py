@@ -1,5 +1,6 @@
 """A rewind that is interrupted at any point is completed after the restart, with the same result."""
 
+import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -76,7 +77,10 @@ class Side:
 
     def crash(self) -> None:
         """Simulate a crash: everything that is not committed is lost."""
-        self.store.close(commit=False)
+        self.store._closed = True
+        self.store._txn.abort()
+        self.store.env.close()
+        os.close(self.store._lock)
         self.open()
 
     def rewound(self) -> None:

@@ -148,6 +148,8 @@ class _Server:
 class Connections:
     """Stands in for `raftreg.listeners.connections`, which has sockets. Simulated listeners need no bounds."""
 
+    hold_requests = True  # the worst case: every tick of a busy peer waits as long as it may
+
     def __init__(self, _limits: object) -> None:
         pass
 

@@ -59,8 +59,8 @@ def simulate(directory: Path, *arguments: object) -> subprocess.CompletedProcess
     )
 
 
-@pytest.mark.slow
 def test_the_last_line_gives_the_result_and_counts_of_the_schedules(tmp_path: Path) -> None:
+    """Not among the slow ones: it notices a part of a peer that the simulator lacks."""
     done = simulate(tmp_path, "--seeds", 4, "--base", 40)
     assert done.returncode == 0, done.stdout + done.stderr
     output = re.fullmatch(

@@ -27,7 +27,7 @@ from raftreg.storage.records import LogEntry
 
 _ENGINE_SHA256 = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cfe4"
 _PRIVATE = "_SyncObj__"
-_PRIVATE_METHODS = ("doApplyCommand", "setCurrentTerm", "setState", "connectedToAnyone")
+_PRIVATE_METHODS = ("doApplyCommand", "setCurrentTerm", "setState", "connectedToAnyone", "applyLogEntries")
 _PRIVATE_FIELDS = (
     "raftLastApplied",
     "raftCommitIndex",
@@ -154,6 +154,11 @@ class Core(SyncObj):  # type: ignore[misc]
         if command[:1] == MEMBERS:
             self._members(self.raftLastApplied + 1, command)
         return self._apply(self.raftLastApplied + 1, payload_of(command))
+
+    def _SyncObj__applyLogEntries(self) -> bool:
+        # After True, a leader would send its commit index at once. `tick` leaves that to the next one.
+        super()._SyncObj__applyLogEntries()
+        return False
 
     def _SyncObj__connectedToAnyone(self) -> bool:
         # pysyncobj asks this right before it stands for election.
@@ -324,6 +329,19 @@ class Core(SyncObj):  # type: ignore[misc]
 
     def resume_sending(self, peer: str) -> None:
         self.private("connectedNodes").add(Node(peer))
+
+    def tick(self) -> bool:
+        """Run pysyncobj. True if a leader's next tick has to send a new commit index.
+
+        Clients get their answers before that. Under load the index leaves with new entries, and needs no message.
+        """
+        applied, next_heartbeat = self.raftLastApplied, self.private("newAppendEntriesTime")
+        self.doTick(0)
+        has_sent = self.private("newAppendEntriesTime") != next_heartbeat
+        if has_sent or self.raftLastApplied == applied or not self.is_leader:
+            return False
+        self.send_soon()
+        return True
 
     def send_soon(self) -> None:
         """Send append_entries with the next tick instead of the next heartbeat."""

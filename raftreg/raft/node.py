@@ -301,7 +301,8 @@ class RaftNode:
     # -- one tick -------------------------------------------------------------------------------------------------
 
     def tick(self) -> bool:
-        """Run one tick. True when another should follow at once: a single voter commits in the tick after."""
+        """Run one tick. True when another should follow at once: a single voter commits in the tick after, and a leader
+        sends its new commit index then."""
         inbox, self._inbox = self._inbox, []
         for peer, message in inbox:
             self._handle(peer, message)
@@ -309,7 +310,7 @@ class RaftNode:
         self._seek_votes()
         self.reads.open_round()
         self.snapshots.begin_tick()
-        self.core.doTick(0)
+        announces = self.core.tick()
         self.transport.end_tick()
         self._compact()
         self.reads.confirm()
@@ -332,7 +333,7 @@ class RaftNode:
             self._commit()
         self._mailbox.release()
         self._complete()
-        return appended and not self.others
+        return announces if self.others else appended
 
     def _fatal(self, reason: str) -> None:
         """End the process. Where that returns, as in a simulation, nothing is committed or sent any more."""

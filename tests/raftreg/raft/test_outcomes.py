@@ -119,3 +119,14 @@ async def test_commands_that_change_many_rows_do_not_share_an_entry(cluster: Clu
     cluster.settle(times=3)
     assert [await request.outcome() for request in requests] == [[{"ok": value}] for value in "abc"]
     assert len(entries(cluster, "A")) == 3
+
+
+def test_a_leader_answers_first_and_sends_its_commit_index_in_the_next_tick(cluster: Cluster) -> None:
+    acknowledged = write(cluster, "A", ["value"])
+    cluster.tick("A")
+    cluster.exchange("A", "B")
+    assert acknowledged == ["value"]
+    assert not cluster.in_flight("A", "B")
+    cluster.tick("A")
+    cluster.deliver("A", "B")
+    assert cluster.values("B")[-1] == "value"

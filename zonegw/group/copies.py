@@ -31,6 +31,7 @@ COPIES_PATH, CACHED_PATH = "/copies", "/cached"
 SIZE_HEADER = "X-Zonegw-Size"
 # Pieces of an upload that wait for another gateway. Each is what one read of the socket brought.
 _PIECES_AHEAD_MAX = 8
+_LATE_ANSWER_MAX_S = 2.0
 
 Sizes = list[int | None]
 
@@ -143,9 +144,7 @@ class ReplicatedStores(OwnStores):
                 except DataUnavailable as error:
                     problem = error
         finally:
-            for task in asked:
-                task.cancel()
-            await asyncio.gather(*asked, return_exceptions=True)
+            _let_end(asked)
         if problem is not None or len(linked) < len(self._peers.others()):
             raise problem or _may_be_elsewhere()
         return None
@@ -334,3 +333,10 @@ class PeerCaches:
         async with aclosing(self.origin.read(zone, key, offset)) as body:
             async for piece in body:
                 yield piece
+
+
+def _let_end(asked: list[asyncio.Task[RemoteData | None]]) -> None:
+    """Give requests whose answers are no longer needed a moment to end. A cancelled one costs its TLS connection."""
+    for task in asked:
+        task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
+        task.get_loop().call_later(_LATE_ANSWER_MAX_S, task.cancel)

@@ -6,12 +6,14 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
+import aiohttp
 import pytest
 
 from tests.harness.gateway import FORMATS, OCTETS, until
 from tests.harness.group import Group, group
 from tests.zonegw.group.test_any_gateway import DIRECT, status_becomes
 from zonegw.database.garbage import COPIES_TABLE
+from zonegw.group.copies import COPIES_PATH
 
 DATA = random.Random(2).randbytes(2_000_000)
 
@@ -32,6 +34,23 @@ async def test_with_any_one_gateway_away_all_images_download_and_uploads_go_on(t
             assert three.holders(f"{name} {other}".encode()) == sorted(three.gateways)
         await three.start(name)
         await three.settled()
+
+
+async def test_downloads_at_a_gateway_without_the_data_keep_their_connections_to_the_others(
+    three: Group, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    image, downloads, opened = await three["a"].create_active(b"data"), 40, []
+    (lacking,) = set("abc") - set(three.holders(b"data"))
+    connect = aiohttp.TCPConnector._create_connection
+
+    async def counted(connector: aiohttp.TCPConnector, request: aiohttp.ClientRequest, *rest: Any) -> Any:
+        opened.append(request.url.path)
+        return await connect(connector, request, *rest)
+
+    monkeypatch.setattr(aiohttp.TCPConnector, "_create_connection", counted)
+    for _ in range(downloads):
+        assert await three[lacking].data(image) == b"data"
+    assert sum(path.startswith(COPIES_PATH) for path in opened) <= downloads // 5
 
 
 @pytest.mark.parametrize(("rules", "status"), [("", 503), ("copies_min = 1", 204)])

@@ -15,19 +15,23 @@ from chaos.workloads.images_api import OCTETS, PATCH, ImagesApi, ImagesApiError
 _DATA_BYTES = 16 << 10
 _NEW = {"name": "backup", "disk_format": "raw", "container_format": "bare"}
 _RENAME = [{"op": "replace", "path": "/name", "value": "renamed"}]
-# The requests of one image, half of them writes: method, path after the image's, and the expected status.
-_LIFE = (
-    ("POST", "", 201), ("GET", "", 200), ("PUT", "/file", 204), ("GET", "/file", 200), ("PATCH", "", 200),
-    ("GET", "", 200), ("DELETE", "", 204), ("GET", "", 404),
+# The requests of one image: method, path after the image's, and the expected status.
+Life = tuple[tuple[str, str, int], ...]
+_SHOW = ("GET", "", 200)
+HALF_WRITES: Life = (
+    ("POST", "", 201), _SHOW, ("PUT", "/file", 204), ("GET", "/file", 200), ("PATCH", "", 200), _SHOW,
+    ("DELETE", "", 204), ("GET", "", 404),
 )  # fmt: skip
+# The same, from clients that also poll the image's status.
+QUARTER_WRITES: Life = (*HALF_WRITES[:2], *[_SHOW] * 4, *HALF_WRITES[2:4], *[_SHOW] * 4, *HALF_WRITES[4:])
 _WAIT_MAX_S = 60.0
 
 
 class ImageLives:
     """Each request takes an image one step further, so it must see what the one before did at another gateway."""
 
-    def __init__(self, api: ImagesApi, per_s: int) -> None:
-        self._api, self._per_s, self._data = api, per_s, os.urandom(_DATA_BYTES)
+    def __init__(self, api: ImagesApi, per_s: int, life: Life = HALF_WRITES) -> None:
+        self._api, self._per_s, self._life, self._data = api, per_s, life, os.urandom(_DATA_BYTES)
         self._idle: deque[tuple[str, int]] = deque()
         self.failures: list[str] = []
         self.took: list[float] = []
@@ -35,7 +39,7 @@ class ImageLives:
 
     async def ask(self, _number: int) -> None:
         uuid, step = self._idle.popleft() if self._idle else ("", 0)
-        method, rest, status = _LIFE[step]
+        method, rest, status = self._life[step]
         bodies: dict[str, dict[str, Any]] = {
             "POST": {"json": _NEW}, "PUT": {"data": self._data, "headers": OCTETS},
             "PATCH": {"json": _RENAME, "headers": PATCH},
@@ -51,7 +55,7 @@ class ImageLives:
         self.took.append(time.monotonic() - began)
         if method != "GET":
             self.writes.append((began, time.monotonic()))
-        if step + 1 < len(_LIFE):
+        if step + 1 < len(self._life):
             self._idle.append((uuid or answer.document()["id"], step + 1))
 
     async def progress(self) -> None:

@@ -1,7 +1,10 @@
 """`group-outages`: a zone of three gateways behind its balancer, under 200 requests per second of clients that never
 retry. All three are restarted one after the other, then the leader is killed N times (10).
 
-No request may fail during the restarts. Target after a kill: a write that is sent after it succeeds within a second.
+The restarts are made twice, and no request may fail during them. With a quarter of writes the rate must be held. With
+half of them (`heavy_*`) it saturates two cores, so it is only reported; the kills are made under that load.
+
+Target after a kill: a write that is sent after it succeeds within a second.
 The registry has one peer, since it shares the cores with the zone.
 """
 
@@ -12,13 +15,14 @@ import contextlib
 import math
 import random
 import time
+from collections.abc import AsyncIterator
 
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.groups.group import Group
 from chaos.workloads.images_api import ImagesApi
 from ops.bench.latencies import quantiles_ms, spread_ms
 from ops.soak import peers
-from ops.soak.load.image_lives import ImageLives
+from ops.soak.load.image_lives import HALF_WRITES, QUARTER_WRITES, ImageLives, Life
 from ops.soak.load.steady_requests import Pace, pace
 from ops.soak.outcome import Outcome
 
@@ -34,21 +38,31 @@ async def run(count: int = KILLS) -> Outcome:
         peers.running(peers=("a",), gateways={f"{ZONE}-1": ZONE}, groups={ZONE: 3}) as cluster,
         ImagesApi(cluster.zones[ZONE]) as api,
     ):
-        group, load = cluster.groups[ZONE], ImageLives(api, REQUESTS_PER_S)
+        group = cluster.groups[ZONE]
         outcome.figures["balancer"] = group.balancer.kind
-        sending = asyncio.create_task(pace(Pace(REQUESTS_PER_S, math.inf, random.Random(1)), load.ask))
-        try:
-            await _restarts(cluster, group, load, outcome)
+        async with _loaded(api, QUARTER_WRITES) as load:
+            per_s = await _restarts(cluster, group, load, outcome, "restart")
+            outcome.within(per_s >= 0.95 * REQUESTS_PER_S, f"only {per_s:.0f} requests per second were sent")
+        async with _loaded(api, HALF_WRITES) as load:
+            await _restarts(cluster, group, load, outcome, "heavy")
             await _kills(cluster, group, load, outcome, count)
-        finally:
-            sending.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await sending
     return outcome
 
 
-async def _restarts(cluster: Cluster, group: Group, load: ImageLives, outcome: Outcome) -> None:
-    """The leader is restarted first, and then each successor that has not been: the worst order."""
+@contextlib.asynccontextmanager
+async def _loaded(api: ImagesApi, life: Life) -> AsyncIterator[ImageLives]:
+    load = ImageLives(api, REQUESTS_PER_S, life)
+    sending = asyncio.create_task(pace(Pace(REQUESTS_PER_S, math.inf, random.Random(1)), load.ask))
+    try:
+        yield load
+    finally:
+        sending.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await sending
+
+
+async def _restarts(cluster: Cluster, group: Group, load: ImageLives, outcome: Outcome, name: str) -> float:
+    """The leader is restarted first, and then each successor that has not been: the worst order. Returns the rate."""
     began, left = time.monotonic(), list(group.peers)
     await load.progress()
     while left:
@@ -60,12 +74,13 @@ async def _restarts(cluster: Cluster, group: Group, load: ImageLives, outcome: O
         await load.progress()
     requests = len(load.took) + len(load.failures)
     per_s = requests / (time.monotonic() - began)
-    outcome.figures |= {
-        "restart_requests": requests, "restart_requests_per_s": round(per_s), "restart_failed": len(load.failures),
-        **quantiles_ms(load.took), "slowest_ms": round(max(load.took) * 1000),
+    figures = {
+        "requests": requests, "requests_per_s": round(per_s), "failed": len(load.failures), **quantiles_ms(load.took),
+        "slowest_ms": round(max(load.took) * 1000),
     }  # fmt: skip
+    outcome.figures |= {f"{name}_{key}": value for key, value in figures.items()}
     outcome.require(not load.failures, f"requests failed during the restarts: {load.failures[:3]}")
-    outcome.within(per_s >= 0.95 * REQUESTS_PER_S, f"only {per_s:.0f} requests per second were sent")
+    return per_s
 
 
 async def _kills(cluster: Cluster, group: Group, load: ImageLives, outcome: Outcome, count: int) -> None:

@@ -8,6 +8,7 @@ until it is unblocked; then the bytes arrive, because TCP would send them again.
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -148,10 +149,13 @@ class _Server:
 class Connections:
     """Stands in for `raftreg.listeners.connections`, which has sockets. Simulated listeners need no bounds."""
 
-    hold_requests = True  # the worst case: every tick of a busy peer waits as long as it may
-
     def __init__(self, _limits: object) -> None:
-        pass
+        self._holds = itertools.cycle((True, False, True, True, False, False))
+
+    @property
+    def hold_requests(self) -> bool:
+        """Delays some ticks of a busy peer by an iteration or two. Not more: its clock stands meanwhile."""
+        return next(self._holds)
 
     async def listen(self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int, _tls: object) -> Any:
         return await asyncio.get_running_loop().create_server(factory, host, port)

@@ -68,7 +68,7 @@ class TickLoop:
         """A tick is due. Several calls before it cause one tick."""
         if not self._due and self._loop is not None:
             self._due = True
-            self._loop.call_soon(self._gather, time.monotonic() + GATHER_MAX_S)
+            self._loop.call_soon(self._gather, self._loop.time() + GATHER_MAX_S)
 
     def progressed(self) -> None:
         """The tick has applied an entry, so the disk answers. After a restart it may have to apply many at once."""
@@ -78,7 +78,7 @@ class TickLoop:
     def _gather(self, until: float) -> None:
         if self._loop is None:
             return
-        if self._more_to_come() and time.monotonic() < until:
+        if self._more_to_come() and self._loop.time() < until:
             self._loop.call_soon(self._gather, until)
         else:
             self._loop.call_soon(self._run)

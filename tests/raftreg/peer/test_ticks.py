@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -80,7 +79,7 @@ async def test_a_tick_waits_for_requests_that_are_held_but_not_for_ever(
         asked += 1
         return asked <= waits
 
-    monkeypatch.setattr(ticks, "time", SimpleNamespace(monotonic=lambda: asked / 1024))
+    monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: asked / 1024)
     loop = node.loop = TickLoop(
         cast(RaftNode, node), tick_s=10.0, tick_max_s=10.0, fatal=pytest.fail, more_to_come=more_to_come, watched=False
     )

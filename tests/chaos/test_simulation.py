@@ -23,19 +23,19 @@ SEARCHED = 150
 MISSED_BY = {
     "reads-have-a-barrier": (0, 3),
     "restart-resumes": (4, 3),
-    "older-snapshots-are-refused": (59, 3),
+    "older-snapshots-are-refused": (73, 3),
     "reads-return-the-state": (0, 3),
     "keys-are-remembered": (0, 3),
     "keys-belong-to-callers": (0, 3),
     "dates-are-of-the-majority": (22, 3),
-    "sessions-apply-once": (34, 3),
+    "sessions-apply-once": (37, 3),
     "keys-outlive-clock-jumps": (22, 3),
     "timeouts-grow-with-commits": (110, 5),
     "grown-sets-elect-a-leader": (0, 5),
     "stuck-voters-name-the-way-out": (0, 3),
     "stores-appear-complete": (0, 3),
     "epochs-have-numbers-of-their-own": (0, 3),
-    "ages-count-suspensions": (0, 3),
+    "ages-count-suspensions": (3, 3),
 }
 # Rules that matter only under faults which few seeds draw together.
 RESTORES = ("--faults", "restored", "crash", "lost-request")

@@ -17,6 +17,7 @@ from raftreg.offline import joining
 from raftreg.offline.init import InitError
 from raftreg.offline.joining import Token
 from tests.harness.registry import free_ports
+from tests.harness.serving_peers import READY_S
 from tests.raftreg.cli.test_main import COMMAND, new_registry, raftreg, serving
 from tests.raftreg.cli.test_peer import create, end, listed, numbers
 
@@ -72,7 +73,7 @@ async def test_all_voters_are_replaced_one_after_the_other_and_the_registry_goes
         for number, (old, new) in enumerate((("c", "d"), ("b", "e"), ("a", "f")), 1):
             with waiting("peer", "replace", old, new, *addresses(), *at) as token:
                 running.enter_context(joined(token, tmp_path / new))
-            assert processes[old].wait(20) == 0, "a removed peer stops by itself"
+            assert processes[old].wait(READY_S) == 0, "a removed peer stops by itself"
             made.append(await create(registry, UUIDS[number]))
         rows = listed(*at)
         assert set(rows) == set("def")
@@ -83,10 +84,10 @@ async def test_all_voters_are_replaced_one_after_the_other_and_the_registry_goes
         # So does a new observer.
         raftreg("observer", "add", registry, f"o=127.0.0.1:{free_ports(1)[0]}")
         running.enter_context(serving(registry / "o", "--observer"))
-        assert wait_until(lambda: "o" in raftreg("status", "--json", *at), 20)
+        assert wait_until(lambda: "o" in raftreg("status", "--json", *at), READY_S)
         # A removed machine that is started again stops, and says why.
         with serving(registry / "a") as removed:
-            assert removed.wait(30) == 0
+            assert removed.wait(READY_S) == 0
 
 
 @pytest.mark.slow
@@ -112,10 +113,10 @@ def test_a_moved_registry_is_found_from_every_directory(registry: Path, at: list
         running.enter_context(serving(registry / "o", "--observer"))
         said = json.loads(raftreg("peer", "add", "c", *addresses(), "--no-wait", "--json", *at))
         running.enter_context(joined(said["token"], tmp_path / "c"))
-        assert wait_until(lambda: listed(*at)["c"]["role"] == "learner", 20)
+        assert wait_until(lambda: listed(*at)["c"]["role"] == "learner", READY_S)
         assert "c doesn't vote yet" in listed(*at)["c"]["note"]
         assert "c doesn't vote yet" in raftreg("status", *at)
-        assert wait_until(lambda: "c is a voter now" in raftreg("peer", "promote", "c", *at, status=None), 20)
+        assert wait_until(lambda: "c is a voter now" in raftreg("peer", "promote", "c", *at, status=None), READY_S)
         for name in "abd":
             new = addresses()
             assert "correct `listen`" in raftreg("peer", "move", name, *new, *at)
@@ -125,7 +126,7 @@ def test_a_moved_registry_is_found_from_every_directory(registry: Path, at: list
             text = file.read_text().replace(f'listen = "{before.raft_listen}"', f'listen = "{new[1]}"')
             file.write_text(text.replace(f'listen = "{before.api_listen}"', f'listen = "{new[3]}"'))
             processes[name] = running.enter_context(serving(file.parent))
-            assert wait_until(lambda name=name: listed(*at)[name]["connected"], 20)  # type: ignore[misc]
+            assert wait_until(lambda name=name: listed(*at)[name]["connected"], READY_S)  # type: ignore[misc]
         for directory in (registry / "a", registry / "o", tmp_path / "c"):
             assert set(listed("--config", directory)) == set("abcd")
         raftreg("observer", "add", registry, f"p=127.0.0.1:{free_ports(1)[0]}")
@@ -147,7 +148,7 @@ async def test_a_registry_that_was_moved_while_it_was_stopped_is_found_by_client
         moved = addresses()
         assert "b is done" in raftreg("peer", "rewrite", tmp_path / "b", "--peer", f"b={moved[1]},{moved[3]}")
         running.enter_context(serving(tmp_path / "b"))
-        assert wait_until(lambda: "leader" in raftreg("status", "--config", tmp_path / "b", status=None), 20)
+        assert wait_until(lambda: "leader" in raftreg("status", "--config", tmp_path / "b", status=None), READY_S)
         for _ in range(2):  # the first answer says where the voters are
             raftreg("status", *at, "--endpoint", f"https://{moved[3]}")
             assert "leader" in raftreg("status", "--config", tmp_path / "b")
@@ -183,7 +184,7 @@ def test_changes_that_are_not_possible_are_refused_before_anything_happens(
         assert "is not empty" in raftreg("join", said["token"], tmp_path, status=1)
         assert "b was removed" in raftreg("peer", "remove", "b", *at)
         with serving(directory) as removed:
-            assert removed.wait(30) == 0
+            assert removed.wait(READY_S) == 0
 
 
 def test_a_token_opens_its_own_invitation_only_and_expires(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -34,7 +34,8 @@ SLOW_TIMEOUT_S = 600
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
-        if item.get_closest_marker("slow") and not item.get_closest_marker("timeout"):
+        marks = {mark.name for mark in item.iter_markers()}
+        if marks & {"slow", "exhaustive"} and "timeout" not in marks:
             item.add_marker(pytest.mark.timeout(SLOW_TIMEOUT_S))
 
 

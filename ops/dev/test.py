@@ -1,10 +1,11 @@
 """`make test` and `make test-all`: pytest with the tests and the bounds of the target.
 
-    python -m ops.dev.test [--slow-too | --slow-only | --ahead] [PYTEST ARGUMENT...]
+    python -m ops.dev.test [--slow-too | --slow-only | --ahead | --exhaustive] [PYTEST ARGUMENT...]
 
 Without a choice: all tests but those marked slow, in under ten minutes on two cores. `--slow-only` takes about 30.
 `--ahead` runs the tests outside of AHEAD_LEFT_OUT with the clock 400 days ahead, in three minutes. `--slow-too` is all
-of this. If there are several choices, the last one counts.
+of this. Only `--exhaustive` runs the tests that are marked so, in a quarter of an hour: run them after a change of
+Raft, storage or `chaos`. If there are several choices, the last one counts.
 
 Test modules are spread over a few processes; `-n 0` runs them in one, for a debugger. The exit status is
 pytest's.
@@ -46,11 +47,13 @@ AHEAD_LEFT_OUT = (
 )  # fmt: skip
 SLEEP_SOURCE = Path(__file__).with_name("faketime_sleep.c")
 
+QUICK = "not slow and not exhaustive"
 CHOICES: dict[str, tuple[list[str], int]] = {
-    "": (["-m", "not slow"], SESSION_TIMEOUT_S),
-    "--slow-too": ([], SESSION_TIMEOUT_S + SLOW_SESSION_TIMEOUT_S),
+    "": (["-m", QUICK], SESSION_TIMEOUT_S),
+    "--slow-too": (["-m", "not exhaustive"], SESSION_TIMEOUT_S + SLOW_SESSION_TIMEOUT_S),
     "--slow-only": (["-m", "slow"], SLOW_SESSION_TIMEOUT_S),
-    "--ahead": (["-m", "not slow", *(f"--ignore={path}" for path in AHEAD_LEFT_OUT)], SESSION_TIMEOUT_S),
+    "--exhaustive": (["-m", "exhaustive"], SLOW_SESSION_TIMEOUT_S),
+    "--ahead": (["-m", QUICK, *(f"--ignore={path}" for path in AHEAD_LEFT_OUT)], SESSION_TIMEOUT_S),
 }
 
 

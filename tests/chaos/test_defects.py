@@ -95,7 +95,7 @@ HUNTS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("defect", HUNTS)
 def test_each_seeded_defect_is_found_by_a_check_that_is_for_it(defect: str, tmp_path: Path) -> None:
@@ -111,7 +111,7 @@ def test_each_seeded_defect_is_found_by_a_check_that_is_for_it(defect: str, tmp_
     assert broken.keys() & set(hunt.checks), broken
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.timeout(600)
 def test_a_zone_that_was_rolled_back_breaks_nothing_while_blocks_are_fenced(tmp_path: Path) -> None:
     plan = Plan(tmp_path / "run", 1, FOUND_WITHIN_S, [RolledBackZone], workloads(("set", "life", "data")))

@@ -110,7 +110,7 @@ def test_a_violation_is_reported_with_its_last_events_and_the_command_that_repea
     assert "client-" in (tmp_path / trace[1]).read_text()
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("rule", "found_by"), MISSED_BY.items())
 def test_without_a_rule_a_schedule_ends_in_a_violation(tmp_path: Path, rule: str, found_by: tuple[int, int]) -> None:
     seed, voters = found_by
@@ -122,7 +122,7 @@ def test_without_a_rule_a_schedule_ends_in_a_violation(tmp_path: Path, rule: str
     assert simulate(tmp_path, "--seeds", 1, "--base", found[1], *cluster).returncode == 0
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_a_search_names_the_first_seed_that_fails_although_a_later_one_ends_sooner(tmp_path: Path) -> None:
     """Without this rule some schedules end after a few events, and others are stuck only at the bound of events."""
     search = ("--seeds", SEARCHED, "--base", 2, "--peers", 3, "--without", "restart-resumes")

@@ -33,10 +33,12 @@ async def kill_repeatedly(cluster: Cluster, seed: int, count: int) -> None:
     assert sum(operation.acknowledged for operation in operations) > len(operations) / 2
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(900)
-async def test_killed_peers_lose_no_acknowledged_write(make_cluster: MakeCluster, seed: int) -> None:
-    await kill_repeatedly(make_cluster(gateways={}), seed, count=40)
+@pytest.mark.parametrize(
+    "count", [pytest.param(8, marks=pytest.mark.slow), pytest.param(40, marks=pytest.mark.exhaustive)]
+)
+async def test_killed_peers_lose_no_acknowledged_write(make_cluster: MakeCluster, seed: int, count: int) -> None:
+    await kill_repeatedly(make_cluster(gateways={}), seed, count)
 
 
 async def test_a_single_peer_killed_repeatedly_loses_no_acknowledged_write(

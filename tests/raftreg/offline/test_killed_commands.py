@@ -24,7 +24,7 @@ from tests.raftreg.backup.test_backup import fill
 
 SOURCE = Path(__file__).with_name("kill_at.c")
 IMAGES = 5
-# `make test` kills at this many points of a command, spread over all; `make test-all` at each.
+# `make test` kills at this many points of a command, spread over all; the exhaustive tests at each.
 POINTS_MAX = 8
 
 
@@ -135,7 +135,7 @@ def kill_everywhere(run: Runner, fresh: Callable[[str], Path], command: Sequence
 
 
 some_or_all = pytest.mark.parametrize(
-    "every", [False, pytest.param(True, marks=pytest.mark.slow)], ids=["some points", "all points"]
+    "every", [False, pytest.param(True, marks=pytest.mark.exhaustive)], ids=["some points", "all points"]
 )
 
 

@@ -98,7 +98,7 @@ async def watched(zone: Zone, images: list[dict[str, Any]], stop: asyncio.Event)
 
 @pytest.mark.parametrize(
     ("before", "after", "offline"),
-    [(12, 24, 6), pytest.param(60, 500, 40, marks=pytest.mark.slow)],
+    [(12, 24, 6), pytest.param(60, 500, 40, marks=pytest.mark.exhaustive)],
     ids=["quick", "a thousand creates"],
 )
 async def test_writes_of_two_zones_after_a_backup_return_after_its_restore(

@@ -91,6 +91,7 @@ class PeerHandlers:
         self._roles, self._stores, self._cache, self._limits = roles, stores, cache, limits
         self._status, self._invitation = status, invitation
         self._deleted: OrderedDict[str, None] = OrderedDict()
+        self._arriving: dict[int, web.Request] = {}
 
     def routes(self) -> list[web.RouteDef]:
         copy = f"{COPIES_PATH}/{{store}}/{_KEY}"
@@ -159,7 +160,11 @@ class PeerHandlers:
     async def write(self, request: web.Request) -> web.Response:
         """The answer has the sha512 of the data, which are synced."""
         store, key, size = self._store(request), request.match_info["key"], request.headers.get(SIZE_HEADER)
-        stored = await store.write(key, self._received(request), None if size is None else int(size))
+        self._arriving[id(request)] = request
+        try:
+            stored = await store.write(key, self._received(request), None if size is None else int(size))
+        finally:
+            del self._arriving[id(request)]
         if key in self._deleted:
             await store.delete(key)
             raise Conflict("these data were deleted meanwhile")
@@ -173,6 +178,12 @@ class PeerHandlers:
                 yield piece
         except TimeoutError:
             raise DataUnavailable("the data came too slowly; nothing was kept") from None
+
+    async def break_off_copies(self, _app: web.Application) -> None:
+        """A listener that shuts down reads no more. The leader must notice at once, to ask another gateway."""
+        for request in self._arriving.values():
+            if request.transport is not None and not request.content.is_eof():
+                request.transport.abort()
 
     async def delete(self, request: web.Request) -> web.Response:
         store, key = self._store(request), request.match_info["key"]

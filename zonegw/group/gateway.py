@@ -120,6 +120,7 @@ class GroupGateway:
             invitation=self._control.invitation,
         )  # fmt: skip
         app = build_group_app(handlers.routes(), forwarded, self.replica, limits, self.connections, listeners.answers)
+        app.on_shutdown.append(handlers.break_off_copies)
         assert self._rules.api_listen is not None
         await listeners.listen(
             app, self._rules.api_listen, self.replica.holder.server_context(),

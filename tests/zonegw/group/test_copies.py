@@ -9,7 +9,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from tests.harness.gateway import FORMATS, OCTETS, until
+from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, until
 from tests.harness.group import Group, group
 from tests.zonegw.group.test_any_gateway import DIRECT, status_becomes
 from zonegw.database.garbage import COPIES_TABLE
@@ -64,7 +64,8 @@ async def test_an_upload_is_acknowledged_only_with_enough_copies(tmp_path: Path,
         await until(lambda: zone.holders(DATA) == (["a", "b"] if status == 204 else []), "two copies, or none")
 
 
-async def test_an_upload_outlives_the_gateway_that_was_to_get_its_copy(three: Group) -> None:
+@pytest.mark.parametrize("is_orderly", [False, True], ids=["crash", "stop"])
+async def test_an_upload_outlives_the_gateway_that_was_to_get_its_copy(three: Group, is_orderly: bool) -> None:
     image, go_on = await three["a"].create(**FORMATS), asyncio.Event()
 
     async def slow() -> AsyncIterator[bytes]:
@@ -78,12 +79,16 @@ async def test_an_upload_outlives_the_gateway_that_was_to_get_its_copy(three: Gr
     sending = asyncio.ensure_future(three["a"].status("PUT", f"{image['self']}/file", data=slow(), headers=OCTETS))
     await until(lambda: bool(receiving()), "a copy to begin")
     (first,) = receiving()
-    server = three.gateway(first).listeners.runners[-1].server
-    assert server is not None
-    for connection in server.connections:
-        assert connection.transport is not None
-        connection.transport.abort()
-    await three.crash(first)
+    runner = three.gateway(first).listeners.runners[-1]
+    assert runner.server is not None
+    if is_orderly:
+        runner._shutdown_timeout = 3600  # the stop must not wait for it
+        await asyncio.wait_for(three.stop(first), WAIT_S)
+    else:
+        for connection in runner.server.connections:
+            assert connection.transport is not None
+            connection.transport.abort()
+        await three.crash(first)
     go_on.set()
     assert await sending == 204
     assert three.holders(2 * DATA) == sorted(three.gateways)

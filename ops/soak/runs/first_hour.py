@@ -29,6 +29,7 @@ from ops.soak.outcome import Outcome
 
 DIRECTORY = RUN_DIR / "soak" / "first-hour"
 FIRST, SPARE, KEYSTONE, AMS, FRA = "10.0.0.1", "10.0.0.4", "10.0.0.9", "10.0.1.1", "10.0.2.1"
+BACKUP_SERVER = "10.0.0.8"
 # The words that a reader replaces with something from the output.
 _CARRIED = {"TOKEN": r"--join (\S+)", "ORIGIN": r"--after (\S+)"}
 # A reader types these some seconds after the command before: a leader is elected by then, and a change has spread.
@@ -94,7 +95,8 @@ def _run() -> Outcome:
                 "failed_starts": len(failed), "guide_s": round(time.monotonic() - began),
             }  # fmt: skip
             outcome.require(not failed, f"services have failed: {failed}")
-            site.sh(SPARE, _INSTALL)
+            for machine in (SPARE, BACKUP_SERVER):
+                site.sh(machine, _INSTALL)
             later = sum(map(reader.follow, ("install.md", "upgrade.md", "backup.md")))
             outcome.figures |= {"later_commands": later, "all_repeated": reader.repeated}
             for check in (_group_with_witness, _observer, _scheduled_backup):

@@ -214,11 +214,10 @@ def keystone(
     directory: Path,
     object_store_url: str | None = None,
     *,
-    token_life_s: int = TOKEN_LIFE_S,
     region: str = REGION,
     host: str = HOST,
 ) -> Iterator[Keystone]:
-    server = Keystone(directory / "keystone", token_life_s, host)
+    server = Keystone(directory / "keystone", TOKEN_LIFE_S, host)
     try:
         server.start(object_store_url, region)
         yield server

@@ -140,20 +140,22 @@ async def test_without_keystone_only_the_tokens_that_it_has_confirmed_stay_good(
         users.serve()
 
 
-async def test_a_service_token_lets_an_expired_token_finish_its_work(tmp_path: Path) -> None:
-    with keystone(tmp_path / "short", token_life_s=10) as short:
-        short.add_user("zonegw", "service", "service")
-        short.add_user("alice", "demo", "member")
-        token, described = short.log_in("alice", PASSWORD, "demo")
-        async with zone_with(short, tmp_path / "zone", "token_cache_max_s = 0.001") as zone:
-            async with asyncio.timeout(60):
-                while await status(zone, token) == 200:  # noqa: ASYNC110 - Keystone's clock decides
-                    await asyncio.sleep(0.2)
-            assert await status(zone, token) == 401, described["expires_at"]
-            service, _ = short.log_in("zonegw", PASSWORD, "service")
-            assert await status(zone, token, X_Service_Token=service) == 200
-            member, _ = short.log_in("alice", PASSWORD, "demo")
-            assert await status(zone, token, X_Service_Token=member) == 401
+async def test_a_service_token_lets_an_expired_token_finish_its_work(users: Keystone, tmp_path: Path) -> None:
+    # Only this token is short-lived: on a busy machine the others would end before Keystone has checked them.
+    users.restart(token_life_s=10)
+    try:
+        token, described = users.log_in("alice", PASSWORD, "demo")
+    finally:
+        users.restart()
+    async with zone_with(users, tmp_path, "token_cache_max_s = 0.001") as zone:
+        async with asyncio.timeout(60):
+            while await status(zone, token) == 200:  # noqa: ASYNC110 - Keystone's clock decides
+                await asyncio.sleep(0.2)
+        assert await status(zone, token) == 401, described["expires_at"]
+        service, _ = users.log_in("zonegw", PASSWORD, "service")
+        assert await status(zone, token, X_Service_Token=service) == 200
+        member, _ = users.log_in("alice", PASSWORD, "demo")
+        assert await status(zone, token, X_Service_Token=member) == 401
 
 
 async def test_access_rules_of_an_application_credential_hold(users: Keystone, tmp_path: Path) -> None:

@@ -62,6 +62,7 @@ class Repair:
     def __init__(self, stores: ReplicatedStores, peers: Peers, rules: GroupRules) -> None:
         self._stores, self._peers, self._rules = stores, peers, rules
         self._bandwidth = Bandwidth(rules.repair_bytes_per_s)
+        self._comparing = asyncio.Lock()
         self._linked_at: dict[str, float] = {}
         self._seen: object = None  # the `_situation` of the last look
         self._changes = 0
@@ -128,7 +129,12 @@ class Repair:
                 self._due_at = min(self._due_at, now() + backoff.next_s())
 
     async def compare(self, store: Store) -> bool:
-        """Count the files with too few copies, and make those that can be made; returns whether none is left."""
+        """Count the files with too few copies, and make those that can be made; returns whether none is left.
+        Waits for a comparison that is under way, which would make the same copies."""
+        async with self._comparing:
+            return await self._compare(store)
+
+    async def _compare(self, store: Store) -> bool:
         changes, problems = self._changes, list[str]()
 
         def note(missing: int) -> None:

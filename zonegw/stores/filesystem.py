@@ -59,6 +59,7 @@ class FilesystemStore:
         # Whether the directory is not the one that was used before: its file system may not be mounted.
         self.is_absent = False
         self._make_room: Callable[[int, int], None] = lambda _device, _size: None
+        self._writing: set[str] = set()
         # Keys of failed writes whose files are yet to be removed.
         self._discarding: set[str] = set()
         self._counting = threading.Lock()
@@ -143,6 +144,9 @@ class FilesystemStore:
         await self._check_room(size or 0, measure=True)
         if key in self._discarding:
             raise DataUnavailable(f"data store {self.name} has yet to remove an earlier attempt to write these data")
+        if key in self._writing:  # in a group: a new leader repeats a copy that the old one has begun
+            raise DataUnavailable(f"data store {self.name} is still busy with an earlier attempt to write these data")
+        self._writing.add(key)
         writer = _Writer(self._incoming / key, self.path(key), self.disk, self._measure_free)
         taken = 0
         try:
@@ -161,6 +165,8 @@ class FilesystemStore:
             self._count(-taken)
             await self._discard(key, writer, error)
             raise
+        finally:
+            self._writing.remove(key)
         return Stored(key, taken, writer.md5.hexdigest(), writer.sha512.hexdigest(), self.name)
 
     async def _discard(self, key: str, writer: "_Writer", reason: BaseException) -> None:

@@ -13,6 +13,7 @@ from tests.harness.gateway import Zone, running, until
 from tests.harness.registry import Registry
 from tests.zonegw.stores.test_contract import pieces
 from tests.zonegw.sync.test_drainer import hold
+from zonegw.errors import DataUnavailable
 from zonegw.records import Location
 from zonegw.stores import filesystem
 from zonegw.stores.filesystem import FilesystemStore
@@ -113,6 +114,27 @@ async def test_the_path_of_new_data_is_durable_even_if_another_upload_made_the_d
 
     await store.write(key, body())
     assert synced == [store.path(key).parent, tmp_path]
+
+
+async def test_a_second_write_of_a_key_is_refused_and_disturbs_neither_the_first_nor_the_log(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    store = FilesystemStore(tmp_path, max_bytes=1 << 30, disk_reserve_bytes=1, chunk_bytes=1 << 20)
+    key, begun, go_on = mint_key(), asyncio.Event(), asyncio.Event()
+
+    async def body() -> AsyncIterator[bytes]:
+        begun.set()
+        await go_on.wait()
+        yield b"x"
+
+    first = asyncio.ensure_future(store.write(key, body()))
+    await begun.wait()
+    with pytest.raises(DataUnavailable, match="busy with an earlier attempt"):
+        await store.write(key, body())
+    go_on.set()
+    assert ((await first).size, await store.size(key), caplog.messages) == (1, 1, [])
+    await store.delete(key)
+    assert (await store.write(key, body())).size == 1
 
 
 async def test_a_cached_file_that_was_deleted_by_hand_is_fetched_again(

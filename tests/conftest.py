@@ -16,6 +16,7 @@ import pytest
 from chaos.cluster import environment
 from chaos.power_loss import recorder
 from tests.harness.state_life import Gateway, Life, a_state
+from zonegw.database import local_store
 
 _CLEAN = environment.clean(os.environ)
 for _name in set(os.environ) - set(_CLEAN):
@@ -27,6 +28,10 @@ environment.raise_open_files_limit()
 # No deadline holds on a busy machine. A failing example prints how to repeat it.
 hypothesis.settings.register_profile("raftreg", deadline=None, print_blob=True, derandomize=False)
 hypothesis.settings.load_profile("raftreg")
+
+# On a busy machine any commit may be slow. Gateways in this process wait for each, so that their tests don't depend on
+# that. `test_slow_disk` has the commits that go on in the background, and gateway processes keep the real bound.
+local_store.COMMIT_WAIT_MAX_S = 600
 
 # A test that reaches its timeout ends the whole run, so the timeout must mean that it hangs.
 SLOW_TIMEOUT_S = 600

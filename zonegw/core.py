@@ -6,14 +6,13 @@ listeners and starts `background`, and the simulator of `chaos` starts the tasks
 
 import logging
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
 from uuid import UUID, uuid4
 
 from raftreg.age_clock import age_now
-from zonegw.background import Background
+from zonegw.background import Background, Run
 from zonegw.cache.management import CacheManagement
 from zonegw.cache.prefetch import Prefetch
 from zonegw.config.gateway import Config
@@ -220,20 +219,22 @@ class Core:
             else:
                 self.activity.follow(self.store.read(), table, key)
 
-    def tasks(self, status: StatusSource | None = None) -> dict[str, Callable[[], Coroutine[Any, Any, None]]]:
+    def tasks(self, status: StatusSource | None = None) -> dict[str, Run]:
         """The gateway's background tasks by name; none of them ever returns. Heartbeats report the `status`."""
-        tasks = {"data stores": self.own_stores.watch, "prefetch": self.prefetch.run}
+        writer = self.store.writer
+        tasks: dict[str, Run] = {"data stores": self.own_stores.watch, "prefetch": partial(writer, self.prefetch.run)}
         if self.keystone_tokens is not None:
             tasks["keystone"] = self.keystone_tokens.keystone.keep_logged_in
         if self.revocations is not None and (holder := self.machine.holder) is not None:
             tasks["renewal"] = partial(holder.run, partial(renewed_certificate, self.config, holder))
-            tasks["revocation list"] = self.revocations.run if self.store.is_writable else self.revocations.follow
+            revocations = self.revocations.run if self.store.is_writable else self.revocations.follow
+            tasks["revocation list"] = partial(writer, revocations)
         if not self.store.is_writable:
             return tasks | {"mounts": self.machine.mounts.watch}
         if self.config.quotas.keystone:
-            tasks["unified limits"] = self.unified_limits.run
-        return tasks | {
-            "uplink": partial(self.uplink.probe, status),
+            tasks["unified limits"] = partial(writer, self.unified_limits.run)
+        tasks["uplink"] = partial(self.uplink.probe, status)  # no writer: a slow disk must not look like a lost link
+        writers: dict[str, Run] = {
             "feed": self.feed.run,
             "drainer": self.drainer.run,
             "zones": self.zones.run,
@@ -246,3 +247,4 @@ class Core:
             "lost data": self.lost_data.run,
             "lost data in remote stores": self.lost_data.run_remote,
         }
+        return tasks | {name: partial(writer, run) for name, run in writers.items()}

@@ -1,10 +1,12 @@
 """The listeners of a gateway, and the routes that the parts of a `Core` answer there."""
 
+from collections.abc import Collection
 from functools import partial
 from ssl import SSLContext
-from typing import Any
+from typing import Any, cast
 
 from aiohttp import web
+from aiohttp.typedefs import Handler
 
 from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import Connections, Site
@@ -17,6 +19,8 @@ from zonegw.api.monitoring import Monitoring
 from zonegw.api.v2_cache import CacheV2
 from zonegw.config.gateway import Config
 from zonegw.core import Core
+from zonegw.database.store import Store
+from zonegw.errors import GatewayError
 from zonegw.interzone.app import InterzoneHandlers, build_interzone_app
 from zonegw.machine import Machine
 from zonegw.operators.app import Handlers, build_operators_app
@@ -34,6 +38,9 @@ HEADER_MAX_BYTES = 16 * 1024
 
 Address = tuple[str, int]
 Routes = list[web.RouteDef]
+
+# Handlers of these methods use only the committed view, except on the operator socket.
+READS = ("GET", "HEAD")
 
 
 class Listeners:
@@ -118,6 +125,27 @@ class Listeners:
         """Requests under way get `shutdown_grace_s` at each listener."""
         for runner in self.runners:
             await runner.cleanup()
+
+
+def as_writers(store: Store, routes: Routes, *, but: Collection[str] = ()) -> Routes:
+    """The routes of a single gateway, with handlers that run as `Store.writer`; `but` are methods that need not."""
+
+    def writing(route: web.RouteDef) -> web.RouteDef:
+        handler = cast("Handler", route.handler)
+
+        async def answer(request: web.Request) -> web.StreamResponse:
+            try:
+                return await handler(request)
+            except GatewayError:
+                await store.durable()  # the reason may be a write that clients can't see yet
+                raise
+
+        async def handle(request: web.Request) -> web.StreamResponse:
+            return await store.writer(answer, request)
+
+        return web.route(route.method, route.path, handle, **route.kwargs)
+
+    return [route if route.method in but else writing(route) for route in routes]
 
 
 def _parked_writes(core: Core) -> ParkedWrites:

@@ -60,7 +60,7 @@ class Machine:
         own_stores: OwnStores | None = None, seen: Seen | None = None,
         nearer: Callable[[Origin], Origin] = lambda origin: origin,
     ) -> None:  # fmt: skip
-        limits, rows, catalogue = config.limits, zone_rows or store.read, Catalogue(now_us=now_us)
+        limits, rows, catalogue = config.limits, zone_rows or store.committed, Catalogue(now_us=now_us)
         self.store = store
         self.zone_rows = rows
         self.metrics = GatewayMetrics()

@@ -14,7 +14,7 @@ from zonegw.core import Core
 from zonegw.group.directory import PeerDirectory
 from zonegw.group.gateway import GroupGateway, Witness
 from zonegw.group.wording import reword_log
-from zonegw.listeners import Address, Listeners
+from zonegw.listeners import READS, Address, Listeners, as_writers
 from zonegw.machine import Machine, open_store
 from zonegw.sync.uplink import Uplink
 
@@ -41,10 +41,12 @@ class Gateway(Core):
     # Start: listeners first, because clients are served whether the registry answers or not.
 
     async def __aenter__(self) -> "Gateway":
-        listeners = self.listeners
+        listeners, store = self.listeners, self.store
+        await store.durable()  # what was recovered at the start
         await listeners.start(
-            self.status, images=listeners.images_routes(self), interzone=listeners.interzone_routes(self),
-            operators=listeners.operator_routes(self),
+            self.status, images=as_writers(store, listeners.images_routes(self), but=READS),
+            interzone=as_writers(store, listeners.interzone_routes(self), but=READS),
+            operators=as_writers(store, listeners.operator_routes(self)),
         )  # fmt: skip
         self.background.start(self.retirement.until_retired(self.tasks(self.status.document)), self._fail)
         return self

@@ -91,7 +91,7 @@ class Status:
 
     async def check_health(self) -> None:
         """Healthy means that the metadata store commits; the registry is not needed for that."""
-        await self.store.durable()
+        await self.store.check_commits()
 
     def checks(self) -> dict[str, Check]:
         """The checks of /readyz."""
@@ -101,7 +101,7 @@ class Status:
 
     def document(self) -> dict[str, Any]:
         """The status as JSON."""
-        read = self.store.read()
+        read = self.store.committed()
         runway = self.ids.runway(read)
         live = next((b for b in self.ids.blocks(read) if not b["sealed"]), None)
         session = self.queue.session(read)
@@ -148,13 +148,14 @@ class Status:
         }  # fmt: skip
 
     def _oldest_s(self) -> float | None:
-        oldest = self.queue.oldest_us(self.store.read())
+        oldest = self.queue.oldest_us(self.store.committed())
         return None if oldest is None else max(0.0, time.time() - oldest / 1e6)
 
     def gauges(self, document: dict[str, Any] | None = None) -> dict[str, Any]:
         """Values of the gauges in `zonegw.metrics`, by default for the present `document`."""
         document = document or self.document()
-        position, limits, files = self.catalogue.position(self.store.read()), self.config.limits, self.stores.files()
+        position = self.catalogue.position(self.store.committed())
+        limits, files = self.config.limits, self.stores.files()
         return document | {
             "online": document["state"] == ONLINE, "staleness_seconds": document["staleness_s"],
             "state": {state: state == document["state"] for state in (ONLINE, CATCHING_UP, DEGRADED, zone_end.RETIRED)},

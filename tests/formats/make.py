@@ -261,7 +261,7 @@ async def found_by(zone: Zone) -> dict[str, Any]:
     queue = zone.gateway.queue
     return {
         "images": sorted([image["name"], image["status"]] for image in images),
-        "imports": [job.status for job in zone.gateway.activity.jobs.all()],
+        "imports": [job.status for job in zone.gateway.activity.jobs.committed()],
         "pending": [[write.command["op"], write.uuid] for write in queue.pending(read)],
         "parked": [row["reason"]["code"] for row in queue.parked(read)],
     }

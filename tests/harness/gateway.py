@@ -191,6 +191,7 @@ class Zone:
 
         await until(lambda: gateway.status.state == "online", "online", reached)
         await until(lambda: gateway.queue.depth(gateway.store.read()) == 0, "an empty queue", reached)
+        await gateway.store.durable()  # clients and the status see only what is committed
 
 
 def settings(

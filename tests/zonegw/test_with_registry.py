@@ -207,7 +207,7 @@ async def test_clients_are_shown_and_told_only_what_is_on_the_disk(client: Clien
     await feed.confirmed()
     held = _Held(store.commit)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(store, "commit", held)
+        patch.setattr(store, "_commit_without_blocking", held)
         seen, complete_to = status.cursor(), feed._complete_to
         await client.update_image(image["id"], {"name": "after"}, force=True)
         number = int(seen.split(".")[1])

@@ -44,7 +44,7 @@ class CacheV2:
         self.images.policy.require(action, identity(request))
 
     def _image(self, request: web.Request, action: str) -> Image:
-        image = self.images.find(self.images.store.committed(), identity(request), request.match_info["id"])
+        image = self.images.find_committed(identity(request), request.match_info["id"])
         self.images.policy.require(action, identity(request), image)
         return image
 

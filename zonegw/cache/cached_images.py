@@ -5,6 +5,8 @@ The rows are few and kept in memory too, because the cache consults them when it
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from functools import partial
+from typing import Any
 from uuid import UUID
 
 from zonegw.database.quarantine import Quarantine
@@ -127,8 +129,7 @@ class CachedImages:
             return
         if image.key is not None:
             del self._by_key[image.key]
-        with self._store.transaction() as txn:
-            txn.delete("cache", UUID(uuid).bytes)
+        self._store.when_ready(partial(self._write, uuid, None))
 
     def _known(self, uuid: str, size: int) -> CachedImage:
         return self._by_uuid.setdefault(uuid, CachedImage(uuid, size, self._now_us()))
@@ -137,7 +138,12 @@ class CachedImages:
         """Write the row, or delete it if it has no content."""
         if image.key is None and image.pinned is None and not image.prefetched and not image.asked:
             return self.forget(image.uuid)
+        row = {name: getattr(image, name) for name in CachedImage.__slots__}
+        return self._store.when_ready(partial(self._write, image.uuid, row))  # a download must not wait for a commit
+
+    def _write(self, uuid: str, row: dict[str, Any] | None) -> None:
         with self._store.transaction() as txn:
-            row = {name: getattr(image, name) for name in CachedImage.__slots__}
-            txn.put_row("cache", UUID(image.uuid).bytes, row)
-        return None
+            if row is None:
+                txn.delete("cache", UUID(uuid).bytes)
+            else:
+                txn.put_row("cache", UUID(uuid).bytes, row)

@@ -99,9 +99,9 @@ class Prefetch:
     async def run(self) -> None:
         """Scan and fetch; never returns."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._find())
+            group.create_task(self._store.writer(self._find))
             for _ in range(self._limits.prefetch_running_max):
-                group.create_task(self._work())
+                group.create_task(self._store.writer(self._work))
 
     async def _find(self) -> None:
         backoff = Backoff(self._limits.prefetch_retry_min_s, self._limits.prefetch_scan_s)

@@ -142,6 +142,7 @@ class ImageData:
             self._check_uploadable(image, status="saving")  # another gateway's upload may have been first
             inspection.check_same(image)
             position = self._append_data(txn, request, image, placed, inspection)
+            self._activity.activated(txn, uuid)
             return self._images.written(txn, image), position
 
     def _create_active(

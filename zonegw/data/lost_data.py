@@ -242,7 +242,8 @@ class LostData:
         is_told = True
         for start in range(0, len(copies), self._limits.park_batch_max):
             part = copies[start : start + self._limits.park_batch_max]
-            results = await asyncio.gather(*(self._set(*copy, status) for copy in part), return_exceptions=True)
+            setting = (self._images.store.writer(self._set, *copy, status) for copy in part)
+            results = await asyncio.gather(*setting, return_exceptions=True)
             for (uuid, _), result in zip(part, results, strict=True):
                 if isinstance(result, GatewayError):
                     logger.warning("the registry can't be told of the data of image %s: %s", uuid, result)

@@ -2,14 +2,20 @@
 
 Each use case runs in a child transaction. A group commit is one fsync at the end of an iteration of the event loop. A
 failed commit stops the process at once: after a failed fsync the contents of the disk are unknown.
+
+The event loop waits for a commit for `COMMIT_WAIT_MAX_S`. A slower one goes on in the background: clients read the
+previous commit meanwhile, and writers are suspended. Other code that needs the write transaction blocks the event loop
+until the commit has ended. So nothing is ever written on top of a commit that may still fail.
 """
 
 import asyncio
 import fcntl
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -20,11 +26,16 @@ from raftreg.process_end import end_process
 from zonegw.config.limits import Limits
 from zonegw.database import store_identity
 from zonegw.database.ballast import Ballast
-from zonegw.database.store import TABLES, Callbacks, DamagedRow, Store, Txn, call_back
-from zonegw.errors import ConfigError, StorageFull
+from zonegw.database.gate import gated
+from zonegw.database.store import TABLES, Arguments, Callbacks, DamagedRow, Result, Store, Txn, call_back
+from zonegw.errors import ConfigError, StorageFull, Unavailable
 
 FORMAT = 1
 EXIT_STORAGE = 74
+# A healthy disk commits within this time. Suspending the writers would cost more than waiting for it.
+COMMIT_WAIT_MAX_S = 0.02
+# After so long the disk counts as hanging. Clients with usual timeouts give up their writes by then.
+COMMIT_HEALTHY_MAX_S = 10.0
 
 
 class InUse(ConfigError):
@@ -84,9 +95,25 @@ class _LocalTxn(Txn):
     def count(self, table: str) -> int:
         return int(self._txn.stat(self._dbs[table])["entries"])
 
+    def pages(self) -> int:
+        """How many pages hold rows."""
+        stats = (self._txn.stat(db) for db in self._dbs.values())
+        return sum(s["branch_pages"] + s["leaf_pages"] + s["overflow_pages"] for s in stats)
+
+
+@dataclass(slots=True)
+class _Commit:
+    """A commit that has begun, and what follows its end. `next_txn` gets the next write transaction."""
+
+    next_txn: Future[Any]
+    began: float
+    waiters: list[asyncio.Future[None]]
+    callbacks: Callbacks
+    writes: list[Callable[[], object]] = field(default_factory=list)
+
 
 class LocalStore(Store):
-    """The environment in `directory`. `sync=False` is for simulations: commits are not fsynced."""
+    """The environment in `directory`. `sync=False` is for simulations: commits are not fsynced, and use no thread."""
 
     def __init__(self, directory: Path, limits: Limits, *, sync: bool = True) -> None:
         directory.mkdir(parents=True, exist_ok=True)
@@ -101,7 +128,11 @@ class LocalStore(Store):
         mapped_file.complete(self.env, directory)
         self._dbs = {name: self.env.open_db(name.encode()) for name in TABLES}
         self._page = int(self.env.stat()["psize"])
-        self._txn = self.env.begin(write=True)
+        # LMDB's write lock belongs to the thread that took it, so this one begins and ends every write transaction. The
+        # thread of the event loop uses the transaction in between, never at the same time.
+        self._thread = ThreadPoolExecutor(1, "commit") if sync else None
+        self._txn = self._in_thread(lambda: self.env.begin(write=True)).result()  # None while the thread has it
+        self._under_way: _Commit | None = None
         self._committed: _LocalTxn | None = None
         self._used: int | None = None
         self._after_commit: Callbacks = {}
@@ -124,19 +155,34 @@ class LocalStore(Store):
                 "run that release"
             )
 
-    def read(self) -> Txn:
-        return _LocalTxn(self._txn, self._dbs, self._report)
+    def _in_thread(self, work: Callable[[], Any]) -> Future[Any]:
+        if self._thread is not None:
+            return self._thread.submit(work)
+        done: Future[Any] = Future()
+        done.set_result(work())
+        return done
 
-    def committed(self) -> Txn:
+    def _write_txn(self) -> Any:
+        """The write transaction; it blocks while the thread has it. The commit is not finished here, because the caller
+        may hold the `committed` view and expects no callbacks."""
+        if self._txn is None and self._under_way is not None:
+            self._txn, self._used = self._under_way.next_txn.result(), None
+        return self._txn
+
+    def read(self) -> Txn:
+        return _LocalTxn(self._write_txn(), self._dbs, self._report)
+
+    def committed(self) -> _LocalTxn:
         if self._committed is None:
             self._committed = _LocalTxn(self.env.begin(), self._dbs, self._report)
         return self._committed
 
     @contextmanager
     def transaction(self, *, grows: bool = False, reserved: bool = False) -> Iterator[Txn]:
+        parent = self._write_txn()
         if grows or reserved:
             self.check_room(self.limits.store_reserve_bytes if reserved else 0)
-        child = self.env.begin(parent=self._txn, write=True)
+        child = self.env.begin(parent=parent, write=True)
         callbacks: Callbacks = {}
         try:
             yield _LocalTxn(child, self._dbs, self._report, callbacks)
@@ -165,13 +211,44 @@ class LocalStore(Store):
 
     def _commit_unless_postponed(self) -> None:
         self._commit_due = False
+        if self._under_way is not None:
+            return  # its end schedules the next one
         if self._pauses and not self._waiters and self._postponed < self.limits.commit_postponed_turns_max:
             self._postponed += 1
         else:
-            self.commit()
+            self._commit_without_blocking()
+
+    async def writer(self, run: Callable[[*Arguments], Coroutine[Any, Any, Result]], *arguments: *Arguments) -> Result:
+        work = run(*arguments)
+        return await (work if self._thread is None else gated(work, self._commit_end))
+
+    async def ready(self) -> None:
+        while (ended := self._commit_end()) is not None:
+            await ended
+
+    def when_ready(self, write: Callable[[], object]) -> None:
+        if self._under_way is None:
+            write()
+        else:
+            self._under_way.writes.append(write)
+            self._dirty = True
+
+    def _commit_end(self) -> asyncio.Future[None] | None:
+        """A future for the end of the commit in the background, if there is one."""
+        if self._under_way is None:
+            return None
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._under_way.waiters.append(future)
+        return future
+
+    async def check_commits(self) -> None:
+        """It doesn't wait: a commit that fails ends the process, so only one that hangs is left to report."""
+        commit = self._under_way
+        if commit is not None and (for_s := time.perf_counter() - commit.began) > COMMIT_HEALTHY_MAX_S:
+            raise Unavailable(f"this gateway's disk has not finished a commit for {for_s:.0f} s", retry_after_s=1)
 
     async def pause(self) -> None:
-        """What was written so far is committed only if a caller waits for `durable`, since an fsync blocks the loop;
+        """What was written so far is committed only if a caller waits for `durable`, since a commit holds all writers;
         otherwise it is committed later, together with the rest."""
         self._pauses += 1
         try:
@@ -186,32 +263,69 @@ class LocalStore(Store):
         if self._dirty:
             self._waiters.append(future)
             self._schedule()
+        elif self._under_way is not None:
+            self._under_way.waiters.append(future)
         else:
             future.set_result(None)
         return future
 
     def commit(self) -> None:
-        """Write and fsync what is pending. A failure ends the process."""
+        """Write and fsync what is pending, and block until that is done. A failure ends the process."""
+        while self._under_way is not None:
+            self._finish(self._under_way)
+        if not self._closed:
+            self._finish(self._begin_commit())
+
+    def _commit_without_blocking(self) -> None:
         if self._closed:
             return
-        started = time.perf_counter()
-        self.adjust_ballast()
-        self._end_committed()
+        loop, commit = asyncio.get_running_loop(), self._begin_commit()
+
+        def ended(_: Future[Any]) -> None:
+            with suppress(RuntimeError):  # the loop is closed: `close` finishes the commit
+                loop.call_soon_threadsafe(self._finish, commit)
+
         try:
-            self._txn.commit()
-            self._txn = self.env.begin(write=True)
+            commit.next_txn.result(COMMIT_WAIT_MAX_S)
+        except TimeoutError:
+            commit.next_txn.add_done_callback(ended)
+        else:
+            self._finish(commit)
+
+    def _begin_commit(self) -> _Commit:
+        began = time.perf_counter()
+        self.adjust_ballast()
+        self.committed()  # a view that began later might show rows before their callbacks have run
+        txn, self._txn = self._txn, None
+        commit = _Commit(self._in_thread(lambda: self._write_out(txn)), began, self._waiters, self._after_commit)
+        self._under_way, self._waiters, self._after_commit = commit, [], {}
+        self._dirty = False
+        self._postponed = 0
+        return commit
+
+    def _write_out(self, txn: Any) -> Any:
+        """In the thread: commit `txn`, and return the next write transaction."""
+        try:
+            txn.commit()
+            return self.env.begin(write=True)
         except BaseException as error:
             end_process(f"the metadata store can't be written: {error}", EXIT_STORAGE)
-        self._dirty = False
-        self._used = None
-        self._postponed = 0
-        waiters, self._waiters = self._waiters, []
-        for waiter in waiters:
+
+    def _finish(self, commit: _Commit) -> None:
+        """Show the commit to clients and run what follows it, in one step. It blocks until the commit has ended."""
+        if commit is not self._under_way:
+            return
+        self._write_txn()
+        self._under_way = None
+        self._end_committed()
+        for waiter in commit.waiters:
             if not waiter.done():
                 waiter.set_result(None)
-        self._note_commit(time.perf_counter() - started)
-        callbacks, self._after_commit = self._after_commit, {}
-        call_back(callbacks)
+        call_back(commit.writes)
+        self._note_commit(time.perf_counter() - commit.began)
+        call_back(commit.callbacks)
+        if self._dirty:
+            self._schedule()
 
     def adjust_ballast(self) -> None:
         """Give the ballast up if the disk is full, or make it again."""
@@ -225,10 +339,10 @@ class LocalStore(Store):
             self._committed = None
 
     def used_bytes(self) -> int:
-        """It is counted once after each commit."""
+        """It is counted once after each commit, and never blocks."""
         if self._used is None:
-            stats = (self._txn.stat(db) for db in self._dbs.values())
-            self._used = self._page * sum(s["branch_pages"] + s["leaf_pages"] + s["overflow_pages"] for s in stats)
+            view = self.committed() if self._txn is None else _LocalTxn(self._txn, self._dbs, self._report)
+            self._used = self._page * view.pages()
         return self._used
 
     def was_copied(self, txn: Txn) -> bool:
@@ -244,8 +358,12 @@ class LocalStore(Store):
         while commit and self._dirty:  # callbacks wrote
             self.commit()
         self._closed = True
+        txn = self._write_txn()
+        self._under_way = None
         self._end_committed()
-        self._txn.abort()
+        self._in_thread(txn.abort).result()
+        if self._thread is not None:
+            self._thread.shutdown()
         self.env.close()
         os.close(self._lock)
 

@@ -5,6 +5,7 @@
 - A write is acknowledged after `durable()`, and clients read `committed()`, so a crash can't undo what a client has
   seen.
 - Work that must wait for the commit is registered with `after_commit` of its transaction.
+- Tasks and requests that use `read` or `transaction` run as a `writer`, so that a slow commit holds only them.
 - Writes that need room are refused before the quota is reached. The changefeed may use a reserve, and deletes always
   work, also on a full disk (`ballast`).
 
@@ -15,10 +16,10 @@ import asyncio
 import logging
 import shutil
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar, TypeVarTuple
 
 import msgpack
 import msgspec
@@ -28,6 +29,9 @@ from zonegw.database.ballast import free_bytes as free_bytes
 from zonegw.errors import StorageFull, Unavailable
 
 logger = logging.getLogger(__name__)
+
+Arguments = TypeVarTuple("Arguments")
+Result = TypeVar("Result")
 
 # A group's log names a table by its place here: add new ones at the end.
 TABLES = (
@@ -172,7 +176,7 @@ class Store(ABC):
     @abstractmethod
     def read(self) -> Txn:
         """A view of everything written so far, committed or not, for use cases that write. Valid until the next
-        await."""
+        await. Outside a `writer` it may block the event loop until a commit has ended, as `transaction` does."""
 
     @abstractmethod
     def committed(self) -> Txn:
@@ -185,6 +189,23 @@ class Store(ABC):
         `grows` checks the quota first. `reserved` does too but may use the reserve; it is for the changefeed. Neither
         is needed for what makes room: deletes, acks, and the removal of data. Raises StorageFull.
         """
+
+    async def writer(self, run: Callable[[*Arguments], Coroutine[Any, Any, Result]], *arguments: *Arguments) -> Result:
+        """Await `run(*arguments)`, which is suspended whenever `read` and `transaction` would block. That doesn't
+        extend to tasks that it creates."""
+        return await run(*arguments)
+
+    async def ready(self) -> None:  # noqa: B027 - a group's store is always ready
+        """Wait until `read` and `transaction` don't block. That holds until the next await."""
+
+    def when_ready(self, write: Callable[[], object]) -> None:
+        """Call `write` as soon as `transaction` doesn't block, usually at once; for callers that must not wait. Calls
+        keep their order, and `durable` covers them. An error of a call that had to wait is only logged."""
+        write()
+
+    async def check_commits(self) -> None:
+        """Raises a GatewayError unless commits succeed."""
+        await self.durable()
 
     @abstractmethod
     async def pause(self) -> None:
@@ -251,7 +272,7 @@ class Store(ABC):
         return self._lack(0)
 
 
-def call_back(callbacks: Iterable[Callable[[], None]]) -> None:
+def call_back(callbacks: Iterable[Callable[[], object]]) -> None:
     """Call what was registered with `after_commit`."""
     for callback in callbacks:
         try:

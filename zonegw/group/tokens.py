@@ -36,6 +36,9 @@ class GroupTokens:
         self._waiting: dict[bytes, TokenChange] = {}
         self._changed = asyncio.Event()
 
+    async def ready(self) -> None:
+        """Nothing here blocks."""
+
     def get(self, key: bytes) -> SeenToken | None:
         found: SeenToken | None = self._waiting[key].seen if key in self._waiting else self._rows.row("tokens", key)
         return found

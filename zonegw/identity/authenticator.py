@@ -161,11 +161,14 @@ class KeystoneTokens:
         try:
             seen = await self.keystone.ask(token, sender=sender, allow_expired=by_service)
         except KeystoneAway:
+            if token not in self._known:
+                await self._seen.ready()
             return self._remembered(token, key, by_service)
         if seen is None:
             before = self._known.pop(token, None)
             # One that has only expired may come again with a service token.
             if before is None or before.seen["expires_at"] > self._now_us():
+                await self._seen.ready()
                 self._seen.drop(key)
             raise Unauthenticated("the X-Auth-Token is not valid")
         known = self._known[token] = _Known(seen, Client(_identity(seen)), self._clock())

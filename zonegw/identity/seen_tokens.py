@@ -12,10 +12,14 @@ from zonegw.records import SeenToken
 
 # Dropped with each new one, so that the table shrinks faster than it grows.
 _DROPPED_MAX = 2
+# New ones that wait for a slow commit. Further ones are remembered when Keystone confirms them again.
+_WAITING_MAX = 1000
 
 
 class Seen(Protocol):
     """Where a zone keeps them; see `SeenTokens`."""
+
+    async def ready(self) -> None: ...
 
     def get(self, key: bytes) -> SeenToken | None: ...
 
@@ -29,6 +33,11 @@ class SeenTokens:
 
     def __init__(self, store: Store, tokens_max: int) -> None:
         self._store, self._tokens_max = store, tokens_max
+        self._waiting = 0
+
+    async def ready(self) -> None:
+        """Wait until `get` and `drop` don't block the event loop. `put` never does."""
+        await self._store.ready()
 
     def get(self, key: bytes) -> SeenToken | None:
         """What Keystone said last, if it confirmed the token."""
@@ -37,6 +46,12 @@ class SeenTokens:
 
     def put(self, key: bytes, seen: SeenToken, ended_before: int) -> None:
         """Remember a token, and drop some of those that ended before this time."""
+        if self._waiting < _WAITING_MAX:
+            self._waiting += 1
+            self._store.when_ready(lambda: self._put(key, seen, ended_before))
+
+    def _put(self, key: bytes, seen: SeenToken, ended_before: int) -> None:
+        self._waiting -= 1
         try:
             with self._store.transaction() as txn:
                 self._drop(txn, key)

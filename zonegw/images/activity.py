@@ -7,6 +7,7 @@ which the registry does not know.
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from raftreg.listeners.shares import has_share
@@ -14,7 +15,7 @@ from zonegw.config.limits import Limits
 from zonegw.database.garbage import Garbage
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Txn
-from zonegw.images.import_jobs import ImportJobs
+from zonegw.images.import_jobs import ImportJobs, Job
 from zonegw.images.staged_data import StagedData
 from zonegw.records import Image
 
@@ -38,6 +39,7 @@ class Activity:
         self.staged = StagedData(quarantine, garbage, limits)
         self.jobs = ImportJobs(quarantine, limits)
         self._transfers: dict[str, Transfer] = {}
+        self._activating: set[str] = set()  # images whose upload has ended, and is not committed yet
         self._followed: dict[bytes, str] = {}  # the images of another gateway's transfers, by data key
 
     def follow(self, txn: Txn, table: str, key: bytes) -> None:
@@ -58,8 +60,16 @@ class Activity:
         self._transfers[uuid] = Transfer(project, status)
         try:
             yield
+        except BaseException:
+            self._activating.discard(uuid)
+            raise
         finally:
             del self._transfers[uuid]
+
+    def activated(self, txn: Txn, uuid: str) -> None:
+        """At the end of `receiving`: `txn` makes the image active. Clients see `saving` until it is committed."""
+        self._activating.add(uuid)
+        txn.after_commit(partial(self._activating.discard, uuid))
 
     def receiving_share(self, project: str | None, status: str, total: int) -> bool:
         """Whether a project has a share left of `total` places for transfers whose images have this status."""
@@ -84,9 +94,19 @@ class Activity:
         self.jobs.cancel(uuid)
 
     def present(self, image: Image) -> Image:
-        """The image with the status and the attributes that describe its upload or import."""
-        uuid, queued = image["uuid"], image["status"] == "queued"
-        transfer, job = self._transfers.get(uuid), self.jobs.latest(uuid)
+        """An image of a use case's view, with the status and the attributes that describe its upload or import."""
+        uuid = image["uuid"]
+        return self._present(image, self.jobs.latest(uuid), self.staged.size(uuid))
+
+    def present_committed(self, image: Image) -> Image:
+        """The same for an image that was just read from the committed view: nothing is ahead of its rows."""
+        uuid = image["uuid"]
+        if uuid in self._activating and image["status"] == "queued":
+            return image | {"status": SAVING}
+        return self._present(image, self.jobs.latest_committed(uuid), self.staged.committed_size(uuid))
+
+    def _present(self, image: Image, job: Job | None, staged_bytes: int | None) -> Image:
+        transfer, queued = self._transfers.get(image["uuid"]), image["status"] == "queued"
         if queued and transfer is not None and transfer.status == SAVING:
             return image | {"status": SAVING}
         if job is not None:
@@ -97,6 +117,6 @@ class Activity:
             }  # fmt: skip
             if not job.done:
                 return image | {"status": "importing"} if queued else image
-        if queued and (transfer is not None or uuid in self.staged):
-            return image | {"status": UPLOADING, "size": self.staged.sizes().get(uuid)}
+        if queued and (transfer is not None or staged_bytes is not None):
+            return image | {"status": UPLOADING, "size": staged_bytes}
         return image

@@ -129,7 +129,7 @@ class Images:
 
     def show(self, who: Identity, uuid: str) -> Image:
         """The image as `who` sees it. Raises NotFound, also if `who` may not see it, and Forbidden."""
-        image = self.find(self.store.committed(), who, uuid)
+        image = self.find_committed(who, uuid)
         self.policy.require("get_image", who, image)
         return self.readable(who, image)
 
@@ -140,12 +140,19 @@ class Images:
     def find(self, txn: Txn, who: Identity, uuid: str) -> Image:
         """The image with all of its properties, for a use case of `who`. Raises NotFound, and Unavailable as long as
         this zone knows no images."""
+        return self._activity.present(self._visible(txn, who, uuid))
+
+    def find_committed(self, who: Identity, uuid: str) -> Image:
+        """The same as clients see it, for a use case that only reads."""
+        return self.present(self._visible(self.store.committed(), who, uuid))
+
+    def _visible(self, txn: Txn, who: Identity, uuid: str) -> Image:
         image = self.catalogue.shared(txn, uuid) if _is_uuid(uuid) else None
         if image is None:
             self.require_catalogue(txn)
         if image is None or not visibility.may_see(who, image):
             raise NotFound(f"No image found with ID {uuid}")
-        return self.present(image)
+        return image
 
     def require_catalogue(self, txn: Txn) -> None:
         """Raise Unavailable before the first contact with the registry: clients take NotFound as final."""
@@ -168,8 +175,9 @@ class Images:
         return image if properties is image["properties"] else image | {"properties": properties}
 
     def present(self, image: Image) -> Image:
-        """The image with the status and attributes of its upload or import."""
-        return self._activity.present(image)
+        """An image that was just read from the committed view, with the status and attributes of its upload or
+        import."""
+        return self._activity.present_committed(image)
 
     # Create.
 

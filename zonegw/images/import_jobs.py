@@ -3,7 +3,8 @@
 After a restart the gateway continues the jobs that are `pending` or `processing`.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 from uuid import UUID
 
@@ -53,7 +54,7 @@ class Job:
 
 
 class ImportJobs:
-    """`imports` by job ID."""
+    """`imports` by job ID. Use cases see a change at once; clients see copies that change with the commit."""
 
     def __init__(self, quarantine: Quarantine, limits: Limits) -> None:
         self._limits = limits
@@ -61,6 +62,10 @@ class ImportJobs:
         self._jobs = {job.id: job for job in found}
         self._latest = {job.uuid: job for job in found}
         self._cancelled: set[str] = set()
+        self._committed: dict[str, Job] = {}
+        self._latest_committed: dict[str, Job] = {}
+        for job in found:
+            self._show(replace(job))
 
     def latest(self, uuid: str) -> Job | None:
         """The newest job of an image."""
@@ -71,9 +76,13 @@ class ImportJobs:
         job = self._latest.get(uuid)
         return job is not None and not job.done
 
-    def all(self) -> list[Job]:
-        """Oldest first."""
-        return list(self._jobs.values())
+    def latest_committed(self, uuid: str) -> Job | None:
+        """The newest job of an image, for clients."""
+        return self._latest_committed.get(uuid)
+
+    def committed(self) -> list[Job]:
+        """All jobs for clients, oldest first."""
+        return list(self._committed.values())
 
     def unfinished(self) -> list[Job]:
         return [job for job in self._jobs.values() if not job.done]
@@ -94,6 +103,7 @@ class ImportJobs:
         for name, value in changes.items():
             setattr(job, name, value)
         self._jobs[job.id] = self._latest[job.uuid] = job
+        txn.after_commit(partial(self._show, replace(job)))
         if job.done:
             self._cancelled.discard(job.id)
 
@@ -104,8 +114,20 @@ class ImportJobs:
             job = self._jobs[str(UUID(bytes=key))] = msgspec.convert(row, Job)
             if known is None or self._latest.get(job.uuid) is known:
                 self._latest[job.uuid] = job
+            self._show(job)
         elif known is not None:
             self._forget(known)
+            self._hide(known)
+
+    def _show(self, job: Job) -> None:
+        if self._committed.get(job.id) in (None, self._latest_committed.get(job.uuid)):
+            self._latest_committed[job.uuid] = job
+        self._committed[job.id] = job
+
+    def _hide(self, job: Job) -> None:
+        shown = self._committed.pop(job.id, None)
+        if shown is not None and self._latest_committed.get(job.uuid) is shown:
+            del self._latest_committed[job.uuid]
 
     def prune(self, txn: Txn, now_us: int) -> None:
         """Delete finished jobs that are older than `import_results_keep_h` or exceed `import_results_max`."""
@@ -119,6 +141,7 @@ class ImportJobs:
     def _delete(self, txn: Txn, job: Job) -> None:
         txn.delete("imports", UUID(job.id).bytes)
         self._forget(job)
+        txn.after_commit(partial(self._hide, job))
 
     def _forget(self, job: Job) -> None:
         del self._jobs[job.id]

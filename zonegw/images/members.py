@@ -106,7 +106,6 @@ class Members:
             after: bytes | None = None
             while (after := self._read_shared(who, project, scopes, after, turn, found)) is not None:
                 await turn.give_way()
-        await self._images.store.durable()
         return found
 
     def _read_shared(
@@ -114,7 +113,7 @@ class Members:
         found: list[tuple[int, bool]],
     ) -> bytes | None:  # fmt: skip
         """Add to `found` for one turn; returns after which place the next one goes on."""
-        txn = self._images.store.read()
+        txn = self._images.store.committed()
         for place, uuid in listing.walk(txn, scopes, "created_at", reverse=True, after=after):
             image = self._images.catalogue.get(txn, uuid)
             if image is not None and image["number"] is not None and self._images.lists(who, image):

@@ -56,7 +56,7 @@ async def read_page(images: Images, who: Identity, query: ListQuery) -> Page:
         query = replace(query, predicates=[*query.predicates, mine])
     async with images.turns.reading(who.project) as turn:
         found = await _collect(images, who, query, turn)
-        shown = await turn.apply(lambda image: images.readable(who, images.present(image)), found.images)
+        shown = await turn.apply(lambda image: images.readable(who, image), found.images)
     return Page(shown, found.next_marker, found.end, found.size)
 
 
@@ -207,11 +207,12 @@ def _place(image: Image, sort: ListKey) -> bytes:
 def _listed(
     images: Images, txn: Txn, who: Identity, query: ListQuery, uuid: str, scopes: list[bytes] | None
 ) -> Image | None:
-    """The image if it belongs into the list. `scopes` are those of the list, if the image was not found in them."""
+    """The image with its present status, if it belongs into the list. `scopes` are those of the list, if the image was
+    not found in them."""
     image = images.catalogue.shared(txn, uuid)
-    if image is None or not query.matches(images.present(image)) or not images.lists(who, image):
+    if image is None or not query.matches(shown := images.present(image)) or not images.lists(who, image):
         return None
-    return image if scopes is None or set(scopes) & set(listing.image_scopes(image)) else None
+    return shown if scopes is None or set(scopes) & set(listing.image_scopes(image)) else None
 
 
 async def _sorted_page(images: Images, who: Identity, query: ListQuery, scopes: list[bytes], turn: Turn) -> Page:
@@ -223,15 +224,16 @@ async def _sorted_page(images: Images, who: Identity, query: ListQuery, scopes: 
     found: list[Image] = []
     scanned = size = 0
     while True:
-        read = await _whole_groups(images, turn, query, scopes, start)
+        shown: dict[str, Image] = {}
+        read = await _whole_groups(images, turn, query, scopes, start, shown)
         seen = [image async for image in turn.each(read) if visibility.may_see(who, image)]
         ordered = await sort_images(seen, query.sort, turn)
         ids = [image["uuid"] for image in ordered]
         if mark is not None and mark["uuid"] in ids:
             ordered = ordered[ids.index(mark["uuid"]) + 1 :]
         async for image in turn.each(ordered):
-            if query.matches(images.present(image)) and images.lists(who, image):
-                found.append(image)
+            if query.matches(shown[image["uuid"]]) and images.lists(who, image):
+                found.append(shown[image["uuid"]])
                 size += _size(image)
                 if len(found) >= query.limit or size >= limits.page_max_bytes:
                     return Page(found, image["uuid"], size=size)
@@ -244,9 +246,10 @@ async def _sorted_page(images: Images, who: Identity, query: ListQuery, scopes: 
 
 
 async def _whole_groups(
-    images: Images, turn: Turn, query: ListQuery, scopes: list[bytes], start: bytes | None
+    images: Images, turn: Turn, query: ListQuery, scopes: list[bytes], start: bytes | None, shown: dict[str, Image]
 ) -> list[Image]:
-    """The next images after `start`. All images with an equal first sort value are returned together."""
+    """The next images after `start`. All images with an equal first sort value are returned together. `shown` gets
+    each with the status that it had when it was read: its upload may end before the page is complete."""
     sort, reverse = _first_key(query)
     limits, wanted = images.limits, min(query.limit, _GROUPS_IMAGES)
     found: list[Image] = []
@@ -267,6 +270,7 @@ async def _whole_groups(
             equal += 1
             size += _size(image)
             found.append(image)
+            shown[image["uuid"]] = images.present(image)
             if equal > limits.list_group_max or size > limits.list_group_max_bytes:
                 raise BadRequest(
                     f"too many images, {equal} or more, have the same {sort}: sort by another key first, or by "

@@ -3,6 +3,7 @@
 The rows are kept in memory too, because every read of an image consults them.
 """
 
+from functools import partial
 from typing import cast
 from uuid import UUID
 
@@ -23,6 +24,7 @@ class StagedData:
         self._garbage = garbage
         self._keep_us = int(limits.staged_keep_h * HOUR_US)
         self._staged = {str(UUID(bytes=key)): row for key, row in quarantine.readable("staged", StagedRow)}
+        self._committed_sizes = self.sizes()
 
     def __contains__(self, uuid: str) -> bool:
         return uuid in self._staged
@@ -43,6 +45,22 @@ class StagedData:
         self._staged.pop(uuid, None)
         if row is not None:
             self._staged[uuid] = row
+        self._show(uuid, row)
+
+    def size(self, uuid: str) -> int | None:
+        """Bytes of the image's staged data, if it has any."""
+        row = self._staged.get(uuid)
+        return None if row is None else row["size"]
+
+    def committed_size(self, uuid: str) -> int | None:
+        """The same for clients: it changes with the commit."""
+        return self._committed_sizes.get(uuid)
+
+    def _show(self, uuid: str, row: StagedRow | None) -> None:
+        if row is None:
+            self._committed_sizes.pop(uuid, None)
+        else:
+            self._committed_sizes[uuid] = row["size"]
 
     def sizes(self) -> dict[str, int]:
         """Bytes by image."""
@@ -52,6 +70,7 @@ class StagedData:
         row: StagedRow = {**placed, "since_us": now_us}
         txn.put_row("staged", UUID(uuid).bytes, row)
         self._staged[uuid] = row
+        txn.after_commit(partial(self._show, uuid, row))
 
     def move(self, txn: Txn, uuid: str, heir: str) -> None:
         """The staged data of an image, if it has any, are those of another one from now on."""
@@ -60,11 +79,13 @@ class StagedData:
             txn.put_row("staged", UUID(heir).bytes, row)
             self.take(txn, uuid)
             self._staged[heir] = row
+            txn.after_commit(partial(self._show, heir, row))
 
     def take(self, txn: Txn, uuid: str) -> None:
         """The image owns its staged data from now on."""
         txn.delete("staged", UUID(uuid).bytes)
         self._staged.pop(uuid, None)
+        txn.after_commit(partial(self._show, uuid, None))
 
     def discard(self, txn: Txn, uuid: str) -> None:
         """The image's staged data, if it has any, are garbage."""

@@ -187,14 +187,14 @@ class Imports:
         returns. Jobs that a failure or the gateway's end interrupted are run again."""
         self._waiting, self._places = self._jobs.unfinished(), Shares(self._limits.imports_running_max)
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._sweep())
+            group.create_task(self._images.store.writer(self._sweep))
             while True:
                 self._changed.clear()
                 for job in list(self._waiting):
                     if self._places.free_for(job.project):
                         self._waiting.remove(job)
                         self._places.take(job.project)
-                        group.create_task(self._run(job))
+                        group.create_task(self._images.store.writer(self._run, job))
                 await self._changed.wait()
 
     async def _run(self, job: Job) -> None:
@@ -439,7 +439,7 @@ class Imports:
 
     def tasks(self, who: Identity, uuid: str | None = None) -> list[Job]:
         """Jobs that `who` may see, newest first; only those of the image `uuid` if it is given."""
-        found = [job for job in self._jobs.all() if who.is_admin or job.project == who.project]
+        found = [job for job in self._jobs.committed() if who.is_admin or job.project == who.project]
         return [job for job in reversed(found) if uuid in (None, job.uuid)]
 
 

@@ -46,7 +46,7 @@ class ParkedWrites:
 
     def listed(self, after: int, rows: int) -> list[ParkedRow]:
         """Parked writes after the position `after`, in order."""
-        return list(islice(self._queue.parked(self._store.read(), after), rows))
+        return list(islice(self._queue.parked(self._store.committed(), after), rows))
 
     def shown(self, position: int) -> dict[str, Any]:
         """A parked write with its "chain", at most `park_batch_max` writes, and the "registered" image, if any."""

@@ -13,6 +13,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from uuid import UUID
 
 from zonegw.database import overlay, usage
@@ -40,7 +41,8 @@ class DamagedRows:
 
     def _found(self, row: DamagedRow) -> None:
         with suppress(RuntimeError):  # no event loop
-            asyncio.get_running_loop().call_soon(self.set_aside, row)  # after the reader's transaction
+            # After the reader's transaction.
+            asyncio.get_running_loop().call_soon(self._store.when_ready, partial(self.set_aside, row))
 
     def set_aside(self, row: DamagedRow) -> bool:
         """Take the row out of its table; returns whether it is gone. Call it outside a transaction."""

@@ -157,7 +157,7 @@ class Drainer:
 
     def _link_changed(self, up: bool) -> None:
         """A new connection starts with the handshake."""
-        self._catch_up_to = self._queue.highest_position(self._store.read())
+        self._catch_up_to = self._queue.highest_position(self._store.committed())
         self.caught_up = False
         self._sessions.reopen()
         self._wake.set()
@@ -172,7 +172,7 @@ class Drainer:
                 has_sent = await self._step()
                 # After every step: the queue of a busy zone may never be empty.
                 self.last_error = None
-                self._check_caught_up()
+                await self._check_caught_up()
                 if has_sent:
                     backoff.reset()
                     continue
@@ -209,8 +209,9 @@ class Drainer:
         if write.sequence is None:
             pack(self._final(read, self._queue.session(read) or Session("", 0), write))
 
-    def _check_caught_up(self) -> None:
+    async def _check_caught_up(self) -> None:
         if not self.caught_up:
+            await self._store.durable()  # the state must not be ahead of the queue that the status shows
             oldest = next(self._queue.pending(self._store.read()), None)
             self.caught_up = oldest is None or oldest.position > self._catch_up_to
 

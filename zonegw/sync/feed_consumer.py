@@ -199,6 +199,8 @@ class FeedConsumer:
             if filling:
                 filling = self._fill(message)
             else:
+                if message["type"] == "heartbeat" and not self.current:
+                    await self._store.durable()  # the catalogue is current once clients see the changes before it
                 self._take(message)
 
     def _begin_fill(self) -> Tenants | None:

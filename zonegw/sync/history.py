@@ -102,6 +102,9 @@ class History:
 
     def _record(self, lost: Position | None) -> None:
         self._lost, self._doubted, self._seen = lost, None, (self.position(), self._clock())
+        self._store.when_ready(lambda: self._save(lost))
+
+    def _save(self, lost: Position | None) -> None:
         with self._store.transaction() as txn:
             if lost is None:
                 txn.delete("meta", _KEY)

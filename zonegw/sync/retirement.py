@@ -33,11 +33,11 @@ class Retirement:
         self._store = store
         self._look_s = limits.retired_look_s
         self._now_us = now_us
-        link.on_retired(self._heard)
+        link.on_retired(partial(store.when_ready, self._heard))
         self._log()
 
     def _heard(self) -> None:
-        if not self._is_retired():
+        if not zone_end.is_retired(self._store.read()):
             with self._store.transaction() as txn:
                 zone_end.retire(txn, self._now_us())
             self._log()
@@ -47,7 +47,7 @@ class Retirement:
             logger.error("%s", problem, extra=STATE_CHANGE)
 
     def _is_retired(self) -> bool:
-        return zone_end.is_retired(self._store.read())
+        return zone_end.is_retired(self._store.committed())
 
     def until_retired(self, tasks: Mapping[str, Run]) -> dict[str, Run]:
         """The same tasks, which do nothing once the zone is retired. They still never return."""

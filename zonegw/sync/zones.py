@@ -42,11 +42,11 @@ class Zones:
 
     def endpoints(self, zone: str) -> list[str]:
         """URLs of the gateways of `zone`."""
-        return known_zones(self._store.read()).get(zone, [])
+        return known_zones(self._store.committed()).get(zone, [])
 
     def with_endpoints(self) -> list[str]:
         """Zones with at least one gateway that serves image data."""
-        return sorted(zone for zone, endpoints in known_zones(self._store.read()).items() if endpoints)
+        return sorted(zone for zone, endpoints in known_zones(self._store.committed()).items() if endpoints)
 
     async def refresh(self) -> None:
         """Read the zones from the registry."""
@@ -63,6 +63,7 @@ class Zones:
             with self._store.transaction() as txn:
                 txn.put_row("meta", _KEY, known)
                 zone_end.set_retired_zones(txn, retired)
+        await self._store.durable()
 
     def _warn_of_rivals(self, zone: str, gateways: dict[str, Any]) -> None:
         """The registry can't tell whether they still run, or are earlier names of this gateway."""

@@ -39,7 +39,7 @@ async def test_data_are_removed_only_after_their_delete_is_durable(zone: Zone, m
 
         def committed(seconds: float) -> None:
             store._commit_listeners.remove(committed)
-            held.setattr(store, "commit", lambda: None)
+            held.setattr(store, "_commit_without_blocking", lambda: None)
             discard(late)
 
         discard(early)

@@ -297,6 +297,7 @@ async def test_data_of_an_image_that_the_registry_may_have_are_kept_until_it_acc
     async with running(tmp_path / "fra", **AT_ONCE) as fra:
         fra.gateway.drainer._sessions.lose("session_diverged: test")
         await until(lambda: len(fra.parked()) == 2, "all to be parked")
+        await until(lambda: fra.gateway.sessions.parking.step() is None, "the end of the parking")
         with fra.gateway.store.transaction() as txn:
             fra.gateway.catalogue.forget(txn, UUID(image["id"]).bytes)  # as if the feed had been late
         await fra.gateway.retries.retry(fra.parked()[0], image["id"])

@@ -38,7 +38,7 @@ async def start(zone: Zone, image: dict[str, Any], body: Any, **options: Any) ->
 
 
 def job_is_over(zone: Zone, image: dict[str, Any]) -> bool:
-    job = zone.gateway.activity.jobs.latest(image["id"])
+    job = zone.gateway.activity.jobs.latest_committed(image["id"])
     return job is not None and job.done
 
 
@@ -130,7 +130,7 @@ async def test_an_invalid_import_request_is_refused_and_changes_nothing(zone: Zo
     image = await staged(zone, b"x")
     assert await start(zone, image, body) == status
     assert (await zone.get(image["self"]))["status"] == "uploading"
-    assert zone.gateway.activity.jobs.all() == []
+    assert zone.gateway.activity.jobs.committed() == []
 
 
 async def test_an_import_needs_formats_staged_data_and_the_right_to_change_the_image(zone: Zone) -> None:

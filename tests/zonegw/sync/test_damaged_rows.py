@@ -86,6 +86,7 @@ async def test_a_damaged_image_fails_one_list_of_a_zone_that_is_cut_off(
     key = spoil(tmp_path / "fra", table, UUID(image["id"]).bytes)
     async with running(tmp_path / "fra") as zone:
         assert await zone.status("GET", "/v2/images") in (200, 503)  # a task may have found it first
+        await zone.gateway.store.durable()
         assert await zone.names() == ["intact"]
         assert set_aside(zone) == [("registry", key)]
     async with running(tmp_path / "fra", registry=cluster) as zone:
@@ -111,6 +112,7 @@ async def test_a_pending_write_that_made_a_damaged_image_private_still_holds(
         await zone.status("GET", image["self"])
         store = zone.gateway.store
         await until(lambda: store.read().get(table, key) != NO_MSGPACK and not set_aside(zone), "the resync")
+        await store.durable()
         assert (await zone.get(image["self"]))["visibility"] == "private"
         assert await zone.status("GET", image["self"], user="bob") == 404
 
@@ -140,6 +142,7 @@ async def test_a_damaged_overlay_shows_no_parked_write_of_an_image_that_the_regi
     async with running(directory) as zone:
         await zone.status("GET", image["self"])
         await until(lambda: bool(set_aside(zone)), "the row to be set aside")
+        await zone.gateway.store.durable()
         assert await zone.names() == []
 
 

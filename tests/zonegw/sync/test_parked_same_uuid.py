@@ -50,6 +50,7 @@ async def test_writes_of_others_never_follow_a_parked_create_with_the_same_uuid(
         uuid = str(uuid4())
         mine = await fra.create(id=uuid, name="alice", **FORMATS)
         await ams.create(user="bob", id=uuid, name="bob", **FORMATS)
+        await ams.drained()
         gate.set()
         await fra.drained_but_parked()
         await until(lambda: fra.known(mine)["owner"] == "other", "Bob's image in fra")

@@ -1,6 +1,5 @@
 """A rewind that is interrupted at any point is completed after the restart, with the same result."""
 
-import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -77,10 +76,7 @@ class Side:
 
     def crash(self) -> None:
         """Simulate a crash: everything that is not committed is lost."""
-        self.store._closed = True
-        self.store._txn.abort()
-        self.store.env.close()
-        os.close(self.store._lock)
+        self.store.close(commit=False)
         self.open()
 
     def rewound(self) -> None:

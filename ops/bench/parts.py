@@ -15,7 +15,7 @@ from typing import Any
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.readout import registry_images
 from chaos.workloads.images_api import ImagesApi
-from ops.bench import etcd, glance, images_api, load, registry, targets
+from ops.bench import empty_server, etcd, glance, images_api, load, registry, targets
 from ops.bench.images_api import DRAINED_MAX_S, GATEWAY, LOOK_S, ZONE
 from ops.bench.load import Missing, System, Work
 from ops.bench.targets import Comparison, Figures, Target, rounded
@@ -50,7 +50,7 @@ async def registry_and_etcd(plan: Plan, figures: Figures) -> None:
     async with peers.running() as cluster:
         ours = await registry.system(cluster)
         term = await asyncio.to_thread(registry.term, cluster)
-        await _compare(plan, figures, ours, etcd.NAME, etcd.running, targets.REGISTRY)
+        await _compare(plan, figures, ours, etcd.NAME, etcd.running, targets.REGISTRY, load.READ)
         await _steady(plan, figures, ours)
         figures.elections += await asyncio.to_thread(registry.term, cluster) - term
 
@@ -59,7 +59,7 @@ async def gateway_and_glance(plan: Plan, figures: Figures) -> None:
     async with peers.running(gateways={GATEWAY: ZONE}) as cluster:
         ours = await images_api.gateway(cluster)
         term = await asyncio.to_thread(registry.term, cluster)
-        await _compare(plan, figures, ours, glance.NAME, glance.running, targets.GATEWAY)
+        await _compare(plan, figures, ours, glance.NAME, glance.running, targets.GATEWAY, load.GET)
         figures.elections += await asyncio.to_thread(registry.term, cluster) - term
 
 
@@ -70,22 +70,27 @@ async def _compare(
     other: str,
     running: Callable[[], AbstractAsyncContextManager[System[Any]]],
     ratios: Mapping[tuple[Work, int], float | None],
+    cheapest: Work,
 ) -> None:
-    """Measure both systems in turns, so that a slow moment of the machine hits both."""
+    """Measure both systems in turns, so that a slow moment of the machine hits both. An empty server takes part in the
+    turns of the `cheapest` work."""
     async with contextlib.AsyncExitStack() as stack:
         systems = [ours]
         if plan.compares:
             try:
                 systems.append(await stack.enter_async_context(running()))
+                empty = empty_server.running(cheapest, has_tls=ours.name == registry.NAME)
+                systems.append(await stack.enter_async_context(empty))
             except Missing as reason:
-                figures.missing[other] = str(reason)
+                figures.missing[empty_server.NAME if systems[1:] else other] = str(reason)
         figures.versions |= {system.name: system.version for system in systems}
         for (work, clients), ratio_min in ratios.items():
             if plan.works and work.key not in plan.works:
                 continue
-            comparison = Comparison(work, clients, {system.name: [] for system in systems})
+            able = [system for system in systems if work in system.requests]
+            comparison = Comparison(work, clients, {system.name: [] for system in able})
             for number in range(plan.turns):
-                for system in reversed(systems) if number % 2 else systems:
+                for system in reversed(able) if number % 2 else able:
                     comparison.turns[system.name].append(await load.turn(system, work, clients, plan.turn_s))
                 figures.load_s += plan.turn_s
             figures.add(comparison, other, ratio_min)

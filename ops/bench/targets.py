@@ -42,7 +42,7 @@ def median(turns: Sequence[Turn]) -> Turn:
 
 @dataclass(frozen=True)
 class Comparison:
-    """The turns of one work by system. Ours is the first; the other one may be absent."""
+    """The turns of one work by system. Ours is the first, and ratios are to the second, which may be absent."""
 
     work: Work
     clients: int

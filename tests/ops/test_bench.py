@@ -14,7 +14,7 @@ import pytest
 
 from chaos.cluster.processes import Process, wait_until
 from chaos.cluster.readout import registry_images
-from ops.bench import etcd, images_api, load, registry, report
+from ops.bench import empty_server, etcd, images_api, load, registry, report
 from ops.bench.connections import C, Grpc, Http, WrongAnswer
 from ops.bench.load import Missing, Numbers, Turn
 from ops.bench.targets import Comparison, Figures, Target
@@ -166,6 +166,13 @@ def test_integers_are_found_in_nested_protocol_buffers() -> None:
     message = etcd.field(1, b"\x08" * 300) + etcd.field(2, b"\x08\x96\x01") + b"\x20\x07"
     assert message.startswith(b"\x0a\xac\x02")
     assert [etcd.integer_at(message, *path) for path in ((2, 1), (4,), (2, 3), (5,))] == [150, 7, 0, 0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_tls", [False, True])
+async def test_the_empty_server_answers_the_work_that_it_stands_beside(has_tls: bool) -> None:
+    async with empty_server.running(load.READ, has_tls=has_tls) as system, system.clients(load.READ, 2) as clients:
+        await asyncio.gather(*(client() for client in clients))
 
 
 @pytest.mark.slow

@@ -15,6 +15,7 @@ import pytest
 
 from chaos.cluster import environment
 from chaos.power_loss import recorder
+from raftreg.log_output import TextLines
 from tests.harness.state_life import Gateway, Life, a_state
 from zonegw.database import local_store
 
@@ -35,6 +36,12 @@ local_store.COMMIT_WAIT_MAX_S = 600
 
 # A test that reaches its timeout ends the whole run, so the timeout must mean that it hangs.
 SLOW_TIMEOUT_S = 600
+
+
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """The report of a failure shows the log as a process writes it: pytest's format leaves out why a request failed."""
+    if (plugin := session.config.pluginmanager.get_plugin("logging-plugin")) is not None:
+        plugin.report_handler.setFormatter(TextLines("test"))
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

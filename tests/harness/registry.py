@@ -34,6 +34,7 @@ GATEWAYS = {"ams-1": "ams", "ams-2": "ams", "fra-1": "fra"}
 # The peers share a process with the test. When a busy machine or a garbage collection stops it for a second, no link
 # may break and no leader change. Tests of failure detection use real processes or the simulator.
 STEADY = Timing(raft_min_timeout_s=5.0, raft_max_timeout_s=6.0, leader_fallback_s=5.0, link_silence_s=10.0)
+STEADY_CONNECT_S = 5.0
 
 
 def free_ports(count: int) -> list[int]:
@@ -69,6 +70,7 @@ class Registry:
         made = config.load(self.directory / name)
         urls = made.api_peers if api_tls else {n: u.replace("https:", "http:") for n, u in made.api_peers.items()}
         timing = STEADY if len(urls) > 1 else made.timing
+        limits = dataclasses.replace(limits, forward_connect_s=STEADY_CONNECT_S)
         return dataclasses.replace(made, limits=limits, timing=timing, api_tls=api_tls, api_peers=urls)
 
     def url(self, name: str) -> str:

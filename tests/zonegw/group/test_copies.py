@@ -142,11 +142,15 @@ async def test_a_damaged_copy_is_not_spread_and_a_short_one_is_replaced(three: G
     other.unlink()
     cut.write_bytes(b"will")
     leader = three.gateway("a")
-    assert not await leader.repair.compare(leader.roles.current.store)
+    # A comparison ends early when the leader notices a gateway that has come, as it does in a group's first second.
+    async with asyncio.timeout(WAIT_S):
+        while True:
+            assert not await leader.repair.compare(leader.roles.current.store)
+            await three.gateway("b").status.refresh()
+            status = await three["b"].get("/zonegw/v1/status")
+            if status["copies_missing"] == 1 and "is damaged" in status["errors"].get("copies", ""):
+                break
     assert (len(three.holders(rotten.upper())), cut.read_bytes()) == (1, short)
-    await three.gateway("b").status.refresh()
-    status = await three["b"].get("/zonegw/v1/status")
-    assert (status["copies_missing"], "is damaged" in status["errors"]["copies"]) == (1, True)
 
 
 async def test_a_gateway_that_was_away_during_a_delete_removes_its_copy_later(tmp_path: Path) -> None:

@@ -3,7 +3,7 @@
     python -m ops.dev.test [--slow-too | --slow-only | --ahead | --exhaustive] [PYTEST ARGUMENT...]
 
 Without a choice: all tests but those marked slow, in under ten minutes on two cores. `--slow-only` takes about 30.
-`--ahead` runs the tests outside of AHEAD_LEFT_OUT with the clock 400 days ahead, in three minutes. `--slow-too` is all
+`--ahead` repeats the tests of dates and ages with the clock 400 days ahead, in two minutes. `--slow-too` is all
 of this. Only `--exhaustive` runs the tests that are marked so, in a quarter of an hour: run them after a change of
 Raft, storage or `chaos`. If there are several choices, the last one counts.
 
@@ -40,10 +40,10 @@ GRACE_S = 240
 MEMORY_MAX_BYTES = 4 << 30
 
 AHEAD_DAYS = 400
-# Tests that start many processes, and those of parts that don't read the wall clock.
-AHEAD_LEFT_OUT = (
-    "tests/system", "tests/clients", "tests/contract", "tests/raftreg/cli", "tests/raftreg/raft", "tests/ops",
-    "tests/chaos", "tests/raftreg/offline/test_killed_commands.py",
+# Stored examples, certificates, tokens, and what is kept for a time. Other tests make all their data anew.
+AHEAD = (
+    "tests/formats", "tests/raftreg/backup", "tests/raftreg/credentials", "tests/raftreg/test_certificates.py",
+    "tests/zonegw/database", "tests/zonegw/identity", "tests/zonegw/images", "tests/zonegw/test_with_registry.py",
 )  # fmt: skip
 SLEEP_SOURCE = Path(__file__).with_name("faketime_sleep.c")
 
@@ -53,7 +53,7 @@ CHOICES: dict[str, tuple[list[str], int]] = {
     "--slow-too": (["-m", "not exhaustive"], SESSION_TIMEOUT_S + SLOW_SESSION_TIMEOUT_S),
     "--slow-only": (["-m", "slow"], SLOW_SESSION_TIMEOUT_S),
     "--exhaustive": (["-m", "exhaustive"], SLOW_SESSION_TIMEOUT_S),
-    "--ahead": (["-m", QUICK, *(f"--ignore={path}" for path in AHEAD_LEFT_OUT)], SESSION_TIMEOUT_S),
+    "--ahead": (["-m", QUICK, *AHEAD], SESSION_TIMEOUT_S),
 }
 
 

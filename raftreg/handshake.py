@@ -33,6 +33,11 @@ class Subject:
     zone: str | None = None
     incarnation: int = 1
 
+    @property
+    def key(self) -> str:
+        """Tells callers apart where they share places or memory."""
+        return f"{self.role} {self.name}"
+
 
 def subject_of(peercert: Mapping[str, Any] | None) -> Subject | None:
     """The subject of a certificate from `getpeercert()`; None without a certificate, a name or a known role."""

@@ -78,7 +78,7 @@ class Changes:
         context.feed.check(cursor)
         if cursor.revision > context.feed.newest:
             await self._refuse_future(cursor)
-        caller = str(context.caller(request).subject)
+        caller = context.caller(request).subject.key
         context.feed.admit(caller)
         as_msgpack = wants_msgpack(request)
         response = web.StreamResponse(headers=context.headers())

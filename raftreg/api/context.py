@@ -252,7 +252,7 @@ class Context:
         def decode(data: bytes) -> AnyBody:
             return bodies.checked(wire.decode(data, content_type), kind)
 
-        caller = str(self.caller(request).subject)
+        caller = self.caller(request).subject.key
         self._take_room(request, caller)
         data = await (request.read() if request.content.is_eof() else self._arriving(request))
         if not data:
@@ -343,7 +343,7 @@ class Context:
                 self.check_age(key)
         counter = self.metrics.proposals
         try:
-            with self._places_in_queue(str(subject), proposed):
+            with self._places_in_queue(subject.key, proposed):
                 results = await self.proposer.propose(
                     proposed, deadline_s=self.deadline_s(request), patience=PATIENCE.get()
                 )

@@ -252,14 +252,14 @@ def _name(name: str) -> ImageRef:
 
 def _found(image: Image | DeletedImage | None, ref: ImageRef) -> Image:
     """Return the image. Raises ImageNotFound, ImageDeleted, BadRequest."""
+    if image is not None and "deleted" not in image and ref.items() <= image.items():
+        return image
     named = " and ".join(f"{kind} {value}" for kind, value in ref.items())
     if image is None:
         raise errors.ImageNotFound(f"no image with {named}")
     if "deleted" in image:
         raise errors.ImageDeleted(f"the image with {named} was deleted{_held(image['holders'])}", **image)
-    if (ref.get("number", image["number"]), ref.get("uuid", image["uuid"])) != (image["number"], image["uuid"]):
-        raise errors.BadRequest(f"{named} are not the same image", code="image_mismatch")
-    return image
+    raise errors.BadRequest(f"{named} are not the same image", code="image_mismatch")
 
 
 def _held(holders: list[str]) -> str:

@@ -104,7 +104,7 @@ class Voters:
         since no peer forwards it. The key's age is not checked: voters must be replaceable while clocks are wrong.
         """
         await self._context.leadership.known()
-        key, caller = request.headers.get(wire.HEADER_KEY), str(self._context.caller(request).subject)
+        key, caller = request.headers.get(wire.HEADER_KEY), self._context.caller(request).subject.key
         name = sha256(ascii((caller, key, request.method, request.path, arguments)).encode()).digest()
         if name in self._done:
             return

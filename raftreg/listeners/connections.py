@@ -39,7 +39,7 @@ _ACCEPTS_MAX = 1
 _HANDSHAKES_AT_ONCE = 1
 # Time between two for an address whose last one failed: the others of its processor's time are for known callers.
 _HANDSHAKE_AGAIN_S = 0.01
-# Begun in one loop iteration for one caller. Enough that concurrent writes still share a commit.
+# Begun in one loop iteration for one caller: what each begins can take half a millisecond.
 _REQUESTS_AT_ONCE = 4
 # One request without a known caller is answered in this time. It takes up to half a millisecond.
 _STRANGER_EVERY_S = 0.002
@@ -119,9 +119,13 @@ class _Group:
 
 
 class Connections:
-    """All connections of one process. `closed` counts those that were ended here, by the limit or the reason."""
+    """All connections of one process. `closed` counts those that were ended here, by the limit or the reason.
 
-    def __init__(self, limits: ListenerLimits) -> None:
+    One caller may begin `requests_at_once` requests in an iteration of the event loop. With more, its writes share
+    larger commits, and other callers wait longer for each iteration.
+    """
+
+    def __init__(self, limits: ListenerLimits, requests_at_once: int = _REQUESTS_AT_ONCE) -> None:
         self._limits = limits
         files = open_files_limit()
         # The other half is for image data, the store and connections to others.
@@ -138,11 +142,11 @@ class Connections:
         self._strangers, self._known = _Group(), _Group()
         self._owners: dict[str, _Group] = {}
         self._by_protocol: dict[asyncio.BaseProtocol, _Connection] = {}
-        self._parsing = Parsing()
+        self._parsing = Parsing(requests_at_once)
         self._handshakes = Turns(_HANDSHAKES_AT_ONCE, short=True)
         self._repeated = Turns(1, _HANDSHAKE_AGAIN_S, short=True)
         self._failing: set[str] = set()  # addresses whose last handshake failed, since the last sweep
-        self._requests, self._of_strangers = Turns(_REQUESTS_AT_ONCE), Turns(1, _STRANGER_EVERY_S, short=True)
+        self._requests, self._of_strangers = Turns(requests_at_once), Turns(1, _STRANGER_EVERY_S, short=True)
         self.closed: Counter[str] = Counter()
         self._reported: Counter[str] = Counter()
         self._reported_at = -_REPORT_S
@@ -287,7 +291,9 @@ class Connections:
     # -- bounds -----------------------------------------------------------------------------------------------------
 
     def _groups(self, connection: _Connection) -> tuple[_Group, _Group]:
-        owner = self._owners.setdefault(connection.owner, _Group())
+        owner = self._owners.get(connection.owner)
+        if owner is None:
+            owner = self._owners[connection.owner] = _Group()
         return self._known if connection.is_known else self._strangers, owner
 
     def _join(self, connection: _Connection) -> None:

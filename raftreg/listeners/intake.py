@@ -21,17 +21,16 @@ _PIECE_MIN_BYTES = 1024
 _PIECE_MAX_BYTES = 16 * 1024
 # Most requests without a body are shorter. They are parsed in their turn, whatever else the caller sends.
 _REQUEST_BYTES = 1024
-# Connections of a caller whose input is taken in one iteration: what it begins can take half a millisecond each.
-_INPUTS_AT_ONCE = 4
 # What a caller may parse in one iteration before its connections take turns, and a connection in its turn.
 _TURN_S = 0.001
 
 
 class Parsing:
-    """The time that each caller used for parsing in this iteration of the event loop."""
+    """The time that each caller used for parsing in this iteration of the event loop, which takes the input of
+    `inputs_at_once` of its connections."""
 
-    def __init__(self) -> None:
-        self.turns, self.inputs = Turns(1), Turns(_INPUTS_AT_ONCE)
+    def __init__(self, inputs_at_once: int) -> None:
+        self.turns, self.inputs = Turns(1), Turns(inputs_at_once)
         self._used_s: dict[str, float] = {}
 
     def add(self, caller: str, used_s: float) -> None:
@@ -90,12 +89,14 @@ class Intake(asyncio.Protocol):
 
     def _parse(self) -> None:
         """Parse what waits, for one turn."""
-        data, at, piece, began, used_s = self._waiting, 0, _PIECE_MIN_BYTES, time.thread_time(), 0.0
+        # Reading the thread's own clock is a system call, which takes longer than parsing a short request.
+        clock = time.perf_counter if len(self._waiting) <= _PIECE_MIN_BYTES else time.thread_time
+        data, at, piece, began, used_s = self._waiting, 0, _PIECE_MIN_BYTES, clock(), 0.0
         while at < len(data) and used_s < _TURN_S:
             self._protocol.data_received(data[at : at + piece])
             at += piece
             piece = min(4 * piece, _PIECE_MAX_BYTES)
-            used_s = time.thread_time() - began
+            used_s = clock() - began
         malformed.forget_frames(self._protocol)
         self._waiting = data[at:]
         self._parsing.add(self._caller(), used_s)

@@ -6,9 +6,7 @@ further one gets half of the rest, however many the others hold. No configuratio
 
 from __future__ import annotations
 
-import contextlib
-from collections import Counter
-from collections.abc import Iterator
+from contextlib import AbstractContextManager
 
 
 def has_share(own: int, taken: int, total: int, wanted: int = 1) -> bool:
@@ -22,7 +20,7 @@ class Shares:
     def __init__(self, total: int) -> None:
         self.total = total
         self._taken = 0
-        self._own: Counter[str] = Counter()
+        self._own: dict[str, int] = {}
 
     def free_for(self, caller: str, wanted: int = 1) -> bool:
         """Whether the caller may take so many now."""
@@ -31,20 +29,29 @@ class Shares:
     def take(self, caller: str, count: int = 1) -> None:
         """Give the caller so many, for which `free_for` was asked before."""
         self._taken += count
-        self._own[caller] += count
+        self._own[caller] = self._own.get(caller, 0) + count
 
     def give_back(self, caller: str, count: int = 1) -> None:
         """The caller needs them no longer."""
         self._taken -= count
-        self._own[caller] -= count
-        if not self._own[caller]:
-            del self._own[caller]
+        if left := self._own.pop(caller, 0) - count:
+            self._own[caller] = left
 
-    @contextlib.contextmanager
-    def taken(self, caller: str, count: int = 1) -> Iterator[None]:
+    def taken(self, caller: str, count: int = 1) -> AbstractContextManager[None]:
         """The caller has them during the block."""
-        self.take(caller, count)
-        try:
-            yield
-        finally:
-            self.give_back(caller, count)
+        return _Taken(self, caller, count)
+
+
+class _Taken:
+    """Every request has several such blocks, and a generator would take three times as long."""
+
+    __slots__ = ("_caller", "_count", "_shares")
+
+    def __init__(self, shares: Shares, caller: str, count: int) -> None:
+        self._shares, self._caller, self._count = shares, caller, count
+
+    def __enter__(self) -> None:
+        self._shares.take(self._caller, self._count)
+
+    def __exit__(self, *_error: object) -> None:
+        self._shares.give_back(self._caller, self._count)

@@ -46,6 +46,8 @@ logger = logging.getLogger(__name__)
 _SLOW_COMMITS_MAX = 5
 _SLOW_COMMIT_FRACTION = 0.5  # of the shortest election timeout
 _HOUSEKEEPING_PERIOD_S = 1.0
+# Of one caller in an iteration. An entry costs the three peers as much as five writes in it, so it should hold many.
+_REQUESTS_AT_ONCE = 32
 _BUSY_REQUESTS = 8  # fewer that wait for a tick are no load, and are not delayed for a flood of other requests
 _LEAVE_RETRY_S = 10.0  # a transfer that fails has held writes back
 
@@ -167,7 +169,7 @@ class Peer:
             deadline_s=limits.read_deadline_s,
         )
         self.integrity = Integrity(self.raft, self._scrubber(checks))
-        self.connections = Connections(limits)
+        self.connections = Connections(limits, _REQUESTS_AT_ONCE)
         self.addresses = Addresses(config.name, self.raft.members, config.raft_peers, config.api_peers)
         self.links = self._make_links(network)
 

@@ -6,6 +6,7 @@ import hashlib
 from typing import Any, NamedTuple
 
 import msgpack
+import msgspec
 import orjson
 
 from raftreg import errors
@@ -70,8 +71,7 @@ def chain_hash(previous: bytes, payload: bytes) -> bytes:
 
 def pack(value: Any) -> bytes:
     """Encode a value as msgpack."""
-    packed: bytes = msgpack.packb(value)
-    return packed
+    return msgspec.msgpack.encode(value)
 
 
 def unpack(data: bytes) -> Any:

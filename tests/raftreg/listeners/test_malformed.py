@@ -92,7 +92,7 @@ async def test_a_client_that_goes_together_with_its_request_raises_no_exception(
     await runner.setup()
     assert runner.server is not None
     handler = runner.server()
-    intake = Intake(handler, Parsing(), lambda: "client")
+    intake = Intake(handler, Parsing(1), lambda: "client")
     ours, theirs = socket.socketpair()
     with theirs:
         transport, _ = await asyncio.get_running_loop().connect_accepted_socket(lambda: intake, ours)

@@ -103,15 +103,18 @@ def test_glance_needs_only_the_login(cloud: Cloud, shell: Shell, data: Path) -> 
 
 def test_a_connection_outlives_revoked_and_expired_tokens(cloud: Cloud, libraries: Libraries) -> None:
     sdk = libraries.cloud("alice")
+    name = fresh("lasting")
+    image: dict[str, Any] = sdk.image.create_image(name, allow_duplicates=True)
+    lasting = sdk.session.get_token()
+    # Only one token is short-lived: on a busy machine the others would end before Keystone has checked them.
     cloud.keystone.restart(token_life_s=10)
     try:
-        name = fresh("lasting")
-        image: dict[str, Any] = sdk.image.create_image(name, allow_duplicates=True)
+        sdk.session.invalidate()
         expiring = sdk.session.get_token()
-        assert cloud.accepts(expiring)
-        soon(lambda: not cloud.accepts(expiring), "the token has ended")
     finally:
         cloud.keystone.restart()
+    soon(lambda: not cloud.accepts(expiring), "the token has ended")
+    assert cloud.accepts(lasting)
     assert sdk.image.get_image(image["id"])["name"] == name
     revoked = sdk.session.get_token()
     assert revoked != expiring

@@ -6,13 +6,16 @@ import asyncio
 import contextlib
 import itertools
 import statistics
+import tempfile
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from chaos.cluster.cluster import Cluster
+from chaos.cluster.disturbances import Disturbances
 from chaos.cluster.readout import registry_images
 from chaos.workloads.images_api import ImagesApi
 from ops.bench import empty_server, etcd, glance, images_api, load, registry, targets
@@ -23,6 +26,8 @@ from ops.soak import peers
 from ops.soak.runs import kills, many_gateways
 
 _WRITERS = 16
+# The part `slow-disk` lasts as long as so many turns: in a full run, for twenty commits.
+_SLOW_DISK_TURNS = 6
 # What `--steady` repeats. With more creates, an hour would fill a disk.
 _STEADY = ((load.CREATE, 1), (load.ID, 64), (load.READ, 256))
 _STEADY_TURN_S = 10.0
@@ -140,6 +145,34 @@ async def _drained_per_s(cluster: Cluster) -> float:
         return pending / (time.monotonic() - began)
 
 
+async def slow_disk(plan: Plan, figures: Figures) -> None:
+    """Read images at a gateway while others are created there, and each of its syncs is delayed."""
+    what = f"longest GET while each sync takes {targets.SLOW_SYNC_MS} ms, ms"
+    with tempfile.TemporaryDirectory(prefix="bench-") as directory:
+        disk = Disturbances(Path(directory))
+        longest_ms, note = (None, disk.missing) if disk.missing else await _longest_get_ms(disk, plan, figures)
+    figures.targets.append(Target(what, longest_ms, targets.GET_BESIDE_SLOW_SYNC_MS_MAX, False, note))
+
+
+async def _longest_get_ms(disk: Disturbances, plan: Plan, figures: Figures) -> tuple[float, str]:
+    async with peers.running(gateways={GATEWAY: ZONE}, gateways_run=False) as cluster:
+        cluster.start_process(GATEWAY, disk.environment(GATEWAY))
+        await asyncio.to_thread(cluster.wait_ready, [GATEWAY])
+        gateway = await images_api.gateway(cluster)
+        disk.set(GATEWAY, sync_delay_ms=targets.SLOW_SYNC_MS)
+        end = time.monotonic() + _SLOW_DISK_TURNS * plan.turn_s
+        async with gateway.clients(load.GET, 1) as readers, gateway.clients(load.POST, _WRITERS) as writers:
+            reads, writes = await asyncio.gather(
+                *(load.drive(clients, lambda: time.monotonic() < end, DRAINED_MAX_S) for clients in (readers, writers))
+            )
+        disk.set(GATEWAY)
+    figures.problems += [f"beside slow syncs: {answers.first_error}" for answers in (reads, writes) if answers.errors]
+    if 1000 * min(writes.latencies) < targets.SLOW_SYNC_MS:
+        figures.problems.append("a create was acknowledged in less time than a sync takes")
+    note = f"of {len(reads.latencies):,}; median of the creates {1000 * statistics.median(writes.latencies):.0f} ms"
+    return 1000 * max(reads.latencies), note
+
+
 async def backups(plan: Plan, figures: Figures) -> None:
     phase = many_gateways.DAILY_BACKUPS
     outcome = await many_gateways.run(phases=[phase], phase_s=plan.backups_s)
@@ -164,6 +197,7 @@ PARTS: dict[str, Callable[[Plan, Figures], Awaitable[None]]] = {
     "registry": registry_and_etcd,
     "gateway": gateway_and_glance,
     "drain": drain,
+    "slow-disk": slow_disk,
     "backups": backups,
     "failover": failover,
 }

@@ -22,6 +22,9 @@ GATEWAY: dict[tuple[Work, int], float | None] = {(GET, 16): 100, (LIST, 16): 60,
 # a put, on a busy machine; the lowest counts. As a ratio, the limit holds on other machines too.
 BATCH_CPU_RATIO_MAX = 0.4
 DRAINED_PER_S_MIN = 5000.0
+SLOW_SYNC_MS = 400
+# A GET that waited for such a sync would take at least twice as long.
+GET_BESIDE_SLOW_SYNC_MS_MAX = 200.0
 LEADER_CORES_MAX = 0.05
 FAILOVER_S_MAX = 0.3
 WITHOUT_ELECTION_S_MIN = 3600.0

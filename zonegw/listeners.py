@@ -19,8 +19,9 @@ from zonegw.api.monitoring import Monitoring
 from zonegw.api.v2_cache import CacheV2
 from zonegw.config.gateway import Config
 from zonegw.core import Core
+from zonegw.database import zone_end
 from zonegw.database.store import Store
-from zonegw.errors import GatewayError
+from zonegw.errors import GatewayError, ZoneRetired
 from zonegw.interzone.app import InterzoneHandlers, build_interzone_app
 from zonegw.machine import Machine
 from zonegw.operators.app import Handlers, build_operators_app
@@ -127,20 +128,24 @@ class Listeners:
             await runner.cleanup()
 
 
-def as_writers(store: Store, routes: Routes, *, but: Collection[str] = ()) -> Routes:
-    """The routes of a single gateway, with handlers that run as `Store.writer`; `but` are methods that need not."""
+def as_writers(store: Store, routes: Routes, *, but: Collection[str] = (), zone: str | None = None) -> Routes:
+    """The routes of a single gateway, with handlers that run as `Store.writer`; `but` are methods that need not. With a
+    `zone`, they refuse once it is retired: that may be the commit for which they have waited."""
 
     def writing(route: web.RouteDef) -> web.RouteDef:
         handler = cast("Handler", route.handler)
 
         async def answer(request: web.Request) -> web.StreamResponse:
             try:
+                if zone is not None and zone_end.is_retired(store.read()):
+                    raise ZoneRetired(zone)
                 return await handler(request)
             except GatewayError:
                 await store.durable()  # the reason may be a write that clients can't see yet
                 raise
 
         async def handle(request: web.Request) -> web.StreamResponse:
+            await store.check_commits()  # writes that wait for a hanging disk would take all places from reads
             return await store.writer(answer, request)
 
         return web.route(route.method, route.path, handle, **route.kwargs)

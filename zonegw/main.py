@@ -41,11 +41,11 @@ class Gateway(Core):
     # Start: listeners first, because clients are served whether the registry answers or not.
 
     async def __aenter__(self) -> "Gateway":
-        listeners, store = self.listeners, self.store
+        listeners, store, zone = self.listeners, self.store, self.config.zone
         await store.durable()  # what was recovered at the start
         await listeners.start(
-            self.status, images=as_writers(store, listeners.images_routes(self), but=READS),
-            interzone=as_writers(store, listeners.interzone_routes(self), but=READS),
+            self.status, images=as_writers(store, listeners.images_routes(self), but=READS, zone=zone),
+            interzone=as_writers(store, listeners.interzone_routes(self), but=READS, zone=zone),
             operators=as_writers(store, listeners.operator_routes(self)),
         )  # fmt: skip
         self.background.start(self.retirement.until_retired(self.tasks(self.status.document)), self._fail)

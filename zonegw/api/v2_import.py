@@ -100,7 +100,7 @@ class ImportV2:
         return await self.stores.properties(name) | (self.data.cached() if name == self.stores.default else {})
 
     async def usage(self, request: web.Request) -> web.Response:
-        rows = self.images.quotas.table(self.images.store.committed(), identity(request).project)
+        rows = self.images.quotas.table(identity(request).project)
         return json_response({"usage": {name: {"limit": bound, "usage": used} for name, (bound, used) in rows.items()}})
 
     async def remove_copy(self, request: web.Request) -> web.Response:

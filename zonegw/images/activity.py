@@ -88,6 +88,11 @@ class Activity:
         """Images whose data are being transferred or imported, or are staged."""
         return {*self._transfers, *self.staged.sizes(), *(job.uuid for job in self.jobs.unfinished())}
 
+    def incomplete_committed(self) -> set[str]:
+        """The same for clients."""
+        importing = (job.uuid for job in self.jobs.committed() if not job.done)
+        return {*self._transfers, *self._activating, *self.staged.committed_sizes(), *importing}
+
     def image_deleted(self, txn: Txn, uuid: str) -> None:
         """Discard the image's staged data and cancel its import."""
         self.staged.discard(txn, uuid)

@@ -83,6 +83,8 @@ class Members:
         changes = Changes(set_members=changed, remove_members=sorted(set(image["members"]) - set(wanted)))
         if changes:
             await self._images.change(request, uuid, changes, "add_member")
+        else:  # the list may be that of a write that is not committed yet
+            await self._images.store.durable()
 
     async def put(self, request: Request, uuid: str, project: str, can_share: bool | None) -> None:
         """Add a member or change its `can_share`. None keeps the present value, or means False for a new member."""

@@ -5,6 +5,7 @@ that concurrent uploads can't exceed it together.
 """
 
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Protocol
 
 from raftreg.listeners.shares import has_share
@@ -33,11 +34,10 @@ class Quotas:
         self._activity = activity
         self._store = store
 
-    def table(self, txn: Txn, project: str) -> dict[str, tuple[int, int]]:
-        """(limit, usage) by name, with sizes in MiB as Glance has them."""
-        return {
-            name: (self._rules.bound(project, name), self._used(txn, project, name) // _unit(name)) for name in NAMES
-        }
+    def table(self, project: str) -> dict[str, tuple[int, int]]:
+        """(limit, committed usage) by name, with sizes in MiB as Glance has them."""
+        used = partial(self._used, self._store.committed(), project, committed=True)
+        return {name: (self._rules.bound(project, name), used(name) // _unit(name)) for name in NAMES}
 
     def check_create(self, txn: Txn, project: str | None) -> None:
         """Raises QuotaExceeded unless the project may have one more image. Like the other checks it raises StorageFull
@@ -107,14 +107,16 @@ class Quotas:
                 raise self._exceeded(project, name)
             yield piece
 
-    def _used(self, txn: Txn, project: str, name: str) -> int:
+    def _used(self, txn: Txn, project: str, name: str, *, committed: bool = False) -> int:
+        activity = self._activity
         if name in (SIZE, COUNT):
             used = usage.of(txn, project)
             return used.images if name == COUNT else used.size_bytes
         if name == STAGE:
-            sizes = self._activity.staged.sizes()
+            sizes = activity.staged.committed_sizes() if committed else activity.staged.sizes()
             return sum(size for uuid, size in sizes.items() if self._owner(txn, uuid) == project)
-        return sum(self._owner(txn, uuid) == project for uuid in self._activity.incomplete())
+        incomplete = activity.incomplete_committed() if committed else activity.incomplete()
+        return sum(self._owner(txn, uuid) == project for uuid in incomplete)
 
     def _owner(self, txn: Txn, uuid: str) -> str | None:
         if (transfer := self._activity.transfer(uuid)) is not None:

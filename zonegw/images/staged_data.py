@@ -56,6 +56,10 @@ class StagedData:
         """The same for clients: it changes with the commit."""
         return self._committed_sizes.get(uuid)
 
+    def committed_sizes(self) -> dict[str, int]:
+        """As `sizes`, for clients."""
+        return dict(self._committed_sizes)
+
     def _show(self, uuid: str, row: StagedRow | None) -> None:
         if row is None:
             self._committed_sizes.pop(uuid, None)

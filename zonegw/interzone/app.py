@@ -146,6 +146,7 @@ class InterzoneHandlers:
 
     async def withdraw(self, request: web.Request) -> web.Response:
         self._uploads.withdraw(request[CALLER], _key(request))
+        await self._uploads.durable()
         return web.Response(status=204)
 
     @contextmanager

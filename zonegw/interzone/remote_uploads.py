@@ -196,6 +196,10 @@ class RemoteUploads:
             self._garbage.add(txn, key, row.get("store", DEFAULT_STORE), placed_by=zone)
         self._garbage.note_withdrawn([key])  # the sender has asked the registry
 
+    async def durable(self) -> None:
+        """Wait until the disk has what was written so far."""
+        await self._store.durable()
+
     def _missing(self, txn: Txn, key: str) -> GatewayError:
         """The withdrawal may arrive before the data: these are refused when they come."""
         if txn.get("uploads", key.encode()) is not None:

@@ -105,7 +105,9 @@ class ParkedWrites:
         """Retry all writes that were parked for the reason `code`, in the background. Returns the job, and as "parked"
         the number of parked writes by reason, without those that depend on others."""
         parked = await self._reasons()
-        return {**self.retries.retry_all(code), "parked": parked}
+        job = self.retries.retry_all(code)
+        await self._store.durable()
+        return {**job, "parked": parked}
 
     async def _reasons(self) -> Counter[str]:
         found: Counter[str] = Counter()

@@ -138,7 +138,7 @@ class Drainer:
         if (row := self._queue.parked_at(read, position)) is not None:
             raise _refusal(row["reason"])
         if self._queue.get(read, position) is None:
-            return
+            return None
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._verdicts[position] = future
         self._wake.set()
@@ -146,6 +146,8 @@ class Drainer:
             async with asyncio.timeout(wait_s):
                 await future
         except TimeoutError:
+            if future.done() and not future.cancelled():  # in time, but a slow commit has held this task
+                return future.result()
             raise OutcomeUnknown(
                 f"the registry did not answer within {wait_s:g} s; this zone holds the write durably as position "
                 f"{position} of its queue, and will drain it, or park it if the registry refuses it"
@@ -466,7 +468,9 @@ class Drainer:
         number = error.get("number")
         if error["code"] == "block_not_held" and number is not None and self._ids.covers(txn, number):
             self._ids.seal(txn, "the registry does not know the block")  # it would refuse all later creates too
-        if write.position in self._verdicts and not self._has_followers(txn, write):
+        waiting = self._verdicts.get(write.position)
+        # A client whose time is up was promised that the write is parked.
+        if waiting is not None and not waiting.done() and not self._has_followers(txn, write):
             self._queue.refuse(txn, session, write)
             self._catalogue.remove_patches(txn, write.uuid, [write.position])
             if write.command["op"] == "create_image":

@@ -13,16 +13,19 @@ from typing import Any
 from uuid import uuid4
 
 import pytest
+from aiohttp import web
 
 from raftreg.client.client import Client
-from tests.harness.gateway import FORMATS, WAIT_S, Zone, until
+from tests.harness.gateway import FORMATS, WAIT_S, Zone, running, seed_block, until
 from tests.zonegw.identity.test_keystone_answers import Keystone, serving, status
 from tests.zonegw.imports.test_imports import job_is_over, method, stage, start
+from tests.zonegw.stores.test_contract import pieces
 from zonegw.config.limits import Limits
 from zonegw.database import local_store
 from zonegw.database.local_store import EXIT_STORAGE, LocalStore
 from zonegw.database.store import u64
 from zonegw.errors import StorageFull
+from zonegw.stores.interface import mint_key
 
 BLOB = b"data" * 1000
 
@@ -97,6 +100,28 @@ async def iterations() -> None:
     """Let all tasks run that can."""
     for _ in range(10):
         await asyncio.sleep(0)
+
+
+async def hold(store: LocalStore, disk: Disk) -> None:
+    """Begin a commit that the disk holds."""
+    with store.transaction():
+        pass
+    await disk.holds()
+
+
+async def send_writes(store: LocalStore, *requests: Coroutine[Any, Any, int]) -> list[asyncio.Task[int]]:
+    """Begin the requests, and return when all of them wait for the commit that is held."""
+    writer, arrived = store.writer, list[web.Request]()
+
+    def counted(run: Any, *arguments: Any) -> Any:
+        arrived.extend(argument for argument in arguments if isinstance(argument, web.Request))
+        return writer(run, *arguments)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(store, "writer", counted)
+        tasks = [asyncio.create_task(request) for request in requests]
+        await until(lambda: len(arrived) == len(tasks), "the requests to arrive")
+    return tasks
 
 
 # A gateway.
@@ -220,14 +245,87 @@ async def test_a_new_token_of_keystone_waits_for_no_commit_and_is_remembered(tmp
         assert store.committed().count("tokens") == 1
 
 
-async def test_a_gateway_whose_disk_hangs_is_not_healthy(zone: Zone) -> None:
+async def test_a_gateway_whose_disk_hangs_is_not_healthy_and_takes_no_more_writes(zone: Zone) -> None:
     async with slow(zone.gateway.machine.store) as disk:
         creating = asyncio.create_task(zone.create())
         await disk.holds()
         local_store.COMMIT_HEALTHY_MAX_S = 0  # `slow` restores it
         assert [await zone.status("GET", path) for path in ("/healthcheck", "/readyz", "/v2/images")] == [503, 503, 200]
+        assert await zone.status("POST", "/v2/images", json={}) == 503
     await creating
     assert await zone.status("GET", "/healthcheck") == 200
+
+
+async def test_usage_changes_with_the_commit(zone: Zone) -> None:
+    image = await zone.create(**FORMATS)
+    assert await stage(zone, image, bytes(2 << 20)) == 204
+    before = await zone.get("/v2/info/usage")
+    async with slow(zone.gateway.machine.store) as disk:
+        seen = await disk.watch(zone.status("DELETE", image["self"]), lambda: zone.get("/v2/info/usage"))
+    assert [{row["usage"] for row in table["usage"].values()} for table in seen] == [{0, 1, 2}, {0}]
+    assert seen[0] == before
+
+
+async def test_a_repeated_write_that_changes_nothing_waits_for_the_commit_of_the_first(tmp_path: Path) -> None:
+    seed_block(tmp_path, 1, 100)
+    async with running(tmp_path) as zone:
+        path = f"/v1/images/{zone.known(await zone.create(**FORMATS))['number']}/members"
+        store, body = zone.gateway.machine.store, {"memberships": [{"member_id": "other"}]}
+        async with slow(store) as disk:
+            await hold(store, disk)
+            puts = await send_writes(store, *(zone.status("PUT", path, json=body) for _ in range(2)))
+            disk.allow(1)
+            await until(lambda: disk.begun == 2, "their commit")
+            assert (await zone.get(path), any(put.done() for put in puts)) == ({"members": []}, False)
+        assert await asyncio.gather(*puts) == [204, 204]
+
+
+async def test_a_withdrawal_of_another_zone_is_answered_after_its_commit(fra: Zone, ams: Zone) -> None:
+    key, store = mint_key(), fra.gateway.machine.store
+    await ams.gateway.interzone.write("fra", key, str(uuid4()), pieces(BLOB), None)
+
+    async def look() -> tuple[int, bool]:
+        await fra.get("/v2/images")  # an answer that was sent before has arrived by now
+        return store.committed().count("deposits"), withdrawing.done()
+
+    async with slow(store) as disk:
+        withdrawing = asyncio.create_task(ams.gateway.interzone.withdraw("fra", key))
+        seen = await disk.watch(asyncio.wait([withdrawing]), look)
+    assert (seen[0], (1, True) in seen, seen[-1]) == ((1, False), False, (0, True))
+
+
+async def test_a_write_that_has_waited_for_the_retirement_of_its_zone_is_refused(zone: Zone) -> None:
+    store = zone.gateway.machine.store
+    async with slow(store) as disk:
+        zone.gateway.uplink._report_retired()
+        await disk.holds()
+        (creating,) = await send_writes(store, zone.status("POST", "/v2/images", json={}))
+    assert await creating == 503
+
+
+async def test_a_write_whose_client_stops_waiting_during_a_commit_is_parked_if_it_is_refused(
+    client: Client, fra: Zone, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    gateway, uuid, answered, go_on = fra.gateway, str(uuid4()), asyncio.Event(), asyncio.Event()
+    store, send = gateway.machine.store, gateway.uplink.session_operations
+
+    async def refused_later(*arguments: Any) -> Any:
+        if not answered.is_set():
+            await client.create_image(uuid=uuid, attributes={"owner": "demo", "name": "theirs"})
+        results = await send(*arguments)
+        answered.set()
+        await go_on.wait()
+        return results
+
+    monkeypatch.setattr(gateway.uplink, "session_operations", refused_later)
+    creating = asyncio.create_task(fra.status("POST", "/v2/images?wait=registry&timeout=2", json={"id": uuid}))
+    await until(answered.is_set, "the registry's answer")
+    async with slow(store) as disk:
+        await hold(store, disk)
+        go_on.set()
+        await until(lambda: all(verdict.done() for verdict in gateway.drainer._verdicts.values()), "its time to end")
+    assert await creating == 504
+    await until(lambda: len(fra.parked()) == 1, "the write to be parked")
 
 
 # The store.

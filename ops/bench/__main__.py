@@ -1,6 +1,6 @@
 """`make bench`: measure the registry against etcd and a gateway against Glance, and hold the figures against targets.
 
-    make bench                     everything, in up to seven minutes; QUICK=1: in two, with one short turn each
+    make bench                     everything, in eight minutes; QUICK=1: in two, with one short turn each
     make bench ARGS="registry --only-ours --work create"
     make bench ARGS=scale          how the system grows; further arguments are those of ops.bench.scale
 

@@ -139,7 +139,7 @@ class Status:
                     ("keystone", self.authenticator.problem), ("unified limits", self.unified_limits.problem),
                     ("certificate", self.holder and self.holder.problem()),
                     ("revocations", self.revocations and self.revocations.problem),
-                    ("data", self.lost_data.problem),
+                    ("data", self.lost_data.problem), ("disk", self.store.hanging()),
                     ("metadata room", self.store.problem()), ("data room", self.stores.local.problem()),
                     ("quarantine", self.quarantine.problem(read)), *self.background.failures().items(),
                 )

@@ -48,7 +48,7 @@ def _parser() -> argparse.ArgumentParser:
     works = list(dict.fromkeys(work.key for work, _ in (*targets.REGISTRY, *targets.GATEWAY)))
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)}; default: all")
     parser.add_argument("--quick", action="store_true", help="fewer and shorter measurements")
-    parser.add_argument("--only-ours", action="store_true", help="neither install nor run etcd and Glance")
+    parser.add_argument("--only-ours", action="store_true", help="run neither etcd, Glance nor the empty server")
     parser.add_argument("--work", action="append", default=[], choices=works, help="only this work; can be repeated")
     parser.add_argument("--seconds", type=_positive, help=f"length of one turn (default {parts.FULL.turn_s})")
     parser.add_argument(

@@ -169,7 +169,7 @@ async def _longest_get_ms(disk: Disturbances, plan: Plan, figures: Figures) -> t
     figures.problems += [f"beside slow syncs: {answers.first_error}" for answers in (reads, writes) if answers.errors]
     if 1000 * min(writes.latencies) < targets.SLOW_SYNC_MS:
         figures.problems.append("a create was acknowledged in less time than a sync takes")
-    note = f"of {len(reads.latencies):,}; median of the creates {1000 * statistics.median(writes.latencies):.0f} ms"
+    note = f"{len(reads.latencies):,} GETs; a create took {1000 * statistics.median(writes.latencies):.0f} ms"
     return 1000 * max(reads.latencies), note
 
 

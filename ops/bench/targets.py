@@ -111,7 +111,7 @@ class Figures:
         if ratio_min is not None:
             self.targets.append(Target(f"{comparison.title} ÷ {other}", comparison.ratio(), ratio_min, True))
         if comparison.work == CREATE_BATCH:
-            what, note = f"{comparison.work.name}: processor time ÷ {other}", "a tenth of commit fd857e0"
+            what, note = f"{comparison.work.name}: processor time ÷ {other}", "a tenth of what commit fd857e0 needed"
             self.targets.append(Target(what, comparison.ratio("cpu_us"), BATCH_CPU_RATIO_MAX, False, note))
 
     @property

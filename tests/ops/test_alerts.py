@@ -166,6 +166,9 @@ CASES: list[tuple[str, Case]] = [
         GATEWAY, [durations("g", "zonegw_request_duration_seconds", "GET /v1/images", 15)],
         [durations("g", "zonegw_request_duration_seconds", "GET /v1/images", 5)],
     )),
+    ("GatewayDiskHangs", Case(
+        G | {"part": "disk"}, ['g zonegw_error{part="disk"} 1'], ['g zonegw_error{part="data"} 1'],
+    )),
     ("GatewayError", Case(
         G | {"part": "keystone"},
         [f'g zonegw_error{{part="keystone"}} 1; g zonegw_error{{part="uplink"}} 1; g {DEGRADED} 1'],

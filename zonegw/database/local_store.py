@@ -241,11 +241,16 @@ class LocalStore(Store):
         self._under_way.waiters.append(future)
         return future
 
+    def hanging(self) -> str | None:
+        commit = self._under_way
+        if commit is None or (for_s := time.perf_counter() - commit.began) <= COMMIT_HEALTHY_MAX_S:
+            return None
+        return f"this gateway's disk has not finished a commit for {for_s:.0f} s"
+
     async def check_commits(self) -> None:
         """It doesn't wait: a commit that fails ends the process, so only one that hangs is left to report."""
-        commit = self._under_way
-        if commit is not None and (for_s := time.perf_counter() - commit.began) > COMMIT_HEALTHY_MAX_S:
-            raise Unavailable(f"this gateway's disk has not finished a commit for {for_s:.0f} s", retry_after_s=1)
+        if (problem := self.hanging()) is not None:
+            raise Unavailable(problem, retry_after_s=1)
 
     async def pause(self) -> None:
         """What was written so far is committed only if a caller waits for `durable`, since a commit holds all writers;

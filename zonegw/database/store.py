@@ -203,6 +203,10 @@ class Store(ABC):
         keep their order, and `durable` covers them. An error of a call that had to wait is only logged."""
         write()
 
+    def hanging(self) -> str | None:
+        """Why a commit counts as hanging."""
+        return None
+
     async def check_commits(self) -> None:
         """Raises a GatewayError unless commits succeed."""
         await self.durable()

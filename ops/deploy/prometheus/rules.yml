@@ -196,6 +196,14 @@ groups:
           summary: "Gateway or witness {{ $labels.instance }} of zone {{ $labels.zone }} does not answer."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#gatewaydown
 
+      - alert: GatewayDiskHangs
+        expr: zonegw_error{part="disk"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of gateway {{ $labels.instance }} of zone {{ $labels.zone }} hangs."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#gatewaydiskhangs
+
       - alert: GatewayStorageLow
         expr: |
           zonegw_store_used_bytes > 0.85 * zonegw_store_soft_limit_bytes
@@ -232,7 +240,7 @@ groups:
       # ZoneDegraded stands for the errors that come with it.
       - alert: GatewayError
         expr: |
-          zonegw_error == 1
+          zonegw_error{part!="disk"} == 1
             unless (zonegw_error{part=~"uplink|drain|feed|ids"}
               and on (job, instance) zonegw_state{state="degraded"} == 1)
         for: 15m

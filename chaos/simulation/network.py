@@ -149,7 +149,7 @@ class _Server:
 class Connections:
     """Stands in for `raftreg.listeners.connections`, which has sockets. Simulated listeners need no bounds."""
 
-    def __init__(self, _limits: object) -> None:
+    def __init__(self, _limits: object, _requests_at_once: int = 1) -> None:
         self._holds = itertools.cycle((True, False, True, True, False, False))
 
     @property

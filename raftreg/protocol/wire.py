@@ -6,7 +6,6 @@ import hashlib
 from typing import Any, NamedTuple
 
 import msgpack
-import msgspec
 import orjson
 
 from raftreg import errors
@@ -39,6 +38,8 @@ HEADER_KEY = "Idempotency-Key"
 CHAIN_START = bytes(16)
 """The running hash of a session without operations."""
 
+# A new one for each value would allocate its large buffer again.
+_PACKER = msgpack.Packer()
 _CHAIN_BYTES = 16
 _NUMBER_MAX = 2**63 - 1
 
@@ -71,7 +72,8 @@ def chain_hash(previous: bytes, payload: bytes) -> bytes:
 
 def pack(value: Any) -> bytes:
     """Encode a value as msgpack."""
-    return msgspec.msgpack.encode(value)
+    packed: bytes = _PACKER.pack(value)
+    return packed
 
 
 def unpack(data: bytes) -> Any:

@@ -159,5 +159,13 @@ def test_prometheus_fires_and_clears_alerts_and_answers_every_query_and_the_runb
         named = [name for page in pages for name in re.findall(r"`((?:raftreg|zonegw)_\w+)`", page)]
         used = metrics_in(" ".join([*queries_of_dashboards(), *(rule["expr"] for rule in RULES.values()), *named]))
         assert used - known == set()
-        assert [query for query in queries_of_dashboards() if not prometheus.so_far(query)] == []
+        without_data = queries_of_dashboards()
+
+        def all_have_data() -> bool:
+            # A rate needs requests between two scrapes, and all earlier ones may have come before the same scrape.
+            guide.sh(f'curl -s -H "X-Auth-Token: $TOKEN" {AMS}:9292/v2/images', on=AMS)
+            without_data[:] = [query for query in without_data if not prometheus.so_far(query)]
+            return not without_data
+
+        assert wait_until(all_have_data, START_MAX_S, 0.3), without_data
         print(f"{len(queries_of_dashboards())} queries of dashboards have data; {len(used)} metrics are used")

@@ -238,6 +238,7 @@ class PeerLinks:
                     self._peers[name].unreachable = f"{address}: {cause_of(error)}"
                     if isinstance(error, ConnectionRefusedError) and self._peers[name].inbound is None:
                         self._raft.elections.process_ended(name)
+                        self._wake()
                 logger.info("no link to %s at %s: %s", name, address, cause_of(error))
             except Exception:
                 logger.exception("dialling %s failed; it is tried again", name)

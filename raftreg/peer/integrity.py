@@ -19,6 +19,11 @@ class Integrity:
         if self._scrubber is not None:
             self._scrubber.tick()
 
+    @property
+    def hurries(self) -> bool:
+        """Whether an operator waits for the scrub."""
+        return self._scrubber is not None and self._scrubber.hurries
+
     def status(self) -> dict[str, Any]:
         return {
             "digest": self._raft.digests.status(),

@@ -139,6 +139,7 @@ class Peer:
             every_period=self._every_period,
             after_tick=self._after_tick,
             more_to_come=self._batch_grows,
+            rest_s=self._rest_s,
             watched=runtime.threads,
         )
         self.leadership = Leadership(self.raft, limits, wake=self._ticks.wake, clock=now)
@@ -254,6 +255,9 @@ class Peer:
 
     def _batch_grows(self) -> bool:
         return (self.proposer.pending or self.reads.pending) >= _BUSY_REQUESTS and self.connections.hold_requests
+
+    def _rest_s(self) -> float:
+        return 0.0 if self.proposer.pending or self.reads.pending or self.integrity.hurries else self.raft.rest_s()
 
     def _after_tick(self, seconds: float) -> None:
         self.leadership.after_tick()

@@ -1,4 +1,4 @@
-"""When the ticks of the Raft node run: after all readable input was read, and at least every `tick_s`.
+"""When the ticks of the Raft node run: after all readable input was read, and every `tick_s` unless the node rests.
 
 A tick puts all waiting requests into one batch, which shares one fsync. So after `wake` the event loop polls once more
 before the tick runs, and every request that is readable by then joins the batch. Listeners take only
@@ -27,6 +27,7 @@ GATHER_MAX_S = 0.005
 class TickLoop:
     """Runs ticks on the event loop in which it is started. `after_tick(seconds)` is called after each of them, and
     `every_period` once per `tick_s` after that. A tick that is due waits a bounded time while `more_to_come()`.
+    `rest_s()` says after a tick for how long none is needed without a `wake`; periods pause for that time.
 
     A tick that makes no progress for `tick_max_s` ends the process, if the watchdog thread runs (`watched`).
     """
@@ -41,16 +42,19 @@ class TickLoop:
         every_period: Callable[[], None] = lambda: None,
         after_tick: Callable[[float], None] = lambda _seconds: None,
         more_to_come: Callable[[], bool] = lambda: False,
+        rest_s: Callable[[], float] = lambda: 0.0,
         watched: bool = True,
     ) -> None:
         self._raft, self._tick_s, self._tick_max_s = raft, tick_s, tick_max_s
         self._fatal, self._every_period, self._after_tick = fatal, every_period, after_tick
-        self._more_to_come, self._watched = more_to_come, watched
+        self._more_to_come, self._rest_s, self._watched = more_to_come, rest_s, watched
         self._loop: asyncio.AbstractEventLoop | None = None  # while it runs
         self._due = False
         self._period_over = False
+        self._period_ends_at = 0.0
         self._started_at: float | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = 0.0
 
     def start(self) -> None:
         """Call within a running event loop."""
@@ -66,9 +70,12 @@ class TickLoop:
 
     def wake(self) -> None:
         """A tick is due. Several calls before it cause one tick."""
-        if not self._due and self._loop is not None:
-            self._due = True
-            self._loop.call_soon(self._gather, self._loop.time() + GATHER_MAX_S)
+        if self._due or self._loop is None:
+            return
+        self._due = True
+        self._loop.call_soon(self._gather, self._loop.time() + GATHER_MAX_S)
+        if self._loop.time() >= self._period_ends_at:  # a rest has put the timer off
+            self._begin_period()
 
     def progressed(self) -> None:
         """The tick has applied an entry, so the disk answers. After a restart it may have to apply many at once."""
@@ -97,16 +104,32 @@ class TickLoop:
             raise
         self._started_at = None
         self._after_tick(time.monotonic() - started)
-        if self._period_over:
-            self._period_over = False
+        period_over, self._period_over = self._period_over, False
+        if period_over:
             self._every_period()
         if again:
             self.wake()
+        elif period_over or self._timer_at > self._period_ends_at:
+            self._rest(may_begin=period_over)
+
+    def _rest(self, *, may_begin: bool) -> None:
+        """Begin a rest, or shorten it. Setting the timer after every tick would slow a busy peer down."""
+        if self._loop is None or self._due:
+            return
+        until = max(self._period_ends_at, self._loop.time() + self._rest_s())
+        if until > self._timer_at if may_begin else until < self._timer_at - self._tick_s / 2:
+            self._set_timer(self._loop, until)
+
+    def _set_timer(self, loop: asyncio.AbstractEventLoop, at: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._timer_at = loop.call_at(at, self._begin_period), at
 
     def _begin_period(self) -> None:
         if self._loop is None:
             return
-        self._timer = self._loop.call_later(self._tick_s, self._begin_period)
+        self._period_ends_at = self._loop.time() + self._tick_s
+        self._set_timer(self._loop, self._period_ends_at)
         # After a pause of the process, everything that arrived meanwhile must be read before a peer is taken for
         # silent. So `every_period` runs after the tick, not now.
         self._period_over = True

@@ -343,6 +343,10 @@ class Core(SyncObj):  # type: ignore[misc]
         self.send_soon()
         return True
 
+    def sends_at(self) -> float:
+        """After this time a leader's tick sends append_entries, also without new entries."""
+        return float(self.private("newAppendEntriesTime"))
+
     def send_soon(self) -> None:
         """Send append_entries with the next tick instead of the next heartbeat."""
         self.set_private("newAppendEntriesTime", 0)

@@ -61,6 +61,10 @@ logger = logging.getLogger(__name__)
 
 _HELP_PERIOD_S = 1.0
 _IDLE_COMMIT_S = 1.0
+# Timers count milliseconds, and may run out a little before their time.
+_TIMER_SLACK_S = 0.001
+# A follower has a tick for each heartbeat. It needs one of its own only if that is overdue.
+_REST_HEARTBEATS = 1.5
 # A century of elections takes less. Terms never fall, so one wrong message near the largest number would end all
 # elections. A voter approaches a much higher term in steps, message by message.
 _TERM_STEP_MAX = 1 << 32
@@ -102,6 +106,7 @@ class RaftNode:
         self.store = store
         self._apply, self._applied_index, self._limits = apply, applied_index, limits
         self._end_process = fatal
+        self._heartbeat_s = timing.heartbeat_s
         self._failed: str | None = None
         self._inbox: list[tuple[str, Message]] = []
         self._was_leader = False
@@ -302,7 +307,7 @@ class RaftNode:
 
     def tick(self) -> bool:
         """Run one tick. True when another should follow at once: a single voter commits in the tick after, and a leader
-        sends its new commit index then."""
+        sends its new commit index then, or a round for reads that had to wait."""
         inbox, self._inbox = self._inbox, []
         for peer, message in inbox:
             self._handle(peer, message)
@@ -333,7 +338,18 @@ class RaftNode:
             self._commit()
         self._mailbox.release()
         self._complete()
-        return announces if self.others else appended
+        return (announces if self.others else appended) or self.reads.need_round
+
+    def rest_s(self) -> float:
+        """After a tick: seconds for which no other is needed unless something arrives; 0 while work is under way."""
+        if self.leader is None or self.snapshots.are_served or self.store.abandoned_generations:
+            return 0.0
+        rest_s = _REST_HEARTBEATS * self._heartbeat_s
+        if self.is_leader:
+            rest_s = min(rest_s, self.core.sends_at() - now())
+        elif not self.store.identity.observer:
+            rest_s = min(rest_s, self.core.election_deadline - now())
+        return max(0.0, rest_s + _TIMER_SLACK_S)
 
     def _fatal(self, reason: str) -> None:
         """End the process. Where that returns, as in a simulation, nothing is committed or sent any more."""

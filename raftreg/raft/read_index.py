@@ -45,6 +45,11 @@ class ReadIndex:
         """Number of the latest round of append_entries."""
         return self._round
 
+    @property
+    def need_round(self) -> bool:
+        """Whether the next tick of a leader would send a round for waiting reads."""
+        return self._status.is_leader and self._rounds.may_open
+
     def echoed(self, peer: str) -> int:
         """The latest round of this term that a voter has acknowledged; 0 for none."""
         return self._rounds.echoed(peer)

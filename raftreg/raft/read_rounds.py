@@ -52,9 +52,14 @@ class ReadRounds:
         """Let a read of this voter wait for the next round, or one of another peer, `asker`."""
         self._waiting.append(_Read(complete, asker))
 
+    @property
+    def may_open(self) -> bool:
+        """Whether reads wait, and another round may be sent for them."""
+        return bool(self._waiting) and len({read.round for read in self._sent}) < ROUNDS_IN_FLIGHT_MAX
+
     def open(self, number: int, index: int) -> bool:
         """Confirm the waiting reads with round `number`, to be answered with `index`. False: there are none."""
-        if not self._waiting or len({read.round for read in self._sent}) >= ROUNDS_IN_FLIGHT_MAX:
+        if not self.may_open:
             return False
         for read in self._waiting:
             read.round, read.index = number, index

@@ -50,6 +50,11 @@ class Scrubber:
         self._step_at = now()
         return self.begun
 
+    @property
+    def hurries(self) -> bool:
+        """Whether each `tick` takes a step."""
+        return self._fast
+
     def tick(self) -> None:
         if now() < self._step_at:
             return

@@ -133,6 +133,11 @@ class Snapshots:
         return self.spool.damage
 
     @property
+    def are_served(self) -> bool:
+        """Whether a peer needs a snapshot of this one, or has not caught up after it."""
+        return bool(self._served)
+
+    @property
     def trouble(self) -> str | None:
         """Why a peer that needs a snapshot does not get it; None: there is no such peer."""
         return self.spool.trouble or self._trouble

@@ -237,7 +237,7 @@ class Core:
         writers: dict[str, Run] = {
             "feed": self.feed.run,
             "drainer": self.drainer.run,
-            "zones": self.zones.run,
+            "zones": partial(self.zones.run, lambda: self.feed.current),
             "remote uploads": self.remote_uploads.run,
             "garbage": self.garbage_removal.remove,
             "far garbage": self.garbage_removal.withdraw,

@@ -86,7 +86,7 @@ def _continue(ctx: Context, command: RetireZone, zone: Zone, number: int) -> Non
     zone["retired"] = {**zone["retired"], "new_home": command["new_home"], "next_number": following}
     if following is None:
         save_zone(ctx, command, zone)
-    else:  # not in the changefeed: every gateway reads all zones again after a change of one
+    else:  # not in the changefeed: no gateway needs the position
         ctx.put(zone_key(zone["zone"]), pack(zone))
 
 

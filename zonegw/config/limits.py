@@ -153,7 +153,7 @@ class Limits(ListenerLimits):
     quarantine_reason_max_chars: Count = 500
     """Length of the reason that is kept with each."""
     zones_refresh_s: Amount = 30
-    """Interval at which the addresses of other zones are read."""
+    """Interval at which revocations are read, and the addresses of other zones while the changefeed is not current."""
     revision_wait_max_s: Amount = 2
     """How long a request waits for a revision that the client has seen in another zone."""
 

@@ -177,7 +177,7 @@ class FeedConsumer:
             except BaseException:
                 self._resync = True
                 raise
-            self._zones.changed()  # the feed will not contain changes from before the bootstrap
+            self._zones.refresh_soon()  # the feed will not contain changes from before the bootstrap
         if not metadefs.are_complete(self._store.read()):
             found = await self._source.metadefs()
             with self._store.transaction(reserved=True) as txn:
@@ -246,11 +246,11 @@ class FeedConsumer:
         elif message["type"] == "gone":
             self._intake.gone(message, self._missing, advance)
         else:
-            if message["type"] == "change" and message["kind"] == "zone":
-                self._zones.changed()
             with self._store.transaction(reserved=True) as txn:
                 if message["type"] == "change" and message["kind"] == "metadef":
                     metadefs.apply(txn, message)
+                elif message["type"] == "change" and message["kind"] == "zone":
+                    self._zones.take(txn, message.get("zone"))
                 advance(txn)
 
     def _missing(self, txn: Txn, images: list[Image]) -> None:

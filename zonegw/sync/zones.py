@@ -1,16 +1,23 @@
 """Zones: the addresses of other zones' gateways, from the registry. They are stored, so that a restart needs no
-registry."""
+registry.
+
+A changed zone comes with the changefeed. If each gateway then read all zones, the leader's work would grow with the
+square of their number.
+"""
 
 import asyncio
 import contextlib
 import logging
+from collections.abc import Callable
 from typing import Any, Protocol
+
+import msgspec
 
 from zonegw.config.gateway import INTERZONE_URL
 from zonegw.config.limits import Limits
 from zonegw.database import zone_end
 from zonegw.database.quarantine import skipped
-from zonegw.database.store import Store, Txn
+from zonegw.database.store import DamagedRow, Store, Txn
 from zonegw.errors import RegistryAway, RegistryRefused
 
 logger = logging.getLogger(__name__)
@@ -38,7 +45,10 @@ class Zones:
         self._store = store
         self._source = source
         self._limits = limits
-        self._changed = asyncio.Event()
+        self._doubted = asyncio.Event()
+        # List and feed overtake each other. The zones that the feed has brought since the last list was asked for:
+        self._taken: dict[str, Any] = {}
+        self._listed_versions: dict[str, int] = {}
 
     def endpoints(self, zone: str) -> list[str]:
         """URLs of the gateways of `zone`."""
@@ -49,8 +59,11 @@ class Zones:
         return sorted(zone for zone, endpoints in known_zones(self._store.committed()).items() if endpoints)
 
     async def refresh(self) -> None:
-        """Read the zones from the registry."""
+        """Read all zones from the registry."""
+        self._taken = {}
         answer = await self._source.zones()
+        self._listed_versions = {name: _version(zone) for name, zone in answer.items()}
+        answer |= {name: zone for name, zone in self._taken.items() if not self._is_listed(name, zone)}
         known: dict[str, list[str]] = {}
         retired = []
         for name, zone in answer.items():
@@ -76,24 +89,49 @@ class Zones:
                 zone, ", ".join(rivals),
             )  # fmt: skip
 
-    def changed(self) -> None:
-        """A zone was added or changed: refresh now."""
-        self._changed.set()
+    def take(self, txn: Txn, zone: Any) -> None:
+        """Store a zone of the changefeed, in the transaction of its position."""
+        with skipped("a zone of the changefeed"), contextlib.suppress(DamagedRow):  # images don't need these rows
+            name, endpoints = msgspec.convert(zone["zone"], str), _endpoints(zone)
+            self._taken[name] = zone
+            if self._is_listed(name, zone):
+                return
+            known, retired = known_zones(txn), zone_end.retired_zones(txn)
+            if known.get(name) != endpoints:
+                txn.put_row("meta", _KEY, known | {name: endpoints})
+            if "retired" in zone and name not in retired:
+                zone_end.set_retired_zones(txn, [*retired, name])
+            self._warn_of_rivals(name, zone.get("gateways") or {})
 
-    async def run(self) -> None:
-        """Refresh after changes and every `zones_refresh_s`; never returns."""
+    def _is_listed(self, name: str, zone: Any) -> bool:
+        return 0 < _version(zone) <= self._listed_versions.get(name, 0)
+
+    def refresh_soon(self) -> None:
+        """Changes of zones may be missing in the changefeed."""
+        self._doubted.set()
+
+    async def run(self, feed_is_current: Callable[[], bool]) -> None:
+        """Refresh now, when asked to, and every `zones_refresh_s` while the changefeed is not current; never
+        returns."""
         while True:
-            self._changed.clear()
+            self._doubted.clear()
             try:
                 await self.refresh()
                 await self._wait(self._limits.zones_refresh_s)
+                while feed_is_current() and not self._doubted.is_set():
+                    await self._wait(self._limits.zones_refresh_s)
             except (RegistryAway, RegistryRefused):
                 await asyncio.sleep(self._limits.retry_delay_max_s)
 
     async def _wait(self, seconds: float) -> None:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
-                await self._changed.wait()
+                await self._doubted.wait()
+
+
+def _version(zone: Any) -> int:
+    version = zone.get("version") if isinstance(zone, dict) else None
+    return version if isinstance(version, int) else 0
 
 
 def _endpoints(zone: dict[str, Any]) -> list[str]:

@@ -1,7 +1,7 @@
 """What gateways cost the leader.
 
 A simulated gateway is a real gateway's uplink with its own certificate: it sends heartbeats, follows the changefeed and
-reads the zones, but has no database. Each kind of work is first measured alone, which gives its unit cost, and then all
+reads the revocations, but has no database. Each kind of work is first measured alone, which gives its unit cost, and then all
 of them together. One client makes the changes.
 """
 
@@ -28,7 +28,6 @@ from ops.soak.load.steady_requests import Pace, pace
 from raftreg.client.client import Client
 from raftreg.protocol import wire
 from zonegw.config import gateway as config
-from zonegw.errors import RegistryAway
 from zonegw.records import Position
 from zonegw.sync.uplink import Uplink
 
@@ -72,8 +71,6 @@ class Simulated:
     async def refresh(self) -> None:
         await asyncio.sleep(random.random() * GATEWAY.zones_refresh_s)
         while True:
-            with contextlib.suppress(RegistryAway):
-                await self.uplink.zones()
             await self.uplink.revocations()
             await asyncio.sleep(GATEWAY.zones_refresh_s)
 

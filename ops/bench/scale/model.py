@@ -140,11 +140,10 @@ class LeaderLoad:
     writes: float
     heartbeats: float
     feed: float
-    zone_lists: float
 
     @property
     def total(self) -> float:
-        return self.idle + self.writes + self.heartbeats + self.feed + self.zone_lists
+        return self.idle + self.writes + self.heartbeats + self.feed
 
 
 def consumers_of_a_peer(gateways: int) -> float:
@@ -165,12 +164,11 @@ def leader_load(gateways: int, costs: GatewayCosts) -> LeaderLoad:
         writes=costs.write_s * RATE,
         heartbeats=costs.heartbeat_s * gateways / GATEWAY.heartbeat_interval_s,
         feed=costs.feed_write_s * feed_writes_per_s,
-        zone_lists=zone_change_s(gateways, costs) / GATEWAY.zones_refresh_s,
     )
 
 
-def zone_change_s(gateways: int, costs: GatewayCosts) -> float:
-    """The leader's processor time when each gateway reads all zones: regularly, and after each change of a zone."""
+def zone_lists_s(gateways: int, costs: GatewayCosts) -> float:
+    """The leader's processor time when each gateway reads all zones, as it does at its start and after a resync."""
     return costs.listed_zone_s * gateways**2
 
 
@@ -178,11 +176,11 @@ def gateway_bounds(costs: GatewayCosts) -> list[Bound]:
     """The bounds that gateways meet."""
     counts = range(1, ZONES_MAX + 1)
     saturated = next((count for count in counts if leader_load(count, costs).total >= 1), math.inf)
-    delayed = next((count for count in counts if zone_change_s(count, costs) >= GATEWAY.heartbeat_deadline_s), math.inf)
+    delayed = next((count for count in counts if zone_lists_s(count, costs) >= GATEWAY.heartbeat_deadline_s), math.inf)
     places, connections = REGISTRY.feed_consumers_max, REGISTRY.connections_max / costs.connections_per_gateway
     return [
         Bound("one core", "the leader's load", saturated),
-        Bound("heartbeat_deadline_s", "the leader's work after one change of a zone", delayed),
+        Bound("heartbeat_deadline_s", "the lists of zones if all gateways start at once", delayed),
         Bound("feed_consumers_max", f"consumers of {VOTERS} voters", VOTERS * places),
         Bound("connections_max", "connections of the leader", connections),
         Bound("observers_max", "consumers of voters and observers", (VOTERS + REGISTRY.observers_max) * places),

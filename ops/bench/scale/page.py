@@ -113,12 +113,12 @@ def _gateways(figures: Figures) -> list[str]:
     )
     loads = {count: model.leader_load(count, costs) for count in GATEWAYS}
     computed = (
-        (f"{count:,}", *map(_cores, (load.total, *astuple(load))), _time(model.zone_change_s(count, costs)),
+        (f"{count:,}", *map(_cores, (load.total, *astuple(load))), _time(model.zone_lists_s(count, costs)),
          _time(model.feed_round_s(count)))
         for count, load in loads.items()
     )  # fmt: skip
-    times = ("the leader's work after a change of a zone", "one round of the feed")
-    parts = ("no work", "creates", "heartbeats", "feed", "lists of zones")
+    times = ("lists of zones if all start at once", "one round of the feed")
+    parts = ("no work", "creates", "heartbeats", "feed")
     return [
         "### Gateways",
         f"One gateway in each zone, and {model.RATE:g} creates per second in total. Loads are in cores.",

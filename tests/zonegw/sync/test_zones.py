@@ -1,0 +1,121 @@
+"""Other zones come from the changefeed; the list of all is read only where that is not enough."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.harness.gateway import running, until
+from tests.harness.registry import registry
+from zonegw.config.limits import Limits
+from zonegw.database import zone_end
+from zonegw.database.local_store import LocalStore
+from zonegw.sync.uplink import Uplink
+from zonegw.sync.zones import Zones
+
+
+def ams(version: int) -> dict[str, Any]:
+    return {"zone": "ams", "version": version, "gateways": {"ams-1": {"endpoint": f"https://ams:{version}"}}}
+
+
+class Listed:
+    """A gateway's zones, and a registry whose list arrives when the test says so."""
+
+    def __init__(self, store: LocalStore) -> None:
+        self.store, self.known = store, Zones(store, self, Limits(zones_refresh_s=0.001))
+        self.answers: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
+        self.asked = 0
+
+    async def zones(self) -> dict[str, Any]:
+        self.asked += 1
+        return await self.answers.get()
+
+    async def feed(self, zone: Any) -> None:
+        with self.store.transaction() as txn:
+            self.known.take(txn, zone)
+        await self.store.durable()
+
+    async def refresh(self, answer: dict[str, Any]) -> None:
+        self.answers.put_nowait(answer)
+        await self.known.refresh()
+
+
+@pytest.fixture
+async def listed(tmp_path: Path) -> AsyncIterator[Listed]:
+    store = LocalStore(tmp_path, Limits())
+    yield Listed(store)
+    store.close()
+
+
+async def test_a_change_of_a_zone_makes_no_gateway_read_all_zones(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with registry(tmp_path) as cluster, cluster.client() as operator:
+        async with running(tmp_path / "fra", registry=cluster) as fra:
+            await until(lambda: fra.gateway.feed.current, "the feed")
+
+            async def never(_uplink: Uplink) -> None:
+                await asyncio.Event().wait()
+
+            monkeypatch.setattr(Uplink, "zones", never)
+            for endpoint in ("https://ams:1", "https://ams:2"):
+                await operator.register_gateway("ams", "ams-1", endpoint)
+                await until(lambda: fra.gateway.zones.endpoints("ams") == [endpoint], endpoint)  # noqa: B023
+
+
+@pytest.mark.parametrize(("fed", "in_list"), [(2, 3), (3, 2)])
+@pytest.mark.parametrize("is_list_first", [False, True])
+async def test_the_newer_version_counts_whether_list_or_feed_brings_it(
+    listed: Listed, fed: int, in_list: int, is_list_first: bool
+) -> None:
+    refreshing = asyncio.create_task(listed.known.refresh())
+    await until(lambda: listed.asked == 1, "the request")
+    if not is_list_first:
+        await listed.feed(ams(fed))
+    listed.answers.put_nowait({"ams": ams(in_list)})
+    await refreshing
+    if is_list_first:
+        await listed.feed(ams(fed))
+    assert listed.known.endpoints("ams") == ["https://ams:3"]
+
+
+async def test_a_restored_registry_takes_versions_and_a_retirement_back(listed: Listed) -> None:
+    await listed.refresh({"ams": ams(8)})
+    await listed.feed(ams(9) | {"retired": {}})
+    assert zone_end.retired_zones(listed.store.committed()) == ["ams"]
+    await listed.refresh({"ams": ams(2)})
+    await listed.feed(ams(3))
+    assert (listed.known.endpoints("ams"), zone_end.retired_zones(listed.store.committed())) == (["https://ams:3"], [])
+
+
+@pytest.mark.parametrize("zone", [None, 7, {}, {"zone": 7}, {"zone": []}, {"zone": "bad", "gateways": ["x"]}])
+async def test_a_zone_of_another_form_stops_no_feed(listed: Listed, zone: Any) -> None:
+    await listed.feed(ams(1))
+    await listed.feed(zone)
+    assert listed.known.with_endpoints() == ["ams"]
+
+
+async def test_a_damaged_row_of_zones_stops_no_feed(listed: Listed) -> None:
+    with listed.store.transaction() as txn:
+        txn.put("meta", b"zones", b"\xc1")
+    await listed.feed(ams(1))
+
+
+async def test_the_list_is_read_again_only_while_the_feed_is_not_current(listed: Listed) -> None:
+    looks = 0
+
+    def is_current() -> bool:
+        nonlocal looks
+        looks += 1
+        return looks < 5
+
+    listed.answers.put_nowait({})
+    refreshing = asyncio.create_task(listed.known.run(is_current))
+    await until(lambda: listed.asked == 2, "the second request")
+    refreshing.cancel()
+    await asyncio.wait([refreshing])
+    assert looks == 5

@@ -65,7 +65,7 @@ class Timing:
     leader_fallback_s: Amount = 0.6
     """A leader that hears from no majority for this time steps down, so that its clients look for another one."""
     tick_s: Amount = 0.01
-    """Longest time between two iterations of the Raft loop."""
+    """Longest time between two iterations of the Raft loop. A peer without work waits for the next heartbeat."""
     turn_max_s: Amount = 10.0
     """A loop iteration, with its fsync, that takes longer ends the process: a peer with such a disk must not lead."""
     link_silence_s: Amount = 0.6

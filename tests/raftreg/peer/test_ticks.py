@@ -9,6 +9,8 @@ from typing import Any, cast
 
 import pytest
 
+from chaos.simulation.loop import SimulatedLoop
+from chaos.simulation.network import Network
 from raftreg.peer import ticks
 from raftreg.peer.ticks import TickLoop
 from raftreg.raft.node import RaftNode
@@ -87,3 +89,55 @@ async def test_a_tick_waits_for_requests_that_are_held_but_not_for_ever(
     await node.ticked.wait()
     loop.stop()
     assert asked == min(waits + 1, math.ceil(ticks.GATHER_MAX_S * 1024))
+
+
+class Resting:
+    """A node on a clock of its own, which may rest for `rest_s`. It notes when ticks and periods came, in ms."""
+
+    def __init__(self, rest_s: float) -> None:
+        self.rest_s, self.now = rest_s, 0.0
+        self.ticks: list[int] = []
+        self.periods: list[int] = []
+        self.events = SimulatedLoop("resting", lambda: self.now, Network({}, lambda: False), [])
+        self.loop = TickLoop(
+            cast(RaftNode, self), tick_s=0.01, tick_max_s=10.0, fatal=pytest.fail, rest_s=lambda: self.rest_s,
+            every_period=lambda: self.periods.append(round(1000 * self.now)), watched=False,
+        )  # fmt: skip
+        with self.events.running():
+            self.loop.start()
+
+    def tick(self) -> bool:
+        self.ticks.append(round(1000 * self.now))
+        return False
+
+    def run_until(self, at_s: float) -> None:
+        self.events.drain()
+        while (timer_s := self.events.next_timer()) <= at_s:
+            self.now = timer_s
+            self.events.drain()
+        self.now = at_s
+
+
+def test_a_node_that_rests_has_no_ticks_until_its_time_is_over() -> None:
+    node = Resting(0.05)
+    node.run_until(0.12)
+    assert node.ticks == node.periods == [0, 50, 100]
+
+
+@pytest.mark.parametrize(("woken_ms", "periods"), [(5, [0, 10, 20, 30, 40]), (25, [0, 25, 35, 45])])
+def test_work_that_arrives_ends_the_rest(woken_ms: int, periods: list[int]) -> None:
+    node = Resting(0.05)
+    node.run_until(woken_ms / 1000)
+    node.rest_s = 0.0
+    node.loop.wake()
+    node.run_until(0.049)
+    assert (node.ticks[1], node.periods) == (woken_ms, periods)
+
+
+def test_messages_that_keep_a_node_resting_do_not_keep_its_periods_away() -> None:
+    node = Resting(0.05)
+    for ms in range(6, 40, 6):
+        node.run_until(ms / 1000)
+        node.loop.wake()
+    node.run_until(0.04)
+    assert node.periods == [0, 12, 24, 36]

@@ -3,6 +3,7 @@
     make bench                     everything, in eight minutes; QUICK=1: in two, with one short turn each
     make bench ARGS="registry --only-ours --work create"
     make bench ARGS=scale          how the system grows; further arguments are those of ops.bench.scale
+    make bench ARGS=ceilings       the most that changes of the state machine could save
 
 The exit status is 1 after an error or a wrong answer. Missed targets are counted in the last line. The method is
 described in ops/bench/RESULTS.md.
@@ -32,7 +33,8 @@ from ops.bench.load import Missing
 from ops.bench.parts import PARTS, Plan
 from ops.bench.targets import Figures
 
-SCALE = "scale"
+# Measurements with a program and a report of their own.
+PROGRAMS = ("scale", "ceilings")
 
 
 def _positive(text: str) -> float:
@@ -61,12 +63,14 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def main(arguments: Sequence[str]) -> int:
-    if arguments and arguments[0] == SCALE:
-        os.execv(sys.executable, python_command(f"ops.bench.{SCALE}", *arguments[1:]))
+    if arguments and arguments[0] in PROGRAMS:
+        os.execv(sys.executable, python_command(f"ops.bench.{arguments[0]}", *arguments[1:]))
     parser = _parser()
     options = parser.parse_intermixed_args(arguments)
     if unknown := [name for name in options.parts if name not in PARTS]:
-        parser.error(f"{unknown[0]} is not one of {', '.join(PARTS)}; {SCALE} must be the first argument")
+        parser.error(
+            f"{unknown[0]} is not one of {', '.join(PARTS)}; {' or '.join(PROGRAMS)} must be the first argument"
+        )
     if options.install:
         return _install()
     if options.write:

@@ -17,7 +17,7 @@ from raftreg.protocol import wire
 
 NAME = "raftreg"
 _BLANK = BLANK_UUID.encode()
-_IMAGE = {
+IMAGE = {
     "uuid": BLANK_UUID,
     "attributes": {"name": "bench image", "disk_format": "qcow2", "container_format": "bare", "owner": "bench"},
     "properties": {"os_type": "linux"},
@@ -53,8 +53,8 @@ def _decoded(answer: bytes, kind: type[T]) -> T:
         raise WrongAnswer(f"{error}: {answer[:300]!r}") from None
 
 
-_CREATE = _request("POST", "/images", _IMAGE)
-_BATCH = _request("POST", "/batch", {"operations": [{"op": "create_image", **_IMAGE}] * BATCH}).split(_BLANK)
+_CREATE = _request("POST", "/images", IMAGE)
+_BATCH = _request("POST", "/batch", {"operations": [{"op": "create_image", **IMAGE}] * BATCH}).split(_BLANK)
 _ID = _request("POST", "/ids", {"count": 1}, **{wire.HEADER_KEY: BLANK_UUID})
 _READ = _request("GET", f"/images/{BLANK_UUID}")
 

@@ -72,7 +72,7 @@ class RegistryClient(Client):
         return await self._propose({"op": "register_gateway", "zone": zone, "gateway": gateway, "endpoint": endpoint})
 
     async def heartbeat(
-        self, zone: str, gateway: str, *, level: int = 1, deadline_s: float | None = None, report: object = None
+        self, zone: str, gateway: str, *, level: int = 1, deadline_s: float | None = None, **_others: object
     ) -> Any:
         body = {"zone": zone, "gateway": gateway, "level": level}
         return await self._gateway.ask("heartbeat", body, deadline_s=deadline_s or LIMITS.uplink_deadline_s)

@@ -26,6 +26,7 @@ from raftreg.api.console import Console, refuse_other_sites
 from raftreg.api.context import PATIENCE, Context, Document, Leadership, Proposer, Reads
 from raftreg.api.deletions import Deletions
 from raftreg.api.forward import Forwarder
+from raftreg.api.heartbeats import Heartbeats
 from raftreg.api.images import Images
 from raftreg.api.integrity import Integrity, StateChecks
 from raftreg.api.joins import Joins
@@ -120,18 +121,19 @@ def build_app(
     for handlers in (
         Images(context), Deletions(context), Projects(context), Metadefs(context), Zones(context), Changes(context),
         Leader(context), Voters(context, voters), Joins(context), Level(context, levels), Integrity(context, integrity),
-        Retirement(context), Certificates(context), OpenApi(context), Status(context, checks), console,
+        Retirement(context), Certificates(context), Heartbeats(context), OpenApi(context), Status(context, checks),
+        console,
     ):  # fmt: skip
         app.add_routes(handlers.routes())
     metrics.at_scrape(lambda: _metrics_of(context))
 
-    async def end_feeds(_app: web.Application) -> None:
-        feed.close()
+    async def end_streams(_app: web.Application) -> None:
+        context.stop()
 
     async def close_forwarder(_app: web.Application) -> None:
         await forwarder.close()
 
-    app.on_shutdown.append(end_feeds)
+    app.on_shutdown.append(end_streams)
     app.on_cleanup.extend([close_forwarder, console.close])
     return app
 

@@ -34,7 +34,7 @@ def refuse_other_sites(request: web.Request, config: PeerConfig) -> None:
     if not config.api_tls and not _is_own_host(headers.get("Host", "localhost"), config):
         raise errors.Forbidden("without TLS, this API answers only as localhost, or at an address of api.peers")
     is_foreign = headers.get("Sec-Fetch-Site") in ("cross-site", "same-site") and request.path not in page.ROUTES
-    if is_foreign or ("Origin" in headers and request.method != "GET"):
+    if is_foreign or ("Origin" in headers and (request.method != "GET" or "Upgrade" in headers)):
         raise errors.Forbidden("web pages can't use this API; send the request without Origin and Sec-Fetch-Site")
 
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 import functools
 import re
-from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Literal, Protocol, TypeVar
@@ -138,6 +138,7 @@ class Context:
     decoding: Decoding = field(default_factory=Decoding)
     _bodies: Shares = field(init=False)
     _proposals: Shares = field(init=False)
+    _lasting: set[asyncio.Transport] = field(default_factory=set)
 
     def __post_init__(self) -> None:
         self._bodies = Shares(self.limits.bodies_max_bytes)
@@ -146,6 +147,26 @@ class Context:
     @property
     def limits(self) -> Limits:
         return self.config.limits
+
+    def stop(self) -> None:
+        """The peer stops: end the requests that have no end of their own."""
+        self.stopping = True
+        self.feed.close()
+        for transport in list(self._lasting):
+            transport.abort()
+
+    @contextmanager
+    def lasting(self, request: web.Request) -> Iterator[None]:
+        """The request's connection ends with the block, or at `stop`, without waiting for its caller."""
+        transport = request.transport
+        if transport is None:
+            raise ConnectionResetError("the client has gone")
+        self._lasting.add(transport)
+        try:
+            yield
+        finally:
+            self._lasting.discard(transport)
+            transport.abort()
 
     # -- the request ----------------------------------------------------------------------------------------------
 
@@ -166,6 +187,11 @@ class Context:
         rights.check_route(caller.subject, route, request.match_info)
         request[CALLER] = caller
         self._refuse_retired(caller)
+
+    def refuse_revoked(self, request: web.Request) -> None:
+        """Raise CertificateRevoked if that has happened since the request was admitted."""
+        caller = self.caller(request)
+        self._refuse_revoked(caller.subject, caller.issued_us)
 
     def _refuse_revoked(self, subject: Subject, issued_us: int) -> None:
         revocation = self.holder.revocation(subject.role, subject.name, issued_us)
@@ -332,7 +358,7 @@ class Context:
         Raises BadRequest, Forbidden for commands that the caller has no right to, and Overloaded.
         """
         subject = self.caller(request).subject
-        self._refuse_revoked(subject, self.caller(request).issued_us)  # its body may have taken long
+        self.refuse_revoked(request)  # its body may have taken long
         try:
             proposed = [commands.validate(command) for command in unchecked]
         except commands.Invalid as invalid:

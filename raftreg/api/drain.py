@@ -19,12 +19,11 @@ _POLL_S = 0.01
 async def drain(runner: web.AppRunner, context: Context) -> None:
     """Call this after leadership was transferred, and `runner.cleanup()` afterwards. Takes at most `drain_max_s`.
 
-    Changefeeds end at once: their consumers resume at another peer.
+    Changefeeds and WebSockets end at once: their callers resume at another peer.
     """
     clock = asyncio.get_running_loop().time
     limits, began = context.limits, clock()
-    context.stopping = True
-    context.feed.close()
+    context.stop()
     for site in list(runner.sites):
         await site.stop()
     await asyncio.sleep(limits.drain_handshakes_s)

@@ -65,6 +65,7 @@ ROUTES: Mapping[str, Rights] = {
     f"PUT {_V1}/zones/{{zone}}": _GATEWAY,
     f"PUT {_V1}/zones/{{zone}}/gateways/{{gateway}}": _GATEWAY,
     f"POST {_V1}/zones/{{zone}}/heartbeat": _GATEWAY,
+    f"GET {_V1}/zones/{{zone}}/heartbeat": _GATEWAY,
     f"POST {_V1}/zones/{{zone}}/deletions": _GATEWAY,
     f"PUT {_V1}/metadefs/{{namespace}}": _GATEWAY,
     f"DELETE {_V1}/metadefs/{{namespace}}": _GATEWAY,

@@ -11,7 +11,7 @@ from raftreg import errors
 from raftreg.api import rights
 from raftreg.api.bodies import Binary, Body
 from raftreg.api.context import Caller, Context, Unchecked, number_parameter
-from raftreg.protocol import wire, zone_report
+from raftreg.protocol import wire
 from raftreg.state import queries
 from raftreg.state.commands import IDENTIFIER_CHARS_MAX, SESSION_WINDOW
 
@@ -27,13 +27,6 @@ class GatewayBody(Body):
     """`endpoint` is where the gateways of other zones reach this one."""
 
     endpoint: str | None = None
-
-
-class HeartbeatBody(Body):
-    """`gateway` is by default the caller; `level` is the highest feature level that it supports."""
-
-    gateway: str | None = None
-    level: int | None = None
 
 
 class IdsBody(Body):
@@ -94,7 +87,6 @@ class Zones:
             web.get(f"{prefix}/zones/{{zone}}", self.show, allow_head=False),
             web.put(f"{prefix}/zones/{{zone}}", self.register),
             web.put(f"{prefix}/zones/{{zone}}/gateways/{{gateway}}", self.register_gateway),
-            web.post(f"{prefix}/zones/{{zone}}/heartbeat", self.heartbeat),
             web.post(f"{prefix}/ids", self.allocate),
             web.get(f"{prefix}/blocks", self.blocks, allow_head=False),
             web.post(f"{prefix}/blocks", self.grant),
@@ -138,18 +130,6 @@ class Zones:
         body = await context.body(request, GatewayBody, optional=True)
         command = {"op": "register_gateway", "zone": zone, "gateway": gateway, **body.given()}
         return context.answer(request, await context.propose(request, caller, command))
-
-    async def heartbeat(self, request: web.Request) -> web.Response:
-        """Renew the zone's lease, which the leader keeps in memory."""
-        context, zone = self._context, request.match_info["zone"]
-        caller = context.caller(request)
-        body = await context.body(request, HeartbeatBody, optional=True)
-        gateway = caller.subject.name if body.gateway is None else body.gateway
-        rights.check_command(caller.subject, {"op": "heartbeat", "zone": zone, "gateway": gateway})
-        await context.leadership.known()
-        level = 1 if body.level is None else body.level
-        report = zone_report.from_query(request.query)
-        return context.answer(request, await context.leases.heartbeat(zone, gateway, level, report))
 
     async def allocate(self, request: web.Request) -> web.Response:
         """{"first", "last"}: image numbers that are issued to this caller only."""

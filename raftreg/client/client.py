@@ -279,15 +279,18 @@ class Client(FeedRequests):
         level: int = 1,
         deadline_s: float | None = None,
         report: ZoneReport | None = None,
+        is_regular: bool = False,
     ) -> Lease:
         """Renew the zone's lease. `level` is the highest feature level that the gateway supports.
 
-        Raises GatewayTooOld if the level in force is higher.
+        Heartbeats with `is_regular` share a WebSocket to the leader, which stays open. Raises GatewayTooOld if the
+        level in force is higher.
         """
         body, answered = {"gateway": gateway, "level": level}, dict[str, str]()
+        fields = msgspec.to_builtins(report)
         document = await self.request(
-            "POST", _path("zones", zone, "heartbeat"), params=msgspec.to_builtins(report), body=body, safe=True,
-            deadline_s=deadline_s, answered=answered,
+            "POST", _path("zones", zone, "heartbeat"), params=fields, body=body, safe=True, deadline_s=deadline_s,
+            answered=answered, message=wire.pack(body | {"report": fields}) if is_regular else None,
         )  # fmt: skip
         return cast(Lease, document | {"state": _state(answered)})
 

@@ -25,7 +25,8 @@ import aiohttp
 from raftreg import errors
 from raftreg.backoff import Backoff
 from raftreg.causes import cause_of
-from raftreg.client.endpoints import Endpoint, Endpoints
+from raftreg.client.endpoints import MEASURED_S, Endpoint, Endpoints
+from raftreg.client.heartbeat_socket import HeartbeatSocket
 from raftreg.client.known_endpoints import KnownEndpoints
 from raftreg.protocol import wire
 from raftreg.protocol.http_once import send_once
@@ -41,6 +42,8 @@ ATTEMPT_MIN_S = 0.05
 RETRY_MIN_S, RETRY_MAX_S = 0.02, 0.25
 """Delay after all endpoints were tried, for example during an election; it doubles."""
 CONNECTIONS_MAX = 512
+KEEPALIVE_S = 2 * MEASURED_S
+"""How long an unused connection is kept. The next measurement of its endpoint then needs no new handshake."""
 _READS = frozenset({"GET", "HEAD"})
 # The request was surely not applied, and succeeds once there is a leader.
 _NOT_NOW = (errors.NotLeader, errors.NoQuorum)
@@ -71,6 +74,8 @@ class Attempt:
     headers: dict[str, str]
     # Filled with the headers of the answer.
     answered: dict[str, str] = field(default_factory=dict)
+    # The same request as a message for the WebSocket of heartbeats.
+    message: bytes | None = None
     sent: bool = False
     silent: bool = False
 
@@ -106,6 +111,7 @@ class Requests:
         self.headers = {"Accept": wire.MSGPACK, **(headers or {})}
         self._measuring: asyncio.Task[None] | None = None
         self._session: aiohttp.ClientSession | None = None
+        self._heartbeats = HeartbeatSocket()
 
     @property
     def moved(self) -> frozenset[str]:
@@ -124,6 +130,7 @@ class Requests:
         """Close all connections. Running calls raise Unreachable or OutcomeUnknown."""
         if self._measuring is not None:
             self._measuring.cancel()
+        await self._heartbeats.close()
         if self._session is not None:
             await self._session.close()
 
@@ -140,13 +147,14 @@ class Requests:
         headers: Mapping[str, str] | None = None,
         near: bool | None = None,
         answered: dict[str, str] | None = None,
+        message: bytes | None = None,
     ) -> Document:
         """Send a request and return the decoded answer. `path` is relative to the API's prefix, or starts with it.
 
         `safe`: it may be repeated if its outcome is unknown; the default is true for reads and requests with a `key`.
         A PUT or DELETE without key gets one, unless it is `safe` without. `near`: send it to the nearest endpoint
         instead of the leader; the default is true for reads that are not linearizable. `answered` is filled with the
-        headers of the answer. Raises errors of `raftreg.errors`.
+        headers of the answer. `message` is a heartbeat as a WebSocket carries it. Raises errors of `raftreg.errors`.
         """
         if method in ("PUT", "DELETE") and key is None and not safe:
             key = new_key()
@@ -157,6 +165,7 @@ class Requests:
             None if body is None else wire.pack(body),
             {**self.headers, **(headers or {})},
             {} if answered is None else answered,
+            message,
         )
         if body is not None:
             attempt.headers["Content-Type"] = wire.MSGPACK
@@ -267,33 +276,44 @@ class Requests:
             raise _lost(attempt, endpoint, error) from None
 
     async def _exchange(self, attempt: Attempt, endpoint: Endpoint, headers: dict[str, str]) -> Document:
+        url = endpoint.url + attempt.path
+        if attempt.message is not None and (short := await self._heartbeats.ask(url, attempt.message)) is not None:
+            self._heard(endpoint, short.headers)
+            attempt.answered.update(short.headers)
+            return short.lease
         async with self.http().request(
-            attempt.method, endpoint.url + attempt.path, params=attempt.params, data=attempt.data, headers=headers
+            attempt.method, url, params=attempt.params, data=attempt.data, headers=headers
         ) as answer:
             here = answer.history[0] if answer.history else answer
             endpoint.name = here.headers.get(wire.HEADER_PEER, endpoint.name)
             if answer.history:  # an operator's write was redirected to the leader
                 self.endpoints.named(str(answer.url.origin()), answer.headers.get(wire.HEADER_PEER))
-            self.endpoints.answered(endpoint)
-            # A peer without a leader may be outdated, or have been removed itself.
-            if wire.HEADER_LEADER in answer.headers and self._known.learn(
-                answer.headers.get(wire.HEADER_ENDPOINTS, "")
-            ):
-                self.endpoints.learn(self._known.learnt)
-            self.endpoints.prefer(answer.headers.get(wire.HEADER_LEADER))
+            self._heard(endpoint, answer.headers)
             data = await answer.read()
             if answer.status < 400:
+                if attempt.message is not None and endpoint.name == answer.headers.get(wire.HEADER_LEADER):
+                    self._heartbeats.open(self.http(), url, self.headers)
                 attempt.answered.update(answer.headers)
                 return _decoded(data, answer, attempt)
             error = error_of(answer, data)
             attempt.sent = not error.definite
             raise error
 
+    def _heard(self, endpoint: Endpoint, headers: Mapping[str, str]) -> None:
+        """Learn from the headers of an answer who leads, and where the voters are."""
+        self.endpoints.answered(endpoint)
+        # A peer without a leader may be outdated, or have been removed itself.
+        if wire.HEADER_LEADER in headers and self._known.learn(headers.get(wire.HEADER_ENDPOINTS, "")):
+            self.endpoints.learn(self._known.learnt)
+        self.endpoints.prefer(headers.get(wire.HEADER_LEADER))
+
     def http(self) -> aiohttp.ClientSession:
         if self._session is None:
             has_tls = all(url.startswith("https:") for url in self._configured)
             self._session = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(limit=self._connections_max, ssl=self._ssl or False),
+                connector=aiohttp.TCPConnector(
+                    limit=self._connections_max, ssl=self._ssl or False, keepalive_timeout=KEEPALIVE_S
+                ),
                 cookie_jar=aiohttp.DummyCookieJar(),
                 middlewares=(_only_tls, send_once) if has_tls else (send_once,),
                 auto_decompress=False,

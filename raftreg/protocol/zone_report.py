@@ -1,6 +1,6 @@
 """What a gateway reports of its zone with a heartbeat. The leader keeps the last report in memory, for the console.
 
-It is the heartbeat's query, because a peer of an older release ignores that, and would refuse unknown fields of the
+In a request it is the query, because a peer of an older release ignores that, and would refuse unknown fields of the
 body. For the same reason unknown names are ignored here.
 """
 

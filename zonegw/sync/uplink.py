@@ -182,7 +182,9 @@ class Uplink:
     async def _heartbeat(self, deadline_s: float | None = None, report: ZoneReport | None = None) -> Position | None:
         """Renew the lease. Returns up to where the registry's leader has changes, at least, if it can tell."""
         asked, zone, gateway = age_now(), self._config.zone, self._config.gateway
-        lease = await self._client.heartbeat(zone, gateway, level=FEATURE_LEVEL, deadline_s=deadline_s, report=report)
+        lease = await self._client.heartbeat(
+            zone, gateway, level=FEATURE_LEVEL, deadline_s=deadline_s, report=report, is_regular=True
+        )
         state = lease["state"]
         if state is None:
             return None

@@ -24,6 +24,7 @@ from raftreg.api import (
     app,
     changes,
     deletions,
+    heartbeats,
     images,
     joins,
     leader,
@@ -74,7 +75,7 @@ def test_every_operation_is_named_once_and_says_what_it_does_and_answers() -> No
     OPENAPI.check_operations()
     for operation in operations().values():
         for status, response in operation["responses"].items():
-            assert re.fullmatch(r"[2-5]\d\d", status)
+            assert re.fullmatch(r"101|[2-5]\d\d", status)
             assert resolved(response)["description"]
 
 
@@ -84,6 +85,8 @@ def test_every_body_comes_in_json_and_msgpack_and_every_answer_says_which_state_
         if path in ("/metrics", "/livez", "/readyz", *page.ROUTES) or method == "HEAD":
             continue
         for status, response in operation["responses"].items():
+            if status == "101":  # a WebSocket
+                continue
             answer = resolved(response)
             kinds = only_one.get(path, {wire.JSON, wire.MSGPACK}) if status == "200" else {wire.JSON, wire.MSGPACK}
             assert set(answer["content"]) == kinds, (method, path, status)
@@ -183,7 +186,7 @@ def test_enumerations_are_those_of_the_code() -> None:
         ("SealRequest", zones.SealBody.__struct_fields__),
         ("ZoneRequest", zones.ZoneBody.__struct_fields__),
         ("GatewayRequest", zones.GatewayBody.__struct_fields__),
-        ("HeartbeatRequest", zones.HeartbeatBody.__struct_fields__),
+        ("HeartbeatRequest", heartbeats.HeartbeatBody.__struct_fields__),
         ("RetirementRequest", retirement.RetirementBody.__struct_fields__),
         ("FatesRequest", deletions.StatusesBody.__struct_fields__),
         ("ConfirmRequest", deletions.ConfirmationBody.__struct_fields__),

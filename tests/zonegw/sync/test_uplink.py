@@ -30,7 +30,7 @@ class Restored(Client):
         return None
 
     async def heartbeat(
-        self, zone: str, gateway: str, *, level: int = 1, deadline_s: float | None = None, report: object = None
+        self, zone: str, gateway: str, *, level: int = 1, deadline_s: float | None = None, **_others: object
     ) -> Any:
         if not self._is_restored:
             self._is_restored = True

@@ -12,5 +12,7 @@ glance       runs Glance on PostgreSQL
 programs     finds, installs and runs their programs
 latencies    quantiles
 worker       processes that are controlled by JSON lines
+empty_server a server that does nothing, as the bound for aiohttp
+ceilings     the most that changes of the state machine could save
 scale        how the system grows; see SCALE.md
 """

@@ -9,7 +9,7 @@ from __future__ import annotations
 import statistics
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any
 
 import lmdb
@@ -39,17 +39,23 @@ def _entry(index: int) -> bytes:
     return tables.pack([machine.ENTRY_VERSION, 1_800_000_000_000_000 + index, commands])
 
 
+def _rows(view: View) -> Rows:
+    return list(view.scan(b"", b"\xff"))
+
+
 def _run(entries: int, apply: Apply) -> tuple[float, Rows]:
     """Processor seconds for all entries, each with its commit, and the rows that they leave."""
-    with tempfile.TemporaryDirectory(prefix="bench-") as directory:
-        with lmdb.open(directory, map_size=_MAP_BYTES, sync=False, meminit=False) as env:
-            database, began = env.open_db(), time.process_time()
-            for index in range(1, entries + 1):
-                with env.begin(write=True) as txn:
-                    apply(View(txn, database, env=env), index)
-            seconds = time.process_time() - began
-            with env.begin() as txn:
-                return seconds, list(txn.cursor(database))
+    with (
+        tempfile.TemporaryDirectory(prefix="bench-") as directory,
+        lmdb.open(directory, map_size=_MAP_BYTES, sync=False, meminit=False) as env,
+    ):
+        database, began = env.open_db(), time.process_time()
+        for index in range(1, entries + 1):
+            with env.begin(write=True) as txn:
+                apply(View(txn, database, env=env), index)
+        seconds = time.process_time() - began
+        with env.begin() as txn:
+            return seconds, _rows(View(txn, database))
 
 
 def _as_ready_rows(entries: int, apply: Apply) -> Apply:
@@ -59,7 +65,7 @@ def _as_ready_rows(entries: int, apply: Apply) -> Apply:
 
     def noting(view: View, index: int) -> None:
         apply(view, index)
-        rows = [(key, value) for key, value in view.txn.cursor(view.db) if state.get(key) != value]
+        rows = [(key, value) for key, value in _rows(view) if state.get(key) != value]
         state.update(rows)
         packed.append(tables.pack(rows))
 
@@ -79,7 +85,7 @@ def measure(entries: int = ENTRIES, turns: int = TURNS) -> dict[str, float]:
         if not all("ok" in result for result in machine.apply(view, index, payloads[index - 1])):
             raise RuntimeError("a create was refused")
 
-    ways: dict[str, tuple[Apply, Sequence[tuple[Any, str, Any]]]] = {
+    ways: dict[str, tuple[Apply, list[tuple[Any, str, Any]]]] = {
         "as it is": (apply, []),
         "without validation": (apply, [(machine, "validate", lambda _command, _level: None)]),
         _NO_INDEXES: (apply, [(images, "index_keys", lambda _image: [])]),

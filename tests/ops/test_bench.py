@@ -14,7 +14,7 @@ import pytest
 
 from chaos.cluster.processes import Process, wait_until
 from chaos.cluster.readout import registry_images
-from ops.bench import empty_server, etcd, images_api, load, registry, report
+from ops.bench import ceilings, empty_server, etcd, images_api, load, registry, report
 from ops.bench.connections import C, Grpc, Http, WrongAnswer
 from ops.bench.load import Missing, Numbers, Turn
 from ops.bench.targets import Comparison, Figures, Target
@@ -186,3 +186,10 @@ async def test_a_registry_and_a_gateway_answer_every_request_of_the_bench() -> N
             await system.settle()
         async with cluster.client() as client:
             assert len(await registry_images(client)) == 2 * (load.STORED + 2) + 2 * load.BATCH
+
+
+def test_each_way_of_the_ceilings_leaves_the_rows_that_it_should(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert len(ceilings.measure(entries=2, turns=1)) == 4
+    monkeypatch.setattr(ceilings, "_decode_rows", lambda _packed: [])
+    with pytest.raises(RuntimeError, match="only putting rows"):
+        ceilings.measure(entries=2, turns=1)

@@ -1,8 +1,8 @@
 """What gateways cost the leader.
 
 A simulated gateway is a real gateway's uplink with its own certificate: it sends heartbeats, follows the changefeed and
-reads the revocations, but has no database. Each kind of work is first measured alone, which gives its unit cost, and then all
-of them together. One client makes the changes.
+reads the revocations, but has no database. Each kind of work is first measured alone, which gives its unit cost, and
+then all of them together. One client makes the changes.
 """
 
 from __future__ import annotations

@@ -98,7 +98,7 @@ class Resting:
         self.rest_s, self.now = rest_s, 0.0
         self.ticks: list[int] = []
         self.periods: list[int] = []
-        self.events = SimulatedLoop("resting", lambda: self.now, Network({}, lambda: False), [])
+        self.events = SimulatedLoop("resting", lambda: self.now, Network({}, lambda: False), [])  # type: ignore[abstract]
         self.loop = TickLoop(
             cast(RaftNode, self), tick_s=0.01, tick_max_s=10.0, fatal=pytest.fail, rest_s=lambda: self.rest_s,
             every_period=lambda: self.periods.append(round(1000 * self.now)), watched=False,

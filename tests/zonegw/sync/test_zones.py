@@ -54,17 +54,20 @@ async def listed(tmp_path: Path) -> AsyncIterator[Listed]:
 async def test_a_change_of_a_zone_makes_no_gateway_read_all_zones(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with registry(tmp_path) as cluster, cluster.client() as operator:
-        async with running(tmp_path / "fra", registry=cluster) as fra:
-            await until(lambda: fra.gateway.feed.current, "the feed")
+    async with (
+        registry(tmp_path) as cluster,
+        cluster.client() as operator,
+        running(tmp_path / "fra", registry=cluster) as fra,
+    ):
+        await until(lambda: fra.gateway.feed.current, "the feed")
 
-            async def never(_uplink: Uplink) -> None:
-                await asyncio.Event().wait()
+        async def never(_uplink: Uplink) -> None:
+            await asyncio.Event().wait()
 
-            monkeypatch.setattr(Uplink, "zones", never)
-            for endpoint in ("https://ams:1", "https://ams:2"):
-                await operator.register_gateway("ams", "ams-1", endpoint)
-                await until(lambda: fra.gateway.zones.endpoints("ams") == [endpoint], endpoint)  # noqa: B023
+        monkeypatch.setattr(Uplink, "zones", never)
+        for endpoint in ("https://ams:1", "https://ams:2"):
+            await operator.register_gateway("ams", "ams-1", endpoint)
+            await until(lambda: fra.gateway.zones.endpoints("ams") == [endpoint], endpoint)  # noqa: B023
 
 
 @pytest.mark.parametrize(("fed", "in_list"), [(2, 3), (3, 2)])

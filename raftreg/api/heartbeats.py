@@ -66,6 +66,8 @@ class Heartbeats:
 
     async def many(self, request: web.Request) -> web.WebSocketResponse:
         """Answer each message {"gateway", "level", "report"} with {"lease", "headers"}, both in msgpack."""
+        if "peer" in self._context.caller(request).actor:  # it would outlast that peer's removal
+            raise errors.Forbidden("a peer forwards single heartbeats only; open the WebSocket at the leader itself")
         socket = web.WebSocketResponse(autoping=False, compress=False, max_msg_size=MESSAGE_BYTES_MAX)
         try:
             await socket.prepare(request)

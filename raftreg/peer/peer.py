@@ -257,7 +257,9 @@ class Peer:
         return (self.proposer.pending or self.reads.pending) >= _BUSY_REQUESTS and self.connections.hold_requests
 
     def _rest_s(self) -> float:
-        return 0.0 if self.proposer.pending or self.reads.pending or self.integrity.hurries else self.raft.rest_s()
+        if self.proposer.pending or self.reads.pending or self.integrity.hurries:
+            return 0.0
+        return min(self.raft.rest_s(), self.config.timing.link_ping_s / 2)  # heartbeats may be rarer than pings
 
     def _after_tick(self, seconds: float) -> None:
         self.leadership.after_tick()

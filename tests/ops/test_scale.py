@@ -58,12 +58,13 @@ def test_a_cost_that_noise_made_shrink_meets_no_bound_and_never_gets_negative() 
     assert {bound.name for bound in model.image_bounds(noisy) if math.isinf(bound.at)} == {"snapshot_reader_max_s"}
 
 
-def test_heartbeats_grow_with_the_gateways_and_the_feed_up_to_its_pace() -> None:
+def test_heartbeats_grow_with_the_gateways_lists_with_their_square_and_the_feed_up_to_its_pace() -> None:
     few, more, many = (model.leader_load(count, COSTS) for count in (30, 300, 3000))
     assert few.heartbeats == pytest.approx(30 * 0.0005 / GatewayLimits().heartbeat_interval_s)
+    assert few.zone_lists == pytest.approx(30 * 30 * 0.00003 / (20 * GatewayLimits().zones_refresh_s))
     assert few.feed == pytest.approx(10 * 12 * 0.0001)
-    assert few.total == pytest.approx(0.04 + 12 * 0.005 + few.heartbeats + few.feed)
-    assert more.heartbeats / few.heartbeats == pytest.approx(10)
+    assert few.total == pytest.approx(0.04 + 12 * 0.005 + few.heartbeats + few.zone_lists + few.feed)
+    assert (more.heartbeats / few.heartbeats, more.zone_lists / few.zone_lists) == pytest.approx((10, 100))
     assert many.feed == pytest.approx(Limits().feed_writes_per_s_max * 0.0001)
 
 

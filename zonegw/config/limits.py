@@ -153,7 +153,8 @@ class Limits(ListenerLimits):
     quarantine_reason_max_chars: Count = 500
     """Length of the reason that is kept with each."""
     zones_refresh_s: Amount = 30
-    """Interval at which revocations are read, and the addresses of other zones while the changefeed is not current."""
+    """Interval at which revocations and the list of zones are read. While the changefeed is current, it brings changed
+    zones, and the list is read only every 20th time."""
     revision_wait_max_s: Amount = 2
     """How long a request waits for a revision that the client has seen in another zone."""
 

@@ -164,7 +164,8 @@ class FeedConsumer:
                 self.resyncs += 1
             except (RegistryAway, RegistryRefused, StorageFull, TimeoutError) as error:
                 self.last_error = str(error) or "the feed fell silent"
-            self.current = False
+            finally:
+                self.current = False
             await asyncio.sleep(self._backoff.next_s())
 
     async def _consume(self) -> None:

@@ -2,7 +2,8 @@
 registry.
 
 A changed zone comes with the changefeed. If each gateway then read all zones, the leader's work would grow with the
-square of their number.
+square of their number. But the feed may come from an observer, which is trusted less than the leader. So only the
+leader's list says that a zone is retired, and now and then it replaces all that the feed has brought.
 """
 
 import asyncio
@@ -23,6 +24,8 @@ from zonegw.errors import RegistryAway, RegistryRefused
 logger = logging.getLogger(__name__)
 
 _KEY = b"zones"
+FEED_TRUSTED_PERIODS = 20
+"""While the changefeed is current, the list is read only once in so many periods of `zones_refresh_s`."""
 
 
 class Source(Protocol):
@@ -47,7 +50,7 @@ class Zones:
         self._limits = limits
         self._doubted = asyncio.Event()
         # List and feed overtake each other. The zones that the feed has brought since the last list was asked for:
-        self._taken: dict[str, Any] = {}
+        self._taken: dict[str, tuple[int, list[str]]] = {}  # version and endpoints
         self._listed_versions: dict[str, int] = {}
 
     def endpoints(self, zone: str) -> list[str]:
@@ -63,7 +66,6 @@ class Zones:
         self._taken = {}
         answer = await self._source.zones()
         self._listed_versions = {name: _version(zone) for name, zone in answer.items()}
-        answer |= {name: zone for name, zone in self._taken.items() if not self._is_listed(name, zone)}
         known: dict[str, list[str]] = {}
         retired = []
         for name, zone in answer.items():
@@ -71,6 +73,7 @@ class Zones:
                 known[name] = _endpoints(zone)
                 retired += [name] if "retired" in zone else []
                 self._warn_of_rivals(name, zone.get("gateways") or {})
+        known |= {name: urls for name, (version, urls) in self._taken.items() if not self._is_listed(name, version)}
         read = self._store.read()
         if (known, retired) != (read.row("meta", _KEY), zone_end.retired_zones(read)):
             with self._store.transaction() as txn:
@@ -93,33 +96,32 @@ class Zones:
         """Store a zone of the changefeed, in the transaction of its position."""
         with skipped("a zone of the changefeed"), contextlib.suppress(DamagedRow):  # images don't need these rows
             name, endpoints = msgspec.convert(zone["zone"], str), _endpoints(zone)
-            self._taken[name] = zone
-            if self._is_listed(name, zone):
+            self._taken[name] = _version(zone), endpoints
+            if self._is_listed(name, _version(zone)):
                 return
-            known, retired = known_zones(txn), zone_end.retired_zones(txn)
-            if known.get(name) != endpoints:
+            if (known := known_zones(txn)).get(name) != endpoints:
                 txn.put_row("meta", _KEY, known | {name: endpoints})
-            if "retired" in zone and name not in retired:
-                zone_end.set_retired_zones(txn, [*retired, name])
+            if "retired" in zone and name not in zone_end.retired_zones(txn):
+                self.refresh_soon()
             self._warn_of_rivals(name, zone.get("gateways") or {})
 
-    def _is_listed(self, name: str, zone: Any) -> bool:
-        return 0 < _version(zone) <= self._listed_versions.get(name, 0)
+    def _is_listed(self, name: str, version: int) -> bool:
+        return 0 < version <= self._listed_versions.get(name, 0)
 
     def refresh_soon(self) -> None:
-        """Changes of zones may be missing in the changefeed."""
+        """The changefeed is not enough to know the zones."""
         self._doubted.set()
 
     async def run(self, feed_is_current: Callable[[], bool]) -> None:
-        """Refresh now, when asked to, and every `zones_refresh_s` while the changefeed is not current; never
-        returns."""
+        """Refresh now, when asked to, and regularly; never returns."""
         while True:
             self._doubted.clear()
             try:
                 await self.refresh()
-                await self._wait(self._limits.zones_refresh_s)
-                while feed_is_current() and not self._doubted.is_set():
+                for _ in range(FEED_TRUSTED_PERIODS):
                     await self._wait(self._limits.zones_refresh_s)
+                    if self._doubted.is_set() or not feed_is_current():
+                        break
             except (RegistryAway, RegistryRefused):
                 await asyncio.sleep(self._limits.retry_delay_max_s)
 

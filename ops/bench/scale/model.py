@@ -9,6 +9,7 @@ from dataclasses import asdict, dataclass
 from raftreg.config import Limits, Timing
 from raftreg.state.commands import ZONES_MAX
 from zonegw.config.limits import Limits as GatewayLimits
+from zonegw.sync.zones import FEED_TRUSTED_PERIODS
 
 RATE = 12.0
 """Changes per second: one for each daily backup of a million servers."""
@@ -140,10 +141,11 @@ class LeaderLoad:
     writes: float
     heartbeats: float
     feed: float
+    zone_lists: float
 
     @property
     def total(self) -> float:
-        return self.idle + self.writes + self.heartbeats + self.feed
+        return self.idle + self.writes + self.heartbeats + self.feed + self.zone_lists
 
 
 def consumers_of_a_peer(gateways: int) -> float:
@@ -164,11 +166,12 @@ def leader_load(gateways: int, costs: GatewayCosts) -> LeaderLoad:
         writes=costs.write_s * RATE,
         heartbeats=costs.heartbeat_s * gateways / GATEWAY.heartbeat_interval_s,
         feed=costs.feed_write_s * feed_writes_per_s,
+        zone_lists=zone_lists_s(gateways, costs) / (FEED_TRUSTED_PERIODS * GATEWAY.zones_refresh_s),
     )
 
 
 def zone_lists_s(gateways: int, costs: GatewayCosts) -> float:
-    """The leader's processor time when each gateway reads all zones, as it does at its start and after a resync."""
+    """The leader's processor time when each gateway reads all zones, at its start, after a resync, and now and then."""
     return costs.listed_zone_s * gateways**2
 
 

@@ -118,7 +118,7 @@ def _gateways(figures: Figures) -> list[str]:
         for count, load in loads.items()
     )  # fmt: skip
     times = ("lists of zones if all start at once", "one round of the feed")
-    parts = ("no work", "creates", "heartbeats", "feed")
+    parts = ("no work", "creates", "heartbeats", "feed", "lists of zones")
     return [
         "### Gateways",
         f"One gateway in each zone, and {model.RATE:g} creates per second in total. Loads are in cores.",

@@ -195,3 +195,12 @@ async def test_a_get_that_opens_no_websocket_is_told_what_to_do(cluster: Registr
     async with cluster.http("ams-1") as http:
         answer = await http("GET", PATH, headers=upgrade | {"Sec-WebSocket-Key": key} if key else None)
     assert (answer.status, "with POST" in answer.error["message"]) == (400, True)
+
+
+async def test_no_peer_opens_it_for_a_gateway(tmp_path: Path) -> None:
+    """It could go on speaking for the gateway after its own removal."""
+    forwarded = {wire.HEADER_FORWARDED_SUBJECT: "ams-1;gateway;ams", wire.HEADER_HOP: "1"}
+    async with registry(tmp_path, "abc") as cluster, cluster.http("b") as http:
+        with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):
+            await http.session.ws_connect(http.url + PATH, headers=forwarded)
+        assert "single heartbeats only" in (await http("GET", PATH, headers=forwarded)).error["message"]

@@ -14,6 +14,7 @@ from chaos.simulation.network import Network
 from raftreg.peer import ticks
 from raftreg.peer.ticks import TickLoop
 from raftreg.raft.node import RaftNode
+from tests.harness.registry import Registry
 
 
 class Busy:
@@ -141,3 +142,18 @@ def test_messages_that_keep_a_node_resting_do_not_keep_its_periods_away() -> Non
         node.loop.wake()
     node.run_until(0.04)
     assert node.periods == [0, 12, 24, 36]
+
+
+async def test_a_peer_rests_neither_beyond_its_pings_nor_while_somebody_waits(
+    cluster: Registry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    peer = cluster.peers["a"]
+    monkeypatch.setattr(peer.raft, "rest_s", lambda: 3600.0)  # as with rare heartbeats
+    assert 0 < peer._rest_s() < peer.config.timing.link_ping_s
+    for waiting in (peer.proposer.propose([{"op": "allocate_ids", "count": 1}]), peer.reads.barrier("linearizable")):
+        task = asyncio.ensure_future(waiting)
+        await asyncio.sleep(0)
+        assert peer._rest_s() == 0
+        await task
+    peer.integrity.scrub()
+    assert peer._rest_s() == 0

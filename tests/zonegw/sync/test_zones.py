@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -14,8 +15,7 @@ from tests.harness.registry import registry
 from zonegw.config.limits import Limits
 from zonegw.database import zone_end
 from zonegw.database.local_store import LocalStore
-from zonegw.sync.uplink import Uplink
-from zonegw.sync.zones import Zones
+from zonegw.sync.zones import FEED_TRUSTED_PERIODS, Zones
 
 
 def ams(version: int) -> dict[str, Any]:
@@ -25,8 +25,8 @@ def ams(version: int) -> dict[str, Any]:
 class Listed:
     """A gateway's zones, and a registry whose list arrives when the test says so."""
 
-    def __init__(self, store: LocalStore) -> None:
-        self.store, self.known = store, Zones(store, self, Limits(zones_refresh_s=0.001))
+    def __init__(self, store: LocalStore, refresh_s: float = 0.001) -> None:
+        self.store, self.known = store, Zones(store, self, Limits(zones_refresh_s=refresh_s))
         self.answers: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
         self.asked = 0
 
@@ -51,7 +51,7 @@ async def listed(tmp_path: Path) -> AsyncIterator[Listed]:
     store.close()
 
 
-async def test_a_change_of_a_zone_makes_no_gateway_read_all_zones(
+async def test_a_gateway_learns_of_a_changed_zone_from_the_feed_and_reads_all_after_a_resync(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with (
@@ -60,14 +60,21 @@ async def test_a_change_of_a_zone_makes_no_gateway_read_all_zones(
         running(tmp_path / "fra", registry=cluster) as fra,
     ):
         await until(lambda: fra.gateway.feed.current, "the feed")
-
-        async def never(_uplink: Uplink) -> None:
-            await asyncio.Event().wait()
-
-        monkeypatch.setattr(Uplink, "zones", never)
+        asked: list[Zones] = []
+        monkeypatch.setattr(Zones, "refresh_soon", lambda zones: asked.append(zones))
         for endpoint in ("https://ams:1", "https://ams:2"):
             await operator.register_gateway("ams", "ams-1", endpoint)
             await until(lambda: fra.gateway.zones.endpoints("ams") == [endpoint], endpoint)  # noqa: B023
+        assert not asked
+        fra.gateway.feed.resync_soon()
+        await until(lambda: bool(asked), "the list to be asked for")
+
+
+async def test_a_feed_that_fails_in_any_way_is_not_current(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with registry(tmp_path) as cluster, running(tmp_path / "fra", registry=cluster) as fra:
+        await until(lambda: fra.gateway.feed.current, "the feed")
+        monkeypatch.setattr(fra.gateway.feed, "_take", lambda _message: 1 / 0)
+        await until(lambda: not fra.gateway.feed.current, "its failure")
 
 
 @pytest.mark.parametrize(("fed", "in_list"), [(2, 3), (3, 2)])
@@ -86,13 +93,29 @@ async def test_the_newer_version_counts_whether_list_or_feed_brings_it(
     assert listed.known.endpoints("ams") == ["https://ams:3"]
 
 
-async def test_a_restored_registry_takes_versions_and_a_retirement_back(listed: Listed) -> None:
+async def test_a_restored_registry_takes_versions_back(listed: Listed) -> None:
     await listed.refresh({"ams": ams(8)})
-    await listed.feed(ams(9) | {"retired": {}})
-    assert zone_end.retired_zones(listed.store.committed()) == ["ams"]
+    await listed.feed(ams(9))
     await listed.refresh({"ams": ams(2)})
     await listed.feed(ams(3))
-    assert (listed.known.endpoints("ams"), zone_end.retired_zones(listed.store.committed())) == (["https://ams:3"], [])
+    assert listed.known.endpoints("ams") == ["https://ams:3"]
+
+
+async def test_only_the_leader_says_that_a_zone_is_retired(tmp_path: Path) -> None:
+    """A stolen observer could otherwise make this zone refuse the other, and forget the data that it has there."""
+    with contextlib.closing(LocalStore(tmp_path, Limits())) as store:
+        listed = Listed(store, refresh_s=3600)
+        refreshing = asyncio.create_task(listed.known.run(lambda: True))
+        await until(lambda: listed.asked == 1, "the first request")
+        await listed.feed(ams(9) | {"retired": {}})
+        listed.answers.put_nowait({"ams": ams(2)})
+        await until(lambda: listed.asked == 2, "the second request")
+        assert zone_end.retired_zones(store.committed()) == []
+        listed.answers.put_nowait({"ams": ams(3) | {"retired": {}}})
+        await until(lambda: zone_end.retired_zones(store.committed()) == ["ams"], "the retirement")
+        assert listed.known.endpoints("ams") == ["https://ams:3"]
+        refreshing.cancel()
+        await asyncio.wait([refreshing])
 
 
 @pytest.mark.parametrize("zone", [None, 7, {}, {"zone": 7}, {"zone": []}, {"zone": "bad", "gateways": ["x"]}])
@@ -108,17 +131,18 @@ async def test_a_damaged_row_of_zones_stops_no_feed(listed: Listed) -> None:
     await listed.feed(ams(1))
 
 
-async def test_the_list_is_read_again_only_while_the_feed_is_not_current(listed: Listed) -> None:
+@pytest.mark.parametrize("current_for", [5, 10**6])
+async def test_the_list_is_read_seldom_while_the_feed_is_current(listed: Listed, current_for: int) -> None:
     looks = 0
 
     def is_current() -> bool:
         nonlocal looks
         looks += 1
-        return looks < 5
+        return looks < current_for
 
     listed.answers.put_nowait({})
     refreshing = asyncio.create_task(listed.known.run(is_current))
     await until(lambda: listed.asked == 2, "the second request")
     refreshing.cancel()
     await asyncio.wait([refreshing])
-    assert looks == 5
+    assert looks == min(current_for, FEED_TRUSTED_PERIODS)

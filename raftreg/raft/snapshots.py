@@ -45,6 +45,9 @@ logger = logging.getLogger(__name__)
 _ABANDONED_MAX = 4  # half-installed snapshots that wait for deletion; more would use up the named databases
 _CHUNKS_PER_TICK = 8  # per peer; a tick with more would delay commits and heartbeats
 _COMPACTION_PERIOD_S = 1.0  # while a served peer needs the log, each compaction costs more than it frees
+# Deleted in one tick. All peers compact at the same entry, and old ones may have to be read from the disk first: 20,000
+# took longer than an election timeout.
+COMPACTED_ENTRIES_MAX = 500
 T = TypeVar("T")
 
 
@@ -157,10 +160,11 @@ class Snapshots:
     def serialize(self, _data: object, id_: int) -> None:
         """pysyncobj asks for a dump up to log index `id_`. The state is durable already, so only the log is
         compacted."""
-        self._compacted_at = now()
-        kept = self._oldest_to_keep(id_)
-        needed = self._needed_from()
-        self._compact_to = max(kept if needed is None else min(kept, needed), self._journal.first_index)
+        kept, needed, first = self._oldest_to_keep(id_), self._needed_from(), self._journal.first_index
+        wanted = max(kept if needed is None else min(kept, needed), first)
+        self._compact_to = min(wanted, first + COMPACTED_ENTRIES_MAX)
+        if self._compact_to == wanted:
+            self._compacted_at = now()
 
     def _oldest_to_keep(self, newest: int) -> int:
         """The oldest entry that is kept for peers that lag, by number and by bytes; at most `newest`."""

@@ -460,3 +460,20 @@ def test_an_entry_that_cannot_be_applied_ends_the_process_before_anything_is_rel
     cluster.heal("B")
     cluster.settle()
     assert cluster.values("B") == ["poison"]
+
+
+def test_no_tick_compacts_more_than_a_step_and_the_log_stays_bounded(
+    make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """All peers compact at once, so a long tick is an election."""
+    monkeypatch.setattr("raftreg.raft.snapshots.COMPACTED_ENTRIES_MAX", 3)
+    cluster = led(make_cluster, limits=Limits(log_keep_entries=20))
+    journal, steps = cluster.nodes["A"].journal, set()
+    for number in range(100):
+        write(cluster, "A", [f"value{number}"])
+        for _ in range(3):
+            first = journal.first_index
+            cluster.pump(rounds=1)
+            steps.add(journal.first_index - first)
+        assert len(journal) <= 2 * 20 + 5
+    assert steps == {0, 3}

@@ -230,7 +230,8 @@ class Limits(ListenerLimits):
     forward_connections_max: Count = 256
     """Connections of a follower to the leader."""
     forward_connect_s: Amount = 0.4
-    """Longest time to connect to the leader. A shorter one leaves time to find the next leader."""
+    """Longest time to connect to the leader, which takes two round trips: raise it at an observer that is further than
+    150 ms away. A shorter one leaves time to find the next leader."""
     drain_quiet_s: Amount = 0.2
     """A stopping peer serves its open connections until no request has come for this time, and closes each of them with
     its next response."""

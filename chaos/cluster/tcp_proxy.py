@@ -48,6 +48,7 @@ class Connection:
     async def run(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Forward bytes in both directions until both sides have ended or `end` is called."""
         host, port = ports.split(self._link.upstream)
+        await asyncio.sleep(self._link.handshake_s)
         try:
             async with asyncio.timeout(config.PROXY_CONNECT_TIMEOUT_S):
                 up_reader, up_writer = await asyncio.open_connection(host, port)
@@ -121,7 +122,8 @@ def _pieces(data: bytes, way: Direction) -> Iterator[bytes]:
 
 @dataclass
 class Link:
-    """A listener that forwards to one upstream."""
+    """A listener that forwards to one upstream. It accepts at once, whatever the delays; a new connection then waits
+    `handshake_s`, as for TCP's handshake over a long link."""
 
     name: str
     upstream: str
@@ -131,6 +133,7 @@ class Link:
     connections: dict[Connection, asyncio.Task[None]] = field(default_factory=dict)
     server: asyncio.Server | None = None
     carried_bytes: int = 0
+    handshake_s: float = 0.0
 
     async def enable(self) -> None:
         """Listen. A link that was created on port 0 keeps the port that it got."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import dataclasses
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -9,12 +11,14 @@ from pathlib import Path
 import pytest
 
 from chaos.cluster.tcp_proxy import Link
+from raftreg.client.client import Client, client_ssl_context
 from raftreg.config import TlsFiles
 from tests.harness.gateway import Zone, running, until
-from tests.harness.registry import Registry
+from tests.harness.registry import READY_S, Registry
+from tests.harness.registry import until as until_true
 
 pytestmark = pytest.mark.slow
-ONE_WAY_S = 0.25
+ONE_WAY_S = 0.3  # by way of a geostationary satellite
 
 
 @dataclasses.dataclass
@@ -29,21 +33,52 @@ class Far:
 
 
 @pytest.fixture
-async def zone(cluster: Registry, tmp_path: Path) -> AsyncIterator[Zone]:
-    """A gateway that is online over a slow link."""
-    link = Link("far", cluster.url("a").removeprefix("https://"), "127.0.0.1:0")
+async def far_url(cluster: Registry) -> AsyncIterator[str]:
+    """A peer behind a slow link."""
+    link = Link("far", cluster.url("a").removeprefix("https://"), "127.0.0.1:0", handshake_s=2 * ONE_WAY_S)
     await link.enable()
     for direction in link.directions.values():
         direction.delay_s = ONE_WAY_S
     try:
-        async with running(tmp_path / "fra", registry=Far(cluster, [f"https://{link.listen}"])) as zone:
-            await until(lambda: zone.gateway.status.state == "online", "online")
-            yield zone
+        yield f"https://{link.listen}"
     finally:
         await link.disable()
 
 
-async def test_a_gateway_half_a_second_away_comes_online_and_drains(zone: Zone) -> None:
+@pytest.fixture
+async def zone(cluster: Registry, far_url: str, tmp_path: Path) -> AsyncIterator[Zone]:
+    """A gateway that is online over a slow link."""
+    async with running(tmp_path / "fra", registry=Far(cluster, [far_url])) as zone:
+        await until(lambda: zone.gateway.status.state == "online", "online")
+        yield zone
+
+
+@pytest.fixture
+async def command(cluster: Registry, far_url: str) -> AsyncIterator[Client]:
+    """A client with the default timeouts, as a command has them."""
+    files = cluster.tls("operator")
+    async with Client([far_url], ssl=client_ssl_context(files.ca, files.cert, files.key)) as client:
+        yield client
+
+
+async def test_a_command_behind_a_satellite_writes(command: Client) -> None:
+    first, last = await command.allocate_ids(2)
+    assert last == first + 1
+
+
+async def test_a_command_behind_a_satellite_gets_the_status_of_a_peer(command: Client, far_url: str) -> None:
+    async def answers() -> bool:  # a busy machine may take the little time that is left
+        return isinstance((await command.peer_status())[far_url], dict)
+
+    await until_true(answers)
+
+
+async def test_a_command_behind_a_satellite_follows_the_feed(command: Client) -> None:
+    async with asyncio.timeout(READY_S), contextlib.aclosing(command.changes("1.0")) as messages:
+        assert "cursor" in await anext(messages)
+
+
+async def test_a_gateway_behind_a_satellite_comes_online_and_drains(zone: Zone) -> None:
     changes: list[bool] = []
     zone.gateway.uplink.on_link_change(changes.append)
     image = await zone.create(name="far")

@@ -123,7 +123,7 @@ class Limits(ListenerLimits):
     log_keep_entries: Count = 20_000
     """Entries kept before the snapshot, so that a peer that was away for a short time needs no snapshot."""
     log_keep_bytes: Count = 64 * MIB
-    """Bytes of log kept before the snapshot, for the same reason."""
+    """Bytes of log kept before the snapshot, for the same reason. The log has up to twice both amounts."""
     log_serving_bytes_max: Count = 1 * GIB
     """Log kept in memory while a peer receives a snapshot, so that it needs no second one. At 5,000 creates per second
     (4 MiB/s) this lasts four minutes, in which a link of 300 Mbit/s carries 8 GiB."""
@@ -283,13 +283,14 @@ class Limits(ListenerLimits):
     """How long a zone counts as online after the last heartbeat of a gateway."""
 
     def __post_init__(self) -> None:
+        shares = {1: "", 2: "half of ", 3: "a third of "}
         require(
             *(
                 (getattr(self, name) * times <= getattr(self, bound), f"limits.{name} ({getattr(self, name)}) must be "
-                 f"at most {'half of ' if times == 2 else ''}limits.{bound} ({getattr(self, bound)})")
+                 f"at most {shares[times]}limits.{bound} ({getattr(self, bound)})")
                 for name, times, bound in (
                     ("snapshot_chunk_bytes", 2, "frame_bytes_max"),
-                    ("log_keep_bytes", 2, "log_serving_bytes_max"),
+                    ("log_keep_bytes", 3, "log_serving_bytes_max"),  # the log stays at twice the kept size
                     ("body_bytes_max", 1, "entry_bytes_max"),
                     ("batch_operations_max", 1, "entry_commands_max"),
                     ("session_operations_max", 1, "entry_commands_max"),

@@ -139,7 +139,7 @@ class FeedRequests(Requests):
     ) -> AsyncGenerator[FeedMessage, None]:
         """Yield the messages of one connection, from the feed's position."""
         params = query_of({"after": str(feed.cursor), "heartbeat_s": heartbeat_s, **feed.wanted.to_query()})
-        timeout = self._timeouts(FEED_SILENCE_S, read_s=FEED_SILENCE_S)
+        timeout = aiohttp.ClientTimeout(total=None, sock_connect=self._connect_s, sock_read=FEED_SILENCE_S)
         async with self.http().get(
             f"{endpoint.url}{wire.PREFIX}/changes", params=params, headers=self.headers, timeout=timeout
         ) as answer:

@@ -33,10 +33,8 @@ from raftreg.protocol.http_once import send_once
 
 Document = dict[str, Any]
 
-CONNECT_S = 0.55
-"""Timeout for the connection of the first attempt, which takes two of its three round trips."""
-CONNECT_GROWTH_MAX = 4.0
-"""A longer attempt has more time to connect, up to this factor. A dead link must leave time for other endpoints."""
+CONNECT_S = 0.4
+"""Timeout for a connection. A reachable peer accepts within a round trip."""
 ATTEMPT_S = 0.8
 """Timeout of the first attempt of a request that is safe to repeat; it doubles with each attempt."""
 ATTEMPT_MIN_S = 0.05
@@ -78,8 +76,6 @@ class Attempt:
     answered: dict[str, str] = field(default_factory=dict)
     # The same request as a message for the WebSocket of heartbeats.
     message: bytes | None = None
-    # The time to connect grows with this, or else with the time of the attempt.
-    patience_s: float | None = None
     sent: bool = False
     silent: bool = False
 
@@ -88,9 +84,8 @@ class Requests:
     """Sends requests to any endpoint of one registry. `raftreg.client.client.Client` has a method for each route.
 
     `deadline_s` limits each call, including retries. `attempt_s` is the timeout of the first attempt, `connect_s` that
-    of its connection. Both grow with each attempt; higher values spare distant clients the first failures. `headers`
-    are sent with every request. `learnt` is a file that keeps endpoints which the registry has told of. `also` are
-    further URLs at which its voters may be.
+    of a connection: distant clients need higher values. `headers` are sent with every request. `learnt` is a file that
+    keeps endpoints which the registry has told of. `also` are further URLs at which its voters may be.
     """
 
     def __init__(
@@ -193,7 +188,6 @@ class Requests:
             endpoint = self.nearest(asked) if near else self.endpoints.leading(asked)
             asked.add(endpoint.url)
             attempt.sent = attempt.silent = False
-            attempt.patience_s = patience
             try:
                 return await self.once(attempt, endpoint, min(left, patience) if repeatable else left)
             except errors.Indefinite as error:
@@ -273,7 +267,7 @@ class Requests:
         headers = {**attempt.headers, wire.HEADER_DEADLINE_MS: str(max(1, int(timeout_s * 1000)))}
         try:
             async with asyncio.timeout(timeout_s):
-                return await self._exchange(attempt, endpoint, headers, self._timeouts(attempt.patience_s or timeout_s))
+                return await self._exchange(attempt, endpoint, headers)
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             attempt.silent = True
             raise errors.Unreachable(f"{endpoint.url} cannot be reached: {cause_of(error)}") from None
@@ -281,20 +275,14 @@ class Requests:
             attempt.sent = attempt.silent = True
             raise _lost(attempt, endpoint, error) from None
 
-    def _timeouts(self, patience_s: float, *, read_s: float | None = None) -> aiohttp.ClientTimeout:
-        connect_s = self._connect_s * min(max(1.0, patience_s / self._attempt_s), CONNECT_GROWTH_MAX)
-        return aiohttp.ClientTimeout(total=None, sock_connect=connect_s, sock_read=read_s)
-
-    async def _exchange(
-        self, attempt: Attempt, endpoint: Endpoint, headers: dict[str, str], timeouts: aiohttp.ClientTimeout
-    ) -> Document:
+    async def _exchange(self, attempt: Attempt, endpoint: Endpoint, headers: dict[str, str]) -> Document:
         url = endpoint.url + attempt.path
         if attempt.message is not None and (short := await self._heartbeats.ask(url, attempt.message)) is not None:
             self._heard(endpoint, short.headers)
             attempt.answered.update(short.headers)
             return short.lease
         async with self.http().request(
-            attempt.method, url, params=attempt.params, data=attempt.data, headers=headers, timeout=timeouts
+            attempt.method, url, params=attempt.params, data=attempt.data, headers=headers
         ) as answer:
             here = answer.history[0] if answer.history else answer
             endpoint.name = here.headers.get(wire.HEADER_PEER, endpoint.name)
@@ -329,7 +317,7 @@ class Requests:
                 cookie_jar=aiohttp.DummyCookieJar(),
                 middlewares=(_only_tls, send_once) if has_tls else (send_once,),
                 auto_decompress=False,
-                timeout=aiohttp.ClientTimeout(total=None),
+                timeout=aiohttp.ClientTimeout(total=None, sock_connect=self._connect_s),
             )
         return self._session
 

@@ -12,6 +12,7 @@ from raftreg.config import Limits
 from raftreg.raft import snapshot_spool, transport
 from raftreg.raft.append_window import AppendWindow
 from raftreg.raft.snapshots import Snapshots
+from raftreg.settings import ConfigError
 from raftreg.storage.store import Store
 from tests.raftreg.raft.conftest import MakeCluster, with_and_without
 from tests.raftreg.raft.harness import (
@@ -249,3 +250,9 @@ def test_a_spool_is_deleted_when_no_peer_was_served_from_it_for_a_while(make_clu
     assert cluster.nodes["C"].snapshots.installed == 1
     cluster.pump(rounds=40, step=A_HEARTBEAT_LATER)
     assert list(spools.iterdir()) == []
+
+
+def test_limits_that_leave_the_log_no_room_during_a_snapshot_are_refused() -> None:
+    """The log stays at twice the kept size, so every snapshot would be given up."""
+    with pytest.raises(ConfigError, match=r"a third of limits\.log_serving_bytes_max"):
+        Limits(log_keep_bytes=4000, log_serving_bytes_max=8000)

@@ -463,7 +463,8 @@ class Client(FeedRequests):
         async def ask(endpoint: Endpoint) -> Document | errors.RegistryError:
             data = None if body is None else wire.encode(body, as_msgpack=True)
             kind = {} if body is None else {"Content-Type": wire.MSGPACK}
-            attempt = Attempt(method, f"{wire.PREFIX}/{path}", query_of(params), data, {**self.headers, **kind})
+            headers = {**self.headers, **kind}
+            attempt = Attempt(method, f"{wire.PREFIX}/{path}", query_of(params), data, headers, is_single=True)
             try:
                 return await self.once(attempt, endpoint, deadline_s)
             except errors.RegistryError as error:
@@ -535,7 +536,8 @@ class Client(FeedRequests):
         answer changes which others count.
         """
         urls = dict.fromkeys([*self._configured, *(endpoint.url for endpoint in self.endpoints)])
-        attempt = Attempt("GET", f"{wire.PREFIX}/revocations", [("consistency", "stale")], None, dict(self.headers))
+        stale = [("consistency", "stale")]
+        attempt = Attempt("GET", f"{wire.PREFIX}/revocations", stale, None, dict(self.headers), is_single=True)
         asked = (self.once(attempt, Endpoint(url), deadline_s) for url in urls)
         lists = []
         for answer in await asyncio.gather(*asked, return_exceptions=True):

@@ -32,7 +32,8 @@ NEARER_S, NEARER_SHARE = 0.005, 0.8
 @dataclass(slots=True, eq=False)
 class Endpoint:
     """A URL and its state. `name` is the peer's name; `answers` is the result of the last measurement or request;
-    `rtt_s` is None before a measurement, after a failure, and for a peer without a leader."""
+    `rtt_s` is None before a measurement, after a failure, and for a peer without a leader. `may_be_far`: a connection
+    has timed out, and no quick answer has come since."""
 
     url: str
     name: str | None = None
@@ -41,6 +42,7 @@ class Endpoint:
     measure_at: float = float("-inf")
     rtt_s: float | None = None
     answers: bool = False
+    may_be_far: bool = False
 
 
 class Endpoints:

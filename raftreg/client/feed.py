@@ -113,7 +113,8 @@ class FeedRequests(Requests):
                     reader.url in outdated for reader in self.endpoints.readers()
                 ):
                     raise
-            except (*_ELSEWHERE, aiohttp.ClientError, ConnectionError, TimeoutError):
+            except (*_ELSEWHERE, aiohttp.ClientError, ConnectionError, TimeoutError) as error:
+                endpoint.may_be_far |= isinstance(error, aiohttp.ConnectionTimeoutError)
                 self.endpoints.avoid(endpoint)
                 outdated.clear()  # they may have joined the new epoch since
             await asyncio.sleep(backoff.next_s())
@@ -139,7 +140,7 @@ class FeedRequests(Requests):
     ) -> AsyncGenerator[FeedMessage, None]:
         """Yield the messages of one connection, from the feed's position."""
         params = query_of({"after": str(feed.cursor), "heartbeat_s": heartbeat_s, **feed.wanted.to_query()})
-        timeout = aiohttp.ClientTimeout(total=None, sock_connect=self._connect_s, sock_read=FEED_SILENCE_S)
+        timeout = self._timeouts(endpoint.may_be_far, read_s=FEED_SILENCE_S)
         async with self.http().get(
             f"{endpoint.url}{wire.PREFIX}/changes", params=params, headers=self.headers, timeout=timeout
         ) as answer:

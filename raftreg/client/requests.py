@@ -34,7 +34,9 @@ from raftreg.protocol.http_once import send_once
 Document = dict[str, Any]
 
 CONNECT_S = 0.4
-"""Timeout for a connection. A reachable peer accepts within a round trip."""
+"""Timeout for a connection, which takes two round trips. A dead link must leave time for other peers."""
+FAR_CONNECT_S = 1.5
+"""The same for an endpoint at which that was too short: enough for the 600 ms of a satellite link."""
 ATTEMPT_S = 0.8
 """Timeout of the first attempt of a request that is safe to repeat; it doubles with each attempt."""
 ATTEMPT_MIN_S = 0.05
@@ -76,6 +78,8 @@ class Attempt:
     answered: dict[str, str] = field(default_factory=dict)
     # The same request as a message for the WebSocket of heartbeats.
     message: bytes | None = None
+    # It is neither repeated nor sent elsewhere instead, so a connection gets `FAR_CONNECT_S` at once.
+    is_single: bool = False
     sent: bool = False
     silent: bool = False
 
@@ -84,8 +88,9 @@ class Requests:
     """Sends requests to any endpoint of one registry. `raftreg.client.client.Client` has a method for each route.
 
     `deadline_s` limits each call, including retries. `attempt_s` is the timeout of the first attempt, `connect_s` that
-    of a connection: distant clients need higher values. `headers` are sent with every request. `learnt` is a file that
-    keeps endpoints which the registry has told of. `also` are further URLs at which its voters may be.
+    of a connection: higher values spare distant clients the first failures. `headers` are sent with every request.
+    `learnt` is a file that keeps endpoints which the registry has told of. `also` are further URLs at which its voters
+    may be.
     """
 
     def __init__(
@@ -265,15 +270,24 @@ class Requests:
 
     async def once(self, attempt: Attempt, endpoint: Endpoint, timeout_s: float) -> Document:
         headers = {**attempt.headers, wire.HEADER_DEADLINE_MS: str(max(1, int(timeout_s * 1000)))}
+        began = time.monotonic()
         try:
             async with asyncio.timeout(timeout_s):
-                return await self._exchange(attempt, endpoint, headers)
+                answer = await self._exchange(attempt, endpoint, headers)
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             attempt.silent = True
+            endpoint.may_be_far |= isinstance(error, aiohttp.ConnectionTimeoutError)
             raise errors.Unreachable(f"{endpoint.url} cannot be reached: {cause_of(error)}") from None
         except (aiohttp.ClientError, ConnectionError, TimeoutError) as error:
             attempt.sent = attempt.silent = True
             raise _lost(attempt, endpoint, error) from None
+        if 2 * (time.monotonic() - began) < self._connect_s:
+            endpoint.may_be_far = False
+        return answer
+
+    def _timeouts(self, is_far: bool, *, read_s: float | None = None) -> aiohttp.ClientTimeout:
+        connect_s = max(self._connect_s, FAR_CONNECT_S) if is_far else self._connect_s
+        return aiohttp.ClientTimeout(total=None, sock_connect=connect_s, sock_read=read_s)
 
     async def _exchange(self, attempt: Attempt, endpoint: Endpoint, headers: dict[str, str]) -> Document:
         url = endpoint.url + attempt.path
@@ -281,8 +295,9 @@ class Requests:
             self._heard(endpoint, short.headers)
             attempt.answered.update(short.headers)
             return short.lease
+        timeouts = self._timeouts(endpoint.may_be_far or attempt.is_single)
         async with self.http().request(
-            attempt.method, url, params=attempt.params, data=attempt.data, headers=headers
+            attempt.method, url, params=attempt.params, data=attempt.data, headers=headers, timeout=timeouts
         ) as answer:
             here = answer.history[0] if answer.history else answer
             endpoint.name = here.headers.get(wire.HEADER_PEER, endpoint.name)
@@ -317,7 +332,7 @@ class Requests:
                 cookie_jar=aiohttp.DummyCookieJar(),
                 middlewares=(_only_tls, send_once) if has_tls else (send_once,),
                 auto_decompress=False,
-                timeout=aiohttp.ClientTimeout(total=None, sock_connect=self._connect_s),
+                timeout=aiohttp.ClientTimeout(total=None),
             )
         return self._session
 

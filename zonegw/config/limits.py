@@ -116,10 +116,11 @@ class Limits(ListenerLimits):
     uplink_deadline_s: Amount = 5
     """Longest time for a request to the registry."""
     uplink_connect_s: Amount = 1
-    """Longest time to connect to a peer of the registry. Another peer is tried afterwards."""
+    """Longest time to connect to a peer of the registry, which takes two round trips. Another peer is tried afterwards.
+    A peer that was too slow gets at least 1.5 s the next time, which is enough for a satellite link."""
     uplink_attempt_s: Amount = 2
-    """How long one peer may take to respond before another is tried. With 500 ms of latency, a new connection takes
-    three round trips."""
+    """How long one peer may take to respond before another is tried. On a new connection, that takes three round
+    trips."""
     heartbeat_interval_s: Amount = 0.5
     """Interval of heartbeats to the registry, a small part of the zone's lease."""
     retired_look_s: Amount = 2

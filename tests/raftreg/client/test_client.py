@@ -275,3 +275,12 @@ async def test_a_name_that_would_change_the_path_is_refused(name: str) -> None:
         for call in (client.zone(name), client.project(name), client.get_image(name)):
             with pytest.raises(errors.BadRequest, match="is not a valid name"):
                 await call
+
+
+async def test_an_endpoint_that_answers_quickly_again_gets_the_short_time_to_connect(plain: Registry) -> None:
+    """Or its next outage would use up a whole heartbeat."""
+    async with Client(plain.urls, connect_s=60) as client:
+        (endpoint,) = client.endpoints
+        endpoint.may_be_far = True
+        await client.status()
+        assert not endpoint.may_be_far

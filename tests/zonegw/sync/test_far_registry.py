@@ -33,31 +33,32 @@ class Far:
 
 
 @pytest.fixture
-async def far_url(cluster: Registry) -> AsyncIterator[str]:
-    """A peer behind a slow link."""
-    link = Link("far", cluster.url("a").removeprefix("https://"), "127.0.0.1:0", handshake_s=2 * ONE_WAY_S)
-    await link.enable()
-    for direction in link.directions.values():
-        direction.delay_s = ONE_WAY_S
-    try:
-        yield f"https://{link.listen}"
-    finally:
-        await link.disable()
+async def far_urls(cluster: Registry) -> AsyncIterator[list[str]]:
+    """Three slow links to a peer: as with three peers, each must fail once before it gets more time."""
+    peer = cluster.url("a").removeprefix("https://")
+    links = [Link(f"far{number}", peer, "127.0.0.1:0", handshake_s=2 * ONE_WAY_S) for number in range(3)]
+    async with contextlib.AsyncExitStack() as stack:
+        for link in links:
+            await link.enable()
+            stack.push_async_callback(link.disable)
+            for direction in link.directions.values():
+                direction.delay_s = ONE_WAY_S
+        yield [f"https://{link.listen}" for link in links]
 
 
 @pytest.fixture
-async def zone(cluster: Registry, far_url: str, tmp_path: Path) -> AsyncIterator[Zone]:
+async def zone(cluster: Registry, far_urls: list[str], tmp_path: Path) -> AsyncIterator[Zone]:
     """A gateway that is online over a slow link."""
-    async with running(tmp_path / "fra", registry=Far(cluster, [far_url])) as zone:
+    async with running(tmp_path / "fra", registry=Far(cluster, far_urls)) as zone:
         await until(lambda: zone.gateway.status.state == "online", "online")
         yield zone
 
 
 @pytest.fixture
-async def command(cluster: Registry, far_url: str) -> AsyncIterator[Client]:
+async def command(cluster: Registry, far_urls: list[str]) -> AsyncIterator[Client]:
     """A client with the default timeouts, as a command has them."""
     files = cluster.tls("operator")
-    async with Client([far_url], ssl=client_ssl_context(files.ca, files.cert, files.key)) as client:
+    async with Client(far_urls, ssl=client_ssl_context(files.ca, files.cert, files.key)) as client:
         yield client
 
 
@@ -66,9 +67,9 @@ async def test_a_command_behind_a_satellite_writes(command: Client) -> None:
     assert last == first + 1
 
 
-async def test_a_command_behind_a_satellite_gets_the_status_of_a_peer(command: Client, far_url: str) -> None:
+async def test_a_command_behind_a_satellite_gets_the_status_of_a_peer(command: Client, far_urls: list[str]) -> None:
     async def answers() -> bool:  # a busy machine may take the little time that is left
-        return isinstance((await command.peer_status())[far_url], dict)
+        return isinstance((await command.peer_status())[far_urls[0]], dict)
 
     await until_true(answers)
 

@@ -281,6 +281,11 @@ class Requests:
         except (aiohttp.ClientError, ConnectionError, TimeoutError) as error:
             attempt.sent = attempt.silent = True
             raise _lost(attempt, endpoint, error) from None
+        except asyncio.CancelledError:
+            # A caller whose own timeout is shorter would otherwise be sent to a silent peer again and again.
+            if time.monotonic() - began >= ATTEMPT_S:
+                self.endpoints.avoid(endpoint)
+            raise
         if 2 * (time.monotonic() - began) < self._connect_s:
             endpoint.may_be_far = False
         return answer

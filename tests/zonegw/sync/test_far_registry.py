@@ -1,4 +1,4 @@
-"""A distant registry: every request takes several round trips."""
+"""Poor links to the registry: slow ones, and one that loses everything."""
 
 from __future__ import annotations
 
@@ -13,9 +13,10 @@ import pytest
 from chaos.cluster.tcp_proxy import Link
 from raftreg.client.client import Client, client_ssl_context
 from raftreg.config import TlsFiles
-from tests.harness.gateway import Zone, running, until
+from tests.harness.gateway import Zone, running, settings, until
 from tests.harness.registry import READY_S, Registry
 from tests.harness.registry import until as until_true
+from zonegw.sync.uplink import Uplink
 
 pytestmark = pytest.mark.slow
 ONE_WAY_S = 0.3  # by way of a geostationary satellite
@@ -33,17 +34,25 @@ class Far:
 
 
 @pytest.fixture
-async def far_urls(cluster: Registry) -> AsyncIterator[list[str]]:
-    """Three slow links to a peer: as with three peers, each must fail once before it gets more time."""
+async def links(cluster: Registry) -> AsyncIterator[list[Link]]:
+    """Three links to a peer, which a client takes for three peers."""
     peer = cluster.url("a").removeprefix("https://")
-    links = [Link(f"far{number}", peer, "127.0.0.1:0", handshake_s=2 * ONE_WAY_S) for number in range(3)]
+    links = [Link(f"far{number}", peer, "127.0.0.1:0") for number in range(3)]
     async with contextlib.AsyncExitStack() as stack:
         for link in links:
             await link.enable()
             stack.push_async_callback(link.disable)
-            for direction in link.directions.values():
-                direction.delay_s = ONE_WAY_S
-        yield [f"https://{link.listen}" for link in links]
+        yield links
+
+
+@pytest.fixture
+def far_urls(links: list[Link]) -> list[str]:
+    """Slow links: each must fail once before it gets more time."""
+    for link in links:
+        link.handshake_s = 2 * ONE_WAY_S
+        for direction in link.directions.values():
+            direction.delay_s = ONE_WAY_S
+    return [f"https://{link.listen}" for link in links]
 
 
 @pytest.fixture
@@ -101,3 +110,27 @@ async def test_staleness_includes_the_delay_of_a_distant_registry(zone: Zone) ->
     await until(lambda: len(ages_s) > 6, "word of the registry, a few times")
     assert min(ages_s) >= ONE_WAY_S, "what came is that old at least"
     assert min(ages_s) < 5, "and not given up"
+
+
+@pytest.mark.parametrize("registers", [False, True], ids=["heartbeat", "registration"])
+async def test_a_peer_that_falls_silent_costs_one_heartbeat_and_the_uplink_stays_up(
+    cluster: Registry, links: list[Link], tmp_path: Path, registers: bool
+) -> None:
+    """As when the leader's machine loses power: its connections stay open."""
+    uplink = Uplink(settings(tmp_path, registry=Far(cluster, [f"https://{link.listen}" for link in links])))
+    events: list[str] = []
+    uplink.on_position(lambda *_: events.append("answered"))
+    uplink.on_link_change(lambda is_up: events.append("up" if is_up else "down"))
+    probing = asyncio.create_task(uplink.probe())
+    try:
+        await until(lambda: len(events) > 3 and uplink.up, "some heartbeats")
+        await asyncio.gather(*(uplink.zones() for _ in range(3)))  # a gateway has several connections
+        for direction in max(links, key=lambda link: link.carried_bytes).directions.values():
+            direction.swallowing = True
+        uplink._registered = not registers
+        events.clear()
+        await until(lambda: len(events) > 1, "heartbeats at another peer")
+        assert set(events) == {"answered"}
+    finally:
+        probing.cancel()
+        await uplink.close()

@@ -126,7 +126,8 @@ class Limits(ListenerLimits):
     """Bytes of log kept before the snapshot, for the same reason. The log has up to twice both amounts."""
     log_serving_bytes_max: Count = 1 * GIB
     """Log kept in memory while a peer receives a snapshot, so that it needs no second one. At 5,000 creates per second
-    (4 MiB/s) this lasts four minutes, in which a link of 300 Mbit/s carries 8 GiB."""
+    (4 MiB/s) this lasts four minutes, in which a link of 300 Mbit/s carries 8 GiB. At least three times
+    `log_keep_bytes`."""
 
     # Database.
     db_soft_limit_bytes: Count = 8 * GIB

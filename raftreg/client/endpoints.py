@@ -155,7 +155,8 @@ class Endpoints:
         endpoint.rtt_s, endpoint.answers = None, False
         if endpoint is self.preferred:
             others = [other for other in self.voters() if other is not endpoint]
-            self.preferred = random.choice(others or self.voters())
+            answering = [other for other in others if other.answers]
+            self.preferred = random.choice(answering or others or self.voters())
 
     def named(self, url: str, name: str | None) -> None:
         """Record the name of the peer that answered at a URL."""

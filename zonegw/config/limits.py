@@ -126,7 +126,8 @@ class Limits(ListenerLimits):
     retired_look_s: Amount = 2
     """How long background tasks may go on after the zone is known to be retired. The registry refuses them anyway."""
     heartbeat_deadline_s: Amount = 1.5
-    """Longest time for a heartbeat. An election of the registry fits in."""
+    """Longest time for a heartbeat. An election of the registry fits in. Two round trips for a new connection are
+    added, up to this time again."""
     heartbeat_failures_max: Count = 2
     """Failed heartbeats after which the zone is degraded."""
     retry_delay_min_s: Amount = 0.2

@@ -106,6 +106,7 @@ class Uplink:
         self._wanted = FeedFilter(tenants=frozenset(config.tenants))
         self._failures = config.limits.heartbeat_failures_max - was_up
         self._registered = False
+        self._round_trip_s = 0.0
         self._unanswered_since: float | None = None
         self.last_error: str | None = None if was_up else "the registry was not reached yet"
         self._on_link_change: list[Callable[[bool], None]] = []
@@ -158,8 +159,7 @@ class Uplink:
             if self._unanswered_since is None:
                 self._unanswered_since = age_now()
             try:
-                # On a link that is down, connecting and registering come first: a distant registry needs longer then.
-                deadline_s = self._limits.heartbeat_deadline_s if self.up else self._limits.uplink_deadline_s
+                deadline_s = self._beat_max_s()
                 async with asyncio.timeout(deadline_s):
                     await self._beat(deadline_s, status)
                 self._unanswered_since = None
@@ -169,6 +169,12 @@ class Uplink:
                     self._report_retired()
                 self._settle(str(error) or "no answer in time")
             await asyncio.sleep(self._limits.heartbeat_interval_s)
+
+    def _beat_max_s(self) -> float:
+        """A heartbeat may need a new connection, which takes two round trips. On a link that is down, it registers."""
+        if not self.up:
+            return self._limits.uplink_deadline_s
+        return self._limits.heartbeat_deadline_s + min(2 * self._round_trip_s, self._limits.heartbeat_deadline_s)
 
     async def _beat(self, deadline_s: float, status: StatusSource | None) -> None:
         with _translated():
@@ -185,6 +191,7 @@ class Uplink:
         lease = await self._client.heartbeat(
             zone, gateway, level=FEATURE_LEVEL, deadline_s=deadline_s, report=report, is_regular=True
         )
+        self._round_trip_s = age_now() - asked
         state = lease["state"]
         if state is None:
             return None

@@ -364,3 +364,13 @@ def test_if_all_endpoints_fail_one_of_them_is_still_used() -> None:
     assert chosen.nearest().url in "xyz"
     assert chosen.nearest(["x", "y"]).url == "z"
     assert chosen.leading(["x", "z"]).url == "y"
+
+
+def test_after_a_silent_leader_comes_a_peer_that_answers() -> None:
+    for _ in range(50):  # the choice is random
+        endpoints = Endpoints(["https://a:1", "https://b:1", "https://c:1"])
+        leader, answering, _dead = endpoints
+        endpoints.preferred = leader
+        endpoints.answered(answering)
+        endpoints.avoid(leader)
+        assert endpoints.leading() is answering

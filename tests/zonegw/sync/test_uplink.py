@@ -75,3 +75,28 @@ async def test_the_wait_for_a_heartbeat_counts_over_failures_and_ends_with_an_an
     finally:
         probing.cancel()
     assert waits == [0, 1]
+
+
+@pytest.mark.parametrize(("round_trip_s", "deadline_s"), [(0, 1.5), (0.6, 2.7), (4, 3)])
+async def test_a_heartbeat_has_time_for_a_new_connection(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, round_trip_s: float, deadline_s: float
+) -> None:
+    deadlines: list[float | None] = []
+    second = asyncio.Event()
+    monkeypatch.setattr("zonegw.sync.uplink.age_now", lambda: len(deadlines) * round_trip_s)
+
+    class Distant(Restored):
+        async def heartbeat(self, zone: str, gateway: str, *, deadline_s: float | None = None, **_: object) -> Any:
+            deadlines.append(deadline_s)
+            if len(deadlines) == 2:
+                second.set()
+            return {"state": None}
+
+    config = settings(tmp_path)
+    config = replace(config, limits=replace(config.limits, heartbeat_interval_s=0))
+    probing = asyncio.create_task(Uplink(config, Distant()).probe())
+    try:
+        await asyncio.wait_for(second.wait(), 20)
+    finally:
+        probing.cancel()
+    assert deadlines[1] == pytest.approx(deadline_s)

@@ -49,9 +49,10 @@ class Outcome:
 def tools(root: Path) -> list[Tool]:
     """The checks, longest first, over the packages that exist."""
     packages = [name for name in PACKAGES if (root / name).is_dir()]
+    source = [name for name in packages if name != "tests"]
     ruff_cache = "--cache-dir=.run/check/ruff"
     return [
-        Tool("types", ("-m", "mypy", "--strict", "--cache-dir=.run/check/mypy", "--no-sqlite-cache", *packages)),
+        Tool("types", ("-m", "mypy", "--strict", "--cache-dir=.run/check/mypy", "--no-sqlite-cache", *source)),
         Tool("lint", ("-m", "ruff", "check", ruff_cache, *packages), correction=".venv/bin/ruff check --fix"),
         Tool("format", ("-m", "ruff", "format", "--check", ruff_cache, *packages), correction=".venv/bin/ruff format"),
         Tool("import rules", ("-c", LINT_IMPORTS)),

@@ -1,4 +1,4 @@
-"""`python -m ops.dev.configuration_page` writes ops/guide/configuration.md from the types of both configurations."""
+"""`python -m ops.dev.configuration_page` writes docs/configuration.md from the types of both configurations."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from zonegw.config.gateway import Config
 from zonegw.config.quotas import ProjectQuotas
 from zonegw.config.stores import TYPES
 
-PAGE = ROOT / "ops" / "guide" / "configuration.md"
+PAGE = ROOT / "docs" / "configuration.md"
 _INTRODUCTION = """\
 <!-- Generated from the configuration types by `python -m ops.dev.configuration_page`. Don't edit. -->
 # Configuration

@@ -1,4 +1,4 @@
-"""The blocks and commands in the pages of ops/guide, for the tests and runs that follow them."""
+"""The blocks and commands in the pages of docs/guide, for the tests and runs that follow them."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from chaos.checkout import ROOT
 
-PAGES = ROOT / "ops" / "guide"
+PAGES = ROOT / "docs" / "guide"
 ADDRESS = r"10\.0\.\d+\.\d+"
 
 
@@ -27,7 +27,7 @@ class Block:
 
 
 def blocks_of(page: str) -> list[Block]:
-    """All fenced blocks of a page, which is named relative to ops/guide."""
+    """All fenced blocks of a page, which is named relative to docs/guide."""
     found: list[Block] = []
     above: dict[int, str] = {}
     pattern = r"^(?P<level>#+) (?P<title>[^\n]+)|^(?P<indent> *)```(?P<language>\w*)\n(?P<text>.*?)^ *```$"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import hashlib
 import importlib.metadata
+import re
 import shutil
 import string
 import tempfile
@@ -78,11 +79,19 @@ def _add_files(root: Path, date: str) -> None:
             _write(share / name, text.encode())
     shutil.copytree(DEPLOY / "systemd", root / "lib/systemd/system")
     shutil.copytree(DEPLOY, share / "raftreg", ignore=shutil.ignore_patterns("systemd", "__pycache__"))
-    shutil.copytree(ROOT / "ops" / "guide", documents / "guide")
-    (documents / "deploy").symlink_to("../../raftreg")  # for the links of the guide
+    add_documents(documents)
+
+
+def add_documents(documents: Path) -> None:
+    """Install the manual without the level `docs`: alerts and units name /usr/share/doc/raftreg/guide."""
+    shutil.copytree(ROOT / "docs", documents)
+    (documents / "deploy").symlink_to("../../raftreg")
     shutil.copy(ROOT / "LICENSE", documents / "copyright")
     for name in ("README.md", "CHANGELOG.md", "SECURITY.md"):
         shutil.copy(ROOT / name, documents)
+    for page in [*documents.glob("*.md"), *documents.glob("*/*.md")]:
+        text = page.read_text(encoding="utf-8").replace("](docs/", "](").replace("../ops/deploy", "deploy")
+        page.write_text(re.sub(r"\.\./(SECURITY|CHANGELOG)\.md", r"\1.md", text), encoding="utf-8")
 
 
 def _add_control(root: Path, fields: dict[str, str]) -> None:

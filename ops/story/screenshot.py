@@ -15,7 +15,7 @@ from chaos.cluster.cluster import Cluster, Zone, started
 from chaos.workloads.images_api import OCTETS, ImagesApi
 from ops.dev import browser
 
-FILE = ROOT / "ops" / "guide" / "console.png"
+FILE = ROOT / "docs" / "guide" / "console.png"
 WIDTH, HEIGHT = 1280, 792
 WAIT_MS = 60_000
 GATEWAYS = {"ams-1": "ams", "fra-1": "fra", "lon-1": "lon"}

@@ -1,4 +1,4 @@
-"""ops/guide/first-cluster.md from its first command to its last, with the real Keystone, HAProxy and `openstack`."""
+"""docs/guide/first-cluster.md from its first command to its last, with the real Keystone, HAProxy and `openstack`."""
 
 from __future__ import annotations
 

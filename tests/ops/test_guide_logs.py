@@ -1,4 +1,4 @@
-"""The commands of ops/guide/logs.md answer its questions."""
+"""The commands of docs/guide/logs.md answer its questions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands of ops/guide/image-data.md copy an image from another Images API."""
+"""The commands of docs/guide/image-data.md copy an image from another Images API."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands of ops/guide/certificates.md do what the page says."""
+"""The commands of docs/guide/certificates.md do what the page says."""
 
 from __future__ import annotations
 

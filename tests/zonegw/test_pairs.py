@@ -1,4 +1,4 @@
-"""Own pending write x what another side did meanwhile: the table of zonegw/DESIGN.md, one test per cell."""
+"""Own pending write x what another side did meanwhile: the table of the gateway design, one test per cell."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

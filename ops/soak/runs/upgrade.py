@@ -88,7 +88,7 @@ class _Kept:
 
 
 class _Operator:
-    """The steps of ops/guide/upgrade.md. After each one the load goes on for a while."""
+    """The steps of docs/guide/upgrade.md. After each one the load goes on for a while."""
 
     def __init__(self, cluster: InstalledCluster, new: Release, load: ImageLives) -> None:
         self._cluster, self._group, self._new, self._load = cluster, cluster.groups[ZONE], new, load

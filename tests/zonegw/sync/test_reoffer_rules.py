@@ -49,7 +49,7 @@ async def drain_error(zone: Zone, words: str) -> None:
 async def test_rewound_writes_conflict_with_changes_in_the_new_epoch_like_pending_writes(
     registry: Restorable, tmp_path: Path
 ) -> None:
-    """The conflict table of zonegw/DESIGN.md holds for writes that were acked before the restore. This zone's own
+    """The conflict table of the gateway design holds for writes that were acked before the restore. This zone's own
     earlier writes never conflict, although their base versions are from the lost epoch."""
     image: dict[str, dict[str, Any]] = {}
     async with zone_of(registry, tmp_path) as zone:

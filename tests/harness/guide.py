@@ -59,7 +59,8 @@ _LISTENS = "listens on|is a witness"
 _STARTED = {"haproxy": "New worker", "prometheus": "Server is ready"}
 # Units that ops/deploy/systemd does not have.
 _OTHER_UNITS = {
-    "haproxy": "EnvironmentFile=/etc/default/haproxy\nExecStart=haproxy -W -db -f /etc/haproxy/haproxy.cfg",
+    "haproxy": "Environment=KEEP_USER=1\nEnvironmentFile=/etc/default/haproxy\n"
+    "ExecStart=haproxy -W -db -f /etc/haproxy/haproxy.cfg",
     "prometheus": "ExecStart=prometheus --config.file=/etc/prometheus/prometheus.yml "
     "--storage.tsdb.path=/var/lib/prometheus --web.listen-address=0.0.0.0:9090",
     "raftreg@": "ExecStart=raftreg serve /var/lib/raftreg/%i",

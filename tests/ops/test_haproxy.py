@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import pwd
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -11,7 +12,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from chaos.cluster.groups.balancer import NO_HAPROXY, Balancer, haproxy
+from chaos.cluster.groups.balancer import NO_HAPROXY, Balancer, can_drop_rights, haproxy
 from chaos.cluster.ports import split
 from chaos.cluster.processes import wait_until
 from chaos.cluster.wiring import Wiring
@@ -25,6 +26,7 @@ class Gateways:
     """They fail the first request for /dies and /503, and record all but health checks."""
 
     http: aiohttp.ClientSession
+    balancer: Balancer
     seen: list[web.BaseRequest] = field(default_factory=list)
     sites: list[web.TCPSite] = field(default_factory=list)
 
@@ -50,7 +52,7 @@ async def gateways(tmp_path: Path) -> AsyncIterator[Gateways]:
     wiring = Wiring(tmp_path, groups={"fra": 3})
     balancer, url = Balancer(wiring, "fra-1"), f"http://{wiring.listen('images-fra-1')}"
     async with aiohttp.ClientSession(url, middlewares=(send_once,)) as http:
-        made = Gateways(http)
+        made = Gateways(http, balancer)
         runner = web.ServerRunner(web.Server(made.answer))
         await runner.setup()
         for peer in wiring.group_peers:
@@ -90,3 +92,13 @@ async def test_a_client_can_not_forge_what_the_gateways_trust(gateways: Gateways
     assert headers.getall("X-Forwarded-For")[-1] == "127.0.0.1"
     assert headers.getall("X-Forwarded-Proto") == ["http"]
     assert "X-Forwarded-Host" not in headers
+
+
+async def test_requests_are_not_served_by_root(gateways: Gateways) -> None:
+    assert await gateways.status("GET", "/") == 200
+    if not can_drop_rights():
+        pytest.skip("only root starts the HAProxy of a package as its service does")
+    status = Path(f"/proc/{gateways.balancer.process.identity.pid}/status").read_text()
+    fields = {name: values for name, *values in map(str.split, status.splitlines())}
+    user = pwd.getpwnam("haproxy")
+    assert (set(fields["Uid:"]), set(fields["Gid:"])) == ({str(user.pw_uid)}, {str(user.pw_gid)})

@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import os
 import shutil
+from pathlib import Path
 
 from chaos.checkout import ROOT
 from chaos.cluster import environment
@@ -19,6 +20,11 @@ NO_HAPROXY = "there is no haproxy in PATH or /usr/sbin (make deps installs it)"
 def haproxy() -> str | None:
     """The path of HAProxy; None if it is not installed."""
     return shutil.which("haproxy", path=os.pathsep.join([os.environ.get("PATH", os.defpath), "/usr/sbin"]))
+
+
+def can_drop_rights() -> bool:
+    """Whether HAProxy starts here as a service does: by root, with the user and the directory of its package."""
+    return os.geteuid() == 0 and Path("/var/lib/haproxy").is_dir()
 
 
 class Balancer:
@@ -37,7 +43,7 @@ class Balancer:
             f"{gateway}-balancer",
             [program, "-db", "-f", str(CONFIGURATION)] if program else python_command(f"{__package__}.tcp_balancer"),
             log=wiring.base / "logs" / f"{gateway}-balancer.log",
-            env=environment.clean(os.environ) | addresses,
+            env=environment.clean(os.environ) | addresses | ({} if can_drop_rights() else {"KEEP_USER": "1"}),
         )
 
     def serving(self) -> list[str]:

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import lmdb
 
+_STEP_BYTES = 1 << 16
+
 
 def complete(environment: lmdb.Environment, directory: Path) -> None:
     """Extend a file that was cut off by empty pages, which LMDB recognises as damaged when it reads them.
@@ -19,8 +21,12 @@ def complete(environment: lmdb.Environment, directory: Path) -> None:
     needed = (environment.info()["last_pgno"] + 1) * environment.stat()["psize"]
     if file.stat().st_size < needed:
         try:
-            with file.open("r+b") as opened:
-                os.posix_fallocate(opened.fileno(), needed - 1, 1)
+            with file.open("r+b" if hasattr(os, "posix_fallocate") else "ab") as opened:
+                if hasattr(os, "posix_fallocate"):
+                    os.posix_fallocate(opened.fileno(), needed - 1, 1)
+                else:  # macOS. Appending overwrites nothing either.
+                    for _ in range(0, needed - file.stat().st_size, _STEP_BYTES):
+                        opened.write(bytes(_STEP_BYTES))
         except OSError as error:
             if error.errno not in (errno.EACCES, errno.EPERM, errno.EROFS):  # otherwise it may still be readable
                 raise

@@ -166,7 +166,7 @@ class ChunkWriter:
         self._unsynced += len(frame)
         if self._unsynced > _UNSYNCED_BYTES_MAX:
             self._file.flush()
-            os.fdatasync(self._file.fileno())
+            os.fsync(self._file.fileno())
             self._unsynced = 0
         return body
 

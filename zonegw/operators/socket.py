@@ -3,10 +3,12 @@
 import contextlib
 import os
 import socket
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 SOCKET = "control.sock"
+_DESCRIPTORS = Path("/proc/self/fd")
 
 
 def listen(directory: Path) -> socket.socket:
@@ -15,10 +17,9 @@ def listen(directory: Path) -> socket.socket:
     (directory / SOCKET).unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX)
     try:
-        os.fchmod(listener.fileno(), 0o600)  # before it can be opened by name
         with address_of(directory) as address:
             listener.bind(address)
-        os.chmod(directory / SOCKET, 0o600)  # some systems ignore the mode of the unbound socket
+        os.chmod(directory / SOCKET, 0o600)  # no client can connect before `listen`
         listener.listen()
     except BaseException:
         listener.close()
@@ -33,8 +34,13 @@ def address_of(directory: Path) -> Iterator[str]:
     if len(os.fsencode(plain)) < 100:
         yield plain
         return
+    if not _DESCRIPTORS.is_dir():  # macOS
+        with tempfile.TemporaryDirectory() as short:
+            Path(short, "d").symlink_to(directory.resolve())
+            yield f"{short}/d/{SOCKET}"
+        return
     handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        yield f"/proc/self/fd/{handle}/{SOCKET}"
+        yield f"{_DESCRIPTORS}/{handle}/{SOCKET}"
     finally:
         os.close(handle)

@@ -302,7 +302,7 @@ class _Writer:
         self._unsynced_bytes += size
         if self._unsynced_bytes >= SYNC_BYTES and (self._syncing is None or self._syncing.done()):
             await self._synced()
-            sync = partial(os.fdatasync, self._handle)
+            sync = partial(getattr(os, "fdatasync", os.fsync), self._handle)  # macOS has only fsync
             self._syncing = disk.start(sync, lane=self._syncs, max_s=disk.limits.file_sync_max_s)
             self._unsynced_bytes = 0
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from raftreg.credentials.holder import Holder
 from zonegw.cache.bandwidth import Bandwidth
 from zonegw.cache.cached_images import CachedImages
-from zonegw.cache.data_cache import DataCache
+from zonegw.cache.data_cache import DataCache, Finder
 from zonegw.cache.fetch import Origin
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.data.mounts import Mounts
@@ -58,7 +58,7 @@ class Machine:
         self, config: Config, store: LocalStore, *, now_us: Callable[[], int] = wall_clock_us,
         clock: Callable[[], float] = time.monotonic, zone_rows: Callable[[], Txn] | None = None,
         own_stores: OwnStores | None = None, seen: Seen | None = None,
-        nearer: Callable[[Origin], Origin] = lambda origin: origin,
+        nearer: Callable[[Origin], Origin] = lambda origin: origin, at_peers: Finder | None = None,
     ) -> None:  # fmt: skip
         limits, rows, catalogue = config.limits, zone_rows or store.committed, Catalogue(now_us=now_us)
         self.store = store
@@ -80,7 +80,7 @@ class Machine:
         )
         self.cache = DataCache(
             config.data_dir / "cache", nearer(Origins(self.own_stores.shared, self.interzone)), self.cached,
-            Bandwidth(config.cache.bandwidth_max_bytes_per_s), limits,
+            Bandwidth(config.cache.bandwidth_max_bytes_per_s), limits, at_peers,
         )  # fmt: skip
         self.cache.on_fetch(self.metrics.count_fetch)
         for files in self.own_stores.files():

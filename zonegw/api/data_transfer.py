@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator
 from aiohttp import web
 
 from raftreg.listeners.pace import incoming
-from raftreg.listeners.shares import Shares
 from zonegw.api.context import identity
 from zonegw.config.limits import Limits
 from zonegw.data.file_response import send_file, send_stream
 from zonegw.data.image_data import Source
-from zonegw.errors import BadRequest, Unavailable
+from zonegw.errors import BadRequest
+from zonegw.fair_queue import FairQueue
 
 # Header that chooses the store for an upload.
 STORE_HEADER = "X-Image-Meta-Store"
@@ -23,14 +23,11 @@ class Downloads:
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self._places = Shares(limits.downloads_max)
+        self._places = FairQueue(limits.downloads_max, "downloads (limits.downloads_max)")
 
     async def send(self, request: web.Request, source: Source, headers: dict[str, str]) -> web.StreamResponse:
-        """Answer with the data of `source`. Raises Unavailable while too many downloads run."""
-        project = identity(request).project
-        if not self._places.free_for(project):
-            raise Unavailable("too many downloads at once (limits.downloads_max)")
-        with self._places.taken(project):
+        """Answer with the data of `source`. Raises Unavailable while too many downloads wait."""
+        async with self._places.place(identity(request).project):
             if source.file is not None:
                 return await send_file(request, source.file, headers, self._limits)
             if source.fetch is None:

@@ -12,10 +12,10 @@ import asyncio
 import logging
 import os
 from collections import Counter, OrderedDict
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeGuard
+from typing import Protocol, TypeGuard
 
 from zonegw.cache.bandwidth import Bandwidth
 from zonegw.cache.cached_images import CachedImages
@@ -24,10 +24,22 @@ from zonegw.config.limits import Limits
 from zonegw.database.store import free_bytes
 from zonegw.errors import Conflict, DataUnavailable
 from zonegw.records import Location, StoredLocation
-from zonegw.stores.disk import Disk
+from zonegw.stores.disk import Disk, File
 from zonegw.stores.interface import is_key
 
 logger = logging.getLogger(__name__)
+
+
+class Stream(Protocol):
+    """Data that are in no complete file of this machine."""
+
+    @property
+    def size(self) -> int: ...
+
+    def read(self, start: int, end: int, chunk_bytes: int) -> AsyncGenerator[bytes]: ...
+
+
+Finder = Callable[[str], Awaitable[Stream | None]]
 
 
 class Fetch:
@@ -94,8 +106,10 @@ class DataCache:
     beside that."""
 
     def __init__(
-        self, directory: Path, origin: Origin, images: CachedImages, bandwidth: Bandwidth, limits: Limits
-    ) -> None:
+        self, directory: Path, origin: Origin, images: CachedImages, bandwidth: Bandwidth, limits: Limits,
+        at_peers: Finder | None = None,
+    ) -> None:  # fmt: skip
+        self._at_peers = at_peers
         self._directory = directory
         self._incoming = directory / "incoming"
         self._images = images
@@ -199,6 +213,12 @@ class DataCache:
         if key in self._files and not os.path.isfile(self._directory / key):
             self.evict(key)  # an operator deleted the file, or the disk fails
         return self._use(key) if key in self._files else None
+
+    async def find(self, key: str) -> File | Stream | None:
+        """The complete data with this key, in the cache of any gateway of this zone."""
+        if (path := self.path(key)) is not None:
+            return File(path, self.disk)
+        return await self._at_peers(key) if self._at_peers else None
 
     def _under_way(self, locations: Sequence[Location]) -> Fetch | None:
         for location in locations:

@@ -17,19 +17,17 @@ from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.pace import incoming
 from raftreg.listeners.request_log import given_id, logged, note
-from zonegw.cache.data_cache import DataCache
 from zonegw.config.limits import Limits
 from zonegw.data.file_response import send_file
 from zonegw.errors import Conflict, DataUnavailable, Forbidden, GatewayError, NotFound
 from zonegw.group import tokens
 from zonegw.group.control import JOINS_PATH
-from zonegw.group.copies import CACHED_PATH, COPIES_PATH, SIZE_HEADER, ReplicatedStores
+from zonegw.group.copies import COPIES_PATH, SIZE_HEADER, ReplicatedStores
 from zonegw.group.peers import SETTINGS_PATH
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
 from zonegw.group.routing import misdirected
 from zonegw.group.status import STATUS_PATH, GroupStatus
-from zonegw.stores.disk import File
 from zonegw.stores.filesystem import FilesystemStore
 
 TOKENS_PATH = "/tokens"
@@ -76,19 +74,14 @@ def _check_caller(request: web.Request, replica: Replica) -> None:
         raise Forbidden("this API is for the present gateways of the group")
 
 
-def _not_cached(request: web.Request) -> NotFound:
-    note(request, outcome="read")  # the usual answer
-    return NotFound("these data are not cached here")
-
-
 class PeerHandlers:
     """`invitation(join)` is a sealed invitation."""
 
     def __init__(
-        self, roles: Roles, stores: ReplicatedStores, cache: DataCache, limits: Limits, *,
+        self, roles: Roles, stores: ReplicatedStores, limits: Limits, *,
         status: GroupStatus, invitation: Callable[[str], bytes],
     ) -> None:  # fmt: skip
-        self._roles, self._stores, self._cache, self._limits = roles, stores, cache, limits
+        self._roles, self._stores, self._limits = roles, stores, limits
         self._status, self._invitation = status, invitation
         self._deleted: OrderedDict[str, None] = OrderedDict()
         self._arriving: dict[int, web.Request] = {}
@@ -100,8 +93,6 @@ class PeerHandlers:
             web.get(SETTINGS_PATH, self.settings),
             web.get(JOINS_PATH + "/{join}", self.join),
             web.post(TOKENS_PATH, self.tokens),
-            web.get(f"{CACHED_PATH}/{_KEY}", self.cached),
-            web.get(f"{CACHED_PATH}/{_KEY}/size", self.cached_size),
             web.post(COPIES_PATH + "/{store}", self.sizes),
             web.get(copy, self.read),
             web.put(copy, self.write),
@@ -123,18 +114,6 @@ class PeerHandlers:
             return misdirected(request)
         await self._roles.write(lambda core: tokens.record(core.store, changes))
         return web.Response(status=204)
-
-    async def cached(self, request: web.Request) -> web.StreamResponse:
-        path = self._cache.path(request.match_info["key"])
-        if path is None:
-            raise _not_cached(request)
-        return await send_file(request, File(path, self._cache.disk), _OCTETS, self._limits)
-
-    async def cached_size(self, request: web.Request) -> web.Response:
-        size = self._cache.files().get(request.match_info["key"])
-        if size is None:
-            raise _not_cached(request)
-        return web.Response(text=str(size))
 
     # Copies.
 

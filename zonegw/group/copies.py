@@ -7,14 +7,13 @@ gateway that lacks a file asks the others. So an empty disk or a new gateway nee
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import dataclass
 from hashlib import blake2b
 from pathlib import Path
 
 import msgspec
 
-from zonegw.cache.fetch import Origin
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
 from zonegw.errors import DataUnavailable, GatewayError, GatewaysAway, NotFound, StorageFull
@@ -26,7 +25,7 @@ from zonegw.stores.own import OwnStores, RemoteData
 
 logger = logging.getLogger(__name__)
 
-COPIES_PATH, CACHED_PATH = "/copies", "/cached"
+COPIES_PATH = "/copies"
 # The size of the data, if it is known before they arrive.
 SIZE_HEADER = "X-Zonegw-Size"
 # Pieces of an upload that wait for another gateway. Each is what one read of the socket brought.
@@ -147,14 +146,6 @@ class ReplicatedStores(OwnStores):
             _let_end(asked)
         if problem is not None or len(linked) < len(self._peers.others()):
             raise problem or _may_be_elsewhere()
-        return None
-
-    async def find_cached(self, key: str) -> RemoteData | None:
-        for gateway in self._peers.linked():
-            with suppress(PeerAway):
-                path, max_s = f"{CACHED_PATH}/{key}/size", self._limits.store_probe_max_s
-                if (answer := await self._peers.ask(gateway, "GET", path, max_s=max_s)).status == 200:
-                    return RemoteData(_AtPeers(self._peers, CACHED_PATH, gateway), key, int(answer.body))
         return None
 
     async def _holder(self, gateway: str, store: str, key: str, size: int | None) -> RemoteData | None:
@@ -312,27 +303,6 @@ class _AtPeers:
                 continue
         if start < end:
             raise problem
-
-
-@dataclass(frozen=True, slots=True)
-class PeerCaches:
-    """Data of other zones: from the cache of another gateway of the group, which works while the zone is cut off, and
-    else from `origin`."""
-
-    peers: Peers
-    origin: Origin
-
-    async def read(self, zone: str, key: str, offset: int) -> AsyncGenerator[bytes]:
-        for gateway in self.peers.linked():
-            with suppress(NotFound, PeerAway):
-                async with aclosing(self.peers.read(gateway, f"{CACHED_PATH}/{key}", offset)) as body:
-                    async for piece in body:
-                        offset += len(piece)
-                        yield piece
-                return
-        async with aclosing(self.origin.read(zone, key, offset)) as body:
-            async for piece in body:
-                yield piece
 
 
 def _let_end(asked: list[asyncio.Task[RemoteData | None]]) -> None:

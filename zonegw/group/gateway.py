@@ -22,9 +22,10 @@ from zonegw.errors import ConfigError, GatewayError, Unavailable
 from zonegw.group import routing, tokens
 from zonegw.group.app import TOKENS_PATH, PeerHandlers, build_group_app
 from zonegw.group.control import GroupHandlers
-from zonegw.group.copies import PeerCaches, ReplicatedStores
+from zonegw.group.copies import ReplicatedStores
 from zonegw.group.directory import PeerDirectory
 from zonegw.group.offline import check_names, check_unfinished
+from zonegw.group.peer_caches import CacheHandlers, PeerCaches, find_cached
 from zonegw.group.peers import FIELD_MAX_BYTES, FIELDS_MAX, Peers
 from zonegw.group.repair import Repair
 from zonegw.group.replica import Replica, engine_limits
@@ -69,7 +70,7 @@ class GroupGateway:
         self._tokens = tokens.GroupTokens(replica.rows)
         self.machine = Machine(
             config, store, zone_rows=lambda: replica.rows, own_stores=self.stores, seen=self._tokens,
-            nearer=partial(PeerCaches, self.peers),
+            nearer=partial(PeerCaches, self.peers), at_peers=partial(find_cached, self.peers, limits),
         )  # fmt: skip
         self.machine.metrics.registry.register(CertificateMetrics("zonegw", self.machine.holder, replica.holder))
         self.repair = Repair(self.stores, self.peers, rules)
@@ -116,10 +117,11 @@ class GroupGateway:
             operators.prefix: build_operators_app(router.forwarded_routes(operators), limits),
         }
         handlers = PeerHandlers(
-            self.roles, self.stores, self.machine.cache, limits, status=self.status,
+            self.roles, self.stores, limits, status=self.status,
             invitation=self._control.invitation,
         )  # fmt: skip
-        app = build_group_app(handlers.routes(), forwarded, self.replica, limits, self.connections, listeners.answers)
+        routes = handlers.routes() + CacheHandlers(self.machine.cache, limits).routes()
+        app = build_group_app(routes, forwarded, self.replica, limits, self.connections, listeners.answers)
         app.on_shutdown.append(handlers.break_off_copies)
         assert self._rules.api_listen is not None
         await listeners.listen(

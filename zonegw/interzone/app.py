@@ -22,11 +22,12 @@ from zonegw.data.file_response import send_file, send_stream
 from zonegw.database import zone_end
 from zonegw.database.store import Txn
 from zonegw.errors import DataUnavailable, Forbidden, GatewayError, Unavailable, ZoneRetired
+from zonegw.fair_queue import FairQueue
 from zonegw.interzone import tls
 from zonegw.interzone.remote_uploads import RemoteUploads
 from zonegw.stores.disk import File
 from zonegw.stores.interface import is_key
-from zonegw.stores.own import OwnStores, RemoteData
+from zonegw.stores.own import OwnStores
 
 DATA_PATH = "/zonegw/v1/data"
 READY_PATH = "/zonegw/v1/ready"
@@ -34,6 +35,8 @@ READY_PATH = "/zonegw/v1/ready"
 IMAGE_HEADER = "X-Zonegw-Image"
 # Name of the store to upload to; without it, the zone's default one.
 STORE_HEADER = "X-Zonegw-Store"
+# The text of a 503 after which a reader waits and asks again. Silence would look like a broken link to it.
+BUSY = "too many streams (limits.interzone_streams_max)"
 CALLER = web.RequestKey("caller", str)
 
 
@@ -103,6 +106,7 @@ class InterzoneHandlers:
         self._uploads = uploads
         self._limits = limits
         self._streams = Shares(limits.interzone_streams_max)
+        self._puts = FairQueue(limits.interzone_streams_max, "remote uploads (limits.interzone_streams_max)")
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -119,9 +123,9 @@ class InterzoneHandlers:
     async def read(self, request: web.Request) -> web.StreamResponse:
         key = _key(request)
         try:
-            found = await self._own.find(key) or await self._cached(key)
+            found = await self._own.find(key) or await self._cache.find(key)
         except Unavailable:
-            if (found := await self._cached(key)) is None:
+            if (found := await self._cache.find(key)) is None:
                 raise
         if found is None:
             raise web.HTTPNotFound(text="no such data here")
@@ -131,13 +135,8 @@ class InterzoneHandlers:
                 return await send_file(request, found, headers, self._limits)
             return await send_stream(request, found.size, headers, found.read, self._limits)
 
-    async def _cached(self, key: str) -> File | RemoteData | None:
-        """The zone that the data came from may have lost them."""
-        path = self._cache.path(key)
-        return await self._own.find_cached(key) if path is None else File(path, self._cache.disk)
-
     async def put(self, request: web.Request) -> web.Response:
-        with self._stream(request):
+        async with self._puts.place(request[CALLER]):
             uuid = request.headers.get(IMAGE_HEADER, "")
             body, store = self._received(request), request.headers.get(STORE_HEADER)
             stored = await self._uploads.accept(request[CALLER], uuid, _key(request), body, store)
@@ -152,7 +151,7 @@ class InterzoneHandlers:
     @contextmanager
     def _stream(self, request: web.Request) -> Iterator[None]:
         if not self._streams.free_for(request[CALLER]):
-            raise DataUnavailable("too many streams (limits.interzone_streams_max)", retry_after_s=1)
+            raise DataUnavailable(BUSY, retry_after_s=1)
         with self._streams.taken(request[CALLER]):
             yield
 

@@ -132,10 +132,6 @@ class OwnStores:
             raise problem
         return None
 
-    async def find_cached(self, key: str) -> RemoteData | None:
-        """Data of another zone in the cache of another gateway of the group."""
-        return None
-
     async def find_in(self, name: str, key: str, size: int | None = None) -> File | RemoteData | None:
         """The data in this store. Data of another `size` than expected are damaged and treated as missing, because a
         client could take them for complete."""

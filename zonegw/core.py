@@ -27,7 +27,7 @@ from zonegw.data.reclaim import Reclaim
 from zonegw.data.store_names import StoreNames
 from zonegw.data.trash import Trash
 from zonegw.data.undelete import Undelete
-from zonegw.database import usage
+from zonegw.database import adoption, usage
 from zonegw.database.catalogue import POSITION_ROW, Catalogue
 from zonegw.database.garbage import Garbage
 from zonegw.database.id_pool import IdPool
@@ -207,6 +207,7 @@ class Core:
         self.queue.index_parked(txn)
         self.placement.recover(txn)
         usage.begin(txn, self.catalogue.all(txn))
+        adoption.step(txn, self.catalogue, self.config.zone)
 
     def row_changed(self, table: str, key: bytes) -> None:
         """The leader of the group has changed a row of a table in FOLLOWED."""
@@ -246,5 +247,6 @@ class Core:
             "retries": self.retries.run,
             "lost data": self.lost_data.run,
             "lost data in remote stores": self.lost_data.run_remote,
+            "adoption": partial(adoption.run, self.store, self.catalogue, self.config.zone),
         }
         return tasks | {name: partial(writer, run) for name, run in writers.items()}

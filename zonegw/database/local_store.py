@@ -24,7 +24,7 @@ import lmdb
 from raftreg import mapped_file
 from raftreg.process_end import end_process
 from zonegw.config.limits import Limits
-from zonegw.database import store_identity
+from zonegw.database import adoption, store_identity
 from zonegw.database.ballast import Ballast
 from zonegw.database.gate import gated
 from zonegw.database.store import TABLES, Arguments, Callbacks, DamagedRow, Result, Store, Txn, call_back
@@ -122,11 +122,12 @@ class LocalStore(Store):
         self._ballast = Ballast(directory, limits.disk_ballast_bytes if sync else 0)
         refuse_empty(directory)
         self.env = lmdb.open(
-            str(directory), map_size=limits.store_map_size_bytes, max_dbs=len(TABLES), max_readers=16, mode=0o600,
+            str(directory), map_size=limits.store_map_size_bytes, max_dbs=len(TABLES) + 1, max_readers=16, mode=0o600,
             sync=sync,
         )  # fmt: skip
         mapped_file.complete(self.env, directory)
         self._dbs = {name: self.env.open_db(name.encode()) for name in TABLES}
+        self._notice_first_release()
         self._page = int(self.env.stat()["psize"])
         # LMDB's write lock belongs to the thread that took it, so this one begins and ends every write transaction. The
         # thread of the event loop uses the transaction in between, never at the same time.
@@ -142,6 +143,16 @@ class LocalStore(Store):
         self._pauses = self._postponed = 0
         self._closed = False
         self._check_format()
+
+    def _notice_first_release(self) -> None:
+        try:
+            undeleted = self.env.open_db(adoption.UNDELETED.encode(), create=False)
+        except lmdb.NotFoundError:
+            return
+        with self.env.begin(write=True) as txn:
+            adoption.begin_again(_LocalTxn(txn, self._dbs | {adoption.UNDELETED: undeleted}, self._report))
+            if not txn.stat(undeleted)["entries"]:
+                txn.drop(undeleted, delete=True)
 
     def _check_format(self) -> None:
         txn = self.read()

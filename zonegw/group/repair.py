@@ -16,7 +16,7 @@ from raftreg.backoff import Backoff
 from raftreg.raft.clock import now
 from zonegw.cache.bandwidth import Bandwidth
 from zonegw.config.group import GroupRules
-from zonegw.database import owners
+from zonegw.database import adoption, owners
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.garbage import COPIES_TABLE, copy_of
 from zonegw.database.quarantine import skipped
@@ -202,6 +202,7 @@ class Repair:
 
     async def _wanted(self, store: Store) -> AsyncIterator[Wanted]:
         """All data that this zone keeps, some at a time. Staged data come first, since they become an image's."""
+        await adoption.completed(store)
         for table in ("staged", owners.TABLE):
             after = b""
             while rows := list(islice(store.committed().scan(table, after), store.limits.list_chunk_rows)):

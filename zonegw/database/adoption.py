@@ -1,0 +1,108 @@
+"""Adoption: gives data that release 32406e3 stored their rows in `owners`, which that release did not have.
+
+A group copies only data that have such a row. One pass over the tables that name data adds the missing rows, in steps.
+Each step commits with the position of the next, so the pass goes on after a crash or at another leader. No existing row
+is changed: data without one already count as those of the image that names them (`owners.owns`).
+"""
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from itertools import islice
+from typing import Any
+
+from zonegw.database import owners
+from zonegw.database.catalogue import Catalogue, key_of
+from zonegw.database.garbage import KEY_MAX_BYTES
+from zonegw.database.quarantine import skipped
+from zonegw.database.store import Store, Txn, unpack, uuid_text
+from zonegw.records import OwnerRow
+
+UNDELETED = "undeleted"
+"""A table that 32406e3 creates at each start: by data key, the image that an undelete has given the data to."""
+
+# One byte for the place in _TABLES, then the next key of that table.
+_POSITION = b"owners.adopted"
+# The first image that names data gets them. So the catalogue is read twice, at first for this zone's own images only.
+_TABLES = ("catalogue", "overlay", "graves", "unseen", "catalogue", "parked", "deposits")
+_END = bytes((len(_TABLES),))
+# Takes some milliseconds.
+STEP_ROWS = 256
+
+
+def is_complete(txn: Txn) -> bool:
+    """Whether `owners` has a row for all data of this zone's images."""
+    return txn.get("meta", _POSITION) == _END
+
+
+async def completed(store: Store) -> None:
+    """Wait until the last step is committed."""
+    while not is_complete(store.committed()):  # noqa: ASYNC110 - another gateway may take the steps
+        await asyncio.sleep(0.1)
+
+
+async def run(store: Store, catalogue: Catalogue, zone: str) -> None:
+    """The background task that takes the remaining steps. It never returns."""
+    while not is_complete(store.read()):
+        with store.transaction() as txn:
+            step(txn, catalogue, zone)
+        await store.pause()
+    await asyncio.Event().wait()
+
+
+def step(txn: Txn, catalogue: Catalogue, zone: str) -> None:
+    """Adopt the data that the next STEP_ROWS rows name."""
+    if is_complete(txn):
+        return
+    position = txn.get("meta", _POSITION) or b"\x00"
+    place, after = (position[0], position[1:]) if position < _END else (0, b"")
+    left = STEP_ROWS
+    while left and place < len(_TABLES):
+        rows = list(islice(txn.scan(_TABLES[place], after), left))
+        for key, packed in rows:
+            with skipped(f"a row of {_TABLES[place]}"):
+                _adopt_row(txn, catalogue, zone, place, key, unpack(packed))
+        left -= len(rows)
+        place, after = (place + 1, b"") if left else (place, rows[-1][0] + b"\x00")
+    txn.put("meta", _POSITION, bytes((place,)) + after)
+
+
+def _adopt_row(txn: Txn, catalogue: Catalogue, zone: str, place: int, key: bytes, row: Any) -> None:
+    match _TABLES[place]:
+        case "catalogue" | "overlay":
+            # The registry's version counts too, since it may refuse a pending delete.
+            for image in (catalogue.get(txn, uuid_text(key)), catalogue.registered(txn, uuid_text(key))):
+                if image is not None and (place or image["home_zone"] == zone):
+                    _adopt(txn, zone, image["uuid"], image["locations"])
+        case "graves":
+            _adopt(txn, zone, row["image"]["uuid"], row["locations"])
+        case "unseen":
+            _adopt(txn, zone, row["image"]["uuid"], row["image"]["locations"])
+        case "parked":
+            _adopt(txn, zone, row["write"]["uuid"], row["write"]["command"].get("add_locations", ()))
+        case "deposits":
+            _adopt(txn, zone, row["uuid"], [{"zone": zone, "key": key.decode(), "sha512": None}])
+
+
+def _adopt(txn: Txn, zone: str, uuid: str, locations: Iterable[Mapping[str, Any]]) -> None:
+    for location in locations:
+        key = location["key"].encode()
+        is_here = location["zone"] == zone and 0 < len(key) <= KEY_MAX_BYTES
+        if is_here and all(txn.get(table, key) is None for table in (owners.TABLE, "garbage", "uploads")):
+            txn.put_row(owners.TABLE, key, OwnerRow(uuid=uuid, sha512=location["sha512"]))
+
+
+def begin_again(txn: Txn) -> None:
+    """The database has the table UNDELETED, so 32406e3 may have written to it since the last pass.
+
+    Rows of that table stay while their images exist, because that release needs them after a downgrade.
+    """
+    txn.delete("meta", _POSITION)
+    for key, packed in list(txn.scan(UNDELETED)):
+        with skipped(f"a row of {UNDELETED}"):
+            heir = unpack(packed)["uuid"]
+            last: OwnerRow | None = txn.row(owners.TABLE, key)
+            had = [*last.get("before", ()), last["uuid"]] if last else []
+            if all(txn.get(table, key_of(heir)) is None for table in ("catalogue", "overlay", "graves", "unseen")):
+                txn.delete(UNDELETED, key)
+            elif heir not in had and txn.get("garbage", key) is None:
+                txn.put_row(owners.TABLE, key, OwnerRow(uuid=heir, sha512=last["sha512"] if last else None, before=had))

@@ -1,1 +1,6 @@
 """The image registry. DESIGN.md describes its packages."""
+
+from raftreg.aliases import MOVED
+from raftreg.moved import keep_importable
+
+keep_importable(__name__, MOVED)

@@ -13,6 +13,7 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
+from raftreg import aliases
 from raftreg.listener_limits import ListenerLimits
 from raftreg.logs import LogRules
 from raftreg.settings import (
@@ -462,7 +463,7 @@ def files_below(directory: Path) -> list[Path]:
 def load(path: Path) -> PeerConfig:
     """Read a peer's configuration; paths in it are relative to the file. Raises ConfigError."""
     file = find(path)
-    document = read_toml(file)
+    document = aliases.settings(read_toml(file)).document
     try:
         if document.get("data_dir", "") == "":
             document["data_dir"] = "."

@@ -9,3 +9,8 @@ How requests and changes pass through the packages:
 
 `core` builds the parts, `main` runs them. `config` has every limit, `errors` every refusal, `records` the rows.
 """
+
+from raftreg.moved import keep_importable
+from zonegw.aliases import MOVED
+
+keep_importable(__name__, MOVED)

@@ -112,7 +112,6 @@ def test_an_observer_lists_the_voters_and_has_no_raft_listener(tmp_path: Path) -
         (('"https://127.0.0.1:9591"', '"https://127.0.0.1"'), "HOST:PORT"),
         (('a = "https', 'z = "https'), "api.peers.z is not among raft.peers"),
         (("[tls]", "[tls"), "Expected"),
-        (("[tls]", "[limits]\nidempotency_retention_h = 25\n[tls]"), "up to 24, since the registry forgets"),
         (("[tls]", "[timing]\nheartbeats_s = 1\n[tls]"), "did you mean timing.heartbeat_s?"),
         (
             ("[tls]", "[backup]\nevery_s = 5\n[tls]"),

@@ -24,6 +24,7 @@ from raftreg.settings import (
     require,
     to_toml,
 )
+from zonegw import aliases
 from zonegw.access.policy import Policy
 from zonegw.access.property_protection import PropertyProtections
 from zonegw.config.cache import CacheRules
@@ -212,7 +213,7 @@ def load_witness(path: Path) -> WitnessConfig:
     """As `load`. The file may be a copy of a gateway's: other keys are not looked at."""
     used = ("data_dir", "group", "monitoring", "limits", "log")
     raw = {key: value for key, value in read_toml(path).items() if key in used}
-    return read(WitnessConfig, raw, path.resolve().parent)
+    return read(WitnessConfig, aliases.settings(raw).document, path.resolve().parent)
 
 
 def load(path: Path) -> Config:
@@ -222,6 +223,7 @@ def load(path: Path) -> Config:
 
 def parse(raw: dict[str, Any], base: Path) -> Config:
     """Check the decoded file; `base` is what relative paths start from. Raises ConfigError."""
+    raw = aliases.settings(raw).document
     # A [tls] whose lines are all commented out counts as missing.
     return read(Config, {key: value for key, value in raw.items() if (key, value) != ("tls", {})}, base)
 

@@ -14,7 +14,7 @@ from tests.zonegw.imports.test_imports import stage
 from zonegw.access.identity import ACTOR_ROLES_MAX, Identity
 from zonegw.config.limits import ITEMS_MAX, METADATA_MAX_BYTES, NAME_MAX_CHARS
 from zonegw.database.store import pack
-from zonegw.errors import BodyTooLarge, ConfigError
+from zonegw.errors import BodyTooLarge
 from zonegw.images import sizes
 from zonegw.images.images import Changes, Request
 
@@ -48,10 +48,9 @@ def test_the_bounds_are_those_of_the_registry() -> None:
 @pytest.mark.parametrize(
     "name", ["name_max_chars", "tag_max_chars", "tags_max", "members_max", "properties_max", "metadata_max_bytes"]
 )
-def test_a_limit_above_that_of_the_registry_is_refused_at_start(tmp_path: Path, name: str) -> None:
+def test_a_limit_above_that_of_the_registry_counts_as_that_of_the_registry(tmp_path: Path, name: str) -> None:
     limits: dict[str, Any] = {name: METADATA_MAX_BYTES + 1}
-    with pytest.raises(ConfigError, match="the registry accepts no more"):
-        settings(tmp_path, **limits)
+    assert getattr(settings(tmp_path, **limits).limits, name) == getattr(settings(tmp_path).limits, name)
 
 
 async def test_tags_are_refused_before_the_registry_would_refuse_them(fra: Zone) -> None:

@@ -1,0 +1,88 @@
+"""Keeps modules and names importable at the places where earlier releases had them, with a DeprecationWarning.
+
+The tables are `MOVED` of `raftreg.aliases` and `zonegw.aliases`. Names are relative to the package, except for a new
+place that begins with `raftreg.`:
+
+    "old.module": "new.module"               all names that the old module lacks now; it may still exist
+    "old.module": "one.part another.part"    the same for a module that was split
+    "old.module:name": "new.module:other"    one name
+
+Nothing is imported before an old name is used. An entry may lead to a place that has moved again.
+"""
+
+import sys
+import warnings
+from collections.abc import Mapping, Sequence
+from functools import partial
+from importlib import import_module
+from importlib.machinery import ModuleSpec, PathFinder
+from types import ModuleType
+from typing import Any
+
+_MISSING = object()
+
+
+class MovedNames:
+    """An entry of `sys.meta_path`, which gives each module in `table` a `__getattr__`."""
+
+    def __init__(self, package: str, table: Mapping[str, str]) -> None:
+        self._package, self._table = package, table
+        self._modules = {f"{package}.{old.partition(':')[0]}" for old in table}
+
+    def find_spec(self, name: str, path: Sequence[str] | None, _target: ModuleType | None = None) -> ModuleSpec | None:
+        if name not in self._modules:
+            return None
+        spec = PathFinder.find_spec(name, path)
+        if spec is None or spec.loader is None:
+            spec = ModuleSpec(name, None, is_package=True)
+        spec.loader = _Loader(spec.loader, self)  # type: ignore[assignment]
+        return spec
+
+    def look_up(self, module: ModuleType, name: str) -> Any:
+        """What `module` had under this name. Raises AttributeError."""
+        old = module.__name__.removeprefix(f"{self._package}.")
+        successors = self._table.get(old, "").split()
+        if name == "__all__" and "__file__" not in vars(module):
+            return [one for new in successors for one in vars(self._module(new)) if not one.startswith("_")]
+        # `from package import name` asks for the attribute before it looks for a module.
+        if not name.startswith("_") and not self._is_submodule(module, name):
+            for place in self._table.get(f"{old}:{name}", "").split() or successors:
+                new, _, renamed = place.partition(":")
+                if (found := getattr(self._module(new), renamed or name, _MISSING)) is not _MISSING:
+                    deprecated(f"{module.__name__}.{name}", f"{self._module(new).__name__}.{renamed or name}")
+                    return found
+        raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+
+    def _module(self, name: str) -> ModuleType:
+        return import_module(name if name.startswith("raftreg.") else f"{self._package}.{name}")
+
+    def _is_submodule(self, module: ModuleType, name: str) -> bool:
+        full = f"{module.__name__}.{name}"
+        return full in self._modules or PathFinder.find_spec(full, vars(module).get("__path__", [])) is not None
+
+
+class _Loader:
+    """Loads a module as `source` does; an empty one without that."""
+
+    def __init__(self, source: Any, names: MovedNames) -> None:
+        self._source, self._names = source, names
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._source, name)
+
+    def create_module(self, _spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        if self._source is not None:
+            self._source.exec_module(module)
+        vars(module)["__getattr__"] = partial(self._names.look_up, module)
+
+
+def keep_importable(package: str, table: Mapping[str, str]) -> None:
+    sys.meta_path.insert(0, MovedNames(package, table))
+
+
+def deprecated(old: str, new: str) -> None:
+    """Warn the caller of the function that calls this one."""
+    warnings.warn(f"{old} is deprecated: use {new}", DeprecationWarning, stacklevel=3)

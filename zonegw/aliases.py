@@ -1,0 +1,126 @@
+"""What earlier releases of `zonegw` offered under other names. It works, with a warning that names the new form.
+
+Every import of the package loads this module, so it imports nothing of it.
+"""
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from raftreg.aliases import NO_EFFECT, Settings
+
+_MOVED_AFTER_32406E3 = {
+    "auth": "identity.authenticator identity.static_tokens", "bandwidth": "cache.bandwidth",
+    "cache_rules": "config.cache", "cached_images": "cache.cached_images", "catalogue": "database.catalogue",
+    "cli": "cli.main", "cli_cache": "cli.cache", "cli_control": "cli.connection", "cli_data": "cli.data",
+    "cli_id": "cli.id", "cli_parked": "cli.parked", "cli_queue": "cli.queue", "config": "config.gateway",
+    "control": "operators.app", "control_cache": "operators.cache", "control_data": "operators.data",
+    "control_parked": "operators.parked", "control_queue": "operators.queue", "data_cache": "cache.data_cache",
+    "data_stores": "stores.interface", "data_stores.filesystem": "stores.filesystem",
+    "data_stores.interface": "stores.interface", "data_stores.opening": "stores.opening",
+    "data_stores.resuming": "stores.resuming", "data_stores.s3": "stores.s3",
+    "data_stores.s3_uploads": "stores.s3_uploads", "data_stores.secret": "stores.secret",
+    "data_stores.swift": "stores.swift", "data_stores.swift_auth": "stores.swift_auth",
+    "data_stores.swift_connection": "stores.swift_connection", "data_transfer": "api.data_transfer",
+    "deletion_rules": "config.deletion", "deletions": "data.deletions", "deposits": "interzone.remote_uploads",
+    "discovery": "api.discovery", "drainer": "sync.drainer", "feed_consumer": "sync.feed_consumer",
+    "file_response": "data.file_response", "folding": "database.folding", "graves": "data.trash",
+    "http_frame": "api.app api.context", "id_pool": "database.id_pool", "identity": "access.identity",
+    "image_data": "data.image_data", "image_list": "images.pages", "image_patch": "api.v2_patch",
+    "image_query": "images.query", "images": "images.images", "images_schema": "api.schema", "images_v1": "api.v1",
+    "images_v2": "api.v2", "images_v2_import": "api.v2_import", "images_v2_sharing": "api.v2_sharing",
+    "images_v2_tasks": "api.v2_tasks", "import_jobs": "images.import_jobs", "import_rules": "config.imports",
+    "imports": "imports.imports", "inspection": "data.inspection", "inspection_rules": "config.inspection",
+    "interzone": "interzone.client", "interzone_app": "interzone.app", "limits": "config.limits",
+    "listing": "database.listing", "members": "images.members", "metadefs": "images.metadefs",
+    "orphans": "data.orphans", "overlay": "database.overlay", "own_stores": "stores.own",
+    "parked": "operators.parked_writes", "parking": "sync.parking", "placement": "data.placement",
+    "policy": "access.policy", "prefetch": "cache.prefetch", "property_protection": "access.property_protection",
+    "quota_rules": "config.quotas", "quotas": "images.quotas", "receiving": "cache.fetch", "retries": "sync.retries",
+    "rewind": "sync.rewind", "running_clock": "database.running_clock", "sessions": "sync.sessions",
+    "staging": "imports.staging", "store": "database.local_store", "store_config": "config.stores",
+    "store_identity": "database.store_identity", "stores": "data.store_names", "tenant_set": "sync.tenant_set",
+    "tls": "interzone.tls", "undelete": "data.undelete", "uplink": "sync.uplink", "usage": "database.usage",
+    "v1_headers": "api.v1_headers", "v1_query": "api.v1_query", "visibility": "access.visibility",
+    "web_download": "imports.web_download", "write_queue": "database.write_queue", "zones": "sync.zones",
+}  # fmt: skip
+
+MOVED = {
+    **_MOVED_AFTER_32406E3,
+}
+"""Modules and Python names; `raftreg.moved` has the forms of an entry."""
+
+RETIRED_KEYS = {
+    "images.metadefs_dir": "load these files into the registry with `raftreg metadef load`, and remove the key",
+    "limits.feed_batch_max": NO_EFFECT,
+}
+"""Keys of zonegw.toml that are accepted and ignored, with what to do instead."""
+
+RENAMED_KEYS = {
+    "limits.download_idle_max_s": "answer_idle_max_s",
+}
+
+_CAPPED_KEYS = {
+    "limits.name_max_chars": 255, "limits.tag_max_chars": 255, "limits.tags_max": 128, "limits.members_max": 128,
+    "limits.properties_max": 128, "limits.metadata_max_bytes": 65_536,
+}  # fmt: skip
+
+# The policy of 32406e3 had some actions and words of its own.
+RETIRED_ACTIONS = {
+    "policy.stage_image": "policy.modify_image decides who may stage data",
+    "policy.get_tasks": "policy.tasks_api_access decides who may read and create tasks",
+    "policy.set_image_owner": "administrators may set the owner, see policy.context_is_admin",
+    "policy.download_deactivated_image": "administrators may download such images, see policy.context_is_admin",
+}
+_WORDS = {
+    "anyone": "@",
+    "nobody": "!",
+    "admin": "role:admin",
+    "writer": "(role:member or role:admin or not role:reader)",
+    "owner": "project_id:%(project_id)s",
+    "shared": "project_id:%(member_id)s",
+}
+# For these actions no client was `owner`.
+_WITHOUT_IMAGE = ("get_images", "get_metadef_namespaces", "stores_info_detail")
+
+
+def settings(document: Mapping[str, Any]) -> Settings:
+    """A decoded zonegw.toml in today's form."""
+    found = Settings(document)
+    found.retire(RETIRED_KEYS)
+    found.rename(RENAMED_KEYS)
+    found.cap(_CAPPED_KEYS)
+    policy = found.table("policy")
+    if "file" not in policy:  # which may define rules with these names
+        found.retire(RETIRED_ACTIONS)
+    for action, rule in policy.items():
+        if action != "file" and isinstance(rule, str) and (translated := _translated(action, rule)):
+            policy[action] = translated
+            found.warnings.append(f'policy.{action} has deprecated words: write "{translated}"')
+    rows = document.get("property_protections")
+    for row in rows if isinstance(rows, list) else ():
+        if isinstance(row, dict) and isinstance(pattern := row.get("pattern"), str) and not _is_anchored(pattern):
+            found.warnings.append(
+                f"property_protections: '{pattern}' matches anywhere in a name, as in Glance; in release 32406e3 it "
+                f"matched whole names only. Write '^({pattern})$' for whole names, or '.*({pattern}).*' for any part"
+            )
+    return found
+
+
+def _translated(action: str, rule: str) -> str | None:
+    """A rule of 32406e3 in the language of oslo.policy; None for any other rule."""
+    words = _WORDS | ({"owner": "!"} if action in _WITHOUT_IMAGE else {})
+    parts = rule.split()
+    terms, joints = parts[::2], parts[1::2]
+    is_old = all(term in words or term.startswith("role:") for term in terms) and set(joints) <= {"and", "or"}
+    if not is_old or len(terms) == len(joints) or words.keys().isdisjoint(terms):
+        return None
+    return " ".join(words.get(part, part) for part in parts)
+
+
+def _is_anchored(pattern: str) -> bool:
+    """Whether a pattern surely matches the same names anywhere as it does as a whole."""
+    outline, groups = re.sub(r"\\.|\[(?:\\.|[^]\\])*\]", "x", pattern), 1
+    while groups:
+        outline, groups = re.subn(r"\([^()]*\)", "x", outline)
+    return all(one.startswith(("^", ".*", ".+")) and one.endswith(("$", ".*", ".+")) for one in outline.split("|"))

@@ -17,7 +17,6 @@ from collections.abc import Sequence
 from typing import Any
 
 import lmdb
-import uvloop
 
 from raftreg import logs
 from raftreg.causes import cause_of
@@ -109,11 +108,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _serve(arguments: argparse.Namespace) -> int:
+    from raftreg.listeners.event_loop import Loop
     from zonegw.main import process_name, serve
 
     chosen = configured_peer(arguments)
     logs.set_up(logs.chosen(chosen.log, arguments), process_name(chosen))
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+    with asyncio.Runner(loop_factory=Loop) as runner:
         runner.run(serve(chosen))
     return EXIT_OK
 

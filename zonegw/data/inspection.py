@@ -6,7 +6,7 @@ the declared `disk_format`. Formats without a structure, like `raw`, match any d
 to the start of its disk, and a backup of that disk must be accepted. With other container formats nothing must match.
 Data of a format that an inspector knows must always be safe.
 
-Most formats are known, and refused, after the first megabyte. Formats with a footer are inspected to their end.
+Most formats are known, and refused, after the first 64 KiB. Formats with a footer are inspected to their end.
 
 An inspector that fails counts as unsafe. It may raise ImageFormatError only, for data of other formats. Two things that
 QEMU opens are looked for here, because the inspectors miss them: headers in files shorter than a sector, which QEMU
@@ -17,6 +17,7 @@ import asyncio
 import re
 import struct
 from collections.abc import AsyncIterator, Collection, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from oslo_utils.imageutils.format_inspector import (
@@ -30,18 +31,21 @@ from oslo_utils.imageutils.format_inspector import (
     VHDXInspector,
 )
 
-from raftreg.listeners import garbage
 from zonegw.config.inspection import InspectionRules
 from zonegw.errors import BadRequest, Conflict
 
 # Contains the descriptor of any VMDK; other inspectors need far less.
 HEAD_BYTES = (1 << 20) + 512
+# Contains the header of any format. An upload holds so much until it is inspected, unless it may have a descriptor.
+SHORT_HEAD_BYTES = 64 << 10
 # The tables of a VHDX point to each other, and its inspector finds only one per piece.
 VHDX_PIECE_BYTES = 4096
 SIZE_MAX = (1 << 63) - 1
 SECTOR_BYTES = 512
 # The first line of a VMDK descriptor that is neither blank nor a comment. Comments may contain any bytes.
 DESCRIPTOR = re.compile(rb"(?:[ \t]*+(?:#[^\n]*+)?\n|[ \t]*+\r\n)*+[ \t]*+version[ \t]*+=", re.IGNORECASE)
+# Some of the lines before it. No other thread runs during a match, and there can be a million of them.
+_SKIPPED_LINES = re.compile(rb"(?:[ \t]*+(?:#[^\n]*+|\r)?\n){1,1000}")
 # Where QEMU looks for the parent of a VMDK with a header.
 EMBEDDED_DESCRIPTOR = slice(SECTOR_BYTES, 21 * SECTOR_BYTES)
 
@@ -65,6 +69,20 @@ REASONS = {
     "footer": "header and footer do not agree; rewrite them with `qemu-img convert -O vmdk`",
     "banned": "this format is not supported; convert them with `qemu-img convert -O qcow2`",
 }
+# How packed files begin, what they are, and the command that unpacks them.
+PACKED = (
+    (rb"\x1f\x8b\x08", "compressed with gzip", "gunzip"),
+    (rb"\xfd7zXZ\x00", "compressed with xz", "unxz"),
+    (rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18", "compressed with zstd", "unzstd"),
+    (rb"BZh[1-9]", "compressed with bzip2", "bunzip2"),
+    (rb"\x04\x22\x4d\x18", "compressed with lz4", "unlz4"),
+    (rb"\x5d\x00\x00", "compressed with lzma", "unlzma"),
+    (rb"PK\x03\x04", "a compressed zip archive", "unzip"),
+    (rb"7z\xbc\xaf\x27\x1c", "a compressed 7z archive", "7z x"),
+    (rb"(?s).{257}ustar", "a tar archive", "tar xf"),
+)
+# Inspectors are Python code. More threads would not be faster, and each would compete with the event loop for the GIL.
+_worker = ThreadPoolExecutor(1, thread_name_prefix="inspection")
 
 
 class Vhdx(VHDXInspector):
@@ -114,7 +132,7 @@ class Inspection:
         self._open = list(self._inspectors)
         self._broken: set[FileInspector] = set()
         self._problem: str | None = None
-        self._begun = False
+        self._first_sector = b""
         self._virtual_size: int | None = None
 
     @property
@@ -133,39 +151,49 @@ class Inspection:
 
     async def of(self, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         """The body. Raises BadRequest as soon as the data are known to be unacceptable."""
-        size = 0
-        async for piece in self._watched(body):
-            size += len(piece)
-            yield piece
-        if self._open and size:  # Nova makes an image without data active by an empty upload
-            await asyncio.to_thread(self._end)
-
-    async def _watched(self, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-        """Inspectors need the first HEAD_BYTES in one piece; the body keeps its original pieces."""
-        head: list[bytes] = []
-        missing = HEAD_BYTES
-        async for piece in body:
-            if self.decided:
+        run, pieces = asyncio.get_running_loop().run_in_executor, aiter(body)
+        try:
+            piece = await self._head(pieces) if self._open else b""
+            if piece:
+                await run(_worker, self._begin, piece)
                 yield piece
-                continue
-            garbage.note_taken(len(piece))  # also of imports, which come from no listener
-            head.append(piece)
-            missing -= len(piece)
-            if missing <= 0:
-                await asyncio.to_thread(self._take, b"".join(head))
-                for one in head:
-                    yield one
-                head.clear()
-        if head:
-            await asyncio.to_thread(self._take, b"".join(head))
-            for one in head:
-                yield one
+            async for piece in pieces:
+                if self._open:
+                    await run(_worker, self._take, piece)
+                yield piece
+            if self._open and self._first_sector:  # Nova makes an image without data active by an empty upload
+                await run(_worker, self._end)
+        finally:
+            if self._inspectors:
+                _worker.submit(self._release)  # after the work of a cancelled call
+
+    async def _head(self, pieces: AsyncIterator[bytes]) -> bytes:
+        """At least what inspectors need in one piece, or all data."""
+        head = bytearray()
+        async for piece in pieces:
+            head += piece
+            if len(head) >= SHORT_HEAD_BYTES and len(head) >= self._head_bytes(bytes(head[:SECTOR_BYTES])):
+                break
+        return bytes(head)
+
+    def _head_bytes(self, sector: bytes) -> int:
+        if sector.startswith(b"KDMV"):
+            descriptor_end = (1 + int.from_bytes(sector[36:44], "little")) * SECTOR_BYTES
+            return min(max(descriptor_end, SHORT_HEAD_BYTES), HEAD_BYTES)
+        may_be_text = sector.lstrip().startswith(b"#") or (sector.isascii() and b"\0" not in sector)
+        return HEAD_BYTES if may_be_text or self._format == "vmdk" else SHORT_HEAD_BYTES
+
+    def _begin(self, data: bytes) -> None:
+        self._first_sector = data[:SECTOR_BYTES]
+        self._problem = _vmdk_problem(data, is_declared=self._format == "vmdk")
+        if not data.startswith(b"vhdxfile"):  # its inspector would read on to the tables
+            self._open = [one for one in self._open if one.NAME != "vhdx"]
+        end = self._head_bytes(self._first_sector)  # each inspector copies what it is given
+        self._take(data[:end].ljust(SECTOR_BYTES, b"\0"))
+        if self._open and len(data) > end:
+            self._take(data[end:])
 
     def _take(self, piece: bytes) -> None:
-        if not self._begun:
-            self._begun = True
-            self._problem = _vmdk_problem(piece, is_declared=self._format == "vmdk")
-            piece = piece.ljust(SECTOR_BYTES, b"\0")
         for inspector in self._open:
             try:
                 _feed(inspector, piece)
@@ -197,13 +225,20 @@ class Inspection:
             raise BadRequest(f"{self._problem}. Nothing was kept of them")
         found = {one.NAME: one for one in self._inspectors if _matches(one)}
         if self._strict:
+            if self._format not in found:
+                _check_unpacked(self._first_sector, self._format)
             _check_match(self._format, set(found))
         for inspector in found.values():
             if inspector.NAME not in UNCHECKED:
                 _check_safe(inspector, broken=inspector in self._broken)
         if self._bare and self._format in found:
             self._virtual_size = _virtual_size(found[self._format])
-        self._inspectors.clear()
+        self._release()
+
+    def _release(self) -> None:
+        """Inspectors refer to themselves, and would keep their data until Python searches for cycles."""
+        while self._inspectors:
+            vars(self._inspectors.pop()).clear()
 
 
 def _inspectors(disk_format: str) -> list[FileInspector]:
@@ -232,11 +267,23 @@ def _vmdk_problem(head: bytes, *, is_declared: bool) -> str | None:
     descriptor for QEMU if they look like one; if it is told that they are a VMDK, it only needs their type."""
     if head[:4] != b"KDMV":
         has_type = is_declared and b"createtype" in head.partition(b"\0")[0].lower()
-        unsafe = has_type or head[:4] == b"COWD" or DESCRIPTOR.match(head) is not None
+        at = 0
+        while skipped := _SKIPPED_LINES.match(head, at):
+            at = skipped.end()
+        unsafe = has_type or head[:4] == b"COWD" or DESCRIPTOR.match(head, at) is not None
     else:
         # Without a capacity, the embedded descriptor counts as one in a file of its own.
         unsafe = not any(head[12:20]) or b"parentfilenamehint" in head[EMBEDDED_DESCRIPTOR].lower()
     return f"The data are vmdk and not safe: {REASONS['descriptor']}" if unsafe else None
+
+
+def _check_unpacked(sector: bytes, disk_format: str) -> None:
+    for beginning, what, command in PACKED:
+        if re.match(beginning, sector):
+            raise BadRequest(
+                f"The data are {what}, not {disk_format}: unpack them with `{command}`, and upload the disk image that "
+                f"they contain; nothing was kept of them"
+            )
 
 
 def _check_match(disk_format: str, found: set[str]) -> None:

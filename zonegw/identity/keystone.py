@@ -6,7 +6,6 @@ A request needs the gateway's own token, which is renewed when Keystone refuses 
 import asyncio
 import contextlib
 import logging
-import ssl
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import UTC, datetime
 from typing import Annotated, TypeVar
@@ -21,6 +20,7 @@ from zonegw import keystone_login
 from zonegw.config.keystone import KeystoneAuth
 from zonegw.errors import DataUnavailable, Forbidden, Unavailable
 from zonegw.identity.static_tokens import NAME_CHARS_MAX, ROLES_MAX
+from zonegw.outside import refused_certificate, trusting
 from zonegw.records import AccessRule, SeenToken
 from zonegw.remote_answers import TooLong, whole_body
 from zonegw.stores.secret import secret
@@ -118,7 +118,8 @@ class Keystone:
             async with asyncio.timeout(self._config.wait_max_s):
                 found = await request
         except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable, msgspec.DecodeError) as error:
-            reason = cause_of(error)
+            reason = refused_certificate(error) if isinstance(error, aiohttp.ClientConnectorCertificateError) else ""
+            reason = reason or cause_of(error)
             if self.problem != reason:
                 logger.error("Keystone at %s can't be asked about tokens: %s", self._config.url, reason)
             self.problem, self._retry_at = reason, self._clock() + self._config.retry_s
@@ -231,7 +232,7 @@ class Keystone:
 
     def _http(self) -> aiohttp.ClientSession:
         if self._session is None:
-            context = ssl.create_default_context(cafile=self._config.ca_file)
+            context = trusting(self._config.ca_file)
             self._session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=context))
         return self._session
 

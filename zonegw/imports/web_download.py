@@ -2,26 +2,36 @@
 
 Each redirect is checked like the first URL. Names are resolved here, all addresses of a name must be allowed, and the
 connection uses the checked addresses; its peer address is checked again. No token, header or cookie of the client's
-request is sent.
+request is sent. An HTTP proxy is given the checked address too, and a name only if the operator has listed it.
+
+An answer with neither a length nor chunks ends with its connection. It counts as complete only if the server ends TLS
+properly, or, without TLS, if a second request finds the same size.
 """
 
 import asyncio
 import ipaddress
+import re
 import socket
-from collections.abc import AsyncGenerator
+import ssl
+from collections.abc import AsyncGenerator, AsyncIterator
 from concurrent.futures import Future
-from contextlib import aclosing
+from contextlib import aclosing, asynccontextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
 from threading import BoundedSemaphore, Thread
 from typing import Any
 
 import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
+from aiohttp.connector import Connection
 from yarl import URL
 
+from raftreg.listeners.event_loop import Ending, keep_end
 from raftreg.listeners.pace import incoming
 from zonegw.config.imports import WebRules
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, BodyTooLarge, DataUnavailable
+from zonegw.outside import proxy_for, trusting
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 DEFAULT_PORTS = {"http": 80, "https": 443}
@@ -31,6 +41,7 @@ LOOKUPS_MAX = 64
 _lookups = BoundedSemaphore(LOOKUPS_MAX)
 # Well-known prefix of NAT64: the last 32 bits are an IPv4 address.
 NAT64 = ipaddress.IPv6Network("64:ff9b::/96")
+_MAY_BE_CUT = "the data may be incomplete; try again, or use a server that sends Content-Length"
 
 
 def is_internal(address: Address) -> bool:
@@ -58,6 +69,8 @@ class WebDownload:
     def __init__(self, rules: WebRules, limits: Limits) -> None:
         self._rules = rules
         self._limits = limits
+        self._tls: ssl.SSLContext | None = None
+        self._loading = asyncio.Lock()
 
     def check(self, uri: str) -> URL:
         """The parsed URL. Raises BadRequest if it is not allowed."""
@@ -107,45 +120,123 @@ class WebDownload:
             raise BadRequest("URI for web-download does not pass filtering: the host has an internal address")
 
     async def read(self, uri: str) -> AsyncGenerator[bytes]:
-        """The data of a URL. Raises BadRequest if it is not allowed, DataUnavailable if the server fails,
-        BodyTooLarge."""
-        deadline = asyncio.get_running_loop().time() + self._limits.web_download_max_s
+        """The data of a URL. Raises BadRequest if it is not allowed, BodyTooLarge, and DataUnavailable if the server
+        fails, or sends no data or not all of them."""
+        deadline, size = asyncio.get_running_loop().time() + self._limits.web_download_max_s, 0
         try:
-            async with self._session() as session:
-                async with asyncio.timeout_at(deadline):
-                    response = await self._follow(session, self.check(uri))
-                async with response:
-                    self._check_announced(response)
-                    idle_s, rate = self._limits.web_idle_max_s, self._limits.transfer_bytes_per_s_min
-                    async with aclosing(incoming(response.content.readany, idle_s, rate)) as pieces:
-                        while piece := await _next(pieces, deadline):
-                            yield piece
+            async with self._answer(self.check(uri), deadline) as answer:
+                self._check_announced(answer.response)
+                _check_coding(answer)
+                async with aclosing(self._body(answer, deadline)) as pieces:
+                    async for piece in pieces:
+                        size += len(piece)
+                        yield piece
+            if not size:
+                raise DataUnavailable(f"{uri} answered without any data: check the URL")
+            if answer.ends_with_connection and answer.url.scheme == "http":
+                await self._confirm(answer.url, size, deadline)
         except TimeoutError as error:
             raise DataUnavailable(f"{uri} took too long") from error
+        # The text of these two has the proxy's address and password.
+        except aiohttp.ClientHttpProxyError as error:
+            raise DataUnavailable(f"{uri} can't be fetched: this zone's HTTP proxy answered {error.status}") from None
+        except aiohttp.ClientProxyConnectionError as error:
+            raise DataUnavailable(f"{uri} can't be fetched: this zone's HTTP proxy is down", cause=error) from None
         except (aiohttp.ClientError, OSError) as error:
             raise DataUnavailable(f"{uri} can't be fetched: {_short(error)}") from error
 
-    def _session(self) -> aiohttp.ClientSession:
+    async def _body(self, answer: "_Answer", deadline: float) -> AsyncGenerator[bytes]:
+        idle_s, rate = self._limits.web_idle_max_s, self._limits.transfer_bytes_per_s_min
+        async with aclosing(incoming(answer.response.content.readany, idle_s, rate)) as pieces:
+            while piece := await _next(pieces, deadline):
+                yield piece
+        if answer.ends_with_connection and not answer.has_ended_properly:
+            raise DataUnavailable(f"{answer.url} broke the connection off: {_MAY_BE_CUT}")
+
+    async def _confirm(self, url: URL, size: int, deadline: float) -> None:
+        """Raises DataUnavailable unless the URL has `size` bytes. A server without ranges sends them again."""
+        async with self._answer(url, deadline, start=size) as answer:
+            if answer.response.status == 416:
+                return
+            found = answer.response.content_length or 0
+            if answer.response.status == 200 and not found:
+                async with aclosing(self._body(answer, deadline)) as pieces:
+                    while found <= size and (piece := await anext(pieces, b"")):
+                        found += len(piece)
+            if (answer.response.status, found) != (200, size):
+                raise DataUnavailable(f"{url} did not confirm that it has only {size} bytes: {_MAY_BE_CUT}")
+
+    @asynccontextmanager
+    async def _answer(self, url: URL, deadline: float, start: int = 0) -> AsyncIterator["_Answer"]:
+        """The answer after all redirects. Its status is 200, unless it is for the range from `start` on."""
+        headers = {"Range": f"bytes={start}-"} if start else {}
+        for _ in range(self._limits.web_redirects_max + 1):
+            proxy = proxy_for(url)
+            connector = _Connector(
+                resolver=None if proxy else _CheckedResolver(self), use_dns_cache=False, force_close=True,
+                ssl=await self._context() if url.scheme == "https" else True,
+            )  # fmt: skip
+            async with self._session(connector) as session:
+                async with asyncio.timeout_at(deadline):
+                    if proxy is None:
+                        response = await session.get(url, headers=headers, allow_redirects=False)
+                        self._check_peer(response)
+                    else:
+                        response = await self._by_proxy(session, url, headers, proxy)
+                async with response:
+                    target = response.headers.get("Location") if response.status in REDIRECTS else None
+                    if not target:
+                        if response.status != 200 and not start:
+                            raise DataUnavailable(f"{url} answered {response.status}")
+                        yield _Answer(url, response, connector.ending)
+                        return
+            url = self.check(_joined(url, target))
+        raise DataUnavailable(f"{url} redirects more than {self._limits.web_redirects_max} times")
+
+    async def _context(self) -> ssl.SSLContext:
+        async with self._loading:
+            if self._tls is None:
+                self._tls = await asyncio.to_thread(trusting, None)
+                self._tls.sslobject_class = _Tls
+            return self._tls
+
+    def _session(self, connector: aiohttp.TCPConnector) -> aiohttp.ClientSession:
         idle = self._limits.web_idle_max_s
         return aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(resolver=_CheckedResolver(self), use_dns_cache=False, force_close=True),
+            connector=connector,
             timeout=aiohttp.ClientTimeout(total=None, connect=idle, sock_connect=idle, sock_read=idle),
             cookie_jar=aiohttp.DummyCookieJar(), auto_decompress=False, trust_env=False,
             headers={"Accept-Encoding": "identity", "User-Agent": "zonegw"},
         )  # fmt: skip
 
-    async def _follow(self, session: aiohttp.ClientSession, url: URL) -> aiohttp.ClientResponse:
-        for _ in range(self._limits.web_redirects_max + 1):
-            response = await session.get(url, allow_redirects=False)
-            self._check_peer(response)
-            if response.status == 200:
-                return response
-            target = response.headers.get("Location")
-            response.close()
-            if response.status not in REDIRECTS or not target:
-                raise DataUnavailable(f"{url} answered {response.status}")
-            url = self.check(_joined(url, target))
-        raise DataUnavailable(f"{url} redirects more than {self._limits.web_redirects_max} times")
+    async def _by_proxy(
+        self, session: aiohttp.ClientSession, url: URL, headers: dict[str, str], proxy: URL
+    ) -> aiohttp.ClientResponse:
+        get = partial(
+            session.get, headers=headers | {"Host": url.host_port_subcomponent or ""}, proxy=proxy,
+            server_hostname=url.raw_host if url.scheme == "https" else None, allow_redirects=False,
+        )  # fmt: skip
+        *others, last = await self._for_proxy(url)
+        for target in others:
+            with suppress(aiohttp.ClientHttpProxyError):
+                return await get(target)
+        return await get(last)
+
+    async def _for_proxy(self, url: URL) -> list[URL]:
+        """What to ask a proxy for. It would resolve a name again, and could get an internal address then."""
+        host, resolver = url.raw_host or "", _CheckedResolver(self)
+        if any(name.lower().rstrip(".") in self._rules.allowed_hosts for name in (host, url.host or "")):
+            with suppress(socket.gaierror):  # at some sites only the proxy resolves public names
+                await resolver.resolve(host)
+            return [url]
+        advice = "ask the operator to list the host in import.web_download.allowed_hosts"
+        try:
+            addresses = [found["host"] for found in await resolver.resolve(host)]
+        except socket.gaierror as error:
+            raise DataUnavailable(f"{host} has no address in this zone: check the URL, or {advice}") from error
+        if url.scheme == "http" and addresses != [host]:  # a proxy would replace the header Host by the address
+            raise BadRequest(f"this zone fetches through an HTTP proxy: use an https URL, or {advice}")
+        return [url.with_host(address) for address in addresses]
 
     def _check_peer(self, response: aiohttp.ClientResponse) -> None:
         """Check the peer's address again. After a short response the connection may be closed already."""
@@ -159,6 +250,59 @@ class WebDownload:
             raise BodyTooLarge(
                 f"an image has at most {self._limits.image_max_bytes} bytes here (limits.image_max_bytes)"
             )
+
+
+class _Tls(ssl.SSLObject):
+    """Notes whether the server has ended TLS (close_notify), which event loops don't tell from a cut connection."""
+
+    is_ended = False
+
+    def read(self, len: int = 1024, buffer: Any = None) -> bytes:
+        data = super().read(len, buffer)
+        self.is_ended |= not data
+        return data
+
+
+class _Connector(aiohttp.TCPConnector):
+    """Keeps the `ending` of its last connection."""
+
+    ending: Ending
+
+    async def connect(self, *arguments: Any, **options: Any) -> Connection:
+        connection = await super().connect(*arguments, **options)
+        if connection.transport is None or connection.transport.is_closing():
+            connection.close()
+            raise aiohttp.ServerDisconnectedError
+        keep_end(connection.transport)
+        self.ending = Ending.of(connection.transport)
+        return connection
+
+
+@dataclass(frozen=True, slots=True)
+class _Answer:
+    url: URL
+    response: aiohttp.ClientResponse
+    ending: Ending
+
+    @property
+    def ends_with_connection(self) -> bool:
+        is_chunked = self.response.headers.get("Transfer-Encoding", "").lower() == "chunked"
+        return self.response.content_length is None and not is_chunked
+
+    @property
+    def has_ended_properly(self) -> bool:
+        return self.ending.tls.is_ended if isinstance(self.ending.tls, _Tls) else not self.ending.is_broken
+
+
+def _check_coding(answer: _Answer) -> None:
+    """Raises DataUnavailable if the body is not the file itself. Servers also call a file NAME.gz encoded, and object
+    stores repeat whatever the uploader wrote into that header."""
+    headers = answer.response.headers
+    codings = headers.get("Transfer-Encoding", "")
+    if not answer.url.path.endswith((".gz", ".tgz", ".zst")):
+        codings += f" {headers.get('Content-Encoding', '')}"
+    if found := re.search(r"\b(gzip|deflate|compress|br|zstd)\b", codings.lower()):
+        raise DataUnavailable(f"{answer.url} sends the file compressed with {found[0]}: download it, then upload it")
 
 
 class _CheckedResolver(AbstractResolver):
@@ -223,4 +367,6 @@ async def _next(pieces: AsyncGenerator[bytes], deadline: float) -> bytes:
 
 
 def _short(error: BaseException) -> str:
-    return str(error)[:200] or type(error).__name__
+    # The whole text of an invalid response has the URL, which may be that of the proxy.
+    text = error.message if isinstance(error, aiohttp.ClientResponseError) else str(error)
+    return text[:200] or type(error).__name__

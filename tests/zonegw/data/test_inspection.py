@@ -1,7 +1,11 @@
 """Inspection during uploads: unsafe data and data of another format are refused and leave nothing."""
 
 import asyncio
+import bz2
+import gzip
 import http.client
+import io
+import lzma
 import struct
 from collections import Counter
 from collections.abc import AsyncIterator
@@ -10,6 +14,7 @@ from typing import Any
 from uuid import UUID
 
 import pytest
+import zstandard
 from hypothesis import given
 from hypothesis import strategies as st
 from oslo_utils.imageutils.format_inspector import ALL_FORMATS, QcowInspector, VHDXInspector
@@ -341,3 +346,32 @@ async def test_long_tables_of_a_vhdx_are_searched_once(monkeypatch: pytest.Monke
     monkeypatch.setattr(VHDXInspector, "_guid", staticmethod(counted))
     await inspected("raw", bytes(data))
     assert searched["entries"] <= entries + 1
+
+
+@pytest.mark.parametrize("declared", ["qcow2", "vmdk", "iso", "vhd"])
+@pytest.mark.parametrize(("name", "library"), [("gzip", gzip), ("xz", lzma), ("bzip2", bz2), ("zstd", zstandard)])
+async def test_a_compressed_image_is_refused_as_such_unless_its_container_says_so(declared, name, library):
+    data = library.compress(SAFE[declared][0])
+    with pytest.raises(BadRequest, match=f"compressed with {name}.*unpack") as refusal:
+        await inspected(declared, data)
+    assert "raw" not in refusal.value.message
+    assert await inspected(declared, data, container="compressed") is None
+
+
+@pytest.mark.parametrize("disk_format", ["raw", "qcow2", "vmdk", "iso"])
+async def test_a_slow_upload_is_decided_without_holding_more_than_64_kib(disk_format):
+    data = io.BytesIO(SAFE[disk_format][0].ljust(2 << 20, b"\0"))
+
+    async def body():
+        while piece := data.read(4096):
+            yield piece
+
+    inspection = Inspection(InspectionRules(), {"disk_format": disk_format, "container_format": "bare"})
+    await anext(inspection.of(body()))
+    assert (data.tell(), inspection.decided) == (64 << 10, True)
+
+
+@pytest.mark.parametrize("line", [b"\n", b" \r\n", b"#\xff\0\n"])
+async def test_a_descriptor_after_very_many_lines_is_found(line):
+    with pytest.raises(BadRequest, match="descriptor"):
+        await inspected("raw", line * 200_000 + b"version=1\n")

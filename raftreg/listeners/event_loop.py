@@ -1,0 +1,92 @@
+"""The event loop of the servers: uvloop, whose TLS connections deliver all of their data before they end.
+
+Two libraries lose the end of a stream if the sender closes while the reader has paused:
+
+- uvloop goes on reading the socket into a buffer of encrypted data, and discards that buffer when it finds the end of
+  the socket. So here the socket is read only while the buffer is empty.
+- aiohttp's client stops parsing in the middle of what it was given, and discards the rest when the connection ends.
+  TLS can deliver data and the end together. So here the client learns of the end only when it reads again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from typing import Any
+
+import uvloop
+from aiohttp.client_proto import ResponseHandler
+
+# A transport doesn't report that its reader resumes, so one that has ended is asked at this interval.
+_RESUMED_CHECK_S = 0.02
+
+
+class Loop(uvloop.Loop):
+    """Covers clients, and the listeners of `raftreg.listeners.connections`, which accept sockets themselves."""
+
+    async def create_connection(self, *arguments: Any, **options: Any) -> Any:
+        transport, protocol = await super().create_connection(*arguments, **options)
+        keep_end(transport)
+        return transport, protocol
+
+    async def connect_accepted_socket(self, *arguments: Any, **options: Any) -> Any:
+        transport, protocol = await super().connect_accepted_socket(*arguments, **options)
+        keep_end(transport)
+        return transport, protocol
+
+    async def start_tls(self, *arguments: Any, **options: Any) -> Any:
+        transport = await super().start_tls(*arguments, **options)
+        keep_end(transport)
+        return transport
+
+
+def keep_end(transport: Any) -> None:
+    """Make a new TLS connection deliver all of its data. Other connections do that already."""
+    if transport is None or transport.is_closing() or transport.get_extra_info("ssl_object") is None:
+        return
+    transport.set_read_buffer_limits(high=1, low=0)
+    if isinstance(transport.get_protocol(), ResponseHandler):
+        Ending.of(transport)
+
+
+class Ending(asyncio.Protocol):
+    """Stands between a connection and aiohttp's client. `is_broken`: the connection has ended with an error."""
+
+    def __init__(self, transport: asyncio.Transport, client: ResponseHandler) -> None:
+        self._transport, self._client = transport, client
+        self.tls = transport.get_extra_info("ssl_object")
+        self.is_broken = False
+
+    @classmethod
+    def of(cls, transport: asyncio.Transport) -> Ending:
+        """That of an open connection of aiohttp's client, which gets one if it has none."""
+        protocol = transport.get_protocol()
+        if isinstance(protocol, ResponseHandler):
+            protocol = cls(transport, protocol)
+            transport.set_protocol(protocol)
+        assert isinstance(protocol, Ending)
+        return protocol
+
+    def data_received(self, data: bytes) -> None:
+        self._client.data_received(data)
+
+    def pause_writing(self) -> None:
+        self._client.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._client.resume_writing()
+
+    def eof_received(self) -> None:
+        if self.tls is None:  # libuv reports a reset that follows data as a regular end
+            with contextlib.suppress(OSError):
+                plain = self._transport.get_extra_info("socket")
+                self.is_broken = plain.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) != 0
+        self._client.eof_received()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.is_broken |= error is not None
+        if self.tls is not None and self._client.connected and not self._transport.is_reading():
+            asyncio.get_running_loop().call_later(_RESUMED_CHECK_S, self.connection_lost, error)
+        else:
+            self._client.connection_lost(error)

@@ -1,0 +1,74 @@
+"""A reader that has paused gets the whole TLS stream of a sender that has closed meanwhile."""
+
+import asyncio
+import random
+import socket
+import ssl
+
+import aiohttp
+import pytest
+import uvloop
+
+from raftreg.listener_limits import ListenerLimits
+from raftreg.listeners.connections import Connections
+from raftreg.listeners.event_loop import Loop
+from tests.harness.closing_server import FRAMINGS, closing_server, end_tls, framed
+from tests.harness.private_ca import certified
+
+DATA = random.Random(1).randbytes(1 << 20)
+
+
+@pytest.fixture(scope="module")
+def contexts(tmp_path_factory):
+    server, trusted = certified(tmp_path_factory.mktemp("tls"))
+    server.num_tickets = 0  # a client that closes without reading them would reset the connection
+    return server, ssl.create_default_context(cafile=trusted)
+
+
+class Hesitant(asyncio.Protocol):
+    def __init__(self):
+        self.data, self.ended = b"", asyncio.Event()
+
+    def connection_made(self, transport):
+        self.transport = transport
+        self.data_received(b"")
+
+    def data_received(self, data):
+        self.data += data
+        self.transport.pause_reading()
+        asyncio.get_running_loop().call_later(0.02, self.transport.resume_reading)
+
+    def connection_lost(self, error):
+        self.ended.set()
+
+
+@pytest.mark.parametrize("size", [1, 100_000, 700_000])
+def test_a_listener_gets_every_byte(contexts, size):
+    def send(address):
+        with contexts[1].wrap_socket(socket.create_connection(address), server_hostname="localhost") as link:
+            link.sendall(DATA[:size])
+            end_tls(link)
+
+    async def receive():
+        reader = Hesitant()
+        listener = await Connections(ListenerLimits()).listen(lambda: reader, "127.0.0.1", 0, contexts[0])
+        await asyncio.to_thread(send, listener.sockets[0].getsockname())
+        await reader.ended.wait()
+        listener.close()
+        return reader.data
+
+    assert uvloop.run(receive(), loop_factory=Loop) == DATA[:size]
+
+
+@pytest.mark.parametrize("size", [50_000, 300_000, 1 << 20])
+@pytest.mark.parametrize("framing", FRAMINGS)
+def test_an_http_client_gets_every_byte(contexts, framing, size):
+    async def receive(url):
+        data = b""
+        async with aiohttp.ClientSession(read_bufsize=8192) as http, http.get(url, ssl=contexts[1]) as answer:
+            while piece := await asyncio.sleep(0.002) or await answer.content.readany():
+                data += piece
+        return data
+
+    with closing_server(lambda _: framed(DATA[:size], framing), contexts[0]) as url:
+        assert uvloop.run(receive(url), loop_factory=Loop) == DATA[:size]

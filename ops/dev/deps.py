@@ -22,6 +22,11 @@ TOXIPROXY_VERSION = "v2.12.0"
 TOXIPROXY_MODULE = "github.com/Shopify/toxiproxy/v2/cmd/server"
 BIN_DIR = setup.RUN_DIR / "bin"
 TOXIPROXY = BIN_DIR / "toxiproxy-server"
+# The last one in the classifiers of pyproject.toml.
+NEWEST_PYTHON = "3.14"
+# Programs from conda-forge, and their packages. One call installs all, because reading the channel takes longest.
+CONDA_PACKAGES = {"weed": "seaweedfs>=4.18,<5", f"python{NEWEST_PYTHON}": f"python={NEWEST_PYTHON}"}
+CONDA_DIR = setup.RUN_DIR / "conda"
 
 # A busy core with a slow line needs a few minutes.
 BUILD_TIMEOUT_S = 600
@@ -249,12 +254,47 @@ def chromium() -> str:
     return "installed"
 
 
+def program(name: str) -> str | None:
+    """The path of a program that `make deps` or the system has installed."""
+    places = [str(BIN_DIR), str(CONDA_DIR / "bin"), os.environ.get("PATH", os.defpath), "/usr/sbin"]
+    return shutil.which(name, path=os.pathsep.join(places))
+
+
+def web_servers() -> str:
+    """nginx and Tinyproxy in .run/bin, out of Debian's packages. Installing them would start services."""
+    for package, path in (("nginx", "usr/sbin/nginx"), ("tinyproxy-bin", "usr/bin/tinyproxy")):
+        name = Path(path).name
+        if program(name) is None:
+            with tempfile.TemporaryDirectory() as directory:
+                _unpack_package(package, Path(directory), or_else=f"dnf install {name}, or brew install {name}")
+                if not _succeeds([f"{directory}/{path}", "-v"]):
+                    raise Skipped(f"{name} needs further packages: apt-get install {package}")
+                BIN_DIR.mkdir(parents=True, exist_ok=True)
+                shutil.copy(Path(directory, path), BIN_DIR / f"{name}.new")
+                os.replace(BIN_DIR / f"{name}.new", BIN_DIR / name)
+    return "are installed"
+
+
+def conda_programs() -> str:
+    """What Debian lacks, from conda-forge in .run/conda."""
+    if all(map(program, CONDA_PACKAGES)):
+        return "are installed"
+    if (micromamba := shutil.which("micromamba")) is None:
+        raise Skipped(f"there is no micromamba in PATH; install it, or {' and '.join(CONDA_PACKAGES)}")
+    shutil.rmtree(CONDA_DIR, ignore_errors=True)
+    command = [micromamba, "create", "--yes", "--prefix", str(CONDA_DIR), "--override-channels", "-c", "conda-forge"]
+    _run([*command, *CONDA_PACKAGES.values()], environment.for_pip(os.environ), INSTALL_TIMEOUT_S)
+    return f"installed into {CONDA_DIR}"
+
+
 DEPENDENCIES = (
     Dependency("venv modules", "every target needs them", environments, needed=True),
     Dependency("C compiler", "tests that record what reached the disk, or shift the clock", c_compiler),
     Dependency("faketime", "tests with the clock 400 days ahead", faketime),
     Dependency("HAProxy", "tests of several gateways behind ops/deploy/haproxy.cfg", haproxy),
     Dependency("Prometheus", "tests of alerts and dashboards", prometheus),
+    Dependency("nginx and Tinyproxy", "tests of imports from the web, and of HTTP proxies", web_servers),
+    Dependency(f"SeaweedFS and Python {NEWEST_PYTHON}", "tests of S3, and with the newest Python", conda_programs),
     Dependency("Chromium", "tests of the console in a browser", chromium),
     Dependency("Toxiproxy", "tests of links with Toxiproxy beside the built-in proxy", toxiproxy),
 )

@@ -43,6 +43,7 @@ _MOVED_AFTER_32406E3 = {
 
 MOVED = {
     **_MOVED_AFTER_32406E3,
+    "peer.voter_changes:Peer": "peer.host:Host",
 }
 """Modules and Python names; `raftreg.moved` has the forms of an entry."""
 

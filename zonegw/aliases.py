@@ -47,6 +47,7 @@ _MOVED_AFTER_32406E3 = {
 
 MOVED = {
     **_MOVED_AFTER_32406E3,
+    "group.wording": "group.replica",
 }
 """Modules and Python names; `raftreg.moved` has the forms of an entry."""
 

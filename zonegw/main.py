@@ -13,7 +13,6 @@ from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.core import Core
 from zonegw.group.directory import PeerDirectory
 from zonegw.group.gateway import GroupGateway, Witness
-from zonegw.group.wording import reword_log
 from zonegw.listeners import READS, Address, Listeners, as_writers
 from zonegw.machine import Machine, open_store
 from zonegw.sync.uplink import Uplink
@@ -74,8 +73,6 @@ async def serve(config: Config | WitnessConfig) -> None:
     loop = asyncio.get_running_loop()
     for name in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(name, stop.set)
-    if config.group is not None:
-        reword_log()
     running = _made(config)
     async with running:
         print(logs.formatted(__name__, _announcement(running)), flush=True)

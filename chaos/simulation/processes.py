@@ -17,8 +17,9 @@ from chaos.simulation.loop import SimulatedLoop
 from raftreg.age_clock import AgeClock
 from raftreg.config import Limits, PeerConfig, Timing, TlsFiles
 from raftreg.peer.compaction import ChangeCompactor
+from raftreg.peer.host import Runtime
 from raftreg.peer.leases import LeaseKeeper
-from raftreg.peer.peer import Peer, Runtime
+from raftreg.peer.peer import Peer
 from raftreg.peer.state_checks import STATE_CHECKS
 from raftreg.peer.voter_changes import VoterChanges
 from raftreg.raft.clock import now

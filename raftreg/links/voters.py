@@ -51,7 +51,8 @@ _DIAL_TIMEOUT_S = 1.0
 _DIAL_RETRY_S = 0.1
 _HELLO_TIMEOUT_S = 2.0  # from the accept to the hello, TLS included
 _REMOVED = (
-    "{name} was removed from the registry. Delete its directory; `raftreg peer add` can make a new peer of that name"
+    "{name} was removed from the {program.whole}. Delete its directory; `{program.name} peer add` can make a new peer "
+    "of that name"
 )
 
 
@@ -88,7 +89,7 @@ class PeerLinks:
         wake: Callable[[], None],
     ) -> None:
         self._raft, self._network, self._levels = raft, network, levels
-        self._addresses, self._listen = addresses, listen
+        self._addresses, self._listen, self._program = addresses, listen, raft.store.program
         self._client_ssl, self._server_ssl, self._connections = client_ssl, server_ssl, connections
         self._limits, self._timing, self._wake = limits, timing, wake
         self._peers: dict[str, _Peer] = {}
@@ -341,7 +342,7 @@ class PeerLinks:
                 # A peer that was away, or has lost its disk, may know none of the present voters.
                 self._raft.membership_changes.hear(hello.get("members"))
                 removed = self._is_removed(name, link)
-            error = _REMOVED.format(name=name) if removed else self._stranger(name)
+            error = _REMOVED.format(name=name, program=self._program) if removed else self._stranger(name)
         if error is not None or name is None:
             logger.warning("hello of %s refused: %s", name or "an unknown peer", error)
             refusal, identity = HelloAck(type="hello_ack", error=error, removed=removed), self._raft.store.identity
@@ -404,7 +405,7 @@ class PeerLinks:
         """Why a peer is no voter or learner; None: it is one."""
         if name in self._raft.members.effect.members or name in self._peers:
             return None
-        return f"{name} is not a voter of this cluster; `raftreg peer add` makes it one"
+        return f"{name} is not a voter of this cluster; `{self._program.name} peer add` makes it one"
 
     def _too_old(self, hello: Message) -> str | None:
         """Why a peer would stop at an entry, a row or a snapshot that it cannot read; None: it reads all."""
@@ -412,7 +413,8 @@ class PeerLinks:
         if _level(hello) >= needed:
             return None
         return (
-            f"it supports feature level {_level(hello)}, the registry has level {needed}: start a newer release there"
+            f"it supports feature level {_level(hello)}, the {self._program.whole} has level {needed}: start a newer "
+            "release there"
         )
 
 

@@ -252,7 +252,7 @@ class Leadership:
             return "is away"
         if self._raft.is_recovering(peer):
             return "recovers, and cannot lead before that has ended"
-        return "has a wrong clock; see `raftreg status`"
+        return f"has a wrong clock; see `{self._raft.store.program.name} status`"
 
     def _obstacle(self, to: str | None) -> str:
         """Why leadership stays here."""

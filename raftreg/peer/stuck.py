@@ -20,7 +20,7 @@ def why_no_leader(raft: RaftNode) -> str:
         f"{', '.join(recovering)} can't vote before catching up with a leader (a disk is new, or older than what "
         f"it has acknowledged), and {needed} of {len(voters)} votes are needed"
     )
-    recover = "`raftreg recover --from-survivor DIR` with the peer whose log is the longest"
+    recover = f"{raft.store.program.recover} with the peer whose log is the longest"
     if able + len(away) >= needed:
         return f"{why}. Start {', '.join(away)}; if that is impossible for good, stop all peers and run {recover}"
     return f"{why}. No leader can be elected any more: stop all peers and run {recover}"
@@ -34,5 +34,5 @@ def why_recovery_waits(raft: RaftNode) -> str | None:
     return (
         f"{raft.name} doesn't vote before every other voter has confirmed the leader, and it can't reach "
         f"{', '.join(away)}: see whether {'it runs' if len(away) == 1 else 'they run'}, and the network. "
-        "`raftreg peer remove NAME` leaves out one that is lost for good"
+        f"`{raft.store.program.name} peer remove NAME` leaves out one that is lost for good"
     )

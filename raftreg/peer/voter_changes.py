@@ -6,15 +6,13 @@ Why single changes are safe: `raftreg.raft.membership`.
 from __future__ import annotations
 
 import asyncio
-from typing import Protocol, TypedDict
+from typing import TypedDict
 
 from raftreg import certificates, errors
-from raftreg.config import Limits, split_address
-from raftreg.links.addresses import Addresses
+from raftreg.config import split_address
 from raftreg.links.voters import PeerLinks
-from raftreg.peer.leadership import Leadership
+from raftreg.peer.host import Host
 from raftreg.raft.membership import Member, Membership
-from raftreg.raft.node import RaftNode
 
 CAUGHT_UP_ENTRIES = 64
 """A peer has caught up when it lacks at most this many log entries: it has them a moment later."""
@@ -30,29 +28,15 @@ class MemberStatus(TypedDict):
     behind: int | None
 
 
-class Peer(Protocol):
-    """A running peer of the registry, or of a group of gateways."""
-
-    raft: RaftNode
-    addresses: Addresses
-    leadership: Leadership
-    limits: Limits
-
-    @property
-    def links(self) -> object: ...
-
-    def wake(self) -> None: ...
-
-
 class VoterChanges:
     """Every change is safe to repeat: what is done already succeeds again.
 
     In a group of gateways (`is_group`) a witness has no API, and a single voter may move: no client uses its addresses.
     """
 
-    def __init__(self, peer: Peer, *, is_group: bool = False) -> None:
+    def __init__(self, peer: Host, *, is_group: bool = False) -> None:
         self._is_group = is_group
-        self._peer, self._raft = peer, peer.raft
+        self._peer, self._raft, self._program = peer, peer.raft, peer.store.program
         self._waiting: set[asyncio.Future[str | None]] = set()
         self._raft.on_leadership(self._leadership_changed)
 
@@ -120,10 +104,10 @@ class VoterChanges:
         if known is not None and (known["raft"], known["api"]) == (raft, api):
             return
         if known is not None:
-            raise errors.Conflict(
-                f"{name} exists already, at {known['raft']}: `raftreg peer move` changes its addresses, `raftreg peer "
-                f"replace {name} {name}` puts another machine in its place"
-            )
+            advice = f"`{self._program.name} peer move` changes its addresses"
+            if not self._is_group:
+                advice += f", `raftreg peer replace {name} {name}` puts another machine in its place"
+            raise errors.Conflict(f"{name} exists already, at {known['raft']}: {advice}")
         try:
             certificates.check_name(name, "peer")
         except ValueError as error:
@@ -145,13 +129,13 @@ class VoterChanges:
             unreachable = links.unreachable(name) if isinstance(links, PeerLinks) else None
             where = f" ({self._raft.name} can't reach it at {unreachable})" if unreachable else ""
             raise errors.Unavailable(
-                f"{name} is not connected yet{where}: start it, or run `raftreg peer add` for it again. `raftreg peer "
-                "move` changes its addresses"
+                f"{name} is not connected yet{where}: start it, or run `{self._program.name} peer add` for it again. "
+                f"`{self._program.name} peer move` changes its addresses"
             )
         if self._raft.status.is_known_to_recover(name):
             raise errors.Conflict(
-                f"the disk of {name} was replaced before it became a voter: run `raftreg peer remove {name}`, then add "
-                "it again"
+                f"the disk of {name} was replaced before it became a voter: run `{self._program.name} peer remove "
+                f"{name}`, then add it again"
             )
         if not self._has_caught_up(name, least=members.index):
             behind = self._behind(name) or 0
@@ -222,12 +206,11 @@ class VoterChanges:
             remedy = f"Start {', '.join(missing)}, or remove what is lost for good first"
             if away is not None:
                 others = ", ".join(name for name in missing if name != away)
-                remedy = f"{away} has to restart at its new address. " + (
-                    f"Start {others} first" if others else "Stop all peers, and run `raftreg peer rewrite`"
-                )
+                alone = "Add a third peer first" if self._is_group else "Stop all peers, and run `raftreg peer rewrite`"
+                remedy = f"{away} has to restart at its new address. " + (f"Start {others} first" if others else alone)
             raise errors.Conflict(
-                f"the registry would stop: {needed} of {', '.join(sorted(wanted.voters))} must be connected and up to "
-                f"date then. {remedy}",
+                f"the {self._program.whole} would stop: {needed} of {', '.join(sorted(wanted.voters))} must be "
+                f"connected and up to date then. {remedy}",
                 code="quorum_needed",
             )
 
@@ -250,7 +233,7 @@ class VoterChanges:
                 refusal = await done
         except TimeoutError:
             raise errors.OutcomeUnknown(
-                "the change is not committed yet; `raftreg peer list` shows the voters"
+                f"the change is not committed yet; `{self._program.name} peer list` shows the voters"
             ) from None
         finally:
             self._waiting.discard(done)

@@ -33,6 +33,7 @@ class Damage:
     ) -> None:
         self._status, self._mailbox = status, mailbox
         self._end_process, self._transfer_max_s = end_process, transfer_max_s
+        self._rejoin = f"`{status.store.program.name} rejoin`"
         self.found: str | None = None
         self._alarms: dict[str, str] = {}
         self._suspects: frozenset[str] = frozenset()
@@ -52,7 +53,7 @@ class Damage:
 
     def errors(self) -> list[str]:
         """One sentence for everything that is known to be wrong, here and, on a leader, with other peers."""
-        own = [f"{self.found}; it stops when the others can spare it, then run `raftreg rejoin`"] if self.found else []
+        own = [f"{self.found}; it stops when the others can spare it, then run {self._rejoin}"] if self.found else []
         return [*own, *self._alarms.values(), *(f"peer {peer}: {why}" for peer, why in self._reported.items())]
 
     def report(self, reason: str) -> None:
@@ -118,7 +119,7 @@ class Damage:
 
     def _stop(self, reason: str) -> None:
         """Mark the store with this tick's commit; the process ends in a later tick, when its messages have left."""
-        logger.critical("this peer stops for good; replace its disk or its data with `raftreg rejoin`: %s", reason)
+        logger.critical("this peer stops for good; replace its disk or its data with %s: %s", self._rejoin, reason)
         self._status.store.put_damage(reason)
         self._stopping_since = now()
 
@@ -126,7 +127,7 @@ class Damage:
         if self._status.is_leader and now() - since < self._transfer_max_s:
             self._status.core.transfer_leadership()
         else:
-            self._end_process(f"the data are damaged: {reason}. Move the data directory away and run `raftreg rejoin`")
+            self._end_process(f"the data are damaged: {reason}. Move the data directory away and run {self._rejoin}")
 
     # -- messages -------------------------------------------------------------------------------------------------
 

@@ -52,10 +52,11 @@ class StateChecks:
     `digest(view)` is equal on all peers that have applied the same index, for the same `version`. `checked_rows` (see
     `snapshot_file.CheckedRows`) raises DamagedRecord when the rows contradict the digest. `copy_module` is the program
     that copies the state for a snapshot (`raftreg.storage.snapshot_copy`); None: the node's own process copies it.
+    While its digest is None, a peer takes no part in comparisons.
     """
 
     version: int
-    digest: Callable[[View], str]
+    digest: Callable[[View], str | None]
     begin_pass: Callable[[], Pass]
     checked_rows: CheckedRows
     copy_module: str | None = None
@@ -137,11 +138,12 @@ class Digests:
 
     def note(self, index: int) -> None:
         """Entry `index` has just been applied, and nothing after it."""
-        assert self._checks is not None
-        self._noted[index] = self._checks.digest(self._status.store.view())
+        self._plan(index)
+        if (digest := self.now()) is None:
+            return
+        self._noted[index] = digest
         if len(self._noted) > self._kept_max:
             del self._noted[next(iter(self._noted))]
-        self._plan(index)
         if self._question is not None and self._question.index == index:
             self._reply(self._question)
 
@@ -200,6 +202,8 @@ class Digests:
         assert self.version is not None
         index = self._due_index()
         self.want(index)
+        if index not in self._noted:
+            return
         self._checkpoint = _Checkpoint(index, {self._status.name: self._noted[index]})
         for peer in self._linked():
             question = DigestWanted(type="digest_wanted", term=self._status.term, index=index, version=self.version)
@@ -308,7 +312,7 @@ class Digests:
             return  # the leader counts fewer voters: the last change has not arrived here yet
         if right is None:
             self.mismatches += 1
-            disagreement = _disagreement(index, digests)
+            disagreement = _disagreement(index, digests, self._status.store.program.scrub)
             self._damage.raise_alarm(_ALARM, disagreement)
             logger.error("%s", disagreement)
         elif own is not None and own != right:
@@ -334,9 +338,9 @@ def _differing(peers: Iterable[str]) -> str:
     return f"the states of {', '.join(sorted(peers))} differ from that of a majority"
 
 
-def _disagreement(index: int, digests: Mapping[str, str]) -> str:
+def _disagreement(index: int, digests: Mapping[str, str], scrub: str) -> str:
     said = ", ".join(f"{peer}={digest[:_SHORT]}" for peer, digest in sorted(digests.items()))
     return (
         f"the digests at index {index} differ and no majority of the voters agrees ({said}): no peer stops; bring all "
-        "peers up and run `raftreg verify --scrub`"
+        f"peers up and {scrub}"
     )

@@ -208,7 +208,7 @@ def differs_too_much(before: Membership, after: Membership) -> str | None:
     if len(before.voters ^ after.voters) > 1:
         return "a change adds or removes one voter at a time"
     if not after.voters:
-        return "a registry needs a voter"
+        return "there must be a voter"
     if len(after.members) > MEMBERS_MAX:
-        return f"a registry has at most {MEMBERS_MAX} voters and learners"
+        return f"there can be at most {MEMBERS_MAX} voters and learners"
     return None

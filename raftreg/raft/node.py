@@ -455,8 +455,8 @@ class RaftNode:
         if self.journal.replaced is not None and self.journal.replaced <= applied:
             self._fatal(
                 f"{peer} replaces entry {self.journal.replaced}, which is committed and applied here: the disks of "
-                "other voters were put back to an older state. Stop all voters, and run `raftreg recover "
-                "--from-survivor DIR` for the one with the longest log"
+                "other voters were put back to an older state. Stop all voters, and run "
+                f"{self.store.program.recover} for the one with the longest log"
             )
         if message["type"] == "append_entries":
             self._after_append(peer, message)

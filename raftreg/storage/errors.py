@@ -6,6 +6,7 @@ from pathlib import Path
 
 import lmdb
 
+from raftreg.storage.program import REGISTRY, Program
 from raftreg.storage.view import DamagedRecord
 
 
@@ -21,9 +22,9 @@ DAMAGE = (DamagedRecord, lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.Inval
 """What reading or writing a damaged store raises."""
 
 
-def damaged(peer: str | None, path: Path, what: str) -> StoreError:
+def damaged(peer: str | None, path: Path, what: str, program: Program = REGISTRY) -> StoreError:
     """The error for a disk whose content contradicts itself."""
     return StoreError(
         f"the store of peer {peer or 'unknown'} in {path} is damaged: {what}. What is on this disk cannot be trusted: "
-        "check the disk, move this directory away and run `raftreg rejoin`."
+        f"check the disk, move this directory away and run `{program.name} rejoin`."
     )

@@ -15,6 +15,7 @@ import msgpack
 from raftreg import mapped_file
 from raftreg.storage.durable import built, sync_directory
 from raftreg.storage.errors import DAMAGE, StoreError, damaged
+from raftreg.storage.program import REGISTRY, Program
 from raftreg.storage.records import seal, unseal
 
 FORMAT = 1
@@ -127,10 +128,10 @@ def has_store(data_dir: Path) -> bool:
     return (store_path(data_dir) / DATA).exists()
 
 
-def check_content(path: Path) -> None:
+def check_content(path: Path, program: Program = REGISTRY) -> None:
     """Raise StoreError if the file lost its content, which LMDB would take for a new one."""
     if not (path / DATA).stat().st_size:
-        raise damaged(None, path, f"{DATA} is empty")
+        raise damaged(None, path, f"{DATA} is empty", program)
 
 
 def read_identity(data_dir: Path) -> Identity:

@@ -36,6 +36,7 @@ from raftreg.storage.identity import (
     identity_from_row,
     store_path,
 )
+from raftreg.storage.program import REGISTRY, Program
 from raftreg.storage.records import LogEntry, Position, log_entry, log_key, log_record, seal, unseal
 from raftreg.storage.view import DamagedRecord, RowWatch, View
 
@@ -112,8 +113,10 @@ class Store:
         cluster_id: str | None = None,
         sync: bool = True,
         read_only: bool = False,
+        program: Program = REGISTRY,
     ) -> None:
         self._read_only = read_only
+        self.program = program
         self.path = store_path(data_dir)
         self.data_dir = Path(data_dir)
         if not has_store(data_dir):
@@ -121,7 +124,7 @@ class Store:
                 f"{self.path} holds no registry store. Run `raftreg init` once for a new cluster, "
                 "or `raftreg rejoin` on a peer whose disk was replaced."
             )
-        check_content(self.path)
+        check_content(self.path, program)
         self._row_watch: RowWatch | None = None
         self._installing: tuple[int, Any] | None = None
         self._read_generations: list[int] = []
@@ -134,7 +137,7 @@ class Store:
                 self.close()
                 raise
         except DAMAGE as error:
-            raise damaged(peer, self.path, str(error)) from error
+            raise damaged(peer, self.path, str(error), program) from error
 
     def _open_environment(self, map_size_bytes: int, sync: bool) -> None:
         self.env = lmdb.open(
@@ -171,7 +174,9 @@ class Store:
     def _check_identity(self, peer: str | None, peers: Iterable[str] | None, cluster_id: str | None) -> Identity:
         row = self.txn.get(IDENTITY, db=self._meta)
         if row is None:
-            raise StoreError(f"{self.path} is an LMDB environment but not a registry store; point data_dir elsewhere.")
+            raise StoreError(
+                f"{self.path} is an LMDB environment but not a {self.program.whole} store; point data_dir elsewhere."
+            )
         identity = identity_from_row(unseal(IDENTITY, bytes(row)), self.path)
         if peer is not None and peer != identity.peer:
             raise StoreError(
@@ -204,7 +209,7 @@ class Store:
             unseal(bytes(key), bytes(value))
         reason = self.damage()
         if reason is not None and not self._read_only:
-            raise damaged(self.identity.peer, self.path, f"this peer stopped for good because {reason}")
+            raise self.damaged(f"this peer stopped for good because {reason}")
 
     def check_log(self, entries: list[LogEntry], applied: Callable[[View], int]) -> None:
         """Verify that log, hard state, commit index and state are consistent. Raises StoreError.
@@ -228,7 +233,7 @@ class Store:
 
     def damaged(self, what: str) -> StoreError:
         """The error for data on this disk that were changed after they were written."""
-        return damaged(self.identity.peer, self.path, what)
+        return damaged(self.identity.peer, self.path, what, self.program)
 
     # -- the transaction ------------------------------------------------------------------------------------------
 

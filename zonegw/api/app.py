@@ -25,7 +25,7 @@ from raftreg.listeners.turns import Turns
 from zonegw.access.policy import Policy
 from zonegw.api import v1
 from zonegw.api.console import Console
-from zonegw.api.context import DECODING, IDENTITY, WAIT_S, Links
+from zonegw.api.context import DECODING, IDENTITY, IS_STALE, WAIT_S, Links
 from zonegw.api.cors import Cors
 from zonegw.api.data_transfer import Downloads
 from zonegw.api.discovery import CURRENT, SUPPORTED, Discovery
@@ -199,6 +199,8 @@ def _answering(
         headers[REVISION] = status.cursor()
         if request.get(IS_CACHED):
             headers[IDENTITY_HEADER] = "cached"
+        if request.get(IS_STALE):
+            headers["X-Zonegw-Stale"] = "no-majority"
 
     return answer, stamp
 

@@ -29,6 +29,8 @@ WAIT_S = web.RequestKey("wait_s", float)
 IDENTITY = web.RequestKey("identity", Identity)
 # `Links.base` of a request that another gateway of the group has forwarded.
 BASE_URL = web.RequestKey("base_url", str)
+# The answer is from a gateway that can't reach a majority of its group.
+IS_STALE = web.RequestKey("is_stale", bool)
 DECODING = web.AppKey("decoding", Decoding)
 # A long list is sent in pieces of this size and one image more.
 _PIECE_BYTES = 1 << 16

@@ -136,6 +136,7 @@ def _values(arguments: argparse.Namespace, invitation: GatewayInvitation, direct
         "tls": _TLS,
         "auth": {"methods": ["tokens"], "tokens_file": _TOKENS},
     }
+    values["images"]["stale_reads"] = True
     if arguments.listen and is_loopback(arguments.listen[0]):
         values["images"]["trusted_proxies"] = ["127.0.0.0/8", "::1/128"]
     if arguments.keystone:

@@ -158,6 +158,9 @@ class Config:
     """For one of several gateways in a zone."""
     log: LogRules = field(default_factory=LogRules)
     """The log."""
+    stale_reads: Annotated[bool, Key("images.stale_reads")] = False
+    """Whether a gateway of a group that has no majority still shows and sends the active images that it has, so that
+    servers boot. It does not know of later changes, also not of deletes and withdrawn shares."""
 
     def __post_init__(self) -> None:
         auth, tenants = self.auth, frozenset(self.tenants)

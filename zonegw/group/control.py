@@ -18,10 +18,9 @@ from raftreg.offline.joining import VALID_S, Token
 from zonegw.errors import BadRequest, Conflict, NotFound, NotLeader
 from zonegw.group.directory import AUTHORITY_KEY, PeerRecord
 from zonegw.group.repair import Repair
-from zonegw.group.replica import Replica
+from zonegw.group.replica import Replica, translated
 from zonegw.group.roles import Roles
 from zonegw.group.status import GroupStatus
-from zonegw.group.wording import translated
 from zonegw.operators.app import json_object, json_response
 
 JOINS_PATH = "/joins"

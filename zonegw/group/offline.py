@@ -39,8 +39,7 @@ from zonegw.errors import ConfigError
 from zonegw.group import state
 from zonegw.group.control import JOINS_PATH, Invitation
 from zonegw.group.directory import AUTHORITY_KEY, PeerDirectory, PeerRecord, replica_directory
-from zonegw.group.replica import engine_limits
-from zonegw.group.wording import worded
+from zonegw.group.replica import PROGRAM, engine_limits
 from zonegw.machine import GROUP_ROW, open_store
 
 _FOUNDING_ROW = b"group.founding"
@@ -67,11 +66,13 @@ def _stopped(config: Config | WitnessConfig) -> Iterator[tuple[LocalStore, Group
     except InUse:
         raise ConfigError(f"this peer is running on {config.data_dir}: stop it first") from None
     except (StoreError, InitError) as error:
-        raise ConfigError(worded(str(error))) from None
+        raise ConfigError(str(error)) from None
 
 
 def _opened(config: Config | WitnessConfig, rules: GroupRules, directory: Path) -> "closing[PeerStore]":
-    return closing(PeerStore(directory, map_size_bytes=engine_limits(config.limits, rules).map_size_bytes))
+    return closing(
+        PeerStore(directory, map_size_bytes=engine_limits(config.limits, rules).map_size_bytes, program=PROGRAM)
+    )
 
 
 def _mark(store: LocalStore, *keys: bytes) -> None:
@@ -144,11 +145,14 @@ def _create_directory(directory: PeerDirectory, config: Config, name: str, raft:
 
 def _fill(replica: PeerStore, rows: Txn, founder: Member) -> None:
     head = state.Head(applied=_FOUNDED_AT, counts=[0] * len(TABLES))
+    head.digest = 0
     for place, table in enumerate(TABLES):
         for key, value in rows.scan(table):
             if not _is_of_machine(table, key):
                 coded = state.CODES[table] + key
-                replica.view().put(coded, state.sealed(coded, value))
+                row = state.sealed(coded, value)
+                replica.view().put(coded, row)
+                head.digest += state.checksum(row)
                 head.counts[place] += 1
                 if head.counts[place] % _COMMIT_ROWS == 0:
                     replica.commit()
@@ -186,7 +190,7 @@ def join(config: Config | WitnessConfig, token_text: str) -> PeerRecord:
                 f"{config.data_dir} is that of a single gateway, whose writes would be lost. Let it send its queue, "
                 "then give this peer an empty data_dir"
             )
-        token = Token.parse(token_text)
+        token = Token.parse(token_text, "zonegw peer add")
         invitation = token.open_as(_fetched(token), Invitation)
         record, target = invitation.record, replica_directory(config.data_dir)
         if record.is_witness != isinstance(config, WitnessConfig):

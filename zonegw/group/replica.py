@@ -1,4 +1,4 @@
-"""One peer of a group: the registry's Raft engine, with the zone's database as its state.
+"""One peer of a group: the Raft host, with the zone's database as its state.
 
 A peer without an API address is a **witness**: it has the log and votes. If it is elected, because no gateway has the
 whole log, it brings one up to date and transfers leadership.
@@ -16,38 +16,39 @@ from raftreg import errors as engine_errors
 from raftreg.config import MIB, Timing
 from raftreg.config import Limits as EngineLimits
 from raftreg.credentials.holder import Holder
-from raftreg.links.addresses import Addresses
 from raftreg.links.frames import FeatureLevels
-from raftreg.links.network import LinkNetwork
 from raftreg.links.voters import PeerLinks
 from raftreg.listeners.connections import Connections
 from raftreg.logs import STATE_CHANGE
-from raftreg.peer.leadership import Leadership
-from raftreg.peer.peer import Runtime
-from raftreg.peer.reads import Reads
-from raftreg.peer.stuck import why_no_leader, why_recovery_waits
-from raftreg.peer.ticks import TickLoop
+from raftreg.peer.host import Endpoint, Host, Runtime, StateMachine
 from raftreg.peer.voter_changes import VoterChanges
 from raftreg.process_end import end_process
 from raftreg.raft.clock import now
-from raftreg.raft.node import RaftNode
 from raftreg.raft.snapshots import Fatal
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import has_store
-from raftreg.storage.readers import Readers
+from raftreg.storage.program import Program
 from raftreg.storage.store import Store as PeerStore
 from raftreg.storage.view import UnknownLevel, View
+from zonegw import errors
 from zonegw.config.group import GroupRules
 from zonegw.config.limits import Limits
 from zonegw.errors import ConfigError, DiskDamaged, NoQuorum
 from zonegw.group import state
 from zonegw.group.directory import PeerDirectory, PeerRecord, replica_directory
+from zonegw.group.scrub import STATE_CHECKS
 from zonegw.group.store import Rows
-from zonegw.group.wording import worded
 
 logger = logging.getLogger(__name__)
 
-_HOUSEKEEPING_PERIOD_S = 1.0
+PROGRAM = Program(
+    "zonegw", "group", recover="`zonegw recover`", scrub="restart them one by one, which makes each scrub its rows"
+)
+_ERRORS: dict[int, type[errors.GatewayError]] = {
+    kind.http_status: kind for kind in (errors.BadRequest, errors.NotFound, errors.Conflict, errors.OutcomeUnknown)
+}
+# After a start or a pause of this peer, its links to running peers are open within this time.
+_RELINK_S = 1.0
 # Reads for which the first one waits, while more keep arriving: some milliseconds.
 _READS_TOGETHER_MAX = 64
 # The map holds the state, the next one while a snapshot arrives, and the log. It is sparse.
@@ -65,14 +66,23 @@ def engine_limits(limits: Limits, rules: GroupRules) -> EngineLimits:
     )  # fmt: skip
 
 
+def translated(error: engine_errors.RegistryError) -> errors.GatewayError:
+    """An error of the Raft engine as one of the gateway."""
+    if isinstance(error, engine_errors.NotLeader):
+        return errors.NotLeader(error.message)
+    return _ERRORS.get(error.http_status, errors.Unavailable)(error.message)
+
+
 def _of_witness(timing: Timing) -> Timing:
     """A witness waits longer on average before it stands for election, so that a gateway mostly wins."""
     spread_s = timing.raft_max_timeout_s - timing.raft_min_timeout_s
     return replace(timing, raft_max_timeout_s=timing.raft_max_timeout_s + spread_s)
 
 
-class Replica:
+class Replica(Host):
     """Call `start` within a running event loop. Raises ConfigError if the peer's directory or store can't be used."""
+
+    links: PeerLinks
 
     def __init__(
         self, data_dir: Path, rules: GroupRules, limits: EngineLimits, connections: Connections, *,
@@ -80,81 +90,52 @@ class Replica:
     ) -> None:  # fmt: skip
         self.directory = PeerDirectory(rules.directory)
         self.record = self.directory.read()
-        self.name, self.limits = self.record.name, limits
         timing = _of_witness(rules.timing) if self.record.is_witness else rules.timing
         self._tick_listeners: list[Callable[[state.Changes], None]] = []
         self._period_listeners: list[Callable[[], None]] = []
-        self._removed_listeners: list[Callable[[], None]] = []
+        self._leave_listeners: list[Callable[[str | None], None]] = []
         self._requirements: list[Callable[[str], bool]] = []
         self._away_before: list[str] = []
         self._changes: state.Changes = []
         self._readers_waiting: list[asyncio.Future[None]] = []
         self._confirming: asyncio.Task[None] | None = None
         self._promoting: asyncio.Task[None] | None = None
-        self._housekeeping_at = now()
-        self._is_removed = False
-        self._stuck_before: str | None = None
+        self._impatient: set[asyncio.Future[None]] = set()
+        self._alone_since: float | None = None
 
-        self.holder = Holder(self.directory.tls)
-        client_ssl, server_ssl = self.holder.client_context(), self.holder.server_context()
-        network = LinkNetwork(limits)
-        try:
-            self.store = _opened(replica_directory(data_dir), self.record, limits, runtime)
-            self.raft = RaftNode(
-                self.store, apply=self._apply, applied_index=state.applied_index, network=network, limits=limits,
-                timing=timing, fatal=lambda reason: fatal(worded(reason)), threaded_snapshots=runtime.threads,
-                copy_module="zonegw.group.copy_state", wall_us=runtime.now_us,
-            )  # fmt: skip
-        except (StoreError, UnknownLevel) as error:
-            raise ConfigError(worded(str(error))) from None
-        self.rows = Rows(self)
-        self._readers = Readers(self.store.env, limits.snapshot_reader_max_s)
-        self._ticks = TickLoop(
-            self.raft, tick_s=timing.tick_s, tick_max_s=timing.turn_max_s, fatal=lambda reason: fatal(worded(reason)),
-            every_period=self._every_period, after_tick=self._after_tick, watched=runtime.threads,
-        )  # fmt: skip
-        self.leadership = Leadership(self.raft, limits, wake=self.wake, clock=now)
-        self._reads = Reads(self.raft, self.leadership, wake=self.wake, clock=now, waiting_max=1)
-        self.addresses = Addresses(self.name, self.raft.members, self.record.raft, {})
         host, port = rules.raft_listen
         self._listen = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        self.links = PeerLinks(
-            self.raft, network, self.addresses, self._listen,
-            client_ssl=client_ssl, server_ssl=server_ssl, connections=connections,
-            levels=FeatureLevels(state.FORMAT, lambda: state.read_head(self.view()).format), limits=limits,
-            timing=timing, wake=self.wake,
-        )  # fmt: skip
+        endpoint = Endpoint(self._listen, self.record.raft, {}, Holder(self.directory.tls), connections)
+        levels = FeatureLevels(state.FORMAT, lambda: state.read_head(self.view()).format)
+        machine = StateMachine(state.apply, state.applied_index, levels, STATE_CHECKS)
+        try:
+            store = _opened(replica_directory(data_dir), self.record, limits, runtime)
+            super().__init__(store, machine, endpoint, limits, timing, fatal=fatal, runtime=runtime)
+        except (StoreError, UnknownLevel) as error:
+            raise ConfigError(str(error)) from None
+        self._housekeeping_at = now()  # no link is missed before it could be made
+        self.rows = Rows(self)
         self.changes = VoterChanges(self, is_group=True)
 
-    async def start(self) -> None:
-        """Listen, dial the other peers, and run ticks."""
-        await self.links.start()
-        self._ticks.start()
-
     async def stop(self) -> None:
-        """Break the links and stop the ticks. Rows can be read until `close`."""
-        self._ticks.stop()
+        await super().stop()
         self.raft.save_applied()  # `zonegw recover` needs to know what is committed
         tasks = [task for task in (self._confirming, self._promoting) if task is not None]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        await self.links.close()
-
-    def close(self) -> None:
-        self.raft.close()
 
     def on_tick(self, listener: Callable[[state.Changes], None]) -> None:
         """Call `listener` after every tick, with the rows that it changed. A snapshot is not among them."""
         self._tick_listeners.append(listener)
 
     def on_period(self, listener: Callable[[], None]) -> None:
-        """Call `listener` every `timing.tick_s`."""
+        """Call `listener` every `timing.tick_s`, or with every heartbeat while this peer is idle."""
         self._period_listeners.append(listener)
 
-    def on_removed(self, listener: Callable[[], None]) -> None:
-        """Call `listener` when another peer says that this one was removed from the group for good."""
-        self._removed_listeners.append(listener)
+    def on_leave(self, listener: Callable[[str | None], None]) -> None:
+        """Call `listener(successor)` when this leader should hand over."""
+        self._leave_listeners.append(listener)
 
     def require_of_gateways(self, works: Callable[[str], bool]) -> None:
         """Another gateway gets a vote or leadership from this peer only while `works(name)`."""
@@ -172,10 +153,6 @@ class Replica:
     def append(self, payload: bytes, done: Callable[[Any], None]) -> None:
         self.raft.append(payload, done)
 
-    def wake(self) -> None:
-        """Run a tick soon."""
-        self._ticks.wake()
-
     def refusal(self) -> str | None:
         """Why a connected follower has no room for more."""
         return self.raft.storage_reports.refusal()
@@ -188,9 +165,8 @@ class Replica:
             raise DiskDamaged(table)
 
     def _apply(self, view: View, index: int, payload: bytes | None) -> state.Changes | None:
-        changes = state.apply(view, index, payload)
+        changes: state.Changes | None = super()._apply(view, index, payload)
         self._changes += changes or ()
-        self._ticks.progressed()
         return changes
 
     # The peers.
@@ -200,33 +176,65 @@ class Replica:
         members = self.raft.members.effect.members
         return sorted(name for name, member in members.items() if member.votes and member.api)
 
+    def can_lead(self, voter: str) -> bool:
+        return voter in self.gateways() and super().can_lead(voter) and self.works(voter)
+
+    def _leave(self, to: str | None) -> None:
+        for listener in self._leave_listeners:
+            listener(to)
+
     def successor(self) -> str | None:
         """Of the other gateways that can lead now, the one with the longest log."""
-        able = [name for name in self.gateways() if self.leadership.is_able(name) and self.works(name)]
+        able = filter(self.can_lead, self.gateways())
         return max(able, key=lambda name: self.raft.match_index(name) or 0, default=None)
 
     # Reads.
 
-    async def caught_up(self) -> None:
+    @property
+    def lacks_majority(self) -> bool:
+        """Whether too few voters are connected, or they elect no leader. An ordinary election does not count."""
+        is_alone = self._alone_since is not None and now() - self._alone_since >= _RELINK_S
+        return is_alone or self.leadership.lost_for_long()
+
+    def _watch_majority(self) -> None:
+        raft = self.raft
+        reached = raft.status.voters & {self.name, *raft.status.connected}
+        if len(reached) >= raft.status.majority or raft.leader in raft.status.connected:
+            self._alone_since = None
+        elif self._alone_since is None:
+            self._alone_since = now()
+        if self.lacks_majority:
+            for waiter in (waiter for waiter in self._impatient if not waiter.done()):
+                waiter.set_exception(self.no_quorum())
+
+    async def caught_up(self, *, waits_for_majority: bool = True) -> None:
         """Return when this peer has applied every write that was acknowledged before the call. Raises NoQuorum.
 
-        Calls that arrive while a read index is being confirmed share the next one.
+        Calls that arrive while a read index is being confirmed share the next one. Unless it `waits_for_majority`, a
+        call fails as soon as this peer `lacks_majority`.
         """
         if not self.raft.others and self.raft.status.has_applied_own_term():
             return
+        if not waits_for_majority and self.lacks_majority:
+            raise self.no_quorum()
         loop = asyncio.get_running_loop()
         waiter: asyncio.Future[None] = loop.create_future()
         self._readers_waiting.append(waiter)
         if self._confirming is None or self._confirming.done():
             self._confirming = loop.create_task(self._confirm())
-        await waiter
+        if not waits_for_majority:
+            self._impatient.add(waiter)
+        try:
+            await waiter
+        finally:
+            self._impatient.discard(waiter)
 
     async def _confirm(self) -> None:
         while self._readers_waiting:
             await self._gather()
             waiters, self._readers_waiting = self._readers_waiting, []
             try:
-                await self._reads.barrier("linearizable")
+                await self.reads.barrier("linearizable")
             except engine_errors.RegistryError:
                 if self.leadership.lost_for_long():  # they would wait as long again
                     waiters, self._readers_waiting = waiters + self._readers_waiting, []
@@ -249,43 +257,30 @@ class Replica:
 
     # Duties.
 
-    def _after_tick(self, _seconds: float) -> None:
+    def _ticked(self, _seconds: float) -> None:
         changes, self._changes = self._changes, []
-        self.leadership.after_tick()
         for listener in self._tick_listeners:
             listener(changes)
-        self._reads.after_tick()
 
     def _every_period(self) -> None:
-        self.links.check()
-        self.leadership.expire()
-        self._reads.expire()
+        super()._every_period()
+        self._watch_majority()
         if self.record.is_witness and self.raft.is_leader and (successor := self.successor()) is not None:
             self.leadership.leave_soon(successor)
         learners = () if self.record.is_witness or not self.raft.is_leader else self.raft.members.effect.learners
         ready = [name for name in sorted(learners) if self.raft.status.is_linked(name) and self.works(name)]
         if ready and (self._promoting is None or self._promoting.done()):
             self._promoting = asyncio.get_running_loop().create_task(self._promote(ready))
-        if not self._is_removed and (why := self._why_removed()) is not None:
-            self._is_removed = True
-            logger.error("stopping: %s", why)
-            for listener in self._removed_listeners:
-                listener()
         for listener in self._period_listeners:
             listener()
-        if now() - self._housekeeping_at >= _HOUSEKEEPING_PERIOD_S:
-            self._housekeeping_at = now()
-            self._keep_house()
+
+    def _growth_refusal(self) -> str | None:
+        if self.store.free_disk_bytes() >= self.limits.disk_reserve_bytes:
+            return None
+        return "the disk of another gateway of this zone is nearly full; delete images, or free space"
 
     def _keep_house(self) -> None:
-        self._readers.check(now())
-        is_full = self.store.free_disk_bytes() < self.limits.disk_reserve_bytes
-        self.raft.storage_reports.report(
-            "the disk of another gateway of this zone is nearly full; delete images, or free space" if is_full else None
-        )
-        stuck, self._stuck_before = self._stuck_before, self._stuck()
-        if self._stuck_before not in (None, stuck):
-            logger.error("%s", self._stuck_before)
+        super()._keep_house()
         away, before = self._away(), self._away_before
         self._away_before = away
         if away != before:
@@ -301,7 +296,7 @@ class Replica:
                 f"{self.links.newer_epoch_at} has gone on without this peer (`zonegw recover`). Move data_dir and "
                 "group.directory away; `zonegw peer add` there can make a new peer of this machine"
             )
-        return self.links.removed and worded(self.links.removed)
+        return super()._why_removed()
 
     async def _promote(self, learners: list[str]) -> None:
         """A learner becomes a voter as soon as it has caught up."""
@@ -311,23 +306,16 @@ class Replica:
 
     # Status.
 
-    def _stuck(self) -> str | None:
-        why = why_recovery_waits(self.raft) if self.raft.leader is not None else None
-        if self.leadership.lost_for_long():
-            why = f"{self.name} knows no leader: {why_no_leader(self.raft)}"
-        return why and worded(why)
-
     def problem(self) -> str | None:
         """What is wrong with the group, as far as this peer knows."""
         raft, away = self.raft, self._away()
-        refusals = [f"no link to {name}: {why}" for name, why in self.links.refusals().items()]
-        found = [self._stuck() or (f"not connected with {', '.join(away)}" if away else None), *refusals]
+        found = [f"not connected with {', '.join(away)}"] if away and not self._stuck() else []
+        found += self.errors()
         if away and not raft.status.connected and (own := self.addresses.own()) != self._listen:
             found.append(f"the others dial {self.name} at {own}, which must lead to group.raft_listen ({self._listen})")
         waiting = [name for name in sorted(raft.members.effect.learners) if not raft.status.is_linked(name)]
         found += [f"{name} has not joined at {self.addresses.raft()[name][0]}" for name in waiting if raft.is_leader]
-        found += [self._readers.trouble, self.raft.snapshots.trouble, *self.raft.damage.errors(), self.holder.problem()]
-        return worded("; ".join(filter(None, found))) or None
+        return "; ".join(filter(None, [*found, self.holder.problem()])) or None
 
     def status(self) -> dict[str, Any]:
         """Plain values for the status document. Only the leader knows which peers are `connected` and `behind`."""
@@ -335,6 +323,7 @@ class Replica:
         return {
             "name": self.name, "role": raft.role, "leader": raft.leader, "term": raft.term, "applied": raft.applied,
             "voters": len(raft.status.voters), "voters_connected": 1 + sum(map(raft.is_connected, raft.others)),
+            "integrity": self.integrity.status(),
             "peers": {
                 name: {**peer, "recovering": raft.status.is_known_to_recover(name)}
                 for name, peer in self.changes.members().items()
@@ -350,5 +339,5 @@ def _opened(directory: Path, record: PeerRecord, limits: EngineLimits, runtime: 
         )
     return runtime.store(
         directory, map_size_bytes=limits.map_size_bytes, peer=record.name, cluster_id=record.group_id,
-        sync=runtime.sync,
+        sync=runtime.sync, program=PROGRAM,
     )  # fmt: skip

@@ -24,9 +24,8 @@ from zonegw.database import store_identity
 from zonegw.database.store import TABLES
 from zonegw.errors import BadRequest, Conflict, GatewayError, NotLeader, OutcomeUnknown
 from zonegw.group import state
-from zonegw.group.replica import Replica
+from zonegw.group.replica import Replica, translated
 from zonegw.group.store import ReplicatedStore, leadership_lost
-from zonegw.group.wording import translated
 from zonegw.machine import Machine, wall_clock_us
 from zonegw.sync.uplink import Uplink
 
@@ -70,12 +69,14 @@ class Roles:
         self._held: set[bool] = set()
         self._changed = asyncio.Event()
         self._ending: set[asyncio.Task[None]] = set()
+        self._leaving: asyncio.Task[None] | None = None
         with machine.store.transaction() as txn:
             self._is_copy = not store_identity.unchanged(txn, replica.store.path)
         self.current = self._made(leads=False)
         replica.raft.on_take_entries(self._propose)
         replica.leadership.on_change(self._notify)
         replica.on_tick(self._after_tick)
+        replica.on_leave(self._hand_over_soon)
 
     def start(self) -> None:
         self._is_running = True
@@ -87,6 +88,9 @@ class Roles:
     async def stop(self) -> None:
         """End the present role; no other one follows."""
         self._is_running = False
+        if self._leaving is not None:
+            self._leaving.cancel()
+            await asyncio.wait([self._leaving])
         self._end(self.current)
         await asyncio.gather(*self._ending)
 
@@ -259,13 +263,23 @@ class Roles:
             self._notify()
         return successor
 
+    def _hand_over_soon(self, to: str | None) -> None:
+        async def attempt() -> None:
+            try:
+                await self.hand_over(to)
+            except GatewayError as error:
+                logger.warning("leadership was not transferred: %s", error)
+
+        if self._is_running and (self._leaving is None or self._leaving.done()):
+            self._leaving = asyncio.get_running_loop().create_task(attempt())
+
     def _check_successor(self, to: str | None) -> str:
         replica = self._replica
         if not self.current.leads:
             raise NotLeader(f"{replica.name} does not lead its zone now")
         if to is not None and to not in replica.gateways():
             raise BadRequest(f"{to[:80]!r} can't lead; the gateways that vote are {', '.join(replica.gateways())}")
-        if to is not None and not (replica.leadership.is_able(to) and replica.works(to)):
+        if to is not None and not replica.can_lead(to):
             raise Conflict(f"{to} can't be reached, recovers, or has a wrong clock: see `zonegw peer list`")
         successor = to or replica.successor()
         if successor is None:

@@ -30,6 +30,7 @@ from zonegw.errors import BadRequest, NotLeader, OutcomeUnknown
 from zonegw.group.peers import Answer, PeerAway, Peers
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
+from zonegw.group.stale_reads import StaleReads
 from zonegw.interzone.app import CALLER
 from zonegw.listeners import Routes
 
@@ -96,6 +97,7 @@ class Router:
     def __init__(self, config: Config, rules: GroupRules, replica: Replica, roles: Roles, peers: Peers) -> None:
         self._limits, self._rules, self._replica, self._roles, self._peers = config.limits, rules, replica, roles, peers
         self._links = Links(config.public_url, config.trusted_proxies)
+        self._reads = StaleReads(config, replica, roles)
         self._running = 0
         self._is_stopping = False
         self._idle = asyncio.Event()
@@ -157,8 +159,8 @@ class Router:
 
     async def _serve(self, surface: Surface, place: int, kind: Kind, request: web.Request) -> web.StreamResponse:
         if kind is Kind.READ:
-            await self._replica.caught_up()
-        if kind in (Kind.LOCAL, Kind.READ):
+            return await self._reads.serve(request, lambda core: surface.handle(core, place, request))
+        if kind is Kind.LOCAL:
             return await surface.handle(self._roles.current.core, place, request)
         has_data = kind is Kind.UPLOAD and request.body_exists
         if not has_data:

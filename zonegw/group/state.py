@@ -27,13 +27,19 @@ CHECKSUM_BYTES: Final = 4
 KEY_BYTES_MAX: Final = 510
 # Of the changes in one entry. With one more row it stays far below the 2 MiB that the engine takes.
 PART_BYTES_MAX: Final = 512 << 10
+DIGEST_MODULUS: Final = 1 << 64
+OTHER_ROWS: Final = "the rows of the state are not those that its digest was made of"
 
 Changes = list[tuple[bytes, bytes | None]]
 """Keys with the code of their table, and their new `sealed` values; None deletes."""
 
 
 class Head(msgspec.Struct, array_like=True):
-    """`commit` names the last commit, `counts` are the rows by table. Of the commit `partial`, `parts` wait."""
+    """`commit` names the last commit, `counts` are the rows by table. Of the commit `partial`, `parts` wait.
+
+    `digest` is the sum of the checksums of all rows. Release 922449c ignores it, and drops it with the first entry that
+    it applies. So it is true wherever it is present, and the format is the same.
+    """
 
     format: int = FORMAT
     applied: int = 0
@@ -41,6 +47,7 @@ class Head(msgspec.Struct, array_like=True):
     counts: list[int] = []
     partial: bytes = b""
     parts: int = 0
+    digest: int | None = None
 
 
 class _Entry(msgspec.Struct, array_like=True):
@@ -86,12 +93,29 @@ def sealed(key: bytes, value: bytes) -> bytes:
     return zlib.crc32(value, zlib.crc32(key)).to_bytes(CHECKSUM_BYTES, "big") + value
 
 
+def is_intact(key: bytes, row: bytes) -> bool:
+    return row == sealed(key, row[CHECKSUM_BYTES:])
+
+
+def checksum(row: bytes | None) -> int:
+    """What a `sealed` value adds to the digest."""
+    return 0 if row is None else int.from_bytes(row[:CHECKSUM_BYTES], "big")
+
+
 def checked_rows(_view: View, rows: Iterator[list[tuple[bytes, bytes]]]) -> Iterator[list[tuple[bytes, bytes]]]:
-    """The rows for a snapshot. Raises DamagedRecord."""
+    """All rows of a state, for a snapshot. Raises DamagedRecord."""
+    digest, total = None, 0
     for piece in rows:
-        if any(key[:1] not in (HEAD, PARTS) and row != sealed(key, row[CHECKSUM_BYTES:]) for key, row in piece):
-            raise DamagedRecord("the checksum of a row does not match")
+        for key, row in piece:
+            if key == HEAD:
+                digest = _head(row).digest
+            elif key < PARTS:
+                if not is_intact(key, row):
+                    raise DamagedRecord("the checksum of a row does not match")
+                total += checksum(row)
         yield piece
+    if digest not in (None, total % DIGEST_MODULUS):
+        raise DamagedRecord(OTHER_ROWS)
 
 
 def entries(
@@ -122,6 +146,11 @@ def apply(view: View, index: int, payload: bytes | None) -> Changes | None:
     head.applied = index
     changes = _take(view, head, _entry(payload)) if payload else []
     for key, value in changes or ():
+        difference = checksum(value) - checksum(view.get(key))
+        if head.digest is not None:
+            head.digest = (head.digest + difference) % DIGEST_MODULUS
+        if view.watch is not None and key < view.watch.position:
+            view.watch.total += difference
         if value is None:
             view.delete(key)
         else:

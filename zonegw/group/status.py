@@ -36,11 +36,15 @@ def checks_of_peer(replica: Replica) -> dict[str, Check]:
 def gauges_of_peer(replica: Replica) -> dict[str, Any]:
     """Values of the gauges in `zonegw.metrics` that gateways and witnesses of a group have."""
     raft = replica.raft
+    integrity = replica.integrity.status()
     connected = {name: raft.is_connected(name) for name in raft.others}
     return {
         "group_has_leader": raft.leader is not None, "group_recovering": raft.recovering, "group_term": raft.term,
         "group_applied_index": raft.applied, "group_voters": len(raft.status.voters),
         "group_voters_connected": 1 + sum(connected.values()), "group_peer_connected": connected,
+        "group_digest_mismatches_total": integrity["digest"]["mismatches"],
+        "group_digest_compared_age_seconds": integrity["digest"]["compared_age_s"],
+        "group_scrub_pass_age_seconds": integrity["scrub"]["finished_age_s"],
     }  # fmt: skip
 
 
@@ -119,7 +123,9 @@ class GroupStatus:
     def state(self) -> str:
         role = self._roles.current
         own = role.core.status.state
-        return own if role.leads or own == RETIRED else self._reports.state
+        if role.leads or own == RETIRED:
+            return own
+        return DEGRADED if self._replica.lacks_majority else self._reports.state
 
     def staleness_s(self) -> float | None:
         own = self._roles.current.core.status.staleness_s()
@@ -129,7 +135,8 @@ class GroupStatus:
         return self._roles.current.core.status.cursor()
 
     async def reached(self, cursor: str) -> None:
-        await self._replica.caught_up()
+        if not self._replica.lacks_majority:  # else routing refuses the request, or marks its answer as stale
+            await self._replica.caught_up()
         await self._roles.current.core.status.reached(cursor)
 
     async def check_health(self) -> None:

@@ -28,7 +28,7 @@ from chaos.simulation.patches import Patches
 from chaos.simulation.processes import DISK_BYTES, DiskFailure, SimulatedStore
 from raftreg.config import Limits
 from raftreg.listeners import connections
-from raftreg.peer.peer import Runtime
+from raftreg.peer.host import Runtime
 from raftreg.raft import clock
 from raftreg.raft.node import RaftNode
 from raftreg.storage.view import View

@@ -51,7 +51,7 @@ async def test_a_follower_that_has_not_applied_a_write_yet_waits_for_it(three: G
     link.transport.pause_reading()
     image = await three["b"].create(name="new")
     reading = asyncio.ensure_future(three["c"].status("GET", image["self"]))
-    await until(lambda: reading.done() or three.gateway("c").replica._reads._waiting > 0, "the read to arrive")
+    await until(lambda: reading.done() or three.gateway("c").replica.reads.pending > 0, "the read to arrive")
     link.transport.resume_reading()
     assert await reading == 200
 

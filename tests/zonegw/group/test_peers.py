@@ -342,7 +342,7 @@ async def test_a_row_that_is_damaged_on_the_leaders_disk_stays_intact_at_the_oth
     with pytest.raises(DiskDamaged):
         leader.roles.current.core.quarantine.sweep(table, lambda _row: None)
     await until(lambda: bool(ended), "the gateway to stop")
-    assert "`raftreg rejoin`" in ended[0]
+    assert "`zonegw rejoin`" in ended[0]
     await three.crash("a")
     assert await three["b"].status("GET", image["self"]) == 200
     assert [three.gateway(name).replica.rows.count(table) for name in "bc"] == [1, 1]

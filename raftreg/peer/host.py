@@ -1,0 +1,265 @@
+"""The Raft host: a node with its links, ticks, reads and integrity checks, for any state machine.
+
+A peer of the registry (`raftreg.peer.peer`) and one of a group of gateways (`zonegw.group.replica`) extend it.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from raftreg.config import Limits, Timing
+from raftreg.credentials.holder import Holder
+from raftreg.links.addresses import Addresses
+from raftreg.links.frames import FeatureLevels
+from raftreg.links.from_observer import VoterLinks
+from raftreg.links.network import LinkNetwork
+from raftreg.links.voters import PeerLinks
+from raftreg.listeners.connections import Connections
+from raftreg.peer.integrity import Integrity
+from raftreg.peer.leadership import Leadership
+from raftreg.peer.reads import Reads
+from raftreg.peer.stuck import why_recovery_waits
+from raftreg.peer.ticks import TickLoop
+from raftreg.raft.clock import now
+from raftreg.raft.digests import StateChecks
+from raftreg.raft.node import Apply, RaftNode
+from raftreg.raft.observer_node import ObserverNode
+from raftreg.raft.scrub import Scrubber
+from raftreg.raft.snapshots import Fatal
+from raftreg.storage.readers import Readers
+from raftreg.storage.store import Store
+from raftreg.storage.view import View
+
+logger = logging.getLogger(__name__)
+
+_SLOW_COMMITS_MAX = 5
+_SLOW_COMMIT_FRACTION = 0.5  # of the shortest election timeout
+_HOUSEKEEPING_PERIOD_S = 1.0
+_LEAVE_RETRY_S = 10.0  # a transfer that fails has held writes back
+
+
+@dataclass(frozen=True)
+class Runtime:
+    """What a simulation replaces of the machine: threads, fsync, the wall clock in microseconds, and the store's class.
+
+    Without `sync` a commit counts as durable when it returns, and a crash drops the open transaction.
+    """
+
+    threads: bool = True
+    sync: bool = True
+    now_us: Callable[[], int] = lambda: time.time_ns() // 1000
+    store: Callable[..., Store] = Store
+
+
+@dataclass(frozen=True)
+class StateMachine:
+    """With `checks`, the digest of the state is compared with that of other peers, and its rows are scrubbed."""
+
+    apply: Apply
+    applied_index: Callable[[View], int]
+    levels: FeatureLevels
+    checks: StateChecks | None
+
+
+@dataclass(frozen=True)
+class Endpoint:
+    """A peer in the network. `raft` and `api` are the addresses of peers by name, as far as the log has none."""
+
+    listen: str
+    raft: Mapping[str, str]
+    api: Mapping[str, str]
+    holder: Holder
+    connections: Connections
+
+
+class Host(ABC):
+    """A voter, or an observer if the store is that of one. Call `start` within a running event loop."""
+
+    def __init__(
+        self, store: Store, machine: StateMachine, endpoint: Endpoint, limits: Limits, timing: Timing, *,
+        fatal: Fatal, runtime: Runtime,
+    ) -> None:  # fmt: skip
+        self.name, self.store, self.limits, self.timing = store.identity.peer, store, limits, timing
+        self.holder, self.connections = endpoint.holder, endpoint.connections
+        self._machine = machine
+        self._removed_listeners: list[Callable[[], None]] = []
+        self._is_removed = False
+        self._slow_commits = 0
+        self._housekeeping_at = self._left_at = float("-inf")
+        self._stuck_before: str | None = None
+        self._full: str | None = None
+
+        self.readers = Readers(store.env, limits.snapshot_reader_max_s)
+        network = LinkNetwork(limits)
+        self.raft = (ObserverNode if store.identity.observer else RaftNode)(
+            store, apply=self._apply, applied_index=machine.applied_index, network=network, limits=limits,
+            timing=timing, fatal=fatal, threaded_snapshots=runtime.threads, checks=machine.checks,
+            wall_us=runtime.now_us,
+        )  # fmt: skip
+        self.raft.on_commit(self._committed)
+        self._ticks = TickLoop(
+            self.raft, tick_s=timing.tick_s, tick_max_s=timing.turn_max_s, fatal=fatal, every_period=self._every_period,
+            after_tick=self._after_tick, more_to_come=self._batch_grows, rest_s=self._rest_s, watched=runtime.threads,
+        )  # fmt: skip
+        self.leadership = Leadership(self.raft, limits, wake=self._ticks.wake, clock=now)
+        self.reads = Reads(
+            self.raft, self.leadership, wake=self._ticks.wake, clock=now, waiting_max=limits.reads_waiting_max,
+            deadline_s=limits.read_deadline_s,
+        )  # fmt: skip
+        self.integrity = Integrity(self.raft, self._scrubber(machine.checks))
+        self.addresses = Addresses(self.name, self.raft.members, endpoint.raft, endpoint.api)
+        self.links = self._make_links(network, endpoint.listen)
+
+    def _make_links(self, network: LinkNetwork, listen: str) -> PeerLinks | VoterLinks:
+        client_ssl, levels = self.holder.client_context(), self._machine.levels
+        if self.store.identity.observer:
+            return VoterLinks(
+                self.raft, network, self.addresses, client_ssl=client_ssl, levels=levels, limits=self.limits,
+                timing=self.timing, wake=self._ticks.wake,
+            )  # fmt: skip
+        return PeerLinks(
+            self.raft, network, self.addresses, listen, client_ssl=client_ssl, server_ssl=self.holder.server_context(),
+            connections=self.connections, levels=levels, limits=self.limits, timing=self.timing, wake=self._ticks.wake,
+        )  # fmt: skip
+
+    def _scrubber(self, checks: StateChecks | None) -> Scrubber | None:
+        if checks is None:
+            return None
+        found = self.raft.damage.report
+        return Scrubber(self.store, begin_pass=checks.begin_pass, found=found, limits=self.limits, timing=self.timing)
+
+    def on_removed(self, listener: Callable[[], None]) -> None:
+        """Call `listener` when another peer says that this one was removed for good."""
+        self._removed_listeners.append(listener)
+
+    def wake(self) -> None:
+        """Run a tick soon."""
+        self._ticks.wake()
+
+    async def start(self) -> None:
+        """Listen (a voter), dial the other voters, and run ticks."""
+        await self.links.start()
+        self._ticks.start()
+
+    async def stop(self) -> None:
+        """Stop the ticks and break the links. The state can be read until `close`."""
+        self._ticks.stop()
+        await self.links.close()
+
+    def close(self) -> None:
+        """Drop what is not committed. Nothing acknowledged is lost."""
+        self.raft.close()
+
+    # -- what a program adds --------------------------------------------------------------------------------------
+
+    @abstractmethod
+    def _ticked(self, seconds: float) -> None:
+        """A tick is over, which took so long."""
+
+    @abstractmethod
+    def _growth_refusal(self) -> str | None:
+        """Why this peer has no room for more."""
+
+    def _batch_grows(self) -> bool:
+        """Whether a tick should wait a moment for more requests."""
+        return False
+
+    def can_lead(self, voter: str) -> bool:
+        """Whether another voter can take over, as far as this leader knows."""
+        return self.leadership.is_able(voter)
+
+    def _leave(self, to: str | None) -> None:
+        """Begin to transfer leadership."""
+        self.leadership.leave_soon(to)
+
+    # -- every tick -----------------------------------------------------------------------------------------------
+
+    def _apply(self, view: View, index: int, payload: bytes | None) -> Any:
+        result = self._machine.apply(view, index, payload)
+        self._ticks.progressed()
+        return result
+
+    def _rest_s(self) -> float:
+        if self.reads.pending or self.integrity.hurries:
+            return 0.0
+        return min(self.raft.rest_s(), self.timing.link_ping_s / 2)  # heartbeats may be rarer than pings
+
+    def _after_tick(self, seconds: float) -> None:
+        self.leadership.after_tick()
+        self.reads.after_tick()
+        self._ticked(seconds)
+
+    def _every_period(self) -> None:
+        self.links.check()
+        if now() - self._housekeeping_at >= _HOUSEKEEPING_PERIOD_S:
+            self._housekeeping_at = now()
+            self._keep_house()
+        if not self._is_removed and (why := self._why_removed()) is not None:
+            self._is_removed = True
+            logger.error("stopping: %s", why)
+            for listener in self._removed_listeners:
+                listener()
+        self.leadership.expire()
+        self.reads.expire()
+        self.integrity.tick()
+
+    def _keep_house(self) -> None:
+        self.readers.check(now())
+        self._full = self._growth_refusal()
+        self.raft.storage_reports.report(self._full)
+        if self.has_slow_disk and (quicker := next(filter(self.can_lead, self.raft.pace.quicker()), None)):
+            self._give_way(f"the disk of {quicker} is quicker than this leader's", quicker)
+        before, self._stuck_before = self._stuck_before, self._stuck()
+        if self._stuck_before not in (None, before):
+            logger.error("%s", self._stuck_before)
+
+    def _give_way(self, why: str, to: str | None = None) -> None:
+        """Transfer leadership to a voter that can do better."""
+        if self.raft.is_leader and now() - self._left_at >= _LEAVE_RETRY_S:
+            self._left_at = now()
+            logger.warning("%s; transferring leadership", why)
+            self._leave(to)
+
+    def _committed(self, seconds: float) -> None:
+        is_slow = seconds > _SLOW_COMMIT_FRACTION * self.timing.raft_min_timeout_s
+        self._slow_commits = self._slow_commits + 1 if is_slow else 0
+
+    def _why_removed(self) -> str | None:
+        return self.links.removed if isinstance(self.links, PeerLinks) else None
+
+    # -- status ---------------------------------------------------------------------------------------------------
+
+    @property
+    def has_slow_disk(self) -> bool:
+        return self._slow_commits >= _SLOW_COMMITS_MAX
+
+    def errors(self) -> list[str]:
+        """One sentence for each thing that is known to be wrong with consensus or with this peer's data."""
+        found = [
+            self._stuck(),
+            *self.integrity.errors(),
+            *(f"no link to {name}: {why}" for name, why in self.links.refusals().items()),
+            self._slow_disk(),
+            self.readers.trouble,
+            self.raft.snapshots.trouble,
+            self.raft.voters.waits_for(),
+        ]
+        return list(filter(None, found))
+
+    def _stuck(self) -> str | None:
+        if self.raft.leader is not None:
+            return why_recovery_waits(self.raft)
+        return self.leadership.no_quorum().message if self.leadership.lost_for_long() else None
+
+    def _slow_disk(self) -> str | None:
+        if not self.has_slow_disk:
+            return None
+        return (
+            f"a commit to the disk of {self.name} takes up to {self.raft.pace.slowest_s:.2f} s. Writes wait "
+            "for a majority of the disks, and a failed leader is replaced later; find out what keeps this disk busy"
+        )

@@ -1,0 +1,55 @@
+"""How the state of a group is verified: each row against its checksum, and all of them against the digest in the head.
+
+A state that release 922449c has changed has no digest. Its first scrub makes one; until then the peer takes no part in
+comparisons.
+"""
+
+from raftreg.raft.digests import StateChecks
+from raftreg.storage.view import RowWatch, View
+from zonegw.group import state
+
+# A disk that loses whole pages damages very many rows.
+_FINDINGS_MAX = 20
+
+
+class Pass:
+    """One scrub in bounded steps. Entries that are applied meanwhile keep its `watch` true."""
+
+    def __init__(self) -> None:
+        self.watch = RowWatch()
+        self.watch.position = state.HEAD + b"\x00"
+        self.rows = 0
+        self.findings: list[str] = []
+
+    def step(self, view: View, rows_max: int, bytes_max: int) -> bool:
+        """Read up to `rows_max` rows and `bytes_max` bytes, at least one row. Returns True at the end."""
+        rows_end, size = self.rows + rows_max, 0
+        for key, row in view.scan(self.watch.position, state.PARTS):
+            if self.rows >= rows_end or size >= bytes_max:
+                return False
+            if not state.is_intact(key, row) and len(self.findings) < _FINDINGS_MAX:
+                self.findings.append(f"the checksum of row {key.hex():.80} does not match")
+            self.watch.total += state.checksum(row)
+            self.watch.position = key + b"\x00"
+            self.rows += 1
+            size += len(key) + len(row)
+        self._conclude(view)
+        return True
+
+    def _conclude(self, view: View) -> None:
+        head, total = state.read_head(view), self.watch.total % state.DIGEST_MODULUS
+        if head.digest not in (None, total):
+            self.findings.append(state.OTHER_ROWS)
+        elif head.digest is None and head.applied and not self.findings:
+            head.digest = total
+            state.write_head(view, head)
+
+
+def _digest(view: View) -> str | None:
+    digest = state.read_head(view).digest
+    return None if digest is None else digest.to_bytes(8, "little").hex()  # messages show the beginning
+
+
+STATE_CHECKS = StateChecks(
+    version=1, digest=_digest, begin_pass=Pass, checked_rows=state.checked_rows, copy_module="zonegw.group.copy_state"
+)

@@ -1,0 +1,58 @@
+"""Reads at a gateway without a majority (`images.stale_reads`).
+
+It shows and sends the active images that it has, so that servers still boot, and marks these answers. Everything else
+gets 503, never 404 or 403: the image may have been made or shared since, and clients take those answers as final.
+"""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from aiohttp import web
+
+from zonegw.api.context import IS_STALE, identity
+from zonegw.config.gateway import Config
+from zonegw.core import Core
+from zonegw.errors import Forbidden, NoQuorum, NotFound
+from zonegw.group.replica import Replica
+from zonegw.group.roles import Roles
+
+_BY_UUID = frozenset({"/v2/images/{id}", "/v2/images/{id}/file", "/v2/images/{id}/locations"})
+_BY_NUMBER = "/v1/images/{id}"
+
+
+class StaleReads:
+    """With a majority, or without the setting, a read sees every write that was acknowledged before it."""
+
+    def __init__(self, config: Config, replica: Replica, roles: Roles) -> None:
+        self._is_on, self._replica, self._roles = config.stale_reads, replica, roles
+
+    async def serve(
+        self, request: web.Request, handle: Callable[[Core], Awaitable[web.StreamResponse]]
+    ) -> web.StreamResponse:
+        """Answer a read with `handle`. Raises NoQuorum, and what `handle` raises."""
+        replica = self._replica
+        try:
+            await replica.caught_up(waits_for_majority=not self._is_on)
+        except NoQuorum:
+            if not (self._is_on and replica.lacks_majority):
+                raise
+            with suppress(NotFound, Forbidden):
+                if _is_for_active_image(self._roles.current.core, request):
+                    request[IS_STALE] = True
+                    return await handle(self._roles.current.core)
+            request[IS_STALE] = False
+            if replica.leadership.lost_for_long():
+                raise
+            await replica.caught_up()  # the others may be back in a moment
+        return await handle(self._roles.current.core)
+
+
+def _is_for_active_image(core: Core, request: web.Request) -> bool:
+    """Raises NotFound, Forbidden."""
+    resource, name = request.match_info.route.resource, request.match_info.get("id", "")
+    path = None if resource is None else resource.canonical
+    if path in _BY_UUID:
+        return core.images.show(identity(request), name)["status"] == "active"
+    if path == _BY_NUMBER and name.isascii() and name.isdigit() and len(name) <= 18:
+        return core.images.show_numbered(identity(request), int(name))["status"] == "active"
+    return False

@@ -24,6 +24,7 @@ from raftreg.settings import (
     OptionalFile,
     Parsed,
     Text,
+    in_toml,
     literal,
     parsed_text,
     read,
@@ -463,13 +464,12 @@ def files_below(directory: Path) -> list[Path]:
 def load(path: Path) -> PeerConfig:
     """Read a peer's configuration; paths in it are relative to the file. Raises ConfigError."""
     file = find(path)
-    document = aliases.settings(read_toml(file)).document
-    try:
+    document = read_toml(file)
+    with in_toml(file):
+        document = aliases.settings(document).document
         if document.get("data_dir", "") == "":
             document["data_dir"] = "."
         return read(PeerConfig, document, file.parent.resolve())
-    except ConfigError as error:
-        raise ConfigError(*(f"{file}: {problem}" for problem in error.problems)) from None
 
 
 def render(config: PeerConfig, base: Path) -> str:

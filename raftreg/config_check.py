@@ -124,6 +124,13 @@ def owner_problems(config: Any, file: Path) -> list[str]:
     return problems
 
 
+def verdict(file: Path, warnings: list[str]) -> str:
+    """The last line of a check that found no errors."""
+    if not warnings:
+        return f"{file} is valid"
+    return f"{file} can be used, but has {len(warnings)} warning{'s' if len(warnings) > 1 else ''}"
+
+
 def _paths(value: Any, key: str) -> Iterator[tuple[str, Path]]:
     if isinstance(value, Path):
         yield key, value

@@ -11,10 +11,11 @@ import difflib
 import ipaddress
 import json
 import math
+import os
 import re
-import tomllib
 import types
 from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
@@ -22,19 +23,14 @@ from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin
 import msgspec
 from msgspec import Meta
 
+from raftreg import typed_files
 from raftreg.causes import cause_of
+from raftreg.mistakes import ConfigError as ConfigError
+from raftreg.mistakes import at, in_file, warn
 
 T = TypeVar("T")
 
 _FILE_BYTES_MAX = 1 << 20  # a configuration has some kilobytes
-
-
-class ConfigError(Exception):
-    """The configuration can't be used. `problems` has a sentence for each mistake: full key, what is wrong, remedy."""
-
-    def __init__(self, *problems: str) -> None:
-        super().__init__("\n".join(problems))
-        self.problems = problems
 
 
 @dataclass(frozen=True)
@@ -58,26 +54,37 @@ class Parsed:
 def parsed_text(parse: Callable[[str], Any]) -> Parsed:
     """For a type that is written as a string."""
 
-    def parse_text(value: Any, _key: str, _base: Path) -> Any:
+    def parse_text(value: Any, key: str, _base: Path) -> Any:
         if not isinstance(value, str):
             raise ValueError
+        typed_files.check_value(key, value)
         return parse(value)
 
     return Parsed(parse_text)
 
 
-def _path(value: Any, _key: str, base: Path) -> Path:
-    if not isinstance(value, str) or not value:
+def path_of(value: Any, key: str, base: Path) -> Path:
+    """The path that a value means, relative to `base`. Raises ValueError."""
+    if not isinstance(value, str) or not value or "\x00" in value:
         raise ValueError
-    return base / value
+    typed_files.check_value(key, value)
+    path = base / value
+    if value.startswith("~"):
+        # Earlier releases took ~ for the name of a directory, and their data are there.
+        if not os.path.lexists(path):
+            path = base / os.path.expanduser(value)
+        warn(f"{key}: {value!r} is read as {path}; write that, since ~ differs from user to user")
+    elif re.search(r"\$[{A-Za-z]|^file://", value):
+        warn(f"{key}: {value!r} is read as {path}; write a plain path, without variables or file://")
+    return path
 
 
 def _optional_path(value: Any, key: str, base: Path) -> Path | None:
-    return None if value == "" else _path(value, key, base)
+    return None if value == "" else path_of(value, key, base)
 
 
 def _existing_file(value: Any, key: str, base: Path) -> Path:
-    path = _path(value, key, base)
+    path = path_of(value, key, base)
     if not path.is_file():
         raise ConfigError(f"{key}: there is no file {path}")
     return path
@@ -122,7 +129,7 @@ CountOrZero = Annotated[int, Meta(ge=0, description="a whole number, 0 or more")
 Amount = Annotated[float, Meta(gt=0, description="a number above 0")]
 AmountOrZero = Annotated[float, Meta(ge=0, description="a number, 0 or more")]
 Text = Annotated[str, Meta(min_length=1, description="a string that is not empty")]
-File = Annotated[Path, Parsed(_path), Meta(description="a path, relative to the directory of this file")]
+File = Annotated[Path, Parsed(path_of), Meta(description="a path, relative to the directory of this file")]
 OptionalFile = Annotated[
     Path | None,
     Parsed(_optional_path),
@@ -137,18 +144,23 @@ _DESCRIPTIONS = {bool: "true or false", int: "a whole number", float: "a number"
 
 def read_toml(file: Path) -> dict[str, Any]:
     """The decoded content of a configuration file. Raises ConfigError."""
+    return typed_files.parse_toml(_text_of(file), file)
+
+
+def in_toml(file: Path) -> AbstractContextManager[None]:
+    """Add the file and the line of their key to the errors and warnings of the block."""
+    return in_file(file, lambda: typed_files.toml_lines(_text_of(file)) if file.is_file() else {})
+
+
+def _text_of(file: Path) -> str:
     try:
         with file.open("rb") as opened:
             content = opened.read(_FILE_BYTES_MAX + 1)
-        if len(content) > _FILE_BYTES_MAX:
-            raise ConfigError(f"{file}: this is no configuration: it has more than {_FILE_BYTES_MAX} bytes")
-        return tomllib.loads(content.decode())
     except OSError as error:
         raise ConfigError(f"the configuration can't be read: {cause_of(error)}") from None
-    except UnicodeDecodeError as error:
-        raise ConfigError(f"{file}: this is no configuration: byte {error.start} is not UTF-8") from None
-    except tomllib.TOMLDecodeError as error:
-        raise ConfigError(f"{file}: this is not TOML: {error}") from None
+    if len(content) > _FILE_BYTES_MAX:
+        raise ConfigError(at(file, None, f"this is no configuration: it has more than {_FILE_BYTES_MAX} bytes"))
+    return typed_files.decoded(content, file)
 
 
 def read(kind: type[T], table: Any, base: Path, key: str = "") -> T:
@@ -301,15 +313,30 @@ def _convert(hint: Any, value: Any, base: Path, key: str) -> Any:
         if container in (dict, tuple) and not isinstance(value, dict if container is dict else list):
             raise ValueError
         if container is dict:
+            for name in value:
+                typed_files.check_value(key, name)
             items = _convert_all(get_args(plain)[1], [(f"{key}.{name}", item) for name, item in value.items()], base)
             return dict(zip(value, items, strict=True))
         if container is tuple:
-            return tuple(_convert_all(get_args(plain)[0], [(key, item) for item in value], base))
+            return _convert_list(get_args(plain)[0], value, base, key)
+        if isinstance(value, str):
+            typed_files.check_value(key, value)
         if isinstance(value, float) and not math.isfinite(value):
             raise ValueError
         return msgspec.convert(value, hint)
     except (msgspec.ValidationError, ValueError):
         raise ConfigError(f"{key} must be {described(hint)}, not {value!r}") from None
+
+
+def _convert_list(hint: Any, items: list[Any], base: Path, key: str) -> tuple[Any, ...]:
+    """An item "a,b" also stands for "a" and "b": otherwise a list of what is forbidden would forbid neither."""
+    converted = _convert_all(hint, [(key, item) for item in items], base)
+    meant = [part for item in items if isinstance(item, str) for part in typed_files.items_in(key, item)]
+    for part in meant:
+        if part not in items:
+            with suppress(ConfigError):
+                converted.append(_convert(hint, part, base, key))
+    return tuple(converted)
 
 
 def _convert_all(hint: Any, items: list[tuple[str, Any]], base: Path) -> list[Any]:

@@ -6,9 +6,10 @@ import argparse
 
 import lmdb
 
-from raftreg import config, config_check, stored_peer
+from raftreg import config, config_check, mistakes, stored_peer
 from raftreg.cli.connection import DONE, Commands, add_command, add_noun, add_peer_config, config_path
 from raftreg.config import ConfigError, PeerConfig, split_address
+from raftreg.settings import in_toml
 from raftreg.storage.errors import StoreError
 
 _EXAMPLES = """\
@@ -31,7 +32,8 @@ def add(commands: Commands) -> None:
 
 def _check(arguments: argparse.Namespace) -> int:
     file = config.find(config_path(arguments))
-    settings = config.load(file)
+    with mistakes.printed("raftreg") as warnings:
+        settings = config.load(file)
     listeners = {"raft.listen": settings.raft_listen, "api.listen": settings.api_listen}
     listeners["monitoring.listen"] = settings.monitoring_listen
     others = [(f"raft.peers.{name}", address) for name, address in settings.raft_peers.items()]
@@ -50,8 +52,9 @@ def _check(arguments: argparse.Namespace) -> int:
         *_store_problems(settings),
     ]
     if problems:
-        raise ConfigError(*(f"{file}: {problem}" for problem in problems))
-    print(f"{file} is valid")
+        with in_toml(file):
+            raise ConfigError(*problems)
+    print(config_check.verdict(file, warnings))
     return DONE
 
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import argparse
-import json
 from pathlib import Path
 from typing import Any
 
+from raftreg import mistakes, property_schemas, typed_files
 from raftreg.cli.connection import (
     DONE,
     Commands,
@@ -91,7 +91,8 @@ def _delete(arguments: argparse.Namespace) -> int:
 
 
 def _load(arguments: argparse.Namespace) -> int:
-    definitions = _read(arguments.paths)
+    with mistakes.printed("raftreg"):
+        definitions = _read(arguments.paths)
     done = ask(arguments, lambda client: _loaded(client, definitions, replace=arguments.replace))
     if arguments.json:
         print_json(done)
@@ -125,13 +126,27 @@ def _read(paths: list[Path]) -> dict[str, dict[str, Any]]:
             raise WrongUsage(f"{path} has no *.json files")
         for file in files:
             try:
-                name, definition = _parsed(json.loads(file.read_bytes()))
-            except (ValueError, RecursionError, Invalid) as error:
-                raise WrongUsage(f"{file} is not a metadata definition: {error}") from None
+                name, definition = _read_file(file)
+            except mistakes.ConfigError as error:
+                raise WrongUsage(*error.args) from None
             if name in found:
                 raise WrongUsage(f"{file}: another file has the namespace {name} too")
             found[name] = definition
     return found
+
+
+def _read_file(file: Path) -> tuple[str, dict[str, Any]]:
+    text = typed_files.decoded(file.read_bytes(), file)
+    document = typed_files.parse_json(text, file)
+    with mistakes.in_file(file, lambda: typed_files.json_lines(text)):
+        try:
+            name, definition = _parsed(document)
+        except (ValueError, RecursionError, Invalid) as error:
+            raise mistakes.ConfigError(f"this is not a metadata definition: {error}") from None
+        typed_files.check_value("namespace", name)
+        for key, schema in property_schemas.schemas_in(definition):
+            property_schemas.mend(key, schema)
+    return name, definition
 
 
 def _parsed(document: Any) -> tuple[str, dict[str, Any]]:

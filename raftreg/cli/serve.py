@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from raftreg import config, logs
+from raftreg import config, logs, mistakes
 from raftreg.cli.connection import Commands, WrongUsage, add_command, add_peer_config, config_path
 from raftreg.config import ConfigError
 
@@ -23,13 +23,15 @@ def add(commands: Commands) -> None:
 
 def _serve(arguments: argparse.Namespace) -> int:
     try:
-        settings = config.load(config_path(arguments))
+        with mistakes.collected() as warnings:
+            settings = config.load(config_path(arguments))
     except ConfigError as error:
         # Its exit status tells a service manager that another start would fail too.
         raise WrongUsage(str(error)) from error
     if settings.observer != arguments.observer:
         raise WrongUsage(_wrong_role(settings))
     logs.set_up(logs.chosen(settings.log, arguments), settings.name)
+    mistakes.log(*warnings)
     # The help of all commands needs this module, but not the event loop and consensus.
     from raftreg.main import run
 

@@ -130,7 +130,7 @@ def test_all_mistakes_are_reported_at_once(tmp_path: Path) -> None:
     wrong = "[limits]\npage_rows = 1\npage_rows_max = 0\nrequests_max = 'x'\n[timing]\ntick_s = -1\n[tls]\nkeys = 1"
     with pytest.raises(ConfigError) as refused:
         load(tmp_path, VALID.replace("[tls]", wrong).replace('name = "a"', ""))
-    named = [problem.removeprefix(f"{tmp_path / config.FILE_NAME}: ").split()[0] for problem in refused.value.problems]
+    named = [problem.removeprefix(str(tmp_path / config.FILE_NAME)).split()[1] for problem in refused.value.problems]
     assert sorted(named) == [
         "limits.page_rows", "limits.page_rows_max", "limits.requests_max", "name", "timing.tick_s", "tls.keys",
     ]  # fmt: skip

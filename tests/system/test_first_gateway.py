@@ -115,12 +115,13 @@ def test_the_check_of_a_gateway_lists_all_problems_at_once(token: str, file: Pat
         problems = said(zonegw, "config", "check", status=2).splitlines()
     expected = [
         ("tls.cert", "of another cluster"), ("tls.cert", "that of gateway g in zone z, but"),
-        ("auth.tokens_file", "not a token file"), ("interzone.advertise", "other machines can't connect"),
+        ("auth.tokens_file", "tokens.json:1: this is not JSON"), ("interzone.advertise", "other machines can't connect"),
         ("images.listen", "in use"), ("interzone.listen", "no address of this machine"),
         ("data_dir", "not a directory"),
     ]  # fmt: skip
     for problem, (key, words) in zip(problems, expected, strict=True):
-        assert problem.startswith(f"zonegw: {key}: ")
+        assert problem.startswith(f"zonegw: {file}:")
+        assert problem.split(": ")[2] == key
         assert words in problem
 
 
@@ -129,7 +130,7 @@ def test_the_check_of_a_peer_lists_all_problems_at_once(registry: Path, tmp_path
     shutil.copy(registry / "a" / "raftreg.toml", tmp_path)
     shutil.copytree(registry / "clients" / "operator" / "tls", tmp_path / "tls")
     problems = said(raftreg, "config", "check", tmp_path, status=1)
-    assert [line.split("raftreg.toml: ")[1].split(":")[0] for line in problems.splitlines()] == [
+    assert [line.split("raftreg.toml")[1].split(": ")[1] for line in problems.splitlines()] == [
         "tls.cert", "raft.listen", "api.listen", "data_dir",
     ]  # fmt: skip
 

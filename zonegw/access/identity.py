@@ -9,11 +9,33 @@ ACTOR_ROLES_MAX = 64
 
 
 @dataclass(frozen=True, slots=True)
+class Scope:
+    """What a token says beside user, project and roles. Static tokens are in no domain."""
+
+    user_domain_id: str | None = None
+    project_domain_id: str | None = None
+    is_admin_project: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Service:
+    """The owner of a valid X-Service-Token."""
+
+    user: str
+    project: str
+    roles: frozenset[str]
+    scope: Scope | None
+
+
+@dataclass(frozen=True, slots=True)
 class Identity:
     """A user in a project. The project owns the images that the user creates.
 
     `recognised`: what the policy's rule `context_is_admin` says, if it is not that of Glance. `service_roles` are those
-    of the service that sent the request for the user; they count for property protections only, as in Glance.
+    of the service that sent the request for the user; they count for property protections, as in Glance. `scope` and
+    `service` are for the policy. `scope` is None if an earlier release has checked the token.
+
+    Gateways of different releases exchange identities: a new field needs a default, and none may be renamed.
     """
 
     user: str
@@ -21,6 +43,8 @@ class Identity:
     roles: frozenset[str]
     recognised: bool | None = None
     service_roles: frozenset[str] = frozenset()
+    scope: Scope | None = None
+    service: Service | None = None
 
     @property
     def is_admin(self) -> bool:

@@ -10,6 +10,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from raftreg.mistakes import advice, warn
+from raftreg.typed_files import check_value, items_in
 from zonegw.access.identity import Identity
 from zonegw.errors import ConfigError
 
@@ -29,7 +31,18 @@ class PropertyProtections:
     def __init__(self, rows: Any = ()) -> None:
         if not isinstance(rows, list | tuple):
             raise ConfigError("property_protections must be a list of tables: write [[property_protections]]")
-        self._protections = [_protection(row) for row in rows]
+        self._protections: list[_Protection] = []
+        for number, row in enumerate(rows, 1):
+            key = f"property_protections[{number}]"
+            protection = _protection(row, key)
+            for earlier in (one.pattern.pattern for one in self._protections):
+                if earlier == row["pattern"] or re.fullmatch(r"\^?(\.[*+]\$?)?", earlier):
+                    warn(f"{key}.pattern has no effect, since {earlier!r} matches first: move it before that one")
+            self._protections.append(protection)
+
+    def reload(self, fresh: "PropertyProtections") -> None:
+        """Use the protections of `fresh` from now on."""
+        self._protections = fresh._protections
 
     def allows(self, operation: str, who: Identity, name: str) -> bool:
         """Whether `who` may do `operation`, one of OPERATIONS, on the property `name`."""
@@ -74,18 +87,31 @@ def _has(who: Identity, roles: frozenset[str]) -> bool:
     return NOBODY not in roles and (EVERYONE in roles or not roles.isdisjoint(who.roles | who.service_roles))
 
 
-def _protection(row: Any) -> _Protection:
-    if not isinstance(row, dict) or set(row) != {"pattern", *OPERATIONS}:
-        raise ConfigError(f"each [[property_protections]] needs exactly the keys pattern, {', '.join(OPERATIONS)}")
+def _protection(row: Any, key: str) -> _Protection:
+    keys = ("pattern", *OPERATIONS)
+    if isinstance(row, dict) and (unknown := [name for name in row if name not in keys]):
+        raise ConfigError(*(f"{key}.{name} is not a known key; {advice(name, keys)}" for name in unknown))
+    if not isinstance(row, dict) or len(row) != len(keys):
+        raise ConfigError(f"{key} needs exactly the keys {', '.join(keys)}")
+    text = row["pattern"]
     try:
-        pattern = re.compile(row["pattern"])
+        pattern = re.compile(text)
     except (re.error, TypeError) as error:
-        raise ConfigError(f"property_protections: {row['pattern']!r} is not a regular expression: {error}") from None
-    return _Protection(pattern, {operation: _roles(row, operation) for operation in OPERATIONS})
+        raise ConfigError(f'{key}.pattern: {text!r} is not a regular expression like "^x_.*": {error}') from None
+    check_value(f"{key}.pattern", text)
+    if re.fullmatch(r"\[[^\]]*(\.\*|\w{4})[^\]]*\]", text):  # the header of a section in Glance's file
+        warn(f"{key}.pattern: {text!r} matches single characters; did you mean {text[1:-1]!r}?")
+    return _Protection(pattern, {name: _roles(row[name], f"{key}.{name}") for name in OPERATIONS})
 
 
-def _roles(row: dict[str, Any], operation: str) -> frozenset[str]:
-    roles = row[operation]
-    if not isinstance(roles, list) or not all(isinstance(role, str) and role for role in roles):
-        raise ConfigError(f'property_protections: {operation} must be a list of roles, like ["admin"] or ["@"]')
-    return frozenset(role.lower() for role in roles)
+def _roles(written: Any, key: str) -> frozenset[str]:
+    if not isinstance(written, list) or not all(isinstance(role, str) and role for role in written):
+        raise ConfigError(f'{key} must be a list of roles, like ["admin"] or ["@"]')
+    roles = frozenset(role.lower() for item in written for role in items_in(key, item))
+    if NOBODY in roles and len(roles) > 1:
+        warn(f'{key}: "!" refuses all roles, also those beside it: remove it or them')
+    for role in sorted(roles):
+        if re.search(r"^(\*|role:|rule:|!.)|\s", role):
+            warn(f'{key}: {role!r} is taken for the name of one role; write ["admin", "member"], or ["@"] for all')
+    # ["@", "!guest"] is not meant to let guests in.
+    return roles - {EVERYONE} if any(role.startswith(NOBODY) for role in roles) else roles

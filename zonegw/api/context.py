@@ -152,7 +152,7 @@ class Links:
         the request."""
         if BASE_URL in request:
             return request[BASE_URL]
-        if self._public_url is not None:
+        if self._public_url:
             return self._public_url.rstrip("/")
         scheme, host = request.scheme, request.host
         if self._is_trusted(request.remote):

@@ -65,6 +65,7 @@ class MetadefsV2:
     async def list(self, request: web.Request) -> web.Response:
         who, query = identity(request), request.query
         self.metadefs.policy.require("get_metadef_namespaces", who)
+        self.metadefs.policy.require("list_metadef_resource_types", who)
         key, direction = query.get("sort_key", "created_at"), query.get("sort_dir", "desc")
         if key not in SORT_KEYS or direction not in ("asc", "desc"):
             raise BadRequest(f"namespaces are sorted by {', '.join(SORT_KEYS)}, asc or desc")
@@ -120,7 +121,12 @@ class MetadefsV2:
 
     async def associations(self, request: web.Request) -> web.Response:
         metadef = self._found(request, "list_metadef_resource_types")
-        return json_response({_ASSOCIATIONS: [_dated(metadef, one) for one in _associations(metadef)]})
+        shown = (
+            _associations(metadef)
+            if self.metadefs.allows(identity(request), metadef, "get_metadef_resource_type")
+            else []
+        )
+        return json_response({_ASSOCIATIONS: [_dated(metadef, one) for one in shown]})
 
     async def associate(self, request: web.Request) -> web.Response:
         new = await self._body(request, "name")
@@ -201,7 +207,8 @@ class MetadefsV2:
 
     async def remove_all(self, request: web.Request) -> web.Response:
         part = request.match_info["part"]
-        await self._change(request, "delete_metadef_namespace", lambda found: metadefs.remove(found, part))
+        action = "delete_metadef_tags" if part == "tags" else "delete_metadef_namespace"
+        await self._change(request, action, lambda found: metadefs.remove(found, part))
         return web.Response(status=204)
 
     # What the handlers share.

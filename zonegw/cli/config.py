@@ -5,13 +5,14 @@ import socket
 import ssl
 from pathlib import Path
 
-from raftreg import config_check
+from raftreg import config_check, mistakes
 from raftreg.causes import cause_of
+from raftreg.settings import in_toml
 from zonegw.cli.connection import Commands, add_noun, add_verb, add_witness, config_file, configured_peer, show
 from zonegw.config.gateway import Config, WitnessConfig, load
 from zonegw.config.stores import FilesystemConfig, S3Config, SwiftConfig
 from zonegw.errors import ConfigError
-from zonegw.identity.static_tokens import TokenFile
+from zonegw.identity.static_tokens import read_tokens
 from zonegw.operators.socket import address_of
 
 _EXAMPLES = """\
@@ -27,8 +28,10 @@ def add(commands: Commands) -> None:
 
 def _check(arguments: argparse.Namespace) -> int:
     file = config_file(arguments)
-    require_valid(file, configured_peer(arguments))
-    return show(arguments, {"config": str(file), "valid": True}, f"{file} is valid")
+    with mistakes.printed("zonegw") as warnings:
+        require_valid(file, configured_peer(arguments))
+    document = {"config": str(file), "valid": True, "warnings": warnings}
+    return show(arguments, document, config_check.verdict(file, warnings))
 
 
 def require_valid(file: Path, chosen: Config | WitnessConfig | None = None) -> None:
@@ -50,7 +53,8 @@ def require_valid(file: Path, chosen: Config | WitnessConfig | None = None) -> N
     problems += config_check.listen_problems(listeners, running=running)
     problems += config_check.directory_problems(directories) + config_check.owner_problems(chosen, file)
     if problems:
-        raise ConfigError(*problems)
+        with in_toml(file):
+            raise ConfigError(*problems)
 
 
 def _gateway_problems(chosen: Config) -> list[str]:
@@ -59,7 +63,7 @@ def _gateway_problems(chosen: Config) -> list[str]:
         problems += config_check.certificate_problems(chosen.tls, chosen.gateway, "gateway", chosen.zone)
     if "tokens" in chosen.auth.methods and chosen.auth.tokens_file is not None:
         try:
-            TokenFile(chosen.auth.tokens_file)
+            read_tokens(chosen.auth.tokens_file)
         except ConfigError as error:
             problems += error.problems
     places = [*(("registry.endpoints", url) for url in chosen.endpoints), ("interzone.advertise", chosen.advertise)]

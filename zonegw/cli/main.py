@@ -18,7 +18,7 @@ from typing import Any
 
 import lmdb
 
-from raftreg import logs
+from raftreg import logs, mistakes
 from raftreg.causes import cause_of
 from raftreg.printing import PlainTable
 from zonegw.cli import cache, data, group, id, init, parked, quarantine, queue, token
@@ -111,8 +111,10 @@ def _serve(arguments: argparse.Namespace) -> int:
     from raftreg.listeners.event_loop import Loop
     from zonegw.main import process_name, serve
 
-    chosen = configured_peer(arguments)
+    with mistakes.collected() as warnings:
+        chosen = configured_peer(arguments)
     logs.set_up(logs.chosen(chosen.log, arguments), process_name(chosen))
+    mistakes.log(*warnings)
     with asyncio.Runner(loop_factory=Loop) as runner:
         runner.run(serve(chosen))
     return EXIT_OK

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -11,6 +12,7 @@ from typing import Annotated, Any, Literal
 from msgspec import Meta
 
 from raftreg.logs import LogRules
+from raftreg.mistakes import ConfigError, warn
 from raftreg.settings import (
     ExistingFile,
     File,
@@ -18,12 +20,15 @@ from raftreg.settings import (
     OptionalFile,
     Parsed,
     Text,
+    in_toml,
     is_loopback,
+    path_of,
     read,
     read_toml,
     require,
     to_toml,
 )
+from raftreg.typed_files import check_value, plain
 from zonegw import aliases
 from zonegw.access.policy import Policy
 from zonegw.access.property_protection import PropertyProtections
@@ -58,9 +63,39 @@ the gateways of all others send requests of its choice, also without TLS."""
 def _policy(value: Any, _key: str, base: Path) -> Policy:
     if not isinstance(value, Mapping):
         raise ValueError
-    file = value.get("file")
-    rules = {action: rule for action, rule in value.items() if action != "file"}
-    return Policy(rules, None if file is None else base / str(file))
+    rules = dict(value)
+    file, listed = rules.pop("file", None), rules.pop("dirs", None)
+    try:
+        file = None if file is None else path_of(str(file), "policy.file", base)
+        if not isinstance(listed, list | None):
+            raise ValueError
+        directories = None if listed is None else [path_of(one, "policy.dirs", base) for one in listed]
+    except ValueError:
+        raise ConfigError("policy.file must be a path, and policy.dirs a list of paths") from None
+    return Policy(rules, file, directories)
+
+
+def _warn_of_unused_policy(policy: Policy, base: Path) -> None:
+    """Glance reads these beside its configuration without being told to."""
+    if policy.file is None and os.path.exists(base / "policy.yaml"):
+        warn(f'policy: {base / "policy.yaml"} is not used; to use it, write file = "policy.yaml" in [policy]')
+    if os.path.isdir(base / "policy.d") and (base / "policy.d").resolve() not in map(Path.resolve, policy.directories):
+        warn(f'policy: {base / "policy.d"} is not used; to use it, write dirs = ["policy.d"] in [policy]')
+
+
+def _public_url(value: Any, key: str, _base: Path) -> str:
+    if not isinstance(value, str):
+        raise ValueError
+    check_value(key, value)
+    url = plain(value).strip()
+    if version := re.search(r"(?<!/)/v[12](\.\d+)?/*$", url):
+        url = url[: version.start()]
+        warn(f"{key}: {value!r} is read as {url!r}; write that, since links add the version")
+    if url and not re.fullmatch(r"(?i)https?://[^/\s?#]+[^\s?#]*", url):
+        place = re.sub(r"(?i)^(\w*:/+|(https?)?//)|[\s?#].*", "", url) or "HOST"
+        warn(f'{key}: {value!r} is not a URL and is ignored; did you mean "https://{place}"?')
+        return ""
+    return url
 
 
 def _protections(rows: Any, _key: str, _base: Path) -> PropertyProtections:
@@ -111,7 +146,7 @@ class Config:
     """API URLs of the registry's peers."""
     tenants: Annotated[tuple[Project, ...], Key("registry.tenants")] = ()
     """Projects whose images the catalogue holds, beside those that everyone sees. Empty: all images."""
-    public_url: Annotated[str | None, Key("images.public_url")] = None
+    public_url: Annotated[str | None, Parsed(_public_url), Key("images.public_url")] = None
     """URL of the Images API in responses; default: the one that the client used."""
     interzone_listen: Annotated[Address | None, Key("interzone.listen")] = None
     """Address at which gateways of other zones fetch image data."""
@@ -125,7 +160,8 @@ class Config:
     auth: Auth = field(default_factory=Auth)
     """How clients are authenticated."""
     policy: Annotated[Policy, Parsed(_policy), Meta(description="a table [policy]")] = field(default_factory=Policy)
-    """Rules by action, which replace Glance's default ones and those of the file `file`, an existing `policy.yaml`."""
+    """Rules by action, which replace Glance's default ones and those of files: `file` is an existing `policy.yaml`, and
+    `dirs` lists directories with further ones; default: `policy.d` beside `file`."""
     protections: Annotated[
         PropertyProtections, Parsed(_protections), Key("property_protections"), Meta(description="a list of tables")
     ] = field(default_factory=PropertyProtections)
@@ -216,12 +252,17 @@ def load_witness(path: Path) -> WitnessConfig:
     """As `load`. The file may be a copy of a gateway's: other keys are not looked at."""
     used = ("data_dir", "group", "monitoring", "limits", "log")
     raw = {key: value for key, value in read_toml(path).items() if key in used}
-    return read(WitnessConfig, aliases.settings(raw).document, path.resolve().parent)
+    with in_toml(path):
+        return read(WitnessConfig, aliases.settings(raw).document, path.resolve().parent)
 
 
 def load(path: Path) -> Config:
     """Read and check a configuration file; relative paths in it are relative to its directory. Raises ConfigError."""
-    return parse(read_toml(path), path.resolve().parent)
+    raw, base = read_toml(path), path.resolve().parent
+    with in_toml(path):
+        config = parse(raw, base)
+        _warn_of_unused_policy(config.policy, base)
+    return config
 
 
 def parse(raw: dict[str, Any], base: Path) -> Config:

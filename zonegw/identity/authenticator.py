@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 from urllib.parse import unquote
 
-from zonegw.access.identity import Identity
+from zonegw.access.identity import Identity, Scope, Service
 from zonegw.config.gateway import Auth
 from zonegw.config.keystone import KeystoneAuth
 from zonegw.config.limits import Limits
@@ -16,7 +16,7 @@ from zonegw.errors import Forbidden, Unauthenticated, Unavailable
 from zonegw.identity.access_rules import matches
 from zonegw.identity.keystone import Keystone, KeystoneAway
 from zonegw.identity.seen_tokens import Seen
-from zonegw.identity.static_tokens import TokenFile, with_implied
+from zonegw.identity.static_tokens import TokenFile, static_identity
 from zonegw.records import AccessRule, SeenToken
 
 _HOUR_US = 3600 * 1_000_000
@@ -60,7 +60,7 @@ class Authenticator:
         self._keystone = keystone
         self._everyone: Client | None = None
         if "none" in auth.methods:
-            self._everyone = Client(Identity("anonymous", auth.none_project, with_implied(["admin"])))
+            self._everyone = Client(static_identity("anonymous", auth.none_project, ["admin"]))
 
     @property
     def problem(self) -> str | None:
@@ -122,7 +122,10 @@ class KeystoneTokens:
                 return await self._permitted(shown, frozenset())
             except Unauthenticated:
                 raise away from None
-        return await self._permitted(shown, service.client.identity.roles)
+        owner = service.client.identity
+        client = await self._permitted(shown, owner.roles)
+        sender = Service(owner.user, owner.project, owner.roles, owner.scope)
+        return replace(client, identity=replace(client.identity, service=sender))
 
     async def _permitted(self, shown: Credentials, service_roles: frozenset[str]) -> Client:
         """The client, for whom a service with these roles may have sent the request."""
@@ -213,4 +216,7 @@ class KeystoneTokens:
 
 
 def _identity(seen: SeenToken) -> Identity:
-    return Identity(seen["user"], seen["project"] or "", frozenset(seen["roles"]))
+    scope = None
+    if "is_admin_project" in seen:
+        scope = Scope(seen["user_domain_id"], seen["project_domain_id"], seen["is_admin_project"])
+    return Identity(seen["user"], seen["project"] or "", frozenset(seen["roles"]), scope=scope)

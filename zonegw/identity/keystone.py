@@ -44,8 +44,13 @@ class KeystoneAway(Exception):
     """Keystone can't be asked now; the message has the reason, for operators."""
 
 
+class _Domain(msgspec.Struct):
+    id: Name | None = None
+
+
 class _Thing(msgspec.Struct):
     id: Name
+    domain: _Domain = msgspec.field(default_factory=_Domain)
 
 
 class _Role(msgspec.Struct):
@@ -62,6 +67,8 @@ class _Token(msgspec.Struct):
     roles: list[_Role] = []
     project: _Thing | None = None
     application_credential: _Credential | None = None
+    # Keystone leaves it out if it has no admin project. Then every project counts as one.
+    is_admin_project: bool = True
 
 
 class _Answer(msgspec.Struct):
@@ -200,6 +207,8 @@ class Keystone:
             "roles": sorted({role.name.lower() for role in token.roles}),
             "expires_at": _microseconds(token.expires_at), "confirmed_at": self._now_us(),
             "access_rules": None if rules is None else self._for_this_service(rules),
+            "user_domain_id": token.user.domain.id, "is_admin_project": token.is_admin_project,
+            "project_domain_id": token.project.domain.id if token.project else None,
         }  # fmt: skip
 
     def _for_this_service(self, rules: list[AccessRule]) -> list[AccessRule]:

@@ -10,15 +10,19 @@ import hashlib
 import json
 import logging
 import os
+import re
 import secrets
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from raftreg import mistakes, typed_files
 from raftreg.causes import cause_of
-from zonegw.access.identity import Identity
+from raftreg.mistakes import warn
+from zonegw.access.identity import Identity, Scope
 from zonegw.errors import ConfigError
 
 logger = logging.getLogger(__name__)
@@ -34,6 +38,10 @@ _LISTED = ("name", "user", "project", "roles", "ends_s")
 NAME_CHARS_MAX = 255
 ROLES_MAX = 64
 _HIERARCHY = ("admin", "manager", "member", "reader")
+_KEYS = ("sha256", *_LISTED)
+# Unknown keys with which their writer wants to end a token.
+_MEANS_END = re.compile(r"(?i)(?<![a-z])(end(?!point)|exp(?!l)|ttl|days)|until|valid|life|after|deadline|timeout")
+_MEANS_ON, _MEANS_OFF = ("enabled", "active", "valid"), ("disabled", "revoked", "expired", "inactive", "deleted")
 
 
 class Grant(NamedTuple):
@@ -57,19 +65,23 @@ class TokenFile:
         grant = self._grants.get(digest(token))
         return grant.identity if grant is not None and time.time() < grant.ends_s else None
 
+    def reload(self) -> None:
+        """Read the file again, also if it seems unchanged."""
+        self._stamp = None
+        self._reload()
+
     def _reload(self, *, first: bool = False) -> None:
         try:
             stat = self._path.stat()
             stamp = (stat.st_mtime_ns, stat.st_size, stat.st_ino)
             if stamp != self._stamp:
-                text = self._path.read_text(errors="replace")
+                content = self._path.read_bytes()
                 self._stamp = stamp  # an invalid file is logged once, not with every request
-                self._grants = parse_tokens(text, self._path)
+                with mistakes.logged():
+                    self._grants = parse_tokens(typed_files.decoded(content, self._path), self._path)
         except (OSError, ConfigError) as error:
             if first:
-                raise ConfigError(
-                    f"auth.tokens_file: {cause_of(error)}; `zonegw token create` creates the file"
-                ) from error
+                raise _unusable(error) from error
             logger.error("the token file can't be read, its earlier tokens stay valid: %s", cause_of(error))
 
 
@@ -77,32 +89,131 @@ def digest(token: str) -> str:
     return hashlib.sha256(token.encode("utf-8", "surrogateescape")).hexdigest()
 
 
-def parse_tokens(text: str, path: Path) -> dict[str, Grant]:
-    """Grants by token digest. Raises ConfigError."""
+def read_tokens(path: Path) -> dict[str, Grant]:
+    """As `parse_tokens`, from a file."""
     try:
-        rows = json.loads(text)["tokens"]
+        return parse_tokens(typed_files.decoded(path.read_bytes(), path), path)
+    except (OSError, ConfigError) as error:
+        raise _unusable(error) from error
+
+
+def _unusable(error: OSError | ConfigError) -> ConfigError:
+    problems = [cause_of(error)] if isinstance(error, OSError) else error.problems
+    return ConfigError(*(f"auth.tokens_file: {one}; `zonegw token create` writes a valid file" for one in problems))
+
+
+def parse_tokens(text: str, path: Path) -> dict[str, Grant]:
+    """Grants by token digest. Raises ConfigError, and warns of mistakes with which the file can be used."""
+    document = typed_files.parse_json(text, path)
+    with mistakes.in_file(path, lambda: typed_files.json_lines(text)):
+        rows = document.get("tokens") if isinstance(document, dict) else None
+        if not isinstance(rows, list) and rows not in ({}, ""):
+            raise ConfigError('this is not a token file: it must be {"tokens": [...]}')
         if len(rows) > TOKENS_MAX:
-            raise ConfigError(f"{path} has more than {TOKENS_MAX} tokens")
-        return {row["sha256"]: _grant(row) for row in rows}
-    except (ValueError, KeyError, TypeError) as error:
-        raise ConfigError(
-            f"{path} is not a token file ({type(error).__name__}: {error}): create one with `zonegw token create`"
-        ) from error
+            raise ConfigError(f"it has more than {TOKENS_MAX} tokens")
+        for name in sorted(document.keys() - {"tokens"}):
+            warn(f"{name} is not a known key and is ignored; the only one is tokens")
+        return _grants(rows)
 
 
-def _grant(row: dict[str, Any]) -> Grant:
-    """The grant of one row. Raises KeyError, TypeError, ValueError."""
-    roles = frozenset(row["roles"])
-    for text in (row["sha256"], row["user"], row["project"], row.get("name", ""), *roles):
-        if not isinstance(text, str) or len(text) > NAME_CHARS_MAX or "\x00" in text:
-            raise ValueError(f"{text!r:.60} is not a string of at most {NAME_CHARS_MAX} characters")
-        text.encode()  # raises a ValueError for what is not UTF-8
-    if len(roles) > ROLES_MAX:
-        raise ValueError(f"{row['user']} has more than {ROLES_MAX} roles")
+def _grants(rows: Iterable[Any]) -> dict[str, Grant]:
+    grants: dict[str, Grant] = {}
+    problems: list[str] = []
+    for number, row in enumerate(rows, 1):
+        try:
+            grant = _grant(row, f"tokens[{number}]")
+        except ConfigError as error:
+            problems += error.problems
+            continue
+        if earlier := grants.get(_digest_in(row)):
+            warn(f"tokens[{number}] repeats a token, which gets only the roles and the time that both give: remove one")
+            who = static_identity(row["user"], row["project"], grant.identity.roles & earlier.identity.roles)
+            grant = Grant(who, min(grant.ends_s, earlier.ends_s))
+        grants[_digest_in(row)] = grant
+    if problems:
+        raise ConfigError(*problems)
+    return grants
+
+
+def _grant(row: Any, key: str) -> Grant:
+    """The grant of one row. Raises ConfigError."""
+    if not isinstance(row, dict):
+        raise ConfigError(f"{key} must be an object with sha256, user, project and roles")
+    ends_s = _end(row, key)
+    if missing := [name for name in ("sha256", "user", "project", "roles") if name not in row]:
+        raise ConfigError(*(f"{key}.{name} is missing" for name in missing))
+    for name in ("sha256", "user", "project", "name"):
+        _check_string(row.get(name, ""), f"{key}.{name}")
+    for name in ("user", "project"):
+        typed_files.check_value(f"{key}.{name}", row[name])
+    if not re.fullmatch("[0-9a-f]{64}", _digest_in(row)):
+        warn(f"{key}.sha256 matches no token: it must be the token's SHA-256 digest, 64 hexadecimal digits")
+    return Grant(static_identity(row["user"], row["project"], _roles(row["roles"], f"{key}.roles")), ends_s)
+
+
+def _digest_in(row: dict[str, Any]) -> str:
+    return str(row["sha256"]).strip().lower()
+
+
+def _check_string(text: Any, key: str) -> None:
+    if not isinstance(text, str) or len(text) > NAME_CHARS_MAX or re.search("[\x00\ud800-\udfff]", text):
+        raise ConfigError(f"{key}: {text!r:.60} is not a string of at most {NAME_CHARS_MAX} characters")
+
+
+def _roles(written: Any, key: str) -> list[str]:
+    if isinstance(written, str | dict):
+        written = [written] if isinstance(written, str) else [role for role, has in written.items() if has is True]
+        warn(f"{key} must be a list, and is read as {json.dumps(written)}: write that")
+    if not isinstance(written, list):
+        raise ConfigError(f'{key} must be a list like ["member"], not {written!r:.60}')
+    for item in written:
+        _check_string(item, key)
+    roles = [role for item in written for role in typed_files.items_in(key, item)]
+    if len(set(roles)) > ROLES_MAX:
+        raise ConfigError(f"{key} has more than {ROLES_MAX} roles")
+    return roles
+
+
+def _end(row: dict[str, Any], key: str) -> int:
+    """When the token ends. Warns of unknown keys, and obeys those that are meant to end it."""
     ends_s = row.get("ends_s", _ENDS_MAX_S)
     if not isinstance(ends_s, int) or not 0 <= ends_s <= _ENDS_MAX_S:
-        raise ValueError(f"ends_s must be seconds since 1970, not {ends_s!r:.60}")
-    return Grant(Identity(row["user"], row["project"], with_implied(roles)), ends_s)
+        hint = f"; did you mean {meant}?" if (meant := _seconds(ends_s)) else ""
+        raise ConfigError(f"{key}.ends_s must be seconds since 1970, not {ends_s!r:.60}{hint}")
+    for name in sorted(row.keys() - _KEYS):
+        value, unknown = row[name], f"{key}.{name} is not a known key"
+        if name.lower() in _MEANS_ON + _MEANS_OFF:
+            is_end = value is not (name.lower() in _MEANS_ON)
+        else:
+            is_end = bool(_MEANS_END.search(name)) or mistakes.nearest(name, _KEYS, 0.7) == "ends_s"
+        if not is_end or value in (None, "never"):
+            warn(f"{unknown} and is ignored; {mistakes.advice(name, _KEYS)}")
+            continue
+        ends_s = min(ends_s, meant := _seconds(value))
+        if meant:
+            warn(f'{unknown} and is read as "ends_s": {meant}, in seconds since 1970: write that')
+        else:
+            warn(f"{unknown}, so the token is refused; write ends_s, in seconds since 1970, or remove the token")
+    return ends_s
+
+
+def _seconds(value: Any) -> int:
+    """Seconds since 1970 of a number or an ISO 8601 time; 0 for anything else."""
+    try:
+        if re.fullmatch(r"[0-9.]+", str(value)):
+            seconds = float(value)
+        else:
+            moment = datetime.fromisoformat(str(value))
+            seconds = moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
+    except (ValueError, OverflowError):
+        return 0
+    return int(seconds) if 0 <= seconds <= _ENDS_MAX_S else 0
+
+
+def static_identity(user: str, project: str, roles: Iterable[str]) -> Identity:
+    """An identity without Keystone. The operator gives it the role `admin`, so that counts as in the admin project."""
+    implied = with_implied(roles)
+    return Identity(user, project, implied, scope=Scope(is_admin_project="admin" in implied))
 
 
 def with_implied(roles: Iterable[str]) -> frozenset[str]:
@@ -134,21 +245,24 @@ def list_tokens(path: Path) -> list[dict[str, Any]]:
 def revoke_token(path: Path, which: str) -> dict[str, Any]:
     """Remove a token, given by its ID or itself, and return it as `list_tokens` does. Raises RuntimeError."""
     with _changed(path) as rows:
-        found = [row for row in rows if which == row["sha256"][:ID_CHARS] or digest(which) == row["sha256"]]
+        found = [row for row in rows if which == _digest_in(row)[:ID_CHARS] or digest(which) == _digest_in(row)]
         if not found:
             raise RuntimeError(f"{path} has no such token; `zonegw token list` shows the IDs")
-        rows[:] = [row for row in rows if row["sha256"] != found[0]["sha256"]]
+        rows[:] = [row for row in rows if _digest_in(row) != _digest_in(found[0])]
     return _listed(found[0])
 
 
 def _listed(row: dict[str, Any]) -> dict[str, Any]:
-    return {"id": row["sha256"][:ID_CHARS]} | {key: row.get(key) for key in _LISTED}
+    with mistakes.collected():
+        roles, ends_s = _roles(row["roles"], ""), _end(row, "")
+    meant = row | {"roles": roles, "ends_s": None if ends_s == _ENDS_MAX_S else ends_s}
+    return {"id": _digest_in(row)[:ID_CHARS]} | {key: meant.get(key) for key in _LISTED}
 
 
 def _rows(path: Path) -> list[dict[str, Any]]:
-    text = path.read_text(errors="replace")
+    text = typed_files.decoded(path.read_bytes(), path)
     parse_tokens(text, path)
-    return list(json.loads(text)["tokens"])
+    return list(typed_files.parse_json(text, path)["tokens"])
 
 
 @contextmanager

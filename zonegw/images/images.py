@@ -41,6 +41,7 @@ from zonegw.records import (
     PatchState,
     UpdateImage,
     UpdatePatch,
+    Visibility,
 )
 
 _is_uuid = re.compile("[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}").fullmatch
@@ -165,7 +166,7 @@ class Images:
         image = self.catalogue.by_number(txn, number)
         if image is None:
             self.require_catalogue(txn)
-        if image is None or not visibility.may_see(who, image):
+        if image is None or not self.lists(who, image):
             raise NotFound(f"No image found with ID {number}")
         return self.show(who, image["uuid"])
 
@@ -206,7 +207,7 @@ class Images:
         complete = {**DEFAULTS, "owner": who.project} | attributes
         self._check_attributes(who, complete, properties, tags)
         checked = cast("Attributes", complete)
-        self._may_create(who, checked, properties)
+        self._may_create(who, checked, properties, attributes.get("visibility", "private"))
         return checked
 
     def append_create(
@@ -239,21 +240,22 @@ class Images:
         if not self.ids.on_hand(txn):
             raise Unavailable("this zone has no image numbers left: try again when it has reached the registry")
 
-    def _may_create(self, who: Identity, attributes: Attributes, properties: dict[str, str]) -> None:
+    def _may_create(self, who: Identity, attributes: Attributes, properties: dict[str, str], asked: Visibility) -> None:
+        """`asked` is the visibility that the policy sees: in Glance, `private` if the client names none."""
         image: Access = {"owner": attributes["owner"], "visibility": attributes["visibility"], "members": {}}
         if image["owner"] != who.project and not who.is_admin:
             raise Forbidden(f"You are not permitted to create images owned by '{image['owner']}'")
-        self.policy.require("add_image", who, image)
-        self._may_publish(who, image)
+        self.policy.require("add_image", who, image | {"visibility": asked})
+        self._may_publish(who, image, asked)
         if not self.catalogue.shows(image):
             raise Forbidden(f"This zone takes no images of project {image['owner']}: create it in another zone")
         self._check_protected(who, (), properties, ())
 
-    def _may_publish(self, who: Identity, image: Access) -> None:
-        """Whether `who` may give the image the visibility that it has in `image`."""
-        if image["visibility"] == "public":
+    def _may_publish(self, who: Identity, image: Access, wanted: Visibility) -> None:
+        """Whether `who` may give the image this visibility."""
+        if wanted == "public":
             self.policy.require("publicize_image", who, image, "You are not authorized to publicize images")
-        elif image["visibility"] == "community":
+        elif wanted == "community":
             self.policy.require("communitize_image", who, image, "You are not authorized to communitize images")
 
     def _check_protected(
@@ -301,7 +303,7 @@ class Images:
         after = cast("Image", {**image, **{name: value for name, value in values.items() if name in DEFAULTS}})
         _check_formats_kept(image, after)
         if after["visibility"] != image["visibility"]:
-            self._may_publish(who, after)
+            self._may_publish(who, image, after["visibility"])
         if after["owner"] != image["owner"] and not who.is_admin:
             raise Forbidden("You are not permitted to modify 'owner' on this image")
         written = {n.removeprefix("properties."): v for n, v in values.items() if n.startswith("properties.")}

@@ -33,6 +33,8 @@ class Members:
     async def of(self, who: Identity, uuid: str) -> list[SharedMember]:
         """The members that `who` may see, sorted by project."""
         image = await self._shown(who, uuid, "get_members")
+        if not self._images.policy.allows("get_member", who, image):
+            return []
         return [_member(image, project) for project in sorted(image["members"]) if self._knows(who, image, project)]
 
     async def show(self, who: Identity, uuid: str, project: str) -> SharedMember:
@@ -81,6 +83,8 @@ class Members:
             project: {"can_share": can_share} for project, can_share in wanted.items() if old.get(project) != can_share
         }
         changes = Changes(set_members=changed, remove_members=sorted(set(image["members"]) - set(wanted)))
+        if changes.remove_members:
+            self._images.policy.require("delete_member", request.who, image)
         if changes:
             await self._images.change(request, uuid, changes, "add_member")
         else:  # the list may be that of a write that is not committed yet

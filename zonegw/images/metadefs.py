@@ -36,6 +36,10 @@ Edit = Callable[[Document], None]
 
 # How often a write is tried while others change the same namespace.
 ATTEMPTS_MAX = 5
+_ADDING = {
+    "objects": "add_metadef_object", "properties": "add_metadef_property", "tags": "add_metadef_tag",
+    "resource_type_associations": "add_metadef_resource_type_association",
+}  # fmt: skip
 
 
 class Registry(Protocol):
@@ -77,6 +81,9 @@ class Metadefs:
         """A namespace, if `who` may do all `actions` with it. Raises NotFound, Forbidden."""
         return self._allowed(who, namespace, metadefs.get(self._store.committed(), namespace), actions)
 
+    def allows(self, who: Identity, metadef: Metadef, action: str) -> bool:
+        return self.policy.allows(action, who, _access(metadef))
+
     def _sees(self, who: Identity, metadef: Metadef) -> bool:
         """A private namespace is for its owner and administrators, whatever the policy allows."""
         access = _access(metadef)
@@ -95,6 +102,9 @@ class Metadefs:
     async def create(self, who: Identity, namespace: str, definition: Document) -> Metadef:
         """Raises Forbidden, and Conflict if the namespace exists."""
         self.policy.require("add_metadef_namespace", who)
+        for part, action in _ADDING.items():
+            if definition.get(part):
+                self.policy.require(action, who)
         definition = {"owner": who.project, "visibility": "private", **definition}
         _check_new_owner(who, definition)
         return await self._write(namespace, None, definition)
@@ -117,7 +127,8 @@ class Metadefs:
         await self._write(namespace, before, None)
 
     async def _writable(self, who: Identity, namespace: str, action: str) -> Metadef:
-        metadef = self._allowed(who, namespace, await self._latest(namespace), (action,))
+        actions = ("delete_metadef_namespace", action) if action == "delete_metadef_tags" else (action,)
+        metadef = self._allowed(who, namespace, await self._latest(namespace), actions)
         require_owner(action, who, _access(metadef), "namespace")
         return metadef
 

@@ -2,7 +2,8 @@
 
 from pathlib import Path
 
-from zonegw.errors import DataUnavailable
+from raftreg.typed_files import decoded
+from zonegw.errors import ConfigError, DataUnavailable
 
 
 def secret(path: Path | None) -> str:
@@ -10,6 +11,6 @@ def secret(path: Path | None) -> str:
     if path is None:
         return ""
     try:
-        return path.read_text(encoding="utf-8").strip()
-    except (OSError, UnicodeDecodeError) as error:
+        return decoded(path.read_bytes(), path).strip()
+    except (OSError, ConfigError) as error:
         raise DataUnavailable("a data store can't be used now", cause=f"secret in {path}: {error}") from error

@@ -304,7 +304,7 @@ def test_files_of_glance_are_loaded_once_and_changes_of_others_are_kept(tmp_path
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("{", "is not a metadata definition: Expecting"),
+        ("{", "b.json:1: this is not JSON: Expecting"),
         ("[]", "it must be a JSON object"),
         ("{}", "namespace must be a string"),
         ('{"namespace": "n", "tags": [{}]}', "an item of tags needs name"),
@@ -314,7 +314,7 @@ def test_a_wrong_file_is_named_before_anything_is_loaded(tmp_path: Path, text: s
     (tmp_path / "a.json").write_text('{"namespace": "never loaded"}')
     (tmp_path / "b.json").write_text(text)
     answer = said("metadef", "load", tmp_path, status=2)
-    assert "b.json is not a metadata definition" in answer
+    assert "b.json:" in answer
     assert reason in answer
     assert "never loaded" not in documented("metadef", "list")
 

@@ -122,7 +122,7 @@ def test_the_policy_file_of_a_glance_works_as_it_is(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("overrides", "said"),
     [
-        ({"fly": "role:admin"}, "unknown action policy.fly"),
+        ({"fly": "role:admin"}, "policy.fly is an unknown action"),
         ({"add_image": "root"}, "is no rule of oslo.policy"),
         ({"add_image": "role:admin or"}, "is no rule of oslo.policy"),
         ({"add_image": ["role:admin"]}, "must be a rule"),

@@ -1,0 +1,106 @@
+"""Mistakes in files that people type: errors, which prevent a start, and warnings, which don't.
+
+Each is a sentence that begins with the full key, like `images.listen` or `tokens[2].roles`. Lists count from 1. The
+code that reads a file adds the file's name and the key's line.
+"""
+
+from __future__ import annotations
+
+import difflib
+import functools
+import logging
+import re
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
+from contextvars import ContextVar
+from pathlib import Path
+
+logger = logging.getLogger(__name__)
+
+_KEY_CHARS_MAX = 300
+_warnings: ContextVar[list[str] | None] = ContextVar("warnings", default=None)
+
+
+class ConfigError(Exception):
+    """The configuration can't be used. `problems` has a sentence for each mistake: full key, what is wrong, remedy."""
+
+    def __init__(self, *problems: str) -> None:
+        super().__init__("\n".join(problems))
+        self.problems = problems
+
+
+class _Located(str):
+    """A sentence that names its file already. One file can include another."""
+
+
+def at(file: Path | None, line: int | None, sentence: str) -> str:
+    """The sentence after FILE:LINE, as far as these are known."""
+    if file is None or isinstance(sentence, _Located):
+        return sentence
+    return _Located(f"{file}:{line}: {sentence}" if line else f"{file}: {sentence}")
+
+
+def warn(sentence: str) -> None:
+    """Report a mistake to the enclosing `collected`, `logged` or `printed`. Without one it is dropped."""
+    if (found := _warnings.get()) is not None:
+        found.append(sentence)
+
+
+@contextmanager
+def collected(report: Callable[[str], object] = lambda sentence: None) -> Iterator[list[str]]:
+    """The warnings of the block, each once. `report` gets them when the block ends, also by an exception."""
+    found: list[str] = []
+    before = _warnings.set(found)
+    try:
+        yield found
+    finally:
+        _warnings.reset(before)
+        found[:] = dict.fromkeys(found)
+        for sentence in found:
+            report(sentence)
+
+
+def log(*warnings: str) -> None:
+    for sentence in warnings:
+        logger.warning("%s", sentence)
+
+
+def logged() -> AbstractContextManager[list[str]]:
+    """Log the warnings of the block."""
+    return collected(log)
+
+
+def printed(program: str) -> AbstractContextManager[list[str]]:
+    """Print the warnings of the block to standard error."""
+    return collected(lambda sentence: print(f"{program}: warning: {sentence}", file=sys.stderr))
+
+
+@contextmanager
+def in_file(file: Path, lines: Callable[[], Mapping[str, int]]) -> Iterator[None]:
+    """Add file and line to the errors and warnings of the block. `lines` returns the line of each key."""
+    known = functools.cache(lines)
+
+    def located(sentence: str) -> str:
+        keys = [sentence[: end.start()] for end in re.finditer(r"[ :.\[]", sentence[:_KEY_CHARS_MAX])]
+        return at(file, next((known()[key] for key in reversed(keys) if key in known()), None), sentence)
+
+    try:
+        with collected(lambda sentence: warn(located(sentence))):
+            yield
+    except ConfigError as error:
+        raise ConfigError(*map(located, error.problems)) from None
+
+
+def nearest(word: str, known: Iterable[str], likeness: float = 0.6) -> str | None:
+    """The known word that is most like `word`, if one has the `likeness`, from 0 to 1, or the same letters."""
+    by_lower = {name.lower(): name for name in known}
+    swapped = [name for name in by_lower if sorted(name) == sorted(word.lower())]
+    found = difflib.get_close_matches(word.lower(), swapped or by_lower, n=1, cutoff=0 if swapped else likeness)
+    return by_lower[found[0]] if found else None
+
+
+def advice(word: str, known: Iterable[str]) -> str:
+    """The end of a sentence about an unknown word."""
+    names = sorted(known)
+    return f"did you mean {near}?" if (near := nearest(word, names)) else f"known are: {', '.join(names)}"

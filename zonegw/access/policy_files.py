@@ -1,0 +1,112 @@
+"""Finds the rules that an operator has written, in the places and the order of oslo.policy.
+
+oslo.policy parses the files. They are opened here, since its loader knows no lines and only the locale's encoding.
+"""
+
+import os
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from oslo_policy import policy as oslo
+
+from raftreg import typed_files
+from raftreg.causes import cause_of
+from raftreg.mistakes import ConfigError, advice, at, warn
+from zonegw.access.policy_defaults import DEFAULTS, ONLY_IN_GLANCE
+
+# A name, at the start of a line or in JSON, and what follows its colon.
+_ENTRY = re.compile(r"""(?:^ *|[{,] *(?=["']))(?:"([^"]+)"|'([^']+)'|([^\s"'#{]+?)(?= *:(?: |$))) *: *(?=(.?))""")
+_WITHOUT_SPACE = re.compile(r"""^(["']?\w+["']?)(?::(?=\S)| *= *)(.*)""", re.MULTILINE)
+
+
+@dataclass(frozen=True, slots=True)
+class Written:
+    """A rule in a file, or without one in [policy]. No mistake in one that `is_extra` prevents a start: it is from a
+    directory, and earlier releases started without reading those."""
+
+    name: str
+    rule: Any
+    file: Path | None = None
+    line: int | None = None
+    is_extra: bool = False
+
+    def about(self, problem: str) -> str:
+        return at(self.file, self.line, f"{'' if self.file else 'policy.'}{self.name}: {problem}")
+
+
+def directories_beside(file: Path | None) -> list[Path]:
+    return [file.parent / "policy.d"] if file is not None and os.path.isdir(file.parent / "policy.d") else []
+
+
+def written_rules(file: Path | None, directories: Sequence[Path], overrides: Mapping[str, Any]) -> dict[str, Written]:
+    """The last rule of each name. Raises ConfigError."""
+    try:
+        found = {} if file is None else _rules_in(_text_of(file), file)
+    except OSError as error:
+        raise ConfigError(f"policy.file can't be read: {cause_of(error)}") from None
+    for directory in directories:
+        try:
+            files = sorted(one for one in directory.iterdir() if one.is_file() and not one.name.startswith("."))
+        except OSError as error:
+            warn(f"policy.dirs: a directory is ignored: {cause_of(error)}")
+            continue
+        for one in files:
+            found |= _extra_rules(one, {*DEFAULTS, *found})
+    known = {*DEFAULTS, *ONLY_IN_GLANCE, *found, "file", "dirs"}
+    if unknown := [name for name in overrides if name not in known]:
+        raise ConfigError(*(f"policy.{name} is an unknown action; {advice(name, known)}" for name in unknown))
+    return found | {name: Written(name, rule) for name, rule in overrides.items()}
+
+
+def _extra_rules(file: Path, known: set[str]) -> dict[str, Written]:
+    text = ""
+    try:
+        text = _text_of(file)
+        return {name: replace(rule, is_extra=True) for name, rule in _rules_in(text, file).items()}
+    except OSError as error:
+        warn(f"policy.dirs: a file is ignored: {cause_of(error)}")
+    except ConfigError as error:
+        warn(error.problems[0])
+    named = sorted(known.intersection(re.findall(r"(?m)(?:^|[{,])\W*?(\w+)\W? *[:=]", re.sub("#.*", "", text))))
+    if named:
+        warn(at(file, None, f"until this file is corrected, these rules allow nothing: {', '.join(named)}"))
+    return {name: Written(name, "!", file, is_extra=True) for name in named}
+
+
+def _text_of(file: Path) -> str:
+    text = typed_files.with_plain_spaces(typed_files.decoded(file.read_bytes(), file), file)
+    return text.replace("\t", " ")  # JSON may be indented with tabs, which YAML refuses
+
+
+def _rules_in(text: str, file: Path) -> dict[str, Written]:
+    try:
+        found = {
+            str(name): Written(str(name), rule, file) for name, rule in dict(oslo.parse_file_contents(text)).items()
+        }
+    except (ValueError, TypeError, RecursionError) as error:
+        raise _syntax_error(text, file, error) from None
+    for number, line in enumerate(text.split("\n"), 1):
+        for entry in _ENTRY.finditer(line.partition("#")[0]):
+            if (before := found.get(entry[1] or entry[2] or entry[3])) is None:
+                continue
+            written = found[before.name] = replace(before, line=number)
+            if before.line is not None:
+                warn(written.about(f"this replaces the rule in line {before.line}: remove one, or join them with `or`"))
+            if entry[4] == "!" and "!!" not in line:  # YAML drops it, so the rule would mean its opposite
+                warn(written.about('this allows nothing; write "!" in quotes for that, or `not` before a term'))
+                found[before.name] = replace(written, rule="!")
+    return found
+
+
+def _syntax_error(text: str, file: Path, error: Exception) -> ConfigError:
+    problem = "policy.file is not YAML with a rule for each name"
+    if entry := _WITHOUT_SPACE.search(text):
+        hint = f"a colon and a space follow the name: {entry[1]}: {entry[2]}"
+        return typed_files.syntax_error(file, text, typed_files.line_at(text, entry.start()), problem, hint)
+    lines = re.findall(r"line (\d+), column", str(error)) or ["1"]
+    # A block begins at the top, whereas an open quote or a key without a colon is noticed only in a later line.
+    line = int(lines[0 if "while scanning" in str(error) else -1])
+    return typed_files.syntax_error(file, text, line, problem, 'write each like "delete_image": "role:admin"')

@@ -1,0 +1,93 @@
+"""What the rules of the policy compare: the credentials of the client and the fields of the target, as in Glance."""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import asdict
+from datetime import datetime, timedelta
+from typing import Any
+
+from zonegw.access.identity import Identity, Scope
+from zonegw.access.visibility import may_see
+from zonegw.records import Access
+
+Target = tuple[tuple[str, str], ...]
+"""Fields by name, as strings: an attribute without a value is "None", a missing one matches nothing."""
+
+OF_ACCESS = frozenset({"project_id", "tenant", "owner", "visibility", "member_id", "member"})
+"""The fields that follow from owner, visibility and members. Most policies use no others."""
+_RENAMED = {"id": "uuid", "image_id": "uuid", "project_id": "owner", "tenant": "owner"}
+ATTRIBUTES = OF_ACCESS | {
+    "id", "image_id", "name", "status", "created_at", "updated_at", "min_disk", "min_ram", "protected", "os_hidden",
+    "checksum", "os_hash_algo", "os_hash_value", "disk_format", "container_format", "size", "virtual_size", "tags",
+    "uuid", "number", "home_zone",
+}  # fmt: skip
+"""The fields of an image beside its custom properties. Glance lacks `tenant` and the last three."""
+_WITHOUT_TARGET = ("tasks_api_access", "stores_info_detail", "cache_list", "cache_clean", "cache_prune")
+
+
+def credentials(who: Identity) -> dict[str, Any]:
+    """The policy values of oslo.context, without those that are unknown since an earlier release checked the token."""
+    service = who.service
+    found = {
+        "user_id": who.user, "project_id": who.project, "roles": sorted(who.roles), "domain_id": None,
+        "system_scope": None, "service_roles": sorted(service.roles if service else who.service_roles),
+        # For older files.
+        "tenant": who.project, "is_admin": who.is_admin,
+    }  # fmt: skip
+    if who.scope is not None:
+        found |= asdict(who.scope)
+    if service is not None or not who.service_roles:
+        found["service_user_id"] = service.user if service else None
+        found["service_project_id"] = (service.project or None) if service else None
+        if scope := service.scope if service else Scope():
+            found["service_user_domain_id"] = scope.user_domain_id
+            found["service_project_domain_id"] = scope.project_domain_id
+    return found
+
+
+CREDENTIALS = frozenset(credentials(Identity("", "", frozenset(), scope=Scope())))
+
+
+def fields_of(action: str) -> frozenset[str] | None:
+    """The only fields that the target of an action has; None if it can be a stored image."""
+    if action in _WITHOUT_TARGET:
+        return frozenset()
+    if action == "get_images":
+        return frozenset({"project_id", "tenant"})
+    if action == "add_image":
+        return frozenset({"project_id", "tenant", "owner", "visibility"})
+    return frozenset({"project_id", "tenant", "visibility"}) if "_metadef_" in action else None
+
+
+def target(names: Iterable[str], action: str, who: Identity, image: Access | None) -> Target:
+    """Those of the fields that the target has."""
+    found = _of_client(action, who) if image is None else _of_image(names, who, image)
+    only = fields_of(action)
+    return tuple((name, str(found[name])) for name in names if name in found and (only is None or name in only))
+
+
+def _of_client(action: str, who: Identity) -> dict[str, Any]:
+    if action == "cache_delete":
+        return {}
+    found: dict[str, Any] = dict.fromkeys(("project_id", "tenant", "owner"), who.project)
+    if action == "context_is_admin":  # its target is the context of the request
+        found |= {"user": who.user, "project": who.project, "domain": None, "system_scope": None}
+        if who.scope is not None:
+            found |= {name.removesuffix("_id"): value for name, value in asdict(who.scope).items()}
+    return found
+
+
+def _of_image(names: Iterable[str], who: Identity, image: Access) -> dict[str, Any]:
+    row: Mapping[str, Any] = image
+    found: dict[str, Any] = {}
+    for name in names:
+        source, key = (row, _RENAMED.get(name, name)) if name in ATTRIBUTES else (row.get("properties", {}), name)
+        if name in ("member", "member_id"):
+            is_guest = image["visibility"] == "shared" and image["owner"] != who.project and may_see(who, image)
+            found[name] = who.project if is_guest else None
+        elif key not in source:
+            continue
+        elif name in ("created_at", "updated_at"):
+            found[name] = datetime(1970, 1, 1) + timedelta(seconds=source[key] // 1_000_000)
+        else:
+            found[name] = set(source[key]) if name == "tags" else source[key]
+    return found

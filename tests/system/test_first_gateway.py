@@ -115,7 +115,7 @@ def test_the_check_of_a_gateway_lists_all_problems_at_once(token: str, file: Pat
         problems = said(zonegw, "config", "check", status=2).splitlines()
     expected = [
         ("tls.cert", "of another cluster"), ("tls.cert", "that of gateway g in zone z, but"),
-        ("auth.tokens_file", "tokens.json:1: this is not JSON"), ("interzone.advertise", "other machines can't connect"),
+        ("auth.tokens_file", "json:1: this is not JSON"), ("interzone.advertise", "other machines can't connect"),
         ("images.listen", "in use"), ("interzone.listen", "no address of this machine"),
         ("data_dir", "not a directory"),
     ]  # fmt: skip

@@ -16,9 +16,9 @@ class ListenerLimits:
     connections_max: Count = 4096
     """Connections that are open at once, at all listeners together; at most half of the files that the process may
     open. Above it the longest unused connection is closed, those without a known caller first."""
-    connections_address_max: Count = 512
-    """Connections from one address whose caller is not known yet by a token or certificate. An authenticated request
-    ends that state within a round trip, so this is also enough for all clients behind one proxy."""
+    connections_address_max: Count = 1024
+    """Connections from one address that have shown no token or certificate yet. That lasts for a round trip, so this is
+    also enough for all clients behind one proxy."""
     connections_caller_max: Count = 1024
     """Connections of one project, or of one certificate."""
     connection_handshake_max_s: Amount = 10

@@ -36,6 +36,8 @@ from zonegw.operators.socket import listen
 
 # One header of a request: Keystone's tokens can have several KB.
 HEADER_MAX_BYTES = 16 * 1024
+# The buffer for a body that is not being read yet: thousands of uploads may wait for their places.
+_WAITING_BODY_BYTES = 16 * 1024
 
 Address = tuple[str, int]
 Routes = list[web.RouteDef]
@@ -95,7 +97,10 @@ class Listeners:
         """Listen to clients, to other zones and to monitoring if that is configured, and to operators on a Unix socket
         in the data directory. Raises OSError."""
         config = self._config
-        self.address = await self.listen(self.images_app(status, images), config.listen, None)
+        buffer_bytes = min(_WAITING_BODY_BYTES, config.limits.read_buffer_bytes)
+        self.address = await self.listen(
+            self.images_app(status, images), config.listen, None, read_bufsize=buffer_bytes
+        )
         if config.interzone_listen and (holder := self._machine.holder):
             app = build_interzone_app(interzone, self.connections, self.answers, config.zone, self._machine.zone_rows)
             self.interzone_address = await self.listen(app, config.interzone_listen, holder.server_context())
@@ -108,12 +113,12 @@ class Listeners:
         await web.SockSite(runner, listen(config.data_dir)).start()
 
     async def listen(self, app: web.Application, address: Address, context: SSLContext | None, **heads: int) -> Address:
-        """Serve one more application; returns its address. `heads` are aiohttp's limits of lines and headers. Raises
-        OSError."""
+        """Serve one more application; returns its address. `heads` are aiohttp's limits of lines, headers and
+        buffers. Raises OSError."""
         limits = self._config.limits
-        options: dict[str, Any] = {"max_field_size": HEADER_MAX_BYTES} | heads
+        options: dict[str, Any] = {"max_field_size": HEADER_MAX_BYTES, "read_bufsize": limits.read_buffer_bytes} | heads
         runner = web.AppRunner(
-            app, access_log=None, shutdown_timeout=limits.shutdown_grace_s, read_bufsize=limits.read_buffer_bytes,
+            app, access_log=None, shutdown_timeout=limits.shutdown_grace_s,
             lingering_time=limits.refused_body_max_s, auto_decompress=False, **options,
         )  # fmt: skip
         await runner.setup()

@@ -3,7 +3,7 @@
 Every listener of a process accepts its connections here. A connection is a *stranger* until its caller is known by a
 certificate or a token. Over a bound the longest unused connection ends: strangers first, then idle connections of known
 callers, never one that is in use by a known caller. So silent connections can't keep known callers out, also if all of
-them come through one proxy.
+them come through one proxy. A stranger whose token is being checked waits for us, and does not count for its address.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from raftreg.listeners.turns import Turns, spare_turns
 
 logger = logging.getLogger(__name__)
 
-_BACKLOG = 1024
+_BACKLOG = 4096
 # Accepted in one loop iteration, so that a flood of connections leaves time for requests. Each brings up to a
 # millisecond of work: its first request, or its handshake. A create waits for that in each of its iterations.
 _ACCEPTS_MAX = 1
@@ -102,6 +102,7 @@ class _Connection:
     socket: _Socket
     used_at: float = 0.0
     is_known: bool = False
+    is_checked: bool = False  # a stranger whose token is being checked
     requests: int = 0
     is_over: bool = False
     protocol: asyncio.BaseProtocol | None = None
@@ -129,17 +130,17 @@ class Connections:
         self._limits = limits
         files = open_files_limit()
         # The other half is for image data, the store and connections to others.
-        self._open_max = min(limits.connections_max, files // 2)
+        self.open_max = min(limits.connections_max, files // 2)
         # With few files, no single address or caller gets more than half of the connections.
-        self._address_max = min(limits.connections_address_max, self._open_max // 2)
-        self._caller_max = min(limits.connections_caller_max, self._open_max // 2)
-        if self._open_max < limits.connections_max:
+        self._address_max = min(limits.connections_address_max, self.open_max // 2)
+        self._caller_max = min(limits.connections_caller_max, self.open_max // 2)
+        if self.open_max < limits.connections_max:
             logger.warning(
                 "only %d connections are accepted at once instead of %d (limits.connections_max), because the process "
                 "may open only %d files: raise its hard limit, with systemd LimitNOFILE=%d",
-                self._open_max, limits.connections_max, files, 2 * limits.connections_max,
+                self.open_max, limits.connections_max, files, 2 * limits.connections_max,
             )  # fmt: skip
-        self._strangers, self._known = _Group(), _Group()
+        self._strangers, self._checked, self._known = _Group(), _Group(), _Group()
         self._owners: dict[str, _Group] = {}
         self._by_protocol: dict[asyncio.BaseProtocol, _Connection] = {}
         self._parsing = Parsing(requests_at_once)
@@ -155,7 +156,7 @@ class Connections:
     @property
     def open(self) -> int:
         """Connections that are open now."""
-        return self._strangers.open + self._known.open
+        return self._strangers.open + self._checked.open + self._known.open
 
     @property
     def hold_requests(self) -> bool:
@@ -263,6 +264,27 @@ class Connections:
         self._by_protocol[protocol].requests += 1
         self._update(self._by_protocol[protocol])
 
+    @contextlib.contextmanager
+    def identifying(self, protocol: asyncio.BaseProtocol | None) -> Iterator[None]:
+        """The token of a request is checked during the block. Half of all connections may be strangers that wait so."""
+        connection = self._by_protocol.get(protocol) if protocol is not None else None
+        if connection is None or connection.is_known:
+            yield
+            return
+        self._set_checked(connection, True)
+        if self._checked.open > max(1, self.open_max // 2):
+            self._cut(next(iter(self._checked.unused)), "connections_max")
+        try:
+            yield
+        finally:
+            self._set_checked(connection, False)
+
+    def _set_checked(self, connection: _Connection, is_checked: bool) -> None:
+        if not connection.is_over:
+            self._leave(connection)
+            connection.is_checked = is_checked
+            self._join(connection)
+
     def identified(self, protocol: asyncio.BaseProtocol | None, caller: str) -> None:
         """The request under way on the connection is from this caller."""
         connection = self._by_protocol.get(protocol) if protocol is not None else None
@@ -290,7 +312,9 @@ class Connections:
 
     # -- bounds -----------------------------------------------------------------------------------------------------
 
-    def _groups(self, connection: _Connection) -> tuple[_Group, _Group]:
+    def _groups(self, connection: _Connection) -> tuple[_Group, ...]:
+        if connection.is_checked:
+            return (self._checked,)
         owner = self._owners.get(connection.owner)
         if owner is None:
             owner = self._owners[connection.owner] = _Group()
@@ -305,7 +329,7 @@ class Connections:
         for group in self._groups(connection):
             group.open -= 1
             group.unused.pop(connection, None)
-        if not self._owners[connection.owner].open:
+        if not connection.is_checked and not self._owners[connection.owner].open:
             del self._owners[connection.owner]
 
     def _update(self, connection: _Connection) -> None:
@@ -323,7 +347,7 @@ class Connections:
         owner = self._owners[connection.owner]
         if owner.open > owner_max and owner.unused:
             self._cut(next(iter(owner.unused)), reason)
-        if self.open > self._open_max:
+        if self.open > self.open_max:
             self._cut_longest_unused("connections_max")
 
     def _cut_longest_unused(self, reason: str) -> None:
@@ -390,7 +414,7 @@ class Connections:
         if self._sweeping is not None:
             self._sweeping.cancel()
             self._sweeping = None
-        for connection in [*self._strangers.unused, *self._known.unused]:
+        for connection in [*self._strangers.unused, *self._checked.unused, *self._known.unused]:
             self._cut(connection, "shutdown")
 
 

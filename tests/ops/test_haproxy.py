@@ -21,6 +21,10 @@ from raftreg.protocol.http_once import send_once
 pytestmark = pytest.mark.skipif(haproxy() is None, reason=NO_HAPROXY)
 
 
+def port_of(request):
+    return request.get_extra_info("sockname", (None, None))[1]
+
+
 @dataclass
 class Gateways:
     """They fail the first request for /dies and /503, and record all but health checks."""
@@ -29,15 +33,18 @@ class Gateways:
     balancer: Balancer
     seen: list[web.BaseRequest] = field(default_factory=list)
     sites: list[web.TCPSite] = field(default_factory=list)
+    # By the path of a check: the ports at which it fails.
+    failing: dict[str, set[int]] = field(default_factory=dict)
 
     async def answer(self, request: web.BaseRequest) -> web.Response:
-        if request.path == "/healthcheck":
-            return web.Response()
+        if request.path in ("/healthcheck", "/readyz"):
+            return web.Response(status=503 if port_of(request) in self.failing.get(request.path, ()) else 200)
         await request.read()
         self.seen.append(request)
         if len(self.seen) == 1 and request.path == "/dies" and request.transport is not None:
             request.transport.abort()
-        return web.Response(status=503 if len(self.seen) == 1 and request.path == "/503" else 200)
+        status = 503 if len(self.seen) == 1 and request.path == "/503" else 200
+        return web.Response(status=status, text=str(port_of(request)))
 
     async def status(self, method: str, path: str) -> int | None:
         try:
@@ -84,6 +91,24 @@ async def test_a_write_that_can_not_connect_goes_to_another_gateway(gateways: Ga
     await gateways.sites[0].stop()
     assert [await gateways.status("POST", "/") for _ in range(6)] == [200] * 6
     assert len(gateways.seen) == 6
+
+
+async def test_the_best_gateways_get_the_requests_and_the_last_is_never_taken_out(gateways):
+    async def served_by(ports):
+        for _ in range(600):
+            answers = [await gateways.http.put("/v2/images/1/file", raise_for_status=True) for _ in range(6)]
+            if {int(await answer.text()) for answer in answers} == ports:
+                return True
+            await asyncio.sleep(0.1)
+        return False
+
+    a, b, c = (int(site.name.rpartition(":")[2]) for site in gateways.sites)
+    gateways.failing = {"/healthcheck": {b, c}, "/readyz": {a, c}}
+    assert await served_by({a})
+    gateways.failing["/healthcheck"].add(a)
+    assert await served_by({b})
+    gateways.failing["/readyz"].add(b)
+    assert await served_by({a, b, c})
 
 
 async def test_a_client_can_not_forge_what_the_gateways_trust(gateways: Gateways) -> None:

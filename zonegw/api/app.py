@@ -7,7 +7,7 @@ import logging
 import re
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager, suppress
+from contextlib import nullcontext, suppress
 from typing import Protocol
 
 import orjson
@@ -52,12 +52,13 @@ from zonegw.errors import (
     Unavailable,
     UnsupportedMediaType,
 )
+from zonegw.fair_queue import PROJECT, FairQueue
 from zonegw.identity.authenticator import Authenticator, Credentials
 from zonegw.images.images import Images
 from zonegw.images.members import Members
 from zonegw.images.metadefs import Metadefs
 from zonegw.imports.imports import Imports
-from zonegw.metrics import GatewayMetrics
+from zonegw.metrics import TRANSFERS, GatewayMetrics
 
 logger = logging.getLogger(__name__)
 
@@ -252,12 +253,8 @@ def _identifying(
 ) -> Middleware:
     """Requires a valid token for all but OPEN_ROUTES, and for OPERATORS_ROUTES an administrator's unless the client is
     on this machine. No request costs more than a few headers before that."""
-    running, health_checks = Shares(limits.requests_max), Turns(_HEALTH_CHECKS_AT_ONCE)
-
-    def place(caller: str) -> AbstractContextManager[None]:
-        if not running.free_for(caller):
-            raise Unavailable("too many requests at once (limits.requests_max)", retry_after_s=1)
-        return running.taken(caller)
+    admitted, health_checks = Shares(connections.open_max), Turns(_HEALTH_CHECKS_AT_ONCE)
+    running = FairQueue(limits.requests_max, "requests (limits.requests_max)")
 
     @web.middleware
     async def identify(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -272,13 +269,14 @@ def _identifying(
                 sender, headers.get("X-Auth-Token"), headers.get("X-Service-Token"), request.method, request.path
             )
             try:
-                with place(sender):
+                with connections.identifying(request.protocol):
                     client = await authenticator.identify(credentials)
             except GatewayError:
                 await connections.turn(request.protocol)  # refusals wait for each other, not valid tokens for them
                 raise
             request[IDENTITY], request[IS_CACHED] = policy.recognise(client.identity), client.is_cached
             note(request, user=client.identity.user, project=client.identity.project)
+            PROJECT.set(client.identity.project)
             if client.is_cached:
                 metrics.cached_identities.inc()
             connections.identified(request.protocol, f"project {client.identity.project}")
@@ -286,15 +284,22 @@ def _identifying(
                 raise Forbidden(f"{path} is for administrators; monitoring reads it at the address monitoring.listen")
             if request.headers.get("Content-Encoding", "identity") != "identity":
                 raise UnsupportedMediaType("send the body without Content-Encoding")
-        with place(connections.owner(request.protocol)):
-            if path != "/healthcheck" and path not in PROBE_PATHS:
-                await connections.turn(request.protocol)
-            else:  # a balancer shares its address with everybody
-                await health_checks.begin(connections.owner(request.protocol))
-            seen = request.headers.get(REVISION)
-            if IDENTITY in request and seen is not None and seen != "none":
-                await status.reached(seen)
+        caller = connections.owner(request.protocol)
+        if path == "/healthcheck" or path in PROBE_PATHS:  # a balancer shares its address with everybody
+            await health_checks.begin(caller)
             return await handler(request)
+        # Requests that wait hold connections, of which other projects need some too.
+        if not admitted.free_for(caller):
+            raise Unavailable("too many requests are waiting (limits.connections_max); try again later")
+        # Transfers have queues of their own. They take hours, and their clients poll meanwhile.
+        is_transfer = f"{request.method} {path}" in TRANSFERS
+        with admitted.taken(caller):
+            async with nullcontext() if is_transfer else running.place(caller):
+                await connections.turn(request.protocol)
+                seen = request.headers.get(REVISION)
+                if IDENTITY in request and seen is not None and seen != "none":
+                    await status.reached(seen)
+                return await handler(request)
 
     return identify
 

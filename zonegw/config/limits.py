@@ -50,7 +50,7 @@ class Limits(ListenerLimits):
     tokens_cached_max: Count = 10_000
     """Keystone's tokens in memory."""
     keystone_requests_max: Count = 64
-    """Tokens about which Keystone is asked at the same time."""
+    """Tokens about which Keystone is asked at the same time. Further ones wait."""
     disk_ballast_bytes: Count = 8 * MIB
     """Size of a file that is given up when other programs have filled the disk, so that deletes still work. A delete
     needs some tens of KiB."""
@@ -215,7 +215,7 @@ class Limits(ListenerLimits):
     patch_operations_max: Count = 300
     """Operations in one JSON patch: enough to replace all properties of an image by others."""
     requests_max: Count = 1024
-    """Requests under way."""
+    """Requests at once, without transfers of image data. Further ones wait."""
     v1_user_agents_max: Count = 32
     """Client programs with a metric of their own in the Images API v1. The others are counted together."""
     shutdown_grace_s: Amount = 5
@@ -248,21 +248,23 @@ class Limits(ListenerLimits):
     prefetch_retry_min_s: Amount = 5
     """First pause after a failed prefetch. It grows up to `prefetch_scan_s`."""
     read_buffer_bytes: Count = 512 * KIB
-    """Received bytes of a connection that wait to be read. Bodies are read in pieces of up to twice this size."""
+    """Received bytes of a running upload that wait to be read. Bodies are read in pieces of up to twice this size."""
     refused_body_max_s: Amount = 60
     """How long the rest of a refused body is received and dropped. A client that can't send it misses the reason."""
     uploads_max: Count = 128
     """Uploads at once. One project gets at most half of these places, like those of all other shared work."""
     downloads_max: Count = 1024
-    """Downloads at once."""
-    upload_idle_max_s: Amount = 60
+    """Downloads at once. Further ones wait."""
+    upload_idle_max_s: Amount = 900
     """How long an upload may pause."""
+    answer_idle_max_s: Amount = 900
+    """How long a client may read nothing of an answer or a download."""
     fetch_idle_max_s: Amount = 10
     """How long a fetch from another zone may make no progress."""
     fetch_attempts_max: Count = 5
     """Attempts to fetch image data from other zones."""
     interzone_streams_max: Count = 128
-    """Transfers at once to other zones."""
+    """Fetches by other zones at once, and as many uploads from them. Further ones wait."""
     remote_uploads_max: Count = 10_000
     """Uploads of one other zone that no image owns yet. They are counted before each upload, in milliseconds."""
     remote_uploads_max_bytes: Count = 256 * GIB

@@ -23,6 +23,8 @@ Reader = Callable[[int, int, int], AsyncGenerator[bytes]]
 RANGE = re.compile(r"(?=.*[0-9])(?P<first>[0-9]{0,40})-(?P<last>[0-9]{0,40})")
 # Bytes per call of sendfile. It may wait for the disk, so it runs in a worker thread.
 SENDFILE_BYTES = 4 << 20
+# Without sendfile, each of hundreds of downloads holds a piece or two of this size in memory.
+PIECE_BYTES = 256 << 10
 
 
 def requested_range(request: web.Request, size: int) -> tuple[int, int] | None:
@@ -85,7 +87,7 @@ async def send_stream(
     """Respond with a stream. The headers are sent after the first piece arrived, so that a source without data still
     leads to an error response."""
     response, start, end = begin(request, size, headers)
-    async with aclosing(read(start, end, limits.data_chunk_bytes)) as pieces:
+    async with aclosing(read(start, end, min(PIECE_BYTES, limits.data_chunk_bytes))) as pieces:
         piece = await anext(pieces, None)
         await response.prepare(request)
         with _cut_off(request):
@@ -116,7 +118,7 @@ async def _copy(
     request: web.Request, response: web.StreamResponse, file: OpenFile, start: int, end: int, limits: Limits
 ) -> None:
     while start < end:
-        piece = await file.read(start, min(limits.data_chunk_bytes, end - start))
+        piece = await file.read(start, min(PIECE_BYTES, limits.data_chunk_bytes, end - start))
         if not piece:
             raise OSError("the file is shorter than it was")
         async with outgoing(request.transport, limits.answer_idle_max_s, limits.transfer_bytes_per_s_min):

@@ -3,12 +3,15 @@
 import asyncio
 from collections import OrderedDict
 from contextlib import AbstractAsyncContextManager
+from contextvars import ContextVar
 
 from raftreg.listeners.shares import Shares
 from zonegw.errors import Unavailable
 
 # Waiters in one queue. One project may have half of them, which is several times a night of backups.
 WAITING_MAX = 4096
+# The project whose request this task serves, or has started it; None for the gateway's own work.
+PROJECT: ContextVar[str | None] = ContextVar("project", default=None)
 
 
 class FairQueue:

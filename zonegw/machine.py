@@ -10,8 +10,8 @@ from collections.abc import Callable
 from raftreg.credentials.holder import Holder
 from zonegw.cache.bandwidth import Bandwidth
 from zonegw.cache.cached_images import CachedImages
-from zonegw.cache.data_cache import DataCache, Finder
-from zonegw.cache.fetch import Origin
+from zonegw.cache.data_cache import DataCache
+from zonegw.cache.fetch import Siblings
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.data.mounts import Mounts
 from zonegw.database.catalogue import Catalogue
@@ -51,14 +51,14 @@ class Machine:
     """The defaults are those of a single gateway, whose own `store` is also the zone's database.
 
     A group gives a view of its `zone_rows`, data stores that keep copies, its `seen` tokens, and where to look for data
-    of other zones before those are asked (`nearer`).
+    of other zones before those are asked (`siblings`).
     """
 
     def __init__(
         self, config: Config, store: LocalStore, *, now_us: Callable[[], int] = wall_clock_us,
         clock: Callable[[], float] = time.monotonic, zone_rows: Callable[[], Txn] | None = None,
         own_stores: OwnStores | None = None, seen: Seen | None = None,
-        nearer: Callable[[Origin], Origin] = lambda origin: origin, at_peers: Finder | None = None,
+        siblings: Siblings | None = None,
     ) -> None:  # fmt: skip
         limits, rows, catalogue = config.limits, zone_rows or store.committed, Catalogue(now_us=now_us)
         self.store = store
@@ -79,8 +79,8 @@ class Machine:
             store, lambda uuid: catalogue.get(rows(), uuid), Quarantine(store, limits, now_us), now_us
         )
         self.cache = DataCache(
-            config.data_dir / "cache", nearer(Origins(self.own_stores.shared, self.interzone)), self.cached,
-            Bandwidth(config.cache.bandwidth_max_bytes_per_s), limits, at_peers,
+            config.data_dir / "cache", Origins(self.own_stores.shared, self.interzone), self.cached,
+            Bandwidth(config.cache.bandwidth_max_bytes_per_s), limits, siblings,
         )  # fmt: skip
         self.cache.on_fetch(self.metrics.count_fetch)
         for files in self.own_stores.files():

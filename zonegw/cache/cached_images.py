@@ -30,6 +30,7 @@ class CachedImage:
     prefetched: bool = False
     asked: bool = False
     sha512: str | None = None
+    md5: str | None = None  # only if the catalogue had no sha512
 
 
 class CachedImages:
@@ -65,6 +66,11 @@ class CachedImages:
         image = self._find(uuid)
         return image is not None and any(location["key"] == key for location in image["locations"])
 
+    def image_size(self, uuid: str) -> int | None:
+        """According to the catalogue; None for an image that is gone."""
+        image = self._find(uuid)
+        return None if image is None else image["size"]
+
     def all(self) -> list[CachedImage]:
         return list(self._by_uuid.values())
 
@@ -77,10 +83,10 @@ class CachedImages:
         """Size of all pinned images, including those that are not fetched yet."""
         return sum(image.size for image in self._by_uuid.values() if image.pinned is not None)
 
-    def fetched(self, uuid: str, key: str, size: int, sha512: str) -> None:
+    def fetched(self, uuid: str, key: str, size: int, sha512: str, md5: str | None = None) -> None:
         """The image has no other cached data."""
         image = self._known(uuid, size)
-        image.key, image.sha512, image.since_us = key, sha512, self._now_us()
+        image.key, image.sha512, image.md5, image.since_us = key, sha512, md5, self._now_us()
         self._by_key[key] = image
         self._save(image)
 

@@ -1,114 +1,198 @@
-"""Receiving: the data of one fetch, from any zone that holds a copy.
+"""Receiving: the data of one image, from the other gateways of this zone or from any zone that holds a copy.
 
-All copies have the same sha512, so a fetch that one zone interrupts continues from another one at the same offset. A
-zone that does not answer is soon left for the next one, and tried last for `zone_away_keep_s`.
+All copies have the same bytes, so a transfer that one source interrupts continues from another one at the same offset.
+A zone that does not answer is soon left for the next one, and tried last for `zone_away_keep_s`.
 """
 
 import asyncio
-import hashlib
 import logging
-import os
 import time
-from collections.abc import AsyncGenerator, Callable
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
 from typing import Protocol
 
 from raftreg.backoff import Backoff
 from zonegw.cache.bandwidth import Bandwidth
+from zonegw.cache.expected import Copy, Expected
 from zonegw.config.limits import Limits
-from zonegw.errors import DataUnavailable, ZoneAway
-from zonegw.records import StoredLocation
+from zonegw.errors import DataUnavailable, GatewayError, ZoneAway, ZoneDown
+from zonegw.fair_queue import PROJECT, FairQueue
 
 logger = logging.getLogger(__name__)
+
+# Transfers at once from one kind of source. Each holds about 2 MiB, and the 16 of one project fill a link.
+FETCHES_MAX = 32
+
+
+class ZoneFails(DataUnavailable):
+    """The zone can't send the data now, and may be able to soon."""
+
+
+class ZoneBusy(DataUnavailable):
+    """The zone sends as many streams to this one as it allows."""
 
 
 class Origin(Protocol):
     """Source of other zones' data."""
 
     def read(self, zone: str, key: str, offset: int) -> AsyncGenerator[bytes]:
-        """The bytes from `offset` on. Raises DataUnavailable; ZoneAway when the zone can't be reached."""
+        """The bytes from `offset` on. Raises DataUnavailable; ZoneDown when the zone can't be reached."""
         ...
 
 
-class Incoming(Protocol):
-    """The fetch that receives the data. `wanted` says whether a client waits for them."""
+class Stream(Protocol):
+    """Data that are in no complete file of this machine."""
 
-    size: int
-    received: int
-    wanted: bool
+    @property
+    def size(self) -> int: ...
 
-    def handle(self) -> int: ...
+    def read(self, start: int, end: int, chunk_bytes: int) -> AsyncGenerator[bytes]: ...
 
-    def moved(self) -> None: ...
+
+@dataclass(slots=True)
+class Progress:
+    """One transfer, whose next byte is at `offset`. `wanted` says whether a client waits for it."""
+
+    expected: Expected
+    offset: int
+    wanted: bool = False
+    moved_at: float | None = None
+
+    @property
+    def is_complete(self) -> bool:
+        return self.offset >= self.expected.size
+
+
+class Siblings(Protocol):
+    """The caches of the other gateways of this zone."""
+
+    async def find(self, key: str) -> Stream | None:
+        """The complete data with this key."""
+        ...
+
+    def follow(self, progress: Progress) -> AsyncGenerator[bytes]:
+        """The next bytes, from the gateway that fetches these data for the zone. Ends early if no other one does."""
+        ...
 
 
 class Receiver:
-    """Receives data, and remembers which zones did not answer."""
+    """Receives data, and remembers which sources did not answer or sent wrong bytes."""
 
     def __init__(
-        self, origin: Origin, bandwidth: Bandwidth, limits: Limits, *, clock: Callable[[], float] = time.monotonic
-    ) -> None:
-        self._origin = origin
+        self, origin: Origin, bandwidth: Bandwidth, limits: Limits, siblings: Siblings | None = None, *,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:  # fmt: skip
+        self._origin, self._siblings = origin, siblings
         self._bandwidth = bandwidth
         self._limits = limits
         self._clock = clock
-        # Until when zones, and keys of wrong data, are tried last.
-        self._away: dict[str, float] = {}
+        # Separate places: fetches that wait for a broken link must not hold up what this zone has.
+        self._near, self._far = FairQueue(FETCHES_MAX, "fetches"), FairQueue(FETCHES_MAX, "fetches")
+        # Until when zones and copies are tried last, and siblings are not asked for an image.
+        self._away: dict[str | Copy | Expected, float] = {}
 
-    def reachable(self, locations: list[StoredLocation]) -> list[StoredLocation]:
-        """The locations, those last whose zone did not answer recently. Raises ZoneAway if that is true of all."""
-        away = [location for location in locations if self._is_away(location)]
-        if len(away) == len(locations):
-            zones = " and ".join(sorted({f"zone {location['zone']}" for location in away}))
+    async def receive(self, progress: Progress, keep: Callable[[bytes], Awaitable[None]]) -> None:
+        """Give the rest of the data to `keep`. Raises its errors, and Unavailable."""
+
+        async def drain(pieces: AsyncGenerator[bytes]) -> None:
+            async with aclosing(pieces):
+                async for piece in pieces:
+                    await keep(piece)
+
+        if self._siblings is not None and not self._is_away(progress.expected):
+            async with self._near.place(PROJECT.get()):
+                await drain(self.from_siblings(progress))
+            await drain(self._counted(progress, self._siblings.follow(progress)))
+        if not progress.is_complete:
+            self._reachable(progress)  # no wait for a place only to fail then
+            async with self._far.place(PROJECT.get()):
+                await drain(self.from_zones(progress))
+
+    def distrust(self, expected: Expected) -> None:
+        """Other data came than the image has: the next transfers skip the siblings, and begin with another copy."""
+        now, first = self._clock(), min(self._there(expected), key=self._suspicion)
+        logger.error("other data came than image %s has, from a cache or from zone %s", expected.uuid, first.zone)
+        self._away = {source: until for source, until in self._away.items() if until > now}
+        self._away[first] = self._away[expected] = now + self._limits.fetch_outage_max_s
+
+    async def from_siblings(self, progress: Progress) -> AsyncGenerator[bytes]:
+        """As much as complete files in the caches of the other gateways give. It works while the zone is cut off."""
+        expected = progress.expected
+        for copy in expected.copies:
+            while self._siblings is not None and not progress.is_complete and not self._is_away(expected):
+                before, found = progress.offset, await self._siblings.find(copy.key)
+                if found is not None and found.size == expected.size:
+                    body = found.read(before, found.size, self._limits.data_chunk_bytes)
+                    with suppress(GatewayError):
+                        async with aclosing(self._counted(progress, body)) as pieces:
+                            async for piece in pieces:
+                                yield piece
+                if progress.offset == before:
+                    break
+
+    async def from_zones(self, progress: Progress) -> AsyncGenerator[bytes]:
+        """The rest of the data. Raises DataUnavailable if no zone sends a first byte, or if `_is_hopeless` later."""
+        backoff, failures = Backoff(self._limits.retry_delay_min_s, self._limits.retry_delay_max_s), 0
+        while not progress.is_complete:
+            before, copies, errors = progress.offset, self._reachable(progress), list[Exception]()
+            for copy in copies:
+                try:
+                    body = self._from_zone(progress, copy, patient=copy is copies[-1])
+                    async with aclosing(self._counted(progress, body)) as pieces:
+                        async for piece in pieces:
+                            yield piece
+                    errors.append(DataUnavailable(f"zone {copy.zone} sent fewer bytes than the image has"))
+                except (DataUnavailable, OSError) as error:
+                    errors.append(error)
+                if progress.is_complete:
+                    return
+            if progress.offset > before:
+                failures = 0
+                backoff.reset()
+                continue
+            if not any(isinstance(error, ZoneBusy) for error in errors):
+                failures += 1
+                if self._is_hopeless(progress, errors, failures):
+                    raise as_unavailable(errors[-1])
+            await asyncio.sleep(backoff.next_s())
+
+    def _is_hopeless(self, progress: Progress, errors: list[Exception], failures: int) -> bool:
+        """Before the first byte a client can still get an error. Afterwards it can only lose its download."""
+        if progress.moved_at is None:
+            return True
+        is_outage = any(isinstance(error, ZoneDown | ZoneFails) for error in errors)
+        may_end = is_outage and self._clock() - progress.moved_at < self._limits.fetch_outage_max_s
+        return failures >= self._limits.fetch_attempts_max and not may_end
+
+    @staticmethod
+    def _there(expected: Expected) -> list[Copy]:
+        return [copy for copy in expected.copies if not copy.is_lost]
+
+    def _reachable(self, progress: Progress) -> list[Copy]:
+        """The copies in the order to try. Raises ZoneAway for a new transfer if all zones were silent a moment ago."""
+        copies = self._there(progress.expected)
+        if progress.moved_at is None and all(self._is_away(copy.zone) for copy in copies):
+            zones = " and ".join(sorted({f"zone {copy.zone}" for copy in copies}))
             raise ZoneAway(f"{zones} could not be reached a moment ago")
-        return [location for location in locations if location not in away] + away
+        return sorted(copies, key=self._suspicion)
 
-    def distrust(self, locations: list[StoredLocation]) -> None:
-        """The first of these locations sent other data than the image has: the next fetches begin with another one."""
-        if len(locations) > 1:
-            zone, key, now = locations[0]["zone"], locations[0]["key"], self._clock()
-            logger.error("zone %s sent other data than the image has (%s): another copy is tried next", zone, key)
-            self._away = {name: until for name, until in self._away.items() if until > now}
-            self._away[key] = now + self._limits.zone_away_keep_s
+    def _suspicion(self, copy: Copy) -> tuple[float, bool]:
+        return self._away[copy] if self._is_away(copy) else 0.0, self._is_away(copy.zone)
 
-    def _is_away(self, location: StoredLocation) -> bool:
-        return max(self._away.get(location["zone"], 0.0), self._away.get(location["key"], 0.0)) > self._clock()
+    def _is_away(self, source: str | Copy | Expected) -> bool:
+        return source in self._away and self._away[source] > self._clock()
 
-    async def receive(self, fetch: Incoming, locations: list[StoredLocation]) -> str:
-        """Receive all data and return their sha512. Raises DataUnavailable if no zone sends a first byte, or after
-        `fetch_attempts_max` failures in a row later on."""
-        digest = hashlib.sha512()
-        backoff = Backoff(self._limits.retry_delay_min_s, self._limits.retry_delay_max_s)
-        attempt = failures = 0
-        while fetch.received < fetch.size:
-            before, last = fetch.received, (attempt + 1) % len(locations) == 0
-            try:
-                await self._take(fetch, locations[attempt % len(locations)], digest, patient=last)
-            except (TimeoutError, DataUnavailable, OSError) as error:
-                if fetch.received > before:
-                    failures = 0
-                    backoff.reset()
-                else:
-                    failures += 1
-                if failures >= (self._limits.fetch_attempts_max if fetch.received else len(locations)):
-                    raise as_unavailable(error) from error
-                if last and failures:  # all zones failed: one of them may be restarting
-                    await asyncio.sleep(backoff.next_s())
-            attempt += 1
-        return digest.hexdigest()
-
-    async def _take(self, fetch: Incoming, location: StoredLocation, digest: "hashlib._Hash", *, patient: bool) -> None:
-        zone, before = location["zone"], fetch.received
+    async def _from_zone(self, progress: Progress, copy: Copy, *, patient: bool) -> AsyncGenerator[bytes]:
         try:
-            async with aclosing(self._origin.read(zone, location["key"], before)) as body:
-                while (piece := await self._next(body, zone, patient)) is not None:
-                    await self._keep(fetch, piece, digest)
-                    self._away.pop(zone, None)
+            async with aclosing(self._origin.read(copy.zone, copy.key, progress.offset)) as body:
+                while (piece := await self._next(body, copy.zone, patient)) is not None:
+                    self._away.pop(copy.zone, None)
+                    await self._bandwidth.take(len(piece), urgent=lambda: progress.wanted)
+                    yield piece
         except ZoneAway:
-            self._away[zone] = self._clock() + self._limits.zone_away_keep_s
+            self._away[copy.zone] = self._clock() + self._limits.zone_away_keep_s
             raise
-        if fetch.received == before:
-            raise DataUnavailable(f"zone {zone} sent fewer bytes than the image has")
 
     async def _next(self, body: AsyncGenerator[bytes], zone: str, patient: bool) -> bytes | None:
         """The next piece. Raises ZoneAway after `store_probe_max_s` of silence, unless `patient`."""
@@ -119,13 +203,14 @@ class Receiver:
         except TimeoutError:
             raise ZoneAway(f"zone {zone} did not answer within {patience_s} s") from None
 
-    async def _keep(self, fetch: Incoming, piece: bytes, digest: "hashlib._Hash") -> None:
-        if fetch.received + len(piece) > fetch.size:
-            raise DataUnavailable("the other zone sent more bytes than the image has")
-        await self._bandwidth.take(len(piece), urgent=lambda: fetch.wanted)
-        await asyncio.to_thread(_write, fetch.handle(), piece, fetch.received, digest)
-        fetch.received += len(piece)
-        fetch.moved()
+    async def _counted(self, progress: Progress, body: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
+        async with aclosing(body):
+            async for piece in body:
+                if progress.offset + len(piece) > progress.expected.size:
+                    raise DataUnavailable("the other zone sent more bytes than the image has")
+                progress.offset += len(piece)
+                yield piece
+                progress.moved_at = self._clock()  # only now: a client's pause is no outage
 
 
 def as_unavailable(error: BaseException) -> DataUnavailable:
@@ -133,11 +218,3 @@ def as_unavailable(error: BaseException) -> DataUnavailable:
     if isinstance(error, DataUnavailable):
         return error
     return DataUnavailable("the image data can't be fetched now", cause=error)
-
-
-def _write(handle: int, piece: bytes, offset: int, digest: "hashlib._Hash") -> None:
-    view = memoryview(piece)
-    while view:
-        written = os.pwrite(handle, view, offset)
-        view, offset = view[written:], offset + written
-    digest.update(piece)

@@ -39,7 +39,7 @@ class Prefetch:
         self._limits = config.limits
         self._queue: asyncio.Queue[str] = asyncio.Queue(config.limits.prefetch_queue_max)
         self._away: set[str] = set()
-        self._scan_due = asyncio.Event()
+        self._scan_due = cache.scan_due
         self.failed = self.refused = 0
 
     # What to fetch.
@@ -123,6 +123,7 @@ class Prefetch:
             pass
 
     async def _find_all(self) -> None:
+        self._cache.drop_useless_parts()
         for known in self._cached.all():
             with skipped(f"cached image {known.uuid}"):
                 self._settle(known)

@@ -262,7 +262,10 @@ class Limits(ListenerLimits):
     fetch_idle_max_s: Amount = 10
     """How long a fetch from another zone may make no progress."""
     fetch_attempts_max: Count = 5
-    """Attempts to fetch image data from other zones."""
+    """Attempts in a row to continue reading image data from another zone or a store."""
+    fetch_outage_max_s: Amount = 600
+    """How long a fetch that has begun, and its clients, wait for a zone that can't be reached. What has arrived is kept
+    for the next fetch."""
     interzone_streams_max: Count = 128
     """Fetches by other zones at once, and as many uploads from them. Further ones wait."""
     remote_uploads_max: Count = 10_000

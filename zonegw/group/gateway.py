@@ -25,7 +25,7 @@ from zonegw.group.control import GroupHandlers
 from zonegw.group.copies import ReplicatedStores
 from zonegw.group.directory import PeerDirectory
 from zonegw.group.offline import check_names, check_unfinished
-from zonegw.group.peer_caches import CacheHandlers, PeerCaches, find_cached
+from zonegw.group.peer_caches import CacheHandlers, PeerCaches
 from zonegw.group.peers import FIELD_MAX_BYTES, FIELDS_MAX, Peers
 from zonegw.group.repair import Repair
 from zonegw.group.replica import Replica, engine_limits
@@ -70,7 +70,7 @@ class GroupGateway:
         self._tokens = tokens.GroupTokens(replica.rows)
         self.machine = Machine(
             config, store, zone_rows=lambda: replica.rows, own_stores=self.stores, seen=self._tokens,
-            nearer=partial(PeerCaches, self.peers), at_peers=partial(find_cached, self.peers, limits),
+            siblings=PeerCaches(self.peers, limits),
         )  # fmt: skip
         self.machine.metrics.registry.register(CertificateMetrics("zonegw", self.machine.holder, replica.holder))
         self.repair = Repair(self.stores, self.peers, rules)

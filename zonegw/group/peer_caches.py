@@ -1,22 +1,44 @@
-"""The data caches of the other gateways of a group."""
+"""The data caches of a group's gateways work together, so that an image crosses the link between zones once.
 
+A gateway first looks for a complete file at the others. If there is none, it reads from the fetch of the gateway that
+ranks first for this image among those that are connected. All compute the same ranks and ask only upwards, so no two
+wait for each other, and no leader is needed. If that gateway can't fetch, or is of an older release, each does so.
+"""
+
+import asyncio
+from collections import defaultdict
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
+from hashlib import blake2b
+from uuid import UUID
 
+import msgspec
 from aiohttp import web
 
 from raftreg.listeners.request_log import note
 from zonegw.cache.data_cache import DataCache
-from zonegw.cache.fetch import Origin
+from zonegw.cache.expected import Expected, is_plain_key
+from zonegw.cache.fetch import FETCHES_MAX, Progress, Stream
+from zonegw.cache.incoming import Fetch
 from zonegw.config.limits import Limits
-from zonegw.data.file_response import send_file
-from zonegw.errors import NotFound
+from zonegw.data.file_response import send_file, send_stream
+from zonegw.errors import BadRequest, NotFound
+from zonegw.fair_queue import PROJECT, FairQueue
 from zonegw.group.peers import PeerAway, Peers
 from zonegw.stores.disk import File
 
 CACHED_PATH = "/cached"
 _OCTETS = {"Content-Type": "application/octet-stream"}
+
+
+class _Wish(msgspec.Struct):
+    """Asks a gateway to fetch. It answers 200 with the key if there are bytes at `offset`, and 202 if not yet."""
+
+    expected: Expected
+    offset: int
+    wanted: bool
+    project: str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,34 +54,54 @@ class _AtPeer:
         return self.peers.read(self.gateway, f"{CACHED_PATH}/{self.key}", start, end)
 
 
-async def find_cached(peers: Peers, limits: Limits, key: str) -> _AtPeer | None:
-    for gateway in peers.linked():
-        with suppress(PeerAway):
-            answer = await peers.ask(gateway, "GET", f"{CACHED_PATH}/{key}/size", max_s=limits.store_probe_max_s)
-            if answer.status == 200:
-                return _AtPeer(peers, gateway, key, int(answer.body))
-    return None
+def fetcher(uuid: str, gateways: list[str]) -> str:
+    """Which of these gateways fetches the image for all."""
+    return min(gateways, key=lambda name: blake2b(f"{uuid} {name}".encode(), digest_size=8).digest())
 
 
-@dataclass(frozen=True, slots=True)
 class PeerCaches:
-    """Data of other zones: from the cache of another gateway of the group, which works while the zone is cut off, and
-    else from `origin`."""
+    """The `Siblings` of a gateway's cache."""
 
-    peers: Peers
-    origin: Origin
+    def __init__(self, peers: Peers, limits: Limits) -> None:
+        self._peers, self._limits = peers, limits
+        self._places: dict[str, FairQueue] = defaultdict(lambda: FairQueue(FETCHES_MAX, "fetches"))
 
-    async def read(self, zone: str, key: str, offset: int) -> AsyncGenerator[bytes]:
-        for gateway in self.peers.linked():
-            with suppress(NotFound, PeerAway):
-                async with aclosing(self.peers.read(gateway, f"{CACHED_PATH}/{key}", offset)) as body:
-                    async for piece in body:
-                        offset += len(piece)
-                        yield piece
+    async def find(self, key: str) -> Stream | None:
+        for gateway in self._peers.linked() if is_plain_key(key) else ():
+            with suppress(PeerAway):
+                path, max_s = f"{CACHED_PATH}/{key}/size", self._limits.fetch_idle_max_s
+                if (answer := await self._peers.ask(gateway, "GET", path, max_s=max_s)).status == 200:
+                    return _AtPeer(self._peers, gateway, key, int(answer.body))
+        return None
+
+    async def follow(self, progress: Progress) -> AsyncGenerator[bytes]:
+        peers, failures = self._peers, 0
+        while not progress.is_complete and failures < self._limits.fetch_attempts_max:
+            gateway = fetcher(progress.expected.uuid, [peers.name, *peers.linked()])
+            if gateway == peers.name:
                 return
-        async with aclosing(self.origin.read(zone, key, offset)) as body:
-            async for piece in body:
-                yield piece
+            failures += 1
+            try:
+                async with self._places[gateway].place(PROJECT.get()):
+                    wanted = progress.wanted
+                    if (key := await self._fetched_at(gateway, progress)) is None:
+                        return
+                    async with aclosing(peers.read(gateway, f"{CACHED_PATH}/{key}/arriving", progress.offset)) as body:
+                        async for piece in body:
+                            failures = 0
+                            yield piece
+                            if progress.wanted != wanted:  # the gateway must learn that a client waits now
+                                break
+            except (PeerAway, NotFound):
+                await asyncio.sleep(self._limits.retry_delay_min_s)
+
+    async def _fetched_at(self, gateway: str, progress: Progress) -> str | None:
+        """Wait until the gateway has the next bytes, and return their key; None if it can't get them."""
+        while True:
+            wish = msgspec.json.encode(_Wish(progress.expected, progress.offset, progress.wanted, PROJECT.get()))
+            answer = await self._peers.ask(gateway, "POST", CACHED_PATH, wish, max_s=2 * self._limits.fetch_idle_max_s)
+            if answer.status != 202:
+                return answer.body.decode() if answer.status == 200 else None
 
 
 class CacheHandlers:
@@ -69,7 +111,34 @@ class CacheHandlers:
         self._cache, self._limits = cache, limits
 
     def routes(self) -> list[web.RouteDef]:
-        return [web.get(CACHED_PATH + "/{key}", self.cached), web.get(CACHED_PATH + "/{key}/size", self.cached_size)]
+        return [
+            web.post(CACHED_PATH, self.fetch),
+            web.get(CACHED_PATH + "/{key}", self.cached),
+            web.get(CACHED_PATH + "/{key}/size", self.cached_size),
+            web.get(CACHED_PATH + "/{key}/arriving", self.arriving),
+        ]
+
+    async def fetch(self, request: web.Request) -> web.Response:
+        wish = _decoded(await request.read())
+        note(request, outcome="read")
+        PROJECT.set(wish.project)
+        found = self._cache.begin(wish.expected, wanted=wish.wanted)
+        if found is None:
+            raise _not_cached(request)
+        if not isinstance(found, Fetch):
+            return web.Response(text=found.path.name)
+        try:
+            async with asyncio.timeout(self._limits.fetch_idle_max_s):
+                await found.until_available(wish.offset)
+        except TimeoutError:
+            return web.Response(status=202)
+        return web.Response(text=found.expected.key)
+
+    async def arriving(self, request: web.Request) -> web.StreamResponse:
+        fetch = self._cache.fetching().get(request.match_info["key"])
+        if fetch is None:
+            return await self.cached(request)
+        return await send_stream(request, fetch.size, _OCTETS, fetch.read, self._limits)
 
     async def cached(self, request: web.Request) -> web.StreamResponse:
         path = self._cache.path(request.match_info["key"])
@@ -78,10 +147,20 @@ class CacheHandlers:
         return await send_file(request, File(path, self._cache.disk), _OCTETS, self._limits)
 
     async def cached_size(self, request: web.Request) -> web.Response:
-        size = self._cache.files().get(request.match_info["key"])
-        if size is None:
+        found = self._cache.peek(request.match_info["key"])
+        if found is None:
             raise _not_cached(request)
-        return web.Response(text=str(size))
+        return web.Response(text=str(found[1]))
+
+
+def _decoded(body: bytes) -> _Wish:
+    """UUID and keys become names of files."""
+    with suppress(msgspec.DecodeError, ValueError):
+        wish = msgspec.json.decode(body, type=_Wish)
+        uuid, copies = wish.expected.uuid, wish.expected.copies
+        if str(UUID(uuid)) == uuid and copies and all(is_plain_key(copy.key) for copy in copies):
+            return wish
+    raise BadRequest("the body must name an image by its UUID, and its copies by plain keys")
 
 
 def _not_cached(request: web.Request) -> NotFound:

@@ -7,6 +7,7 @@ redirects are not followed, and answers are bounded in size and time and checked
 
 import asyncio
 import ssl
+from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from functools import partial
 from typing import Any, TypeVar
@@ -19,11 +20,13 @@ from raftreg.causes import cause_of
 from raftreg.credentials.holder import Holder
 from raftreg.listeners import request_log
 from raftreg.listeners.pace import incoming
+from zonegw.cache.fetch import ZoneBusy, ZoneFails
 from zonegw.config.limits import Limits
 from zonegw.config.stores import StoreName
 from zonegw.errors import BadRequest, DataUnavailable, StorageFull, ZoneAway, ZoneDown
+from zonegw.fair_queue import PROJECT, FairQueue
 from zonegw.interzone import tls
-from zonegw.interzone.app import DATA_PATH, IMAGE_HEADER, READY_PATH, STORE_HEADER
+from zonegw.interzone.app import BUSY, DATA_PATH, IMAGE_HEADER, READY_PATH, STORE_HEADER
 from zonegw.remote_answers import whole_body
 from zonegw.stores.interface import DEFAULT_STORE, Digests, Stored
 
@@ -60,6 +63,9 @@ class InterzoneClient:
         self._ssl = holder.client_context() if holder else None
         # One for each zone, so that no zone can take the connections that the others need.
         self._sessions: dict[str, aiohttp.ClientSession] = {}
+        # Uploads wait here, without a deadline. Those of a project at three gateways fit into the other zone's places.
+        places = max(1, limits.interzone_streams_max // 4)
+        self._uploads: dict[str, FairQueue] = defaultdict(lambda: FairQueue(places, "uploads to another zone"))
         # To connect, and then to answer.
         self._answer_max_s = 2 * limits.fetch_idle_max_s
         # Store names by zone, from its last answer.
@@ -78,9 +84,10 @@ class InterzoneClient:
                 ):
                     response = await self._get(endpoint, zone, key, offset)
             except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable) as error:
-                reached = DataUnavailable if isinstance(error, DataUnavailable) else ZoneDown
+                reached = type(error) if isinstance(error, DataUnavailable) else ZoneDown
                 kind = ZoneAway if isinstance(error, TimeoutError) else reached
-                problem = kind(f"zone {zone} can't send the data now", cause=f"{endpoint}: {cause_of(error)}")
+                if not isinstance(problem, ZoneBusy):
+                    problem = kind(f"zone {zone} can't send the data now", cause=f"{endpoint}: {cause_of(error)}")
                 continue
             async with response:
                 read = partial(response.content.read, limits.data_chunk_bytes)
@@ -96,6 +103,10 @@ class InterzoneClient:
         headers = {"Range": f"bytes={offset}-"} if offset else {}
         url = f"{endpoint.rstrip('/')}{DATA_PATH}/{key}"
         response = await self._request(zone, "GET", url, headers=headers)
+        if response.status >= 500:
+            async with response:
+                text = _text(await whole_body(response, ANSWER_BYTES_MAX))
+            raise (ZoneBusy if text == BUSY else ZoneFails)(f"it answered {response.status}: {text}")
         if response.status not in (200, 206) or (offset and response.status != 206):
             response.release()
             raise DataUnavailable(f"zone {zone} has no such data", cause=f"{endpoint} answered {response.status}")
@@ -109,6 +120,10 @@ class InterzoneClient:
         """Upload `body` to the zone's store with that name, or to its default one, under `key` for image `uuid`. When
         this returns, the data are durable there and their digests match. Raises DataUnavailable, StorageFull,
         BadRequest for an unknown store, and errors of `body`."""
+        async with self._uploads[zone].place(PROJECT.get()):
+            return await self._write(zone, key, uuid, body, store)
+
+    async def _write(self, zone: str, key: str, uuid: str, body: AsyncIterator[bytes], store: str | None) -> Stored:
         endpoint = await self._first_ready(zone)  # the body can be sent only once
         sent = _Sent(key, body)
         try:
@@ -221,7 +236,7 @@ class _Connector(aiohttp.TCPConnector):
     """Hands out only connections to gateways of one zone."""
 
     def __init__(self, zone: str, context: ssl.SSLContext) -> None:
-        super().__init__(ssl=context)
+        super().__init__(limit=0, ssl=context)
         self._zone = zone
 
     async def connect(self, *arguments: Any, **options: Any) -> Connection:

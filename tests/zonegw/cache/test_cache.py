@@ -120,7 +120,7 @@ async def test_nothing_is_evicted_for_data_that_would_not_fit_without_the_cache(
 
     monkeypatch.setattr(data_cache, "free_bytes", free)
     monkeypatch.setattr(filesystem, "free_bytes", free)
-    assert await fra.status("GET", f"{large['self']}/file") == 503
+    assert await fra.data(large) == b"x" * 300
     assert is_cached(fra, small)
     own = await fra.create(**FORMATS)
     assert await fra.status("PUT", f"{own['self']}/file", data=b"x" * 300, headers=OCTETS) == 507
@@ -137,7 +137,7 @@ async def test_a_fetch_that_failed_leaves_no_open_file(fra: Zone, ams: Zone) -> 
     with pytest.raises(aiohttp.ClientPayloadError):
         await fra.data(image)
     await until(lambda: not fra.gateway.cache.fetching(), "the fetch to end")
-    assert open_files(fra.gateway.config.data_dir / "cache") == []
+    await until(lambda: not open_files(fra.gateway.config.data_dir / "cache"), "the file to be closed")
 
 
 def open_files(directory: Path) -> list[str]:
@@ -297,7 +297,7 @@ def received(zone: Zone) -> int:
 
 @pytest.mark.slow
 async def test_a_download_breaks_when_its_only_source_dies_and_works_when_that_is_back(tmp_path: Path) -> None:
-    quick: dict[str, Any] = {"data_chunk_bytes": 1 << 16, "retry_delay_min_s": 0.01, "fetch_attempts_max": 3}
+    quick: dict[str, Any] = {"data_chunk_bytes": 1 << 16, "retry_delay_min_s": 0.01, "fetch_outage_max_s": 0.1}
     async with reader_of_two(tmp_path, more=SLOW, **quick) as (fra, _, reader):
         image = await fra.create_active(BIG, name="n")
         await fra.drained()
@@ -309,7 +309,6 @@ async def test_a_download_breaks_when_its_only_source_dies_and_works_when_that_i
         await _cut(fra)
         with pytest.raises(aiohttp.ClientError):
             await download
-        await until(lambda: not list((tmp_path / "ams-2/data/cache/incoming").iterdir()), "no leftover")
         assert await reader.status("GET", f"{image['self']}/file") == 503
         tell(reader, fra=endpoint)
         assert await reader.data(image) == BIG
@@ -341,5 +340,5 @@ async def test_imports_of_other_zones_data_use_the_cache_within_its_limits(fra: 
     job = fra.gateway.activity.jobs.latest(large["id"])
     assert job is not None
     await until(lambda: job.done, "the import to end")
-    assert "larger than the data cache" in job.message
-    assert len(files(fra)) == 1
+    assert len(files(fra)) == 2
+    assert fra.gateway.cache.used_bytes <= 100

@@ -27,12 +27,11 @@ class HeldFetch:
         self._receive = self._receiver.receive
         self._receiver.receive = self._held  # type: ignore[method-assign, assignment]
 
-    async def _held(self, *arguments: Any) -> str:
+    async def _held(self, *arguments: Any) -> None:
         self._receiver.receive = self._receive  # type: ignore[method-assign]
-        sha512 = await self._receive(*arguments)
+        await self._receive(*arguments)
         self.received.set()
         await self.released.wait()
-        return sha512
 
 
 async def deleted(fra: Zone, ams: Zone, image: dict[str, Any]) -> None:

@@ -35,9 +35,9 @@ async def test_a_store_whose_identity_can_not_be_read_has_lost_nothing(fra: Zone
     assert fra.gateway.lost_data.count == 0
 
 
-async def test_a_cache_that_fails_makes_data_of_other_zones_unavailable(fra: Zone, ams: Zone) -> None:
+async def test_data_of_other_zones_stream_past_a_cache_that_fails(fra: Zone, ams: Zone) -> None:
     image = await fra.create_active(b"good", name="n")
     await ams.seen(image, status="active")
     assert await ams.data(image) == b"good"
     spoil(ams.gateway.config.data_dir / "cache")
-    assert await ams.status("GET", f"{image['self']}/file") == 503
+    assert await ams.data(image) == b"good"

@@ -47,6 +47,9 @@ _MOVED_AFTER_32406E3 = {
 
 MOVED = {
     **_MOVED_AFTER_32406E3,
+    "cache.fetch:Incoming": "cache.incoming:Fetch",
+    "group.copies:CACHED_PATH": "group.peer_caches:CACHED_PATH",
+    "group.copies:PeerCaches": "group.peer_caches:PeerCaches",
     "group.wording": "group.replica",
 }
 """Modules and Python names; `raftreg.moved` has the forms of an entry."""

@@ -15,10 +15,10 @@ import msgspec
 
 from raftreg.backoff import Backoff
 from raftreg.causes import cause_of
-from raftreg.listeners.shares import Shares
 from zonegw import keystone_login
 from zonegw.config.keystone import KeystoneAuth
 from zonegw.errors import DataUnavailable, Forbidden, Unavailable
+from zonegw.fair_queue import FairQueue
 from zonegw.identity.static_tokens import NAME_CHARS_MAX, ROLES_MAX
 from zonegw.outside import refused_certificate, trusting
 from zonegw.records import AccessRule, SeenToken
@@ -89,7 +89,7 @@ class Keystone:
         self, config: KeystoneAuth, requests_max: int, *, now_us: Callable[[], int], clock: Callable[[], float]
     ) -> None:
         self._config, self._now_us, self._clock = config, now_us, clock
-        self._places = Shares(requests_max)
+        self._places = FairQueue(requests_max, "token checks (limits.keystone_requests_max)")
         self._session: aiohttp.ClientSession | None = None
         self._own: str | None = None
         self._logging_in = asyncio.Lock()
@@ -101,13 +101,15 @@ class Keystone:
 
         Raises KeystoneAway, Forbidden, Unavailable.
         """
+        self._check_pause()
+        # A full queue is not as if Keystone were away: then anybody could make revoked tokens valid again.
+        async with self._places.place(sender):
+            self._check_pause()
+            return await self._noted(self._asked(token, allow_expired))
+
+    def _check_pause(self) -> None:
         if self.problem is not None and self._clock() < self._retry_at:
             raise KeystoneAway(self.problem)
-        if not self._places.free_for(sender):
-            # Not as if it were away: then anybody could make revoked tokens valid again.
-            raise Unavailable("too many tokens are being checked (limits.keystone_requests_max)", retry_after_s=1)
-        with self._places.taken(sender):
-            return await self._noted(self._asked(token, allow_expired))
 
     async def keep_logged_in(self) -> None:
         """Never returns. An operator learns of a wrong account at start, and not when the first client is refused."""

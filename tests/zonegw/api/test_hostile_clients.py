@@ -108,6 +108,21 @@ async def test_a_client_that_does_not_read_a_list_is_cut_off(tmp_path: Path) -> 
 # Shares.
 
 
+async def test_downloads_wait_beside_other_requests_up_to_a_share_of_the_connections(tmp_path):
+    async with running(tmp_path, downloads_max=2, requests_max=1, connections_max=12) as zone:
+        image, places = await zone.create_active(bytes(20 << 20)), zone.gateway.listeners._downloads._places
+        theirs, waiting = await zone.create_active(b"x", user="bob"), []
+        with await unread(zone, image["file"]):
+            await until(lambda: places.running == 1, "the download to begin")
+            for _ in range(5):
+                assert await zone.status("GET", image["self"]) == 200
+                waiting.append(asyncio.create_task(zone.status("GET", image["file"], headers={"Range": "bytes=0-1"})))
+                await until(lambda: places.waiting == len(waiting), "the download to wait")
+            assert await zone.status("GET", image["file"]) == 503
+            assert await zone.status("GET", theirs["file"], user="bob") == 200
+        assert await asyncio.gather(*waiting) == [206] * 5
+
+
 async def test_one_project_can_not_take_all_places_for_uploads(tmp_path: Path) -> None:
     async with running(tmp_path, uploads_max=2) as zone:
         images = [await zone.create(**FORMATS) for _ in range(2)]

@@ -18,7 +18,7 @@ import pytest
 from aiohttp.test_utils import make_mocked_request
 
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
-from tests.zonegw.imports.test_imports import data_files, files
+from tests.zonegw.imports.test_imports import files
 from zonegw.config.limits import MIB, Limits
 from zonegw.data.file_response import send_file
 from zonegw.errors import DataUnavailable
@@ -235,6 +235,7 @@ async def torn(zone: Zone, image: dict[str, Any]) -> bytes:
     raise AssertionError("the download ended as if it were complete")
 
 
+@pytest.mark.parametrize("limits", [{"fetch_outage_max_s": 0.1, "retry_delay_min_s": 0.01}])
 async def test_a_source_zone_that_dies_during_a_download_breaks_the_transfer_and_a_retry_resumes(
     fra: Zone, ams: Zone, tmp_path: Path
 ) -> None:
@@ -247,8 +248,8 @@ async def test_a_source_zone_that_dies_during_a_download_breaks_the_transfer_and
         assert BLOB.startswith(got)
         assert 0 < len(got) < len(BLOB)
         directory = tmp_path / "fra/data/cache"
-        await until(lambda: not data_files(directory), "the broken copy to go")
-        assert fra.gateway.cache.used_bytes == 0
+        (part,) = (directory / "incoming").iterdir()
+        assert fra.gateway.cache.used_bytes == part.stat().st_size >= len(got)
         assert await fra.status("GET", f"{image['self']}/file") == 503
         way.bytes_max = None
         got += await fra.data(image, headers={"Range": f"bytes={len(got)}-"})

@@ -3,44 +3,35 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from pathlib import Path
 
 from aiohttp import web
 
 from tests.harness.gateway import until
 from tests.zonegw.identity.test_keystone_answers import Keystone as Answers
-from tests.zonegw.identity.test_keystone_answers import serving
-from zonegw.config.keystone import KeystoneAuth
-from zonegw.errors import Unavailable
-from zonegw.identity.keystone import Keystone
+from tests.zonegw.identity.test_keystone_answers import serving, status
 
 
-async def test_no_sender_can_take_all_questions_to_a_slow_keystone(tmp_path: Path) -> None:
-    """This one takes connections and says nothing."""
-    silent = await asyncio.start_server(lambda _reader, _writer: None, "127.0.0.1", 0)
-    port = silent.sockets[0].getsockname()[1]
-    (tmp_path / "password").write_text("secret")
-    config = KeystoneAuth(
-        url=f"http://127.0.0.1:{port}/v3", user="zonegw", project="service", password_file=tmp_path / "password"
-    )
-    keystone = Keystone(config, requests_max=8, now_us=lambda: 0, clock=time.monotonic)
+async def test_fresh_tokens_of_one_address_wait_for_a_slow_keystone_and_keep_their_connections(tmp_path):
+    asked, answer = [], asyncio.Event()
 
-    def ask(sender: str) -> asyncio.Task[object]:
-        return asyncio.create_task(keystone.ask("a token", sender=sender, allow_expired=False))
+    class Slow(Answers):
+        async def validate(self, request):
+            asked.append(request)
+            await answer.wait()
+            return await super().validate(request)
 
-    attacker = [ask("127.0.0.2") for _ in range(50)]
-    refused, waiting = await asyncio.wait(attacker, return_when=asyncio.FIRST_COMPLETED)
-    assert len(waiting) == 4
-    assert {type(one.exception()) for one in refused} == {Unavailable}
-    other = ask("127.0.0.3")
-    await asyncio.wait([other], timeout=0)
-    assert not other.done()
-    for task in (*waiting, other):
-        task.cancel()
-    await asyncio.wait([*waiting, other])
-    await keystone.close()
-    silent.close()
+    keystone, tokens, clients = Slow(), [f"fresh-{n}" for n in range(20)], []
+    keystone.tokens |= {token: ["reader"] for token in tokens}
+    limits = {"keystone_requests_max": 8, "connections_address_max": 3, "requests_max": 2}
+    async with serving(tmp_path, keystone, "wait_max_s = 60", **limits) as zone:
+        for token in tokens:
+            clients.append(asyncio.create_task(status(zone, token)))
+            await until(lambda: len(zone.gateway.keystone_tokens._asking) == len(clients), "the token to wait")
+        await until(lambda: len(asked) == 4, "half of the places to be taken")
+        answer.set()
+        assert await asyncio.gather(*clients) == [200] * 20
+        assert not zone.gateway.connections.closed
 
 
 async def test_clients_of_a_trusted_balancer_are_told_apart(tmp_path: Path) -> None:
@@ -61,8 +52,8 @@ async def test_clients_of_a_trusted_balancer_are_told_apart(tmp_path: Path) -> N
 
         first = ask("one", "192.0.2.1")
         await until(lambda: asked == ["one"], "the first question")
-        assert await ask("two", "192.0.2.1") == 503
+        second = ask("two", "192.0.2.1")
         other = ask("three", "192.0.2.2")
         await until(lambda: asked == ["one", "three"], "the question of another client")
         answer.set()
-        assert [await first, await other] == [401, 401]
+        assert [await first, await second, await other] == [401, 401, 401]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+from collections.abc import Collection
 from typing import Any
 
 from rich.cells import cell_len
@@ -21,6 +22,22 @@ class HelpFormatter(argparse.HelpFormatter):
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:
         return text if "\n" in text else super()._fill_text(text, width, indent)
+
+
+def grouped_help(*, repair: Collection[str], debugging: Collection[str]) -> type[HelpFormatter]:
+    """A formatter that lists the commands under three headings. Those that are not named here are daily work."""
+
+    class Grouped(HelpFormatter):
+        def _format_action(self, action: argparse.Action) -> str:
+            if not isinstance(action, argparse._SubParsersAction):
+                return super()._format_action(action)
+            groups = ["  set-up and daily work:\n", "  repair:\n", "  debugging:\n"]
+            for command in self._iter_indented_subactions(action):
+                place = 1 if command.dest in repair else 2 if command.dest in debugging else 0
+                groups[place] += super()._format_action(command)
+            return "\n".join(groups)
+
+    return Grouped
 
 
 def plain(text: str) -> str:

@@ -19,7 +19,7 @@ _COMMENT_COLUMNS = 80
 _TUNING = ("limits", "timing")
 _HOW_TO_READ = (
     "A key that is commented out has the value shown, or none. To change it, remove the # before it and before the "
-    "name of its table, and restart. The guide's page configuration.md describes all keys."
+    "name of its table, and restart. The command `config keys` describes all keys."
 )
 
 
@@ -41,6 +41,9 @@ class Section:
     key: str
     meaning: str
     entries: list[Entry]
+
+    def full_name(self, entry: Entry) -> str:
+        return f"{self.key.strip('[]')}.{entry.name}".lstrip(".")
 
 
 def sections_of(kind: type, key: str = "", meaning: str = "") -> list[Section]:
@@ -94,6 +97,19 @@ def commented(kind: type, values: Mapping[str, Any], title: str) -> str:
             lines += ["\n", _comment(entry.meaning), _assignment(section, entry, table.get(entry.name))]
         parts.append("".join(lines).lstrip("\n"))
     return "\n\n".join(parts)
+
+
+def reference(sections: list[Section], part: str = "") -> str:
+    """Meaning, type and default of the keys whose full name contains `part`; empty if there is none."""
+    blocks = []
+    for section in sections:
+        entries = [entry for entry in section.entries if part.lower() in section.full_name(entry).lower()]
+        if entries and section.key:
+            blocks.append(f"{_comment(' '.join(section.meaning.split()))}[{section.key}]\n")
+        for entry in entries:
+            value = f"{'Required' if entry.required else 'Value'}: {entry.type}."
+            blocks.append(_comment(entry.meaning) + _comment(value) + _assignment(section, entry, None))
+    return "\n".join(blocks).rstrip()
 
 
 def _assignment(section: Section, entry: Entry, value: Any) -> str:

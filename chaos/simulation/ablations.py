@@ -1,7 +1,7 @@
 """Rules that can be switched off. Schedules must notice a missing rule.
 
 A random test that passes without a rule does not test it. Directed schedules in `tests/raftreg/raft` test the rules of
-the consensus that random ones find too rarely; chaos/README.md has the table.
+the consensus that random ones find too rarely; docs/testing.md names them.
 """
 
 from __future__ import annotations

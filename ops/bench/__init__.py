@@ -1,4 +1,4 @@
-"""Benchmarks: `make bench` measures the registry against etcd and a gateway against Glance. See RESULTS.md.
+"""Benchmarks: `make bench` measures the registry against etcd and a gateway against Glance. See docs/performance.md.
 
 parts        what a run consists of: comparisons in turns, drain, backups, failover
 targets      figures, targets and the verdict

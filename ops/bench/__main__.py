@@ -6,7 +6,7 @@
     make bench ARGS=ceilings       the most that changes of the state machine could save
 
 The exit status is 1 after an error or a wrong answer. Missed targets are counted in the last line. The method is
-described in ops/bench/RESULTS.md.
+described in docs/performance.md.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ def _parser() -> argparse.ArgumentParser:
         "--steady", type=_positive, default=0.0, metavar="SECONDS",
         help="further load in the part registry, to count elections; the target asks for 3600",
     )  # fmt: skip
-    parser.add_argument("--write", action="store_true", help="write the figures and plots into ops/bench/RESULTS.md")
+    parser.add_argument("--write", action="store_true", help="write the figures and plots into docs/performance.md")
     parser.add_argument("--install", action="store_true", help="install etcd, Glance and PostgreSQL, and end")
     return parser
 

@@ -1,4 +1,4 @@
-"""`make check`: lint, format, types, import rules and locks.
+"""`make check`: lint, format, types, import rules, locks and the documents' links.
 
 All checks run, two at a time, each in its own process. The exit status is 1 if one of them failed.
 """
@@ -57,6 +57,7 @@ def tools(root: Path) -> list[Tool]:
         Tool("format", ("-m", "ruff", "format", "--check", ruff_cache, *packages), correction=".venv/bin/ruff format"),
         Tool("import rules", ("-c", LINT_IMPORTS)),
         Tool("locks", ("-m", "ops.dev.lock", "--check"), correction="make lock"),
+        Tool("documents", ("-m", "ops.dev.documents")),
     ]
 
 

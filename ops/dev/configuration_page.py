@@ -3,66 +3,84 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from fnmatch import fnmatchcase
 
 from chaos.checkout import ROOT
-from raftreg.config import PeerConfig
-from raftreg.settings import literal
-from raftreg.settings_text import Entry, Section, sections_of
-from zonegw.config.gateway import Config
-from zonegw.config.quotas import ProjectQuotas
-from zonegw.config.stores import TYPES
+from raftreg.cli import keys as peer_keys
+from raftreg.settings_text import Entry, Section
+from zonegw.cli import keys as gateway_keys
 
 PAGE = ROOT / "docs" / "configuration.md"
 _INTRODUCTION = """\
 <!-- Generated from the configuration types by `python -m ops.dev.configuration_page`. Don't edit. -->
 # Configuration
 
-All keys of [raftreg.toml](#raftregtoml) and [zonegw.toml](#zonegwtoml). `raftreg init`, `raftreg join` and
-`zonegw init` write these files with the same comments. A path is relative to the directory of the file. The name of a
-key ends with its unit: `_s` is seconds, `_h` hours. A *required* key of an optional table is needed only with it.
+The keys of [raftreg.toml](#raftregtoml) and [zonegw.toml](#zonegwtoml) that sites set. The `init` commands write both
+files with addresses and certificates filled in. `raftreg config keys` and `zonegw config keys` describe **all keys**,
+with their types; `zonegw config keys cache` only those with that word in their name.
+
+A path is relative to the directory of the file. The name of a key ends with its unit: `_s` is seconds, `_h` hours. A
+*required* key of an optional table is needed only with it. Defaults are in brackets.
 
 A process reads its file when it starts. Before you restart it, `raftreg config check DIR` or `zonegw config check`
 lists all mistakes: in keys, in the files and certificates that they name, and in addresses.
+"""
+# The keys on the page, as patterns of their full names.
+_OF_PEERS = """
+    raft.listen api.listen monitoring.listen backup.* log.* timing.raft_m??_timeout_s
+    limits.db_soft_limit_bytes limits.map_size_bytes limits.disk_reserve_bytes limits.history_keep_s
+    limits.snapshot_reader_max_s limits.connections_max
+"""
+_OF_GATEWAYS = """
+    zone gateway data_dir policy property_protections images.* registry.* interzone.* monitoring.listen log.*
+    auth.methods auth.tokens_file auth.keystone.url auth.keystone.user auth.keystone.project auth.keystone.*_file
+    auth.keystone.application_credential_id auth.keystone.offline_token_max_h
+    import.methods import.web_download.allow* cache.* cors.allowed_origin deletion.* inspection.*
+    quotas.image_* quotas.projects quotas.keystone quotas.keystone_region
+    group.directory group.*_listen group.copies* group.repair_bytes_per_s group.drain_max_s stores.*
+    limits.store_soft_limit_bytes limits.store_map_size_bytes limits.disk_reserve_bytes limits.queue_depth_max
+    limits.queue_retain_h limits.runway_h limits.image_max_bytes limits.data_*_max_bytes limits.connections_max
 """
 
 
 def page() -> str:
     """The text of the page."""
-    peer = sections_of(PeerConfig)
-    # `raftreg.config.load` supplies this default.
-    entries = [
-        replace(one, required=False, default='"."') if one.name == "data_dir" else one for one in peer[0].entries
-    ]
-    peer[0] = replace(peer[0], entries=entries)
-    gateway = sections_of(Config) + sections_of(ProjectQuotas, "quotas.projects.PROJECT", "Quotas of one project.")
-    for name, kind in TYPES.items():
-        (store,) = sections_of(kind, "[stores]", f"With `type = {literal(name)}`. {kind.__doc__}")
-        gateway.append(store)
     parts = [_INTRODUCTION]
-    for file, sections in (("raftreg.toml", peer), ("zonegw.toml", gateway)):
+    for file, sections in (
+        ("raftreg.toml", _chosen(peer_keys.sections(), _OF_PEERS.split())),
+        ("zonegw.toml", _chosen(gateway_keys.sections(), _OF_GATEWAYS.split())),
+    ):
         parts += [f"## {file}\n", *map(_table, sorted(sections, key=_place))]
     return "\n".join(parts)
 
 
+def _chosen(sections: list[Section], patterns: list[str]) -> list[Section]:
+    """The sections with the keys that match. Raises ValueError for a pattern without a key."""
+    names = {section.full_name(entry) for section in sections for entry in section.entries}
+    matches = {pattern: {name for name in names if fnmatchcase(name, pattern)} for pattern in patterns}
+    if unused := [pattern for pattern, found in matches.items() if not found]:
+        raise ValueError(f"no key matches {', '.join(unused)}: correct the patterns in {__file__}")
+    shown = set().union(*matches.values())
+    kept = (replace(one, entries=[key for key in one.entries if one.full_name(key) in shown]) for one in sections)
+    return [section for section in kept if section.entries]
+
+
 def _place(section: Section) -> bool:
-    """The long tables come last."""
+    """Limits and timing come last."""
     return section.key.endswith(("limits", "timing"))
 
 
 def _table(section: Section) -> str:
     lines = [f"### `[{section.key}]`", ""] if section.key else []
     lines += [section.meaning, ""] if section.meaning else []
-    if section.entries:
-        lines += ["| key | type | default | meaning |", "|---|---|---|---|", *map(_row, section.entries), ""]
+    lines += [*map(_item, section.entries), ""]
     return "\n".join(lines)
 
 
-def _row(entry: Entry) -> str:
-    default = "*required*" if entry.required else f"`{entry.default}`" if entry.default else "none"
-    kind = entry.type.replace(", relative to the directory of this file", "")
-    kind = kind.replace(", relative to the directory of this one", "")
-    cells = (cell.replace("|", "\\|") for cell in (f"`{entry.name}`", kind, default, entry.meaning))
-    return f"| {' | '.join(cells)} |"
+def _item(entry: Entry) -> str:
+    default = " (*required*)" if entry.required else f" (`{entry.default}`)" if entry.default else ""
+    choices = f" {entry.type.capitalize()}." if "one of" in entry.type else ""
+    return f"- **`{entry.name}`**{default}: {entry.meaning}{choices}"
 
 
 if __name__ == "__main__":

@@ -7,6 +7,7 @@ import argparse
 import lmdb
 
 from raftreg import config, config_check, mistakes, stored_peer
+from raftreg.cli import keys
 from raftreg.cli.connection import DONE, Commands, add_command, add_noun, add_peer_config, config_path
 from raftreg.config import ConfigError, PeerConfig, split_address
 from raftreg.settings import in_toml
@@ -18,7 +19,7 @@ _EXAMPLES = """\
 
 
 def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "config", "check the configuration of a peer", _EXAMPLES)
+    verbs = add_noun(commands, "config", "check the configuration of a peer, or describe its keys", _EXAMPLES)
     checking = add_command(
         verbs,
         "check",
@@ -28,6 +29,7 @@ def add(commands: Commands) -> None:
         connected=False,
     )
     add_peer_config(checking)
+    keys.add(verbs)
 
 
 def _check(arguments: argparse.Namespace) -> int:

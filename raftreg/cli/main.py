@@ -26,6 +26,7 @@ from raftreg.cli.connection import (
 )
 from raftreg.config import ConfigError
 from raftreg.offline.init import InitError
+from raftreg.printing import grouped_help
 from raftreg.storage.errors import StoreError
 
 _EXAMPLES = """\
@@ -95,7 +96,11 @@ def parser(chosen: str | None = None) -> argparse.ArgumentParser:
         prog="raftreg", description="One global image registry for OpenStack clouds.", **explained(_EXAMPLES)
     )
     top.add_argument("--version", action="version", version=_version_line())
-    commands = top.add_subparsers(metavar="COMMAND", required=True)
+    top.formatter_class = grouped_help(
+        repair=("rejoin", "restore", "recover", "leader", "verify", "compact"),
+        debugging=("digest", "id", "block", "session", "change", "version"),
+    )
+    commands = top.add_subparsers(title="commands", metavar="COMMAND", required=True)
     for name in (chosen,) if chosen in _COMMANDS else _COMMANDS:
         importlib.import_module(f"raftreg.cli.{name}").add(commands)
     add_command(commands, "version", "print the version", _version, examples="  raftreg version\n", connected=False)

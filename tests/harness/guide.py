@@ -1,4 +1,4 @@
-"""Runs the ```sh blocks of the pages in ops/guide, command by command, on example machines that are directories.
+"""Runs the ```sh blocks of the pages in docs/guide, command by command, on example machines that are directories.
 
     with Guide(tmp_path) as guide:
         guide.run("zones.md")                               # all blocks of the page, in order

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from chaos.checkout import ROOT
-from ops.dev import configuration_page
+from ops.dev import configuration_page, documents
 from raftreg.cli import main as raftreg_main
 from tests.harness.guide import PAGES, Guide, blocks_of, commands_of
 from zonegw.cli import main as zonegw_main
@@ -46,19 +46,7 @@ def test_every_block_says_whether_it_has_commands(page: str) -> None:
     assert [block.text for block in blocks_of(page) if not block.language] == [], "begin with ```sh or ```text"
 
 
-def anchors_of(page: Path) -> set[str]:
-    headings = re.findall(r"(?m)^#+ (.+)", page.read_text())
-    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
-
-
-def test_all_links_lead_somewhere_and_the_index_has_every_page() -> None:
-    broken = []
-    for page in [ROOT / "README.md", ROOT / "SECURITY.md", *PAGES.rglob("*.md")]:
-        for file, anchor in re.findall(r"\]\(([\w./-]*)#?([\w-]*)\)", page.read_text()):
-            target = page.parent / file if file else page
-            if not target.exists() or (anchor and anchor not in anchors_of(target)):
-                broken.append((page.name, file, anchor))
-    assert broken == []
+def test_the_index_has_every_page() -> None:
     assert {page for page in ALL_PAGES if f"]({page})" not in (PAGES / "README.md").read_text()} == {"README.md"}
 
 
@@ -74,15 +62,15 @@ def test_the_commands_in_the_text_of_the_pages_exist_with_their_options() -> Non
     parsers = {"raftreg": raftreg_main.parser(), "zonegw": zonegw_main.parser()}
     wrong = [
         (page, found[0])
-        for page in ALL_PAGES
-        for found in re.finditer(r"(?<![`\w])`(raftreg|zonegw)\s([^`|]+)`", (PAGES / page).read_text())
+        for page in documents.pages(ROOT)
+        for found in re.finditer(r"(?<![`\w])`(raftreg|zonegw)\s([^`|]+)`", page.read_text())
         if unknown_words(parsers[found[1]], found[2].split())
     ]
     assert wrong == []
     assert unknown_words(parsers["zonegw"], ["token", "list", "--json", "--all"]) == ["--all"]
 
 
-def test_the_page_of_all_configuration_keys_is_current() -> None:
+def test_the_page_of_configuration_keys_is_current() -> None:
     written = configuration_page.PAGE.read_text(encoding="utf-8")
     assert written == configuration_page.page(), "run: python -m ops.dev.configuration_page"
 

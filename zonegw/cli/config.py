@@ -8,6 +8,7 @@ from pathlib import Path
 from raftreg import config_check, mistakes
 from raftreg.causes import cause_of
 from raftreg.settings import in_toml
+from zonegw.cli import keys
 from zonegw.cli.connection import Commands, add_noun, add_verb, add_witness, config_file, configured_peer, show
 from zonegw.config.gateway import Config, WitnessConfig, load
 from zonegw.config.stores import FilesystemConfig, S3Config, SwiftConfig
@@ -21,9 +22,10 @@ _EXAMPLES = """\
 
 
 def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "config", "check the configuration of a gateway", _EXAMPLES)
+    verbs = add_noun(commands, "config", "check the configuration of a gateway, or describe its keys", _EXAMPLES)
     text = "list all mistakes in the keys, files, certificate and addresses; the gateway may be running"
     add_witness(add_verb(verbs, "check", text, _check))
+    keys.add(verbs)
 
 
 def _check(arguments: argparse.Namespace) -> int:

@@ -20,7 +20,7 @@ import lmdb
 
 from raftreg import logs, mistakes
 from raftreg.causes import cause_of
-from raftreg.printing import PlainTable
+from raftreg.printing import PlainTable, grouped_help
 from zonegw.cli import cache, data, group, id, init, parked, quarantine, queue, token
 from zonegw.cli import config as config_command
 from zonegw.cli.connection import (
@@ -61,17 +61,22 @@ EXAMPLES = """examples:
   zonegw recover --config zonegw.toml
   zonegw version
 """
+_HELP = grouped_help(
+    repair=("parked", "data", "leader", "rejoin", "recover"), debugging=("quarantine", "queue", "id", "version")
+)
 
 
 def parser() -> argparse.ArgumentParser:
     """All commands with their options."""
     top = argparse.ArgumentParser(
         prog="zonegw", description="Serve the OpenStack Images API in one zone, also while the registry is away.",
-        epilog=EXAMPLES, formatter_class=argparse.RawDescriptionHelpFormatter,
+        epilog=EXAMPLES, formatter_class=_HELP,
     )  # fmt: skip
     top.add_argument("--version", action="version", version=importlib.metadata.version("raftreg"))
     parser_class: Any = functools.partial(ExampleParser, examples=EXAMPLES)
-    commands = top.add_subparsers(dest="command", required=True, metavar="COMMAND", parser_class=parser_class)
+    commands = top.add_subparsers(
+        title="commands", dest="command", required=True, metavar="COMMAND", parser_class=parser_class
+    )
     init.add(commands)
     run = commands.add_parser("serve", help="run the gateway until SIGTERM")
     add_config(run)

@@ -1,0 +1,40 @@
+"""The check of the documents finds broken links and past commits."""
+
+import shutil
+
+import pytest
+
+from chaos.checkout import ROOT
+from ops.dev import documents
+from ops.package import deb
+
+
+@pytest.mark.parametrize(
+    ("page", "text", "wrong"),
+    [
+        ("a.md", "# `[a.b]`\n# X\n# X\n[1](#ab) [2](#x-1) [3](../CHANGELOG.md#release-abc1234)", None),
+        ("a.md", "[other host](https://docs.example/none.md)", None),
+        ("a.md", "[two\nlines](none.md)", "none.md"),
+        ("a.md", "![picture](none.png)", "none.png"),
+        ("a.md", "[1](../CHANGELOG.md#none)", "#none"),
+        ("a.md", "```sh\n# comment\n```\n[1](#comment)", "#comment"),
+        ("a.md", "abc1234, 34359738368, defaced, ce591a01-9dc1-4839-8074-e39950ec82b5", None),
+        ("a.md", "measured on `12ab345`.", "12ab345"),
+        ("performance.md", "12ab345, 12ab3456", None),
+        ("performance.md", "12ab345, 99ab345", "99ab345"),
+    ],
+)
+def test_only_what_is_wrong_is_named(tmp_path, page, text, wrong):
+    (tmp_path / "CHANGELOG.md").write_text("## Release abc1234\n")
+    (tmp_path / "docs").mkdir()
+    (tmp_path / "docs" / page).write_text(text)
+    assert [wrong in problem for problem in documents.problems(tmp_path)] == ([True] if wrong else [])
+
+
+def test_the_links_of_the_installed_manual_work_and_the_runbooks_are_where_alerts_look(tmp_path):
+    shutil.copytree(ROOT / "ops" / "deploy", tmp_path / "raftreg")
+    installed = tmp_path / "doc" / "raftreg"
+    deb.add_documents(installed)
+    assert (installed / "guide" / "runbooks.md").exists()
+    broken = {link for page in installed.rglob("*.md") for link in documents.broken_links(page)}
+    assert broken == {"LICENSE", "raftreg/api/openapi.json", "zonegw/api/openapi.json"}, "only the README's sources"

@@ -1,6 +1,7 @@
 """`make chaos TIME=60 SEED= FAULTS= WORKLOAD= GROUPS=`: break a real cluster under load, heal it, and check it.
 
 FAULTS and WORKLOAD are comma-separated lists; the default is everything that can run. The last line is the verdict.
+WORKLOAD=night is a run of its own: hundreds of transfers at once at three gateways, whose leader fails.
 Exit status: 0 no violation, 1 violations or undecided checks, 2 wrong usage, 3 the run could not be completed.
 """
 
@@ -16,21 +17,26 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from rich.console import Console
 from rich.progress import BarColumn, Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
 
 from chaos.checker.results import PASS, overall
+from chaos.checker.validators.night import figures
 from chaos.checkout import RUN_DIR, commit
 from chaos.cluster import environment
 from chaos.cluster.state_file import ClusterError
 from chaos.cluster.under_test import Shape
 from chaos.faults.known import FAULTS, faults
 from chaos.names import UnknownName
+from chaos.night import scenario as night
+from chaos.night.cluster import SHAPE
 from chaos.report.page import Facts, page, table
 from chaos.scenarios import Plan, Ran, run, tidy
 from chaos.workloads.known import WORKLOADS, workloads
+from raftreg.cli.connection import count
 
 DEFAULT_TIME_S = 60.0
 REPORT_FILE = "report.html"
@@ -39,27 +45,27 @@ KEPT, BROKEN, USAGE, NOT_MADE = 0, 1, 2, 3
 
 def main(arguments: Sequence[str]) -> int:
     try:
-        plan = _plan(arguments)
+        plan, load = _plan(arguments)
     except UnknownName as error:
         print(error, file=sys.stderr)
         return USAGE
     environment.clean_own()
     print(f"seed {plan.seed}; {plan.directory}", flush=True)
     try:
-        ran = asyncio.run(_with_progress(plan))
+        ran = asyncio.run(_with_progress(plan, load))
     except (ClusterError, TimeoutError, asyncio.CancelledError) as error:
         print(f"the run was not completed: {type(error).__name__} {error}")
-        print(f"verdict: none; to repeat: {command_of(plan)}")
+        print(f"verdict: none; to repeat: {command_of(plan, load)}")
         return NOT_MADE
-    return _print_results(ran)
+    return _print_results(ran, command_of(plan, load))
 
 
-def _plan(arguments: Sequence[str]) -> Plan:
+def _plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
     parser = argparse.ArgumentParser(prog="python -m chaos", description=__doc__)
     parser.add_argument("--time", type=float, default=DEFAULT_TIME_S, metavar="S", help="seconds of faults")
     parser.add_argument("--seed", type=int, default=None, help="seed of faults and clients (default: random)")
     parser.add_argument("--faults", default="", help=f"of {', '.join(FAULTS)}")
-    parser.add_argument("--workload", default="", help=f"of {', '.join(WORKLOADS)}")
+    parser.add_argument("--workload", default="", help=f"of {', '.join(WORKLOADS)}; or {night.NAME}")
     parser.add_argument("--peers", type=int, choices=(3, 5), default=3, help="voters of the registry")
     parser.add_argument("--observers", type=int, choices=(0, 1, 2), default=1)
     parser.add_argument("--zones", default="ams,fra", help="a gateway in each")
@@ -67,7 +73,13 @@ def _plan(arguments: Sequence[str]) -> Plan:
     parser.add_argument("--cut-off", metavar="ZONE", help="a zone that is isolated for as long as faults last")
     parser.add_argument("--each-once", action="store_true", help="continue until every fault was injected")
     parser.add_argument("--directory", type=Path, default=RUN_DIR / "chaos", help="directory for the results")
+    busy, usual = parser.add_argument_group("with --workload night"), night.Load()
+    busy.add_argument("--uploads", type=count, default=usual.uploads, metavar="N", help="at once (%(default)s)")
+    busy.add_argument("--downloads", type=count, default=usual.downloads, metavar="N", help="at once (%(default)s)")
+    busy.add_argument("--image-mib", type=count, default=usual.image_mib, metavar="N", help="each (%(default)s)")
+    busy.add_argument("--shared-store", action="store_true", help="one data store; counts the bytes between gateways")
     given = parser.parse_args(arguments)
+    is_night = night.NAME in _names(given.workload)
     zones = _names(given.zones)
     if not zones or len(set(zones)) < len(zones):
         parser.error(f"--zones needs one zone or more, each once, such as ams,fra; not {given.zones!r}")
@@ -75,22 +87,40 @@ def _plan(arguments: Sequence[str]) -> Plan:
     if unknown := {*groups, *filter(None, [given.cut_off])} - {*zones}:
         parser.error(f"--groups and --cut-off need zones of {','.join(zones)}; not {','.join(sorted(unknown))}")
     seed = secrets.randbelow(10**9) if given.seed is None else given.seed
-    return Plan(
+    plan = Plan(
         directory=given.directory / f"{time.strftime('%Y%m%dT%H%M%S')}-{seed}",
         seed=seed,
         time_s=given.time,
         faults=faults(_names(given.faults)),
-        workloads=workloads(_names(given.workload)),
+        workloads=() if is_night else workloads(_names(given.workload)),
         shape=Shape(given.peers, given.observers, tuple(zones), tuple(groups), given.cut_off),
         each_once=given.each_once,
     )
+    load = night.Load(given.uploads, given.downloads, given.image_mib, given.shared_store)
+    if is_night:
+        return _of_night(plan, parser, given), load
+    if load != usual:
+        parser.error("--uploads, --downloads, --image-mib and --shared-store need WORKLOAD=night")
+    return plan, None
+
+
+def _of_night(plan: Plan, parser: argparse.ArgumentParser, given: argparse.Namespace) -> Plan:
+    """The plan with the night's cluster and order of faults. Refuses options that would have no effect."""
+    if len(_names(given.workload)) > 1:
+        parser.error("the workload night runs alone: leave the others out")
+    for name in ("time", "peers", "observers", "zones", "groups", "cut_off", "each_once"):
+        if getattr(given, name) != parser.get_default(name):
+            parser.error(f"the night has its own cluster and length, and takes no --{name.replace('_', '-')}")
+    if given.faults and not {*plan.faults} <= {*night.FAULTS}:
+        parser.error(f"the faults of the night are {', '.join(fault.name for fault in night.FAULTS)}")
+    return replace(plan, shape=SHAPE, faults=[fault for fault in night.FAULTS if fault in plan.faults])
 
 
 def _names(given: str) -> list[str]:
     return [name.strip() for name in given.split(",") if name.strip()]
 
 
-async def _with_progress(plan: Plan) -> Ran:
+async def _with_progress(plan: Plan, load: night.Load | None) -> Ran:
     """Run the plan with a progress bar. SIGTERM ends the run and its cluster."""
     running = asyncio.current_task()
     assert running is not None
@@ -98,10 +128,14 @@ async def _with_progress(plan: Plan) -> Ran:
     columns = (SpinnerColumn(), BarColumn(), TimeElapsedColumn(), TextColumn("{task.description}"))
     with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
         task = progress.add_task("", total=plan.time_s)
-        return await run(plan, lambda what, done_s: progress.update(task, description=what, completed=done_s))
+
+        def now(what: str, done_s: float) -> None:
+            progress.update(task, description=what, completed=done_s)
+
+        return await (run(plan, now) if load is None else night.run(plan, load, now))
 
 
-def _print_results(ran: Ran) -> int:
+def _print_results(ran: Ran, command: str) -> int:
     """Print the results and write the report; returns the exit status."""
     acknowledged = sum(operation.acknowledged for operation in ran.operations)
     print(f"{len(ran.operations)} operations, {acknowledged} acknowledged; {len(ran.faults)} faults; {ran.proxy}")
@@ -111,35 +145,43 @@ def _print_results(ran: Ran) -> int:
     for check in ran.checks:
         for sentence in [*(violation.sentence for violation in check.shown), *check.unknown]:
             print(f"{check.name}: {sentence}")
+    measured = figures(ran.operations, ran.evidence.night) if ran.evidence.night else {}
+    for subject, text in measured.items():
+        print(f"{subject}: {text}")
     report = ran.plan.directory / REPORT_FILE
-    report.write_text(page(ran.checks, ran.operations, _facts(ran)), encoding="utf-8")
+    report.write_text(page(ran.checks, ran.operations, _facts(ran, command, measured)), encoding="utf-8")
     print(f"report: {report}")
     tidy(ran)
     result = overall(ran.checks)
     if result != PASS:
-        print(f"to repeat: {command_of(ran.plan)}")
+        print(f"to repeat: {command}")
     print(f"verdict: {result}")
     return KEPT if result == PASS else BROKEN
 
 
-def _facts(ran: Ran) -> Facts:
+def _facts(ran: Ran, command: str, measured: dict[str, str]) -> Facts:
     shape = ran.plan.shape
     details = {
         "cluster": f"{shape.peers} peers, {shape.observers} observers, zones {', '.join(shape.zones)}",
         "zones with three gateways": ", ".join(shape.groups) or "none",
         "links through": ran.proxy,
-        "workloads": ", ".join(workload.name for workload in ran.plan.workloads),
+        "workloads": ", ".join(workload.name for workload in ran.plan.workloads) or night.NAME,
+        **measured,
         "faults": ", ".join(f"{name} {count}" for name, count in Counter(one.name for one in ran.faults).items()),
         "left out": "; ".join(f"{name}: {reason}" for name, reason in ran.left_out.items()) or "nothing",
         "Python": platform.python_version(),
         "machine": f"{platform.system()} {platform.release()}, {os.cpu_count()} cores",
     }
-    return Facts(ran.plan.seed, command_of(ran.plan), commit(), ran.plan.directory.name.split("-")[0], details)
+    return Facts(ran.plan.seed, command, commit(), ran.plan.directory.name.split("-")[0], details)
 
 
-def command_of(plan: Plan) -> str:
+def command_of(plan: Plan, load: night.Load | None = None) -> str:
     """The command that repeats a run: the same faults in the same order, and the same choices of the clients."""
     chosen = ",".join(fault.name for fault in plan.faults)
+    if load is not None:
+        options = f"--uploads {load.uploads} --downloads {load.downloads} --image-mib {load.image_mib}"
+        options += " --shared-store" if load.shared_store else ""
+        return f'make chaos SEED={plan.seed} FAULTS={chosen} WORKLOAD={night.NAME} ARGS="{options}"'
     work = ",".join(workload.name for workload in plan.workloads)
     shape = f"--peers {plan.shape.peers} --observers {plan.shape.observers} --zones {','.join(plan.shape.zones)}"
     shape += f" --groups {','.join(plan.shape.groups)}" if plan.shape.groups else ""

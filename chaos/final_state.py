@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import hashlib
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 from chaos import config
@@ -52,7 +53,7 @@ async def _group(site: Site, zone: str, registry: Sequence[Image]) -> GroupEvide
     cluster, group = site.cluster, site.cluster.groups[zone]
     found: GroupEvidence = {
         "zone": zone, "gateway": group.gateway, "listings": {}, "downloads": {}, "sessions_lost": 0,
-        "files": await asyncio.to_thread(_settled_files, group, zone, registry),
+        "files": await asyncio.to_thread(_settled_files, group, zone, registry, cluster.shared_dir),
         "parked": await asyncio.to_thread(cluster.parked_at, group.gateway),
     }  # fmt: skip
 
@@ -73,12 +74,12 @@ async def _served(api: ImagesApi, one: str) -> str:
     return hashlib.sha512(answer.body).hexdigest() if answer.status == 200 else f"{answer.status} {answer.body!r:.300}"
 
 
-def _settled_files(group: Group, zone: str, registry: Sequence[Image]) -> Files:
+def _settled_files(group: Group, zone: str, registry: Sequence[Image], shared_dir: Path | None) -> Files:
     """The files of all gateways when repair and garbage removal have done their work, or after RECOVERY_MAX_S."""
     files: dict[str, dict[str, str]] = {}
 
     def are_right() -> bool:
-        files.update({peer: disks.checksums(group.data_dir(peer)) for peer in group.peers})
+        files.update({peer: disks.checksums(shared_dir or group.data_dir(peer)) for peer in group.peers})
         check = Check("", "")
         check_files(check, zone, files, registry)
         return not check.violations

@@ -124,12 +124,12 @@ async def _run(plan: Plan, cluster: ClusterUnderTest, now: Now) -> Ran:
     troubles += await asyncio.to_thread(cluster.settle, config.DRAIN_MAX_S)
     for workload in workloads:
         now(f"the end of {workload.name}", plan.time_s)
-        await _noting(f"the end of {workload.name}", workload.finish(site), troubles)
+        await noting(f"the end of {workload.name}", workload.finish(site), troubles)
     if not troubles:  # the end of a workload may have written
         troubles += await asyncio.to_thread(cluster.settle, config.DRAIN_MAX_S)
     site.history.close()
     now("reading the final state", plan.time_s)
-    evidence = await _evidence(site, troubles)
+    evidence = await read_evidence(site, troubles)
     evidence.save(plan.directory)
     now("checking", plan.time_s)
     operations = history.read(site.history.path)
@@ -138,7 +138,7 @@ async def _run(plan: Plan, cluster: ClusterUnderTest, now: Now) -> Ran:
     return Ran(plan, between, operations, sequence.injected, checks, evidence, left_out)
 
 
-async def _evidence(site: Site, troubles: list[str]) -> Evidence:
+async def read_evidence(site: Site, troubles: list[str]) -> Evidence:
     try:
         return await final_state.read(site, troubles)
     except (RegistryError, ProcessError, ImagesApiError, OSError, TimeoutError) as error:
@@ -154,18 +154,18 @@ async def _worked(site: Site, workloads: Sequence[Workload], faults: Coroutine[A
         async with asyncio.TaskGroup() as tasks:
             for workload in workloads:
                 for client in workload.clients(site):
-                    tasks.create_task(_noting(workload.name, client, troubles))
+                    tasks.create_task(noting(workload.name, client, troubles))
             try:
-                await _noting("the sequence of faults", faults, troubles)
+                await noting("the sequence of faults", faults, troubles)
             finally:
                 site.stopped.set()
     except ExceptionGroup as group:
         site.history.close()
-        raise group.exceptions[0] from None  # `_noting` lets only HealingFailed pass
+        raise group.exceptions[0] from None  # `noting` lets only HealingFailed pass
     return troubles
 
 
-async def _noting(whose: str, work: Coroutine[Any, Any, None], troubles: list[str]) -> None:
+async def noting(whose: str, work: Coroutine[Any, Any, None], troubles: list[str]) -> None:
     """Await `work`. Any exception but HealingFailed becomes a sentence in `troubles`, and the run continues."""
     try:
         await work

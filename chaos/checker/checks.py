@@ -22,6 +22,7 @@ from chaos.checker.parked import ParkedWrite, as_readers_saw
 from chaos.checker.results import FAIL, Check, Image, Result, Violation, overall
 from chaos.checker.validators.feeds import check_feeds
 from chaos.checker.validators.groups import GroupEvidence, check_groups
+from chaos.checker.validators.night import NightEvidence, check_night
 from chaos.checker.validators.offline import check_cut_off
 from chaos.checker.validators.peers import check_digests
 from chaos.checker.validators.privacy import check_privacy
@@ -39,7 +40,7 @@ class Evidence:
     `changes`: all image changes of the feed, or nothing if the feed was not read.
     `digests`: process -> applied index -> digest. `processes`: those that must have a digest.
     `parked`: the writes in dead-letter queues.
-    `groups`: the zones with several gateways.
+    `groups`: the zones with several gateways. `night`: the measurements of a busy night.
     `troubles`: a sentence for each process that did not recover, and for other failures of the run.
     """
 
@@ -52,6 +53,7 @@ class Evidence:
     processes: list[str] = field(default_factory=list)
     troubles: list[str] = field(default_factory=list)
     groups: list[GroupEvidence] = field(default_factory=list)
+    night: NightEvidence | None = None
 
     def save(self, directory: Path) -> None:
         (directory / EVIDENCE_FILE).write_text(json.dumps(asdict(self)), encoding="utf-8")
@@ -84,6 +86,8 @@ def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check
         check_digests(evidence.digests, evidence.processes),
         *check_groups(evidence.groups, evidence.registry, histories, operations),
     ]
+    if evidence.night:
+        checks += check_night(operations, evidence.night)
     if evidence.changes:
         checks.append(check_applied_once(histories, evidence.changes))
     return checks

@@ -148,8 +148,12 @@ class Cluster:
             raise ClusterError(f"`raftreg level raise`, which groups need, was refused for {timeout_s:.0f} s")
         self.start_processes(name for name in self.gateways if name in self.processes)
         for group in self.groups.values():
-            group.found(self._links.addresses() if self._links else self.wiring.link_upstreams())
+            group.found(self.dialled())
         self.wait_ready(self.gateway_processes, timeout_s)
+
+    def dialled(self) -> dict[str, str]:
+        """The address to connect to, by name of the link."""
+        return self._links.addresses() if self._links else self.wiring.link_upstreams()
 
     def start_console(self, timeout_s: float = READY_TIMEOUT_S) -> None:
         """Run `raftreg console` beside the cluster, and wait until it listens. Raises ClusterError."""

@@ -39,10 +39,10 @@ class Shape:
 class ClusterUnderTest(Cluster):
     """A proxied cluster in `base` that faults may break. `mend` repairs it. Methods block."""
 
-    def __init__(self, base: Path, shape: Shape = Shape(), **options: Any) -> None:
+    def __init__(self, base: Path, shape: Shape = Shape(), *, proxied: bool = True, **options: Any) -> None:
         super().__init__(
             base,
-            proxied=True,
+            proxied=proxied,
             peers=tuple("abcde"[: shape.peers]),
             observers=tuple(f"o{number}" for number in range(1, shape.observers + 1)),
             gateways={f"{zone}-1": zone for zone in shape.zones},
@@ -50,6 +50,8 @@ class ClusterUnderTest(Cluster):
             **options,
         )
         self.stays_cut_off: str | None = None
+        # In place of each gateway's `data_dir`, if a group has one data store.
+        self.shared_dir: Path | None = None
         self.guest_tokens: dict[str, str] = {}
         self.disturbances = Disturbances(base / "disturbances")
         self.small_disks = SmallDisks(base / "disks")

@@ -24,10 +24,17 @@ class ZoneClient(ImagesApi):
     """A client of one gateway that records its requests. By default it has the token of the first tenant."""
 
     def __init__(
-        self, cluster: ClusterUnderTest, gateway: str, history: History, process: str, *, token: str | None = None
+        self,
+        cluster: ClusterUnderTest,
+        gateway: str,
+        history: History,
+        process: str,
+        *,
+        token: str | None = None,
+        timeout_s: float = config.REQUEST_MAX_S,
     ) -> None:
         url = f"http://{cluster.wiring.listen(f'images-{gateway}')}"
-        super().__init__(Zone(url, token or cluster.wiring.token(gateway)), config.REQUEST_MAX_S)
+        super().__init__(Zone(url, token or cluster.wiring.token(gateway)), timeout_s)
         self.gateway, self.zone, self.process = gateway, cluster.zone_of(gateway), process
         self._history = history
 

@@ -1,0 +1,114 @@
+"""The busy night: no request fails without an excuse, load causes no election, and memory and traffic stay bounded.
+
+A fault's `killed` names the process that it kills. A request that was not acknowledged has `code` and `gave_up`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Sequence
+from typing import TypedDict
+
+from chaos.checker.history import FAIL, Operation
+from chaos.checker.results import Check
+
+MEMORY_MAX_BYTES = 2**30
+# For each upload: the messages that create the image and begin and finish its upload, with their TLS handshakes.
+MESSAGES_MAX_BYTES = 16 * 1024
+_REQUESTS = ("create", "upload", "download")
+
+
+class NightEvidence(TypedDict):
+    """What was measured beside the history, which knows the group as `gateway`.
+
+    `sent_to`: image -> the process that got its upload, for those that failed. `elections`: by phase without faults.
+    `peak_bytes`: by gateway process; 0 if unknown. `bytes_between_gateways`: during uploads, with a shared store only.
+    """
+
+    gateway: str
+    sent_to: dict[str, str]
+    elections: dict[str, int]
+    peak_bytes: dict[str, int]
+    bytes_between_gateways: int | None
+
+
+def check_night(operations: Sequence[Operation], night: NightEvidence) -> list[Check]:
+    served = Check("no request fails unless its own gateway is killed", "P9")
+    faults, uploads = _faults(operations), _uploads(operations, night)
+    for one in (one for one in operations if one.kind in _REQUESTS):
+        if one.acknowledged:
+            served.verified += 1
+        elif not _is_excused(one, faults, night):
+            at = night["sent_to"].get(one.asked["uuid"], one.value("gateway"))
+            served.reject(f"{one.kind} of {one.asked['uuid']} by {one.process} at {at}: {_code(one)}", one.number)
+
+    met = Check("each fault meets uploads", "P9")
+    for fault in faults:
+        if any(one.invoked < fault.invoked < _end(one) for one in uploads):
+            met.verified += 1
+        else:
+            met.unknown.append(f"no upload was under way at {fault.asked['name']}")
+
+    calm = Check("load alone causes no election", "P9")
+    for phase, count in night["elections"].items():
+        calm.verify(count == 0, f"elections of the {phase}: {count}")
+
+    memory = Check("a gateway needs at most 1 GiB of memory", "P9")
+    for name, peak in night["peak_bytes"].items():
+        if peak:
+            memory.verify(peak <= MEMORY_MAX_BYTES, f"{name} needed {peak / 2**20:.0f} MiB")
+        else:
+            memory.unknown.append(f"the memory of {name} was not measured, which needs Linux")
+
+    direct = Check("uploads to a shared store pass no second gateway", "data")
+    if (between := night["bytes_between_gateways"]) is not None:
+        # Without any byte, the count has missed the links: followers must talk to the leader.
+        limit = MESSAGES_MAX_BYTES * len(uploads)
+        direct.verify(0 < between <= limit, f"gateways exchanged {between:,} bytes; messages explain 1 to {limit:,}")
+    return [served, met, calm, memory, direct]
+
+
+def figures(operations: Sequence[Operation], night: NightEvidence) -> dict[str, str]:
+    """The results of the night in words, by subject."""
+    found, faults = {}, _faults(operations)
+    for kind in _REQUESTS:
+        asked = [one for one in operations if one.kind == kind]
+        took = [one.completed - one.invoked for one in asked if one.acknowledged]
+        failed = Counter(_code(one) for one in asked if not one.acknowledged and not _is_excused(one, faults, night))
+        found[f"{kind}s"] = (
+            f"{len(took)} served, the slowest in {max(took, default=0):.1f} s; "
+            f"{len(asked) - len(took) - failed.total()} excused by a kill; {failed.total()} failed"
+            + "".join(f", {count} with {code}" for code, count in failed.most_common())
+        )
+    found["elections without a fault"] = ", ".join(f"{phase} {count}" for phase, count in night["elections"].items())
+    found["peak memory"] = ", ".join(f"{name} {peak / 2**20:.0f} MiB" for name, peak in night["peak_bytes"].items())
+    if (between := night["bytes_between_gateways"]) is not None:
+        sent = sum(one.asked["size"] for one in _uploads(operations, night) if one.acknowledged)
+        found["between the gateways"] = f"{between / 2**20:.2f} MiB while {sent / 2**20:.0f} MiB were uploaded"
+    return found
+
+
+def _is_excused(request: Operation, faults: Sequence[Operation], night: NightEvidence) -> bool:
+    """Whether it is an upload that its gateway had when it was killed. A refusal comes from a gateway that lives."""
+    own = night["sent_to"].get(request.asked["uuid"])
+    if request.kind != "upload" or request.outcome == FAIL or own is None:
+        return False
+    kills = (fault for fault in faults if fault.asked.get("killed") == own)
+    return any(request.invoked < kill.completed and kill.invoked < _end(request) for kill in kills)
+
+
+def _faults(operations: Sequence[Operation]) -> list[Operation]:
+    return [one for one in operations if one.kind == "fault"]
+
+
+def _uploads(operations: Sequence[Operation], night: NightEvidence) -> list[Operation]:
+    return [one for one in operations if one.kind == "upload" and one.value("gateway") == night["gateway"]]
+
+
+def _end(request: Operation) -> float:
+    return min(request.completed, float(request.answered.get("gave_up", math.inf)))
+
+
+def _code(request: Operation) -> str:
+    return str(request.answered.get("code", "no answer"))

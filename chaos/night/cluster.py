@@ -1,0 +1,118 @@
+"""The cluster of the busy night, and what is measured at it from outside: memory, terms, bytes between gateways."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import re
+from collections import defaultdict
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+from chaos import config
+from chaos.cluster.ports import HOST, split
+from chaos.cluster.processes import wait_until
+from chaos.cluster.state_file import ClusterError
+from chaos.cluster.under_test import ClusterUnderTest, Shape
+from raftreg.settings import literal
+
+ZONE, GATEWAY, REMOTE_GATEWAY = "fra", "fra-1", "ams-1"
+SHAPE = Shape(observers=0, zones=("ams", ZONE), groups=(ZONE,))
+
+
+class NightCluster(ClusterUnderTest):
+    """Default settings, and no proxy that would take processor time. With `shared`, the group has one data store."""
+
+    def __init__(self, base: Path, *, shared: bool) -> None:
+        super().__init__(base, SHAPE, proxied=False)
+        self.shared_dir = base.resolve() / "shared" if shared else None
+        self.peak_bytes: dict[str, int] = {}
+        self.bytes_between_gateways = 0
+        self._relays: dict[str, str] = {}
+
+    def prepare(self) -> None:
+        super().prepare()
+        if self.shared_dir is not None:
+            directory = self.shared_dir / "data"
+            directory.mkdir(parents=True)
+            entry = f'name = "default"\ntype = "filesystem"\ndirectory = {literal(str(directory))}\nshared = true\n'
+            for peer in self.wiring.group_peers:
+                with (self.wiring.gateway_dir(peer) / "zonegw.toml").open("a", encoding="utf-8") as file:
+                    file.write(f"\n[[stores]]\n{entry}")
+
+    def dialled(self) -> dict[str, str]:
+        return super().dialled() | self._relays
+
+    @contextlib.asynccontextmanager
+    async def counting(self) -> AsyncIterator[None]:
+        """With a shared store, the gateways reach each other's APIs through relays. Enter this before the start."""
+        with contextlib.ExitStack() as servers:
+            for peer in self.wiring.group_peers if self.shared_dir else ():
+                relay = functools.partial(self._relay, self.wiring.listen(f"group-api-{peer}"))
+                server = await asyncio.start_server(relay, HOST, 0, backlog=config.PROXY_CONNECTIONS_PER_LINK_MAX)
+                servers.callback(server.close)
+                self._relays[f"group-api-{peer}"] = f"{HOST}:{server.sockets[0].getsockname()[1]}"
+            yield
+
+    async def _relay(self, upstream: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            answers, requests = await asyncio.open_connection(*split(upstream))
+            await asyncio.gather(self._pass_on(reader, requests), self._pass_on(answers, writer))
+
+    async def _pass_on(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            while chunk := await reader.read(config.PROXY_CHUNK_BYTES_MAX):
+                self.bytes_between_gateways += len(chunk)
+                writer.write(chunk)
+                await writer.drain()
+
+    def kill(self, *names: str) -> None:
+        self.note_memory()
+        super().kill(*names)
+
+    def note_memory(self) -> None:
+        """Raise `peak_bytes` of each gateway to what it and its child processes have needed so far."""
+        peaks = peak_memory()
+        for name in self.gateway_processes:
+            identity = self.processes[name].identity
+            self.peak_bytes[name] = max(self.peak_bytes.get(name, 0), peaks.get(identity.pid, 0) if identity else 0)
+
+    def terms(self) -> dict[str, int]:
+        """The highest Raft terms of the group and of the registry. Raises ClusterError."""
+        group, found = self.groups[ZONE], dict[str, int]()
+
+        def all_answer() -> bool:
+            views = {"group": [*map(group.view, group.peers)], "registry": [*map(self.ask_peer, self.peers)]}
+            found.update({who: max(one["term"] for one in some if one) for who, some in views.items() if all(some)})
+            return found.keys() == views.keys()
+
+        if not wait_until(all_answer, config.RECOVERY_MAX_S, config.LOOK_S):
+            raise ClusterError(f"no status from {', '.join(self.away())}; see {self.base / 'logs'}")
+        return found
+
+    def gateways_of_failed_uploads(self) -> dict[str, str]:
+        """By image, the gateway to which HAProxy sent its upload. HAProxy logs only requests that went wrong."""
+        group = self.groups[ZONE]
+        log = group.balancer.process.log.read_text(encoding="utf-8", errors="replace")
+        lines = re.findall(r'gateways/gateway(\d) .*"PUT /v2/images/([\w-]+)/file', log)
+        return {image: group.peers[int(number) - 1] for number, image in lines}
+
+
+def peak_memory() -> dict[int, int]:
+    """By PID, the kernel's peak resident bytes of a process plus those of its living descendants; Linux only.
+
+    It is an upper bound: mapped files count, shared pages count in each process, and the peaks need not coincide.
+    """
+    parents, own = {}, {}
+    for file in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            if found := re.search(rb"(?s)\nPPid:\s*(\d+).*\nVmHWM:\s*(\d+) kB", (file / "status").read_bytes()):
+                parents[int(file.name)], own[int(file.name)] = int(found[1]), int(found[2]) * 1024
+    totals: dict[int, int] = defaultdict(int)
+    for pid, size in own.items():
+        above = pid
+        while above in parents:
+            totals[above] += size
+            above = parents[above]
+    return totals

@@ -1,0 +1,176 @@
+"""The phases of the busy night: uploads without a fault, uploads while the group's leader fails, and downloads."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+
+from chaos import config
+from chaos.checker import history
+from chaos.checker.checks import HISTORY_FILE, check_run
+from chaos.checker.history import History
+from chaos.cluster.cluster import started
+from chaos.cluster.groups.balancer import NO_HAPROXY, haproxy
+from chaos.cluster.state_file import ClusterError
+from chaos.faults.fault import Fault
+from chaos.faults.group import KillLeader, PauseLeader, TransferLeadership
+from chaos.faults.sequence import KIND, PROCESS, Injected
+from chaos.night.clients import Upload, download
+from chaos.night.cluster import GATEWAY, REMOTE_GATEWAY, ZONE, NightCluster
+from chaos.scenarios import Now, Plan, Ran, noting, read_evidence
+from chaos.workloads.workload import Site
+
+NAME = "night"
+FAULTS = (PauseLeader, TransferLeadership, KillLeader)
+# How long slow uploads last without faults, and how long they run before each fault.
+_CALM_S, _BEFORE_FAULT_S = 5.0, 1.0
+# The kernel keeps each process's peak, so only short-lived children can be missed.
+_MEMORY_LOOK_S = 1.0
+_DOWNLOADS_PER_REMOTE_IMAGE = 10
+
+
+@dataclass(frozen=True)
+class Load:
+    """The transfers that begin together, the size of each image, and whether the gateways share their data store."""
+
+    uploads: int = 300
+    downloads: int = 500
+    image_mib: int = 2
+    shared_store: bool = False
+
+
+async def run(plan: Plan, load: Load, now: Now = lambda what, done_s: None) -> Ran:
+    """Carry out the night with the plan's directory, seed and faults. Raises ClusterError, as `scenarios.run` does."""
+    if haproxy() is None:
+        raise ClusterError(NO_HAPROXY)
+    plan.directory.mkdir(parents=True)
+    cluster = NightCluster(plan.directory / "cluster", shared=load.shared_store)
+    now("starting the cluster", 0.0)
+    async with cluster.counting(), started(cluster):
+        watching = asyncio.create_task(_watch_memory(cluster))
+        try:
+            return await _Night(plan, load, cluster, now).run()
+        finally:
+            watching.cancel()
+
+
+async def _watch_memory(cluster: NightCluster) -> None:
+    while True:
+        await asyncio.to_thread(cluster.note_memory)
+        await asyncio.sleep(_MEMORY_LOOK_S)
+
+
+class _Night:
+    def __init__(self, plan: Plan, load: Load, cluster: NightCluster, now: Now) -> None:
+        self._plan, self._load, self._cluster, self._now = plan, load, cluster, now
+        self._site = Site(cluster, History(plan.directory / HISTORY_FILE), plan.seed)
+        chance = self._site.chance("noise")
+        self._noise = b"".join(chance.randbytes(2**20) for _ in range(load.image_mib))
+        self._began = time.monotonic()
+        self._troubles: list[str] = []
+        self._injected: list[Injected] = []
+        self._elections: dict[str, int] = {}
+
+    async def run(self) -> Ran:
+        cluster, site = self._cluster, self._site
+        before = cluster.bytes_between_gateways
+        with contextlib.closing(site.history):
+            async with self._without_faults("uploads"):
+                local = await self._calm_uploads()
+            local += await self._uploads_under_faults()
+            between = cluster.bytes_between_gateways - before
+            await self._downloads(local)
+        self._show("reading the final state")
+        evidence = await read_evidence(site, self._troubles)
+        await asyncio.to_thread(cluster.note_memory)
+        evidence.night = {
+            "gateway": GATEWAY,
+            "sent_to": cluster.gateways_of_failed_uploads(),
+            "elections": self._elections,
+            "peak_bytes": dict(cluster.peak_bytes),
+            "bytes_between_gateways": between if self._load.shared_store else None,
+        }
+        evidence.save(self._plan.directory)
+        operations = history.read(site.history.path)
+        checks = await asyncio.to_thread(check_run, operations, evidence)
+        return Ran(self._plan, "HAProxy", operations, self._injected, checks, evidence, {})
+
+    def _show(self, what: str) -> None:
+        self._now(what, time.monotonic() - self._began)
+
+    @contextlib.asynccontextmanager
+    async def _without_faults(self, phase: str) -> AsyncIterator[None]:
+        """Begin a phase on a settled cluster, and count its elections."""
+        self._show(phase)
+        self._troubles += await asyncio.to_thread(self._cluster.settle, config.DRAIN_MAX_S)
+        before = await asyncio.to_thread(self._cluster.terms)
+        yield
+        for who, term in (await asyncio.to_thread(self._cluster.terms)).items():
+            self._elections[f"{who} during {phase}"] = term - before[who]
+
+    async def _created(self, name: str, count: int, gateway: str = GATEWAY) -> list[Upload]:
+        """Images without data, all created at once."""
+        uploads = await asyncio.to_thread(
+            lambda: [Upload(self._site, gateway, f"{name}-{number}", self._noise) for number in range(count)]
+        )
+        await asyncio.gather(*(upload.create() for upload in uploads))
+        return uploads
+
+    async def _calm_uploads(self) -> list[Upload]:
+        """A quarter is fast, the others are slow."""
+        uploads, end = await self._created("calm", self._load.uploads), asyncio.Event()
+        asyncio.get_running_loop().call_later(_CALM_S, end.set)
+        await asyncio.gather(*(one.send(slow_until=end if rank % 4 else None) for rank, one in enumerate(uploads)))
+        return uploads
+
+    async def _uploads_under_faults(self) -> list[Upload]:
+        """Some are fast, some end during each fault, and some outlast all. A tenth more begin during each fault."""
+        self._show("uploads under faults")
+        faults, count = self._plan.faults, self._load.uploads
+        uploads = await self._created("rough", count + len(faults) * -(-count // 10))
+        begins, end = [asyncio.Event() for _ in faults], asyncio.Event()
+        ends = [end, None, *begins, end, None]
+        async with asyncio.TaskGroup() as clients:
+            for rank, one in enumerate(uploads[:count]):
+                clients.create_task(one.send(slow_until=ends[rank % len(ends)]))
+            for rank, one in enumerate(uploads[count:]):
+                clients.create_task(one.send(after=begins[rank % len(begins)]))
+            for kind, begin in zip(faults, begins, strict=True):
+                await asyncio.sleep(_BEFORE_FAULT_S)
+                await noting(kind.name, self._fault(kind(), begin), self._troubles)
+                begin.set()  # also if the fault found no target
+            end.set()
+        return uploads
+
+    async def _fault(self, fault: Fault, begin: asyncio.Event) -> None:
+        """Inject it until the group has another leader, heal it, and wait until the group is whole."""
+        cluster, noted = self._cluster, self._site.history
+        before = await asyncio.to_thread(cluster.terms)
+        aim = await asyncio.to_thread(fault.aim, cluster, self._site.chance(fault.name))
+        self._show(f"{fault.name}: {aim.target}")
+        self._injected.append(Injected(fault.name, aim.target, time.monotonic()))
+        killed = aim.target if isinstance(fault, KillLeader) else None
+        number = noted.invoke(PROCESS, KIND, name=fault.name, detail=aim.target, down=aim.down, cut=(), killed=killed)
+        begin.set()
+        try:
+            await asyncio.to_thread(fault.inject, cluster)
+        finally:
+            noted.ok(number)
+            await asyncio.to_thread(fault.heal, cluster)
+        await asyncio.to_thread(cluster.groups[ZONE].wait_whole)
+        if (await asyncio.to_thread(cluster.terms))["group"] == before["group"]:
+            raise ClusterError("the group has kept its leader")
+
+    async def _downloads(self, local: list[Upload]) -> None:
+        """Half of them ask for images of the other zone, which no cache has yet."""
+        count = self._load.downloads
+        remote = await self._created("remote", -(-count // (2 * _DOWNLOADS_PER_REMOTE_IMAGE)), REMOTE_GATEWAY)
+        await asyncio.gather(*(one.send() for one in remote))
+        stored = [[one.uuid for one in uploads if one.is_stored] for uploads in (local, remote)]
+        async with self._without_faults("downloads"), asyncio.TaskGroup() as clients:
+            for rank in range(count):
+                if images := stored[rank % 2]:
+                    clients.create_task(download(self._site, GATEWAY, f"reader-{rank}", images))

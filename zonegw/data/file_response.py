@@ -8,13 +8,16 @@ from contextlib import aclosing, closing, contextmanager, suppress
 from functools import partial
 from socket import SHUT_RDWR
 from socket import socket as Socket
+from weakref import WeakKeyDictionary
 
 from aiohttp import web
 
+from raftreg.backoff import Backoff
 from raftreg.listeners.pace import outgoing
 from raftreg.listeners.request_log import broken
+from raftreg.listeners.turns import Turns
 from zonegw.config.limits import Limits
-from zonegw.errors import BadRequest, DataUnavailable, RangeUnsatisfiable
+from zonegw.errors import BadRequest, DataUnavailable, GatewaysAway, RangeUnsatisfiable
 from zonegw.stores.disk import File, OpenFile
 
 # (start, end, chunk_bytes) -> the data from start up to end, in pieces of at most chunk_bytes.
@@ -25,6 +28,9 @@ RANGE = re.compile(r"(?=.*[0-9])(?P<first>[0-9]{0,40})-(?P<last>[0-9]{0,40})")
 SENDFILE_BYTES = 4 << 20
 # Without sendfile, each of hundreds of downloads holds a piece or two of this size in memory.
 PIECE_BYTES = 256 << 10
+# Of all downloads together in one iteration of the event loop, which also runs Raft. One takes up to a millisecond.
+_PIECES_AT_ONCE = 4
+_TURNS: WeakKeyDictionary[asyncio.AbstractEventLoop, Turns] = WeakKeyDictionary()
 
 
 def requested_range(request: web.Request, size: int) -> tuple[int, int] | None:
@@ -87,16 +93,46 @@ async def send_stream(
     """Respond with a stream. The headers are sent after the first piece arrived, so that a source without data still
     leads to an error response."""
     response, start, end = begin(request, size, headers)
-    async with aclosing(read(start, end, min(PIECE_BYTES, limits.data_chunk_bytes))) as pieces:
+    async with aclosing(_resumed(read, start, end, limits)) as pieces:
         piece = await anext(pieces, None)
         await response.prepare(request)
         with _cut_off(request):
             while piece is not None:
-                async with outgoing(request.transport, limits.answer_idle_max_s, limits.transfer_bytes_per_s_min):
-                    await response.write(piece)
+                await _write(request, response, piece, limits)
                 piece = await anext(pieces, None)
             await response.write_eof()
     return response
+
+
+async def _resumed(read: Reader, start: int, end: int, limits: Limits) -> AsyncGenerator[bytes]:
+    """The pieces. Another gateway that sends them may stand still or restart: it gets `file_call_max_s`, as a disk."""
+    clock, deadline = asyncio.get_running_loop().time, None
+    backoff = Backoff(limits.retry_delay_min_s, limits.retry_delay_max_s, jitter=True)
+    while start < end:
+        try:
+            async with aclosing(read(start, end, min(PIECE_BYTES, limits.data_chunk_bytes))) as pieces:
+                async for piece in pieces:
+                    start, deadline = start + len(piece), None
+                    yield piece
+            return
+        except GatewaysAway:
+            deadline = deadline or clock() + limits.file_call_max_s
+            if clock() > deadline:
+                raise
+        await asyncio.sleep(backoff.next_s())
+
+
+async def _turn() -> None:
+    loop = asyncio.get_running_loop()
+    if loop not in _TURNS:
+        _TURNS[loop] = Turns(_PIECES_AT_ONCE)
+    await _TURNS[loop].begin("")
+
+
+async def _write(request: web.Request, response: web.StreamResponse, piece: bytes, limits: Limits) -> None:
+    await _turn()
+    async with outgoing(request.transport, limits.answer_idle_max_s, limits.transfer_bytes_per_s_min):
+        await response.write(piece)
 
 
 @contextmanager
@@ -121,8 +157,7 @@ async def _copy(
         piece = await file.read(start, min(PIECE_BYTES, limits.data_chunk_bytes, end - start))
         if not piece:
             raise OSError("the file is shorter than it was")
-        async with outgoing(request.transport, limits.answer_idle_max_s, limits.transfer_bytes_per_s_min):
-            await response.write(piece)
+        await _write(request, response, piece, limits)
         start += len(piece)
 
 
@@ -132,6 +167,7 @@ async def _sendfile(transport: asyncio.Transport, file: OpenFile, start: int, en
     socket = os.dup(transport.get_extra_info("socket").fileno())
     try:
         while start < end:
+            await _turn()
             if transport.is_closing():
                 raise ConnectionResetError("the client is gone")
             try:

@@ -46,6 +46,7 @@ _GAUGES = {
     "group_applied_index": "Index of the group's log that this peer has applied",
     "group_voters": "Gateways and witnesses that vote",
     "group_voters_connected": "Voters that this peer is connected with, itself included",
+    "group_stalled_seconds_total": "Time by which this peer was too busy for its heartbeats",
     "group_digest_mismatches_total": "Comparisons in which the databases of the peers differed",
     "group_digest_compared_age_seconds": "Time since this peer's database last matched a majority; NaN: not yet",
     "group_scrub_pass_age_seconds": "Time since all rows of this peer's database were last verified; NaN: not yet",

@@ -165,7 +165,7 @@ class HelloFrame(TypedDict):
 class HelloAck(TypedDict):
     """The answer to a hello. `error`: why there is no link. `remembered`: the sender knows of a higher position.
     `removed`: the receiver was removed from the registry. `members`: the last committed set of voters. `epoch`: that of
-    a sender that refuses, if it is of the same cluster."""
+    a sender that refuses, if it is of the same cluster. `takes_pulse`: see `raftreg.links.pulse`."""
 
     type: Literal["hello_ack"]
     epoch: NotRequired[int]
@@ -173,6 +173,7 @@ class HelloAck(TypedDict):
     remembered: NotRequired[Position | None]
     removed: NotRequired[bool]
     members: NotRequired[bytes]
+    takes_pulse: NotRequired[bool]
 
 
 class Ping(TypedDict):

@@ -36,6 +36,7 @@ from raftreg.links.frames import (
 from raftreg.links.network import LinkNetwork
 from raftreg.links.observers import ObserverLinks
 from raftreg.links.patience import timeout_s
+from raftreg.links.pulse import PULSE, Pulse
 from raftreg.listeners.connections import Connections, Listener
 from raftreg.raft.clock import now
 from raftreg.raft.membership import Membership
@@ -68,6 +69,8 @@ class _Peer:
     level: int = 1
     addresses: tuple[str, ...] = ()
     dialling: asyncio.Task[None] | None = None
+    pulse: FrameProtocol | None = None
+    alive_at: float = float("-inf")  # its last bytes or pulse, put off by the stalls of this peer
 
 
 class PeerLinks:
@@ -87,7 +90,9 @@ class PeerLinks:
         limits: Limits,
         timing: Timing,
         wake: Callable[[], None],
+        pulse: Pulse | None = None,
     ) -> None:
+        self._pulse, self._stalled_s = pulse, 0.0
         self._raft, self._network, self._levels = raft, network, levels
         self._addresses, self._listen, self._program = addresses, listen, raft.store.program
         self._client_ssl, self._server_ssl, self._connections = client_ssl, server_ssl, connections
@@ -168,7 +173,7 @@ class PeerLinks:
         if self._server is not None:
             self._server.close()
         for name, peer in self._peers.items():
-            for link in (peer.inbound, self._network.link(name)):
+            for link in (peer.inbound, peer.pulse, self._network.link(name)):
                 if link is not None:
                     link.abort()
         self._observers.close()
@@ -190,15 +195,16 @@ class PeerLinks:
 
     def check(self) -> None:
         """Ping links on which nothing was sent, and break links that are silent. Call it once per `tick_s`."""
-        at = now()
+        at, stalled_before_s, self._stalled_s = now(), self._stalled_s, self._raft.stalls.total_s
         self._follow_members()
         self._observers.check()
         for name, peer in self._peers.items():
             outbound = self._network.link(name)
-            if not peer.up or outbound is None:
+            if not peer.up or outbound is None or peer.inbound is None:
                 continue
             # Bytes count, not frames: a large frame may take longer to arrive.
-            if peer.inbound is not None and at - peer.inbound.heard_at > self._raft.pace.link_silence_s:
+            peer.alive_at = min(at, max(peer.alive_at, peer.inbound.heard_at) + self._stalled_s - stalled_before_s)
+            if at - peer.alive_at > self._raft.pace.link_silence_s:
                 logger.warning("nothing heard from %s for %.1f s: link broken", name, self._raft.pace.link_silence_s)
                 self._drop(name)
             elif at - outbound.sent_at > self._timing.link_ping_s:
@@ -206,7 +212,7 @@ class PeerLinks:
 
     def _drop(self, name: str) -> None:
         peer = self._peers[name]
-        for link in (peer.inbound, self._network.remove(name)):
+        for link in (peer.inbound, peer.pulse, self._network.remove(name)):
             if link is not None:
                 link.abort()
         peer.inbound = None
@@ -284,6 +290,8 @@ class PeerLinks:
             if not answered.done():
                 self._refused(name, link, link.ending())
                 return None
+            if self._pulse is not None and answered.result().get("takes_pulse"):
+                self._pulse.accompany(link, name, address)
             return self._on_hello_ack(name, link, answered.result())
         except BaseException:
             link.abort()
@@ -323,7 +331,7 @@ class PeerLinks:
 
     def _on_inbound(self, link: FrameProtocol, message: Message) -> None:
         if link.peer is None:
-            self._on_hello(link, message)
+            (self._accept_pulse if message.get("type") == PULSE else self._on_hello)(link, message)
             return
         peer = self._peers.get(link.peer)
         if peer is None or peer.inbound is not link:
@@ -331,6 +339,29 @@ class PeerLinks:
         if message.get("type") != "ping":
             self._raft.receive(link.peer, message)
             self._wake()
+
+    def _accept_pulse(self, link: FrameProtocol, _message: Message) -> None:
+        """Only of the machine whose hello was accepted."""
+        name = link.certified_name() or ""
+        peer = self._peers.get(name)
+        if peer is None or peer.inbound is None or peer.inbound.certified_incarnation() != link.certified_incarnation():
+            link.abort()
+            return
+        self._without_hello.discard(link)
+        self._connections.keep(link)
+        link.accept(name, self._on_pulse, HELLO_BYTES_MAX)
+        older, peer.pulse = peer.pulse, link
+        if older is not None:
+            older.abort()
+
+    def _on_pulse(self, link: FrameProtocol, message: Message) -> None:
+        """It counts for `turn_max_s` after the last bytes on the link: that may be broken, or the event loop hang."""
+        peer = self._peers.get(name := link.peer or "")
+        if peer is None or peer.inbound is None or message.get("type") != "busy":
+            return
+        if peer.up and now() - peer.inbound.heard_at < self._timing.turn_max_s:
+            peer.alive_at = now()
+            self._raft.receive(name, message)
 
     def _on_hello(self, link: FrameProtocol, hello: Message) -> None:
         observer = link.certified_name(OBSERVER)
@@ -359,7 +390,9 @@ class PeerLinks:
             link.finish(HelloAck(type="hello_ack", remembered=self._raft.positions.remembered(name)))
             return
         assert link.transport is not None
-        link.transport.write(encode_frame(HelloAck(type="hello_ack", members=self._raft.members.encoded())))
+        link.transport.write(
+            encode_frame(HelloAck(type="hello_ack", members=self._raft.members.encoded(), takes_pulse=True))
+        )
         self._meet(name, hello)
         self._close_older(name)
         link.accept(name, self._on_inbound, self._limits.frame_bytes_max)

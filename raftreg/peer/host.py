@@ -18,6 +18,7 @@ from raftreg.links.addresses import Addresses
 from raftreg.links.frames import FeatureLevels
 from raftreg.links.from_observer import VoterLinks
 from raftreg.links.network import LinkNetwork
+from raftreg.links.pulse import Pulse
 from raftreg.links.voters import PeerLinks
 from raftreg.listeners.connections import Connections
 from raftreg.peer.integrity import Integrity
@@ -27,6 +28,7 @@ from raftreg.peer.stuck import why_recovery_waits
 from raftreg.peer.ticks import TickLoop
 from raftreg.raft.clock import now
 from raftreg.raft.digests import StateChecks
+from raftreg.raft.messages import Busy
 from raftreg.raft.node import Apply, RaftNode
 from raftreg.raft.observer_node import ObserverNode
 from raftreg.raft.scrub import Scrubber
@@ -41,6 +43,8 @@ _SLOW_COMMITS_MAX = 5
 _SLOW_COMMIT_FRACTION = 0.5  # of the shortest election timeout
 _HOUSEKEEPING_PERIOD_S = 1.0
 _LEAVE_RETRY_S = 10.0  # a transfer that fails has held writes back
+# A commit may wait so long behind the syncs of image data. After that the disk hangs, and the pulse stops.
+_COMMIT_PULSE_MAX_S = 2.0
 
 
 @dataclass(frozen=True)
@@ -78,11 +82,14 @@ class Endpoint:
 
 
 class Host(ABC):
-    """A voter, or an observer if the store is that of one. Call `start` within a running event loop."""
+    """A voter, or an observer if the store is that of one. Call `start` within a running event loop.
+
+    One whose event loop also moves image data `has_pulse`.
+    """
 
     def __init__(
         self, store: Store, machine: StateMachine, endpoint: Endpoint, limits: Limits, timing: Timing, *,
-        fatal: Fatal, runtime: Runtime,
+        fatal: Fatal, runtime: Runtime, has_pulse: bool = False,
     ) -> None:  # fmt: skip
         self.name, self.store, self.limits, self.timing = store.identity.peer, store, limits, timing
         self.holder, self.connections = endpoint.holder, endpoint.connections
@@ -105,6 +112,7 @@ class Host(ABC):
         self._ticks = TickLoop(
             self.raft, tick_s=timing.tick_s, tick_max_s=timing.turn_max_s, fatal=fatal, every_period=self._every_period,
             after_tick=self._after_tick, more_to_come=self._batch_grows, rest_s=self._rest_s, watched=runtime.threads,
+            before_tick=self._before_tick,
         )  # fmt: skip
         self.leadership = Leadership(self.raft, limits, wake=self._ticks.wake, clock=now)
         self.reads = Reads(
@@ -113,6 +121,9 @@ class Host(ABC):
         )  # fmt: skip
         self.integrity = Integrity(self.raft, self._scrubber(machine.checks))
         self.addresses = Addresses(self.name, self.raft.members, endpoint.raft, endpoint.api)
+        self._pulse: Pulse | None = None
+        if has_pulse and runtime.threads:
+            self._pulse = Pulse(self.holder.client_context(), timing.heartbeat_s, self._busy)
         self.links = self._make_links(network, endpoint.listen)
 
     def _make_links(self, network: LinkNetwork, listen: str) -> PeerLinks | VoterLinks:
@@ -125,6 +136,7 @@ class Host(ABC):
         return PeerLinks(
             self.raft, network, self.addresses, listen, client_ssl=client_ssl, server_ssl=self.holder.server_context(),
             connections=self.connections, levels=levels, limits=self.limits, timing=self.timing, wake=self._ticks.wake,
+            pulse=self._pulse,
         )  # fmt: skip
 
     def _scrubber(self, checks: StateChecks | None) -> Scrubber | None:
@@ -145,10 +157,14 @@ class Host(ABC):
         """Listen (a voter), dial the other voters, and run ticks."""
         await self.links.start()
         self._ticks.start()
+        if self._pulse is not None:
+            self._pulse.start()
 
     async def stop(self) -> None:
         """Stop the ticks and break the links. The state can be read until `close`."""
         self._ticks.stop()
+        if self._pulse is not None:
+            self._pulse.stop()
         await self.links.close()
 
     def close(self) -> None:
@@ -178,6 +194,16 @@ class Host(ABC):
         self.leadership.leave_soon(to)
 
     # -- every tick -----------------------------------------------------------------------------------------------
+
+    def _before_tick(self) -> None:
+        if stalled_s := self.raft.stalls.end():
+            self.raft.status.excuse_silence(stalled_s)
+
+    def _busy(self) -> Busy | None:
+        """Runs in the thread of the pulse, and only reads."""
+        if not self.raft.stalls.present_s or self._ticks.stuck_s > _COMMIT_PULSE_MAX_S:
+            return None
+        return Busy(type="busy", term=self.raft.term, leader=self.raft.core.leader)
 
     def _apply(self, view: View, index: int, payload: bytes | None) -> Any:
         result = self._machine.apply(view, index, payload)

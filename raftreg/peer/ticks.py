@@ -44,7 +44,9 @@ class TickLoop:
         more_to_come: Callable[[], bool] = lambda: False,
         rest_s: Callable[[], float] = lambda: 0.0,
         watched: bool = True,
+        before_tick: Callable[[], None] = lambda: None,
     ) -> None:
+        self._before_tick = before_tick
         self._raft, self._tick_s, self._tick_max_s = raft, tick_s, tick_max_s
         self._fatal, self._every_period, self._after_tick = fatal, every_period, after_tick
         self._more_to_come, self._rest_s, self._watched = more_to_come, rest_s, watched
@@ -82,10 +84,18 @@ class TickLoop:
         if self._started_at is not None:
             self._started_at = time.monotonic()
 
+    @property
+    def stuck_s(self) -> float:
+        """For how long the tick under way has made no progress; 0 between ticks. Any thread may ask."""
+        started = self._started_at
+        return 0.0 if started is None else time.monotonic() - started
+
     def _gather(self, until: float) -> None:
         if self._loop is None:
             return
-        if self._more_to_come() and self._loop.time() < until:
+        if self._loop.time() >= until + self._tick_s:
+            self._run()  # iterations are long, and the next one would be too
+        elif self._more_to_come() and self._loop.time() < until:
             self._loop.call_soon(self._gather, until)
         else:
             self._loop.call_soon(self._run)
@@ -96,6 +106,7 @@ class TickLoop:
             return
         self._started_at = started = time.monotonic()
         try:
+            self._before_tick()
             again = self._raft.tick()
         except Exception as error:
             self.stop()  # what this tick wanted to send must never leave

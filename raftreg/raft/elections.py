@@ -21,7 +21,7 @@ import random
 from raftreg.raft.clock import now
 from raftreg.raft.clocks import Clocks
 from raftreg.raft.mailbox import Mailbox
-from raftreg.raft.messages import CurrentTerm, PreVote, PreVoteGranted
+from raftreg.raft.messages import Busy, CurrentTerm, PreVote, PreVoteGranted
 from raftreg.raft.pace import Pace
 from raftreg.raft.status import Status
 from raftreg.raft.voter_set import VoterSet
@@ -42,6 +42,7 @@ class Elections:
         mailbox.register("pre_vote", self._on_pre_vote)
         mailbox.register("pre_vote_granted", self._on_pre_vote_granted)
         mailbox.register("term", self._on_term)
+        mailbox.register("busy", self._on_busy)
 
     def seek_votes(self) -> None:
         """Ask for pre-votes when no leader was heard for an election timeout."""
@@ -51,7 +52,7 @@ class Elections:
             return
         if status.voters == {status.name} and not status.recovering:
             return
-        core.set_election_deadline(now() + random.uniform(self._pace.election_min_s, self._pace.election_max_s))
+        self._wait_again()
         if self._voters.term_floor > status.term:
             core.adopt_term(self._voters.term_floor)
         if not status.may_stand() or not self._voters.may_stand() or self._leaves_it_to_others():
@@ -68,6 +69,22 @@ class Elections:
             )
             self._clocks.ask(peer)
             self._mailbox.say(peer, question)
+
+    def _wait_again(self) -> None:
+        timeout_s = random.uniform(self._pace.election_min_s, self._pace.election_max_s)
+        self._status.core.set_election_deadline(now() + timeout_s)
+
+    def _on_busy(self, peer: str, message: Busy) -> None:
+        """A pulse postpones timeouts as a heartbeat or its answer does, if both agree on term and leader."""
+        status = self._status
+        self._pace.heard_pulse()
+        if (message["term"], message["leader"]) != (status.term, status.core.leader):
+            return
+        if peer == status.core.leader and not status.core.transfer_in_progress:
+            status.heard_leader()
+            self._wait_again()
+        elif status.is_leader and status.is_voter(peer) and peer not in status.recovering_peers:
+            status.core.set_heard_from(peer, now())
 
     def process_ended(self, peer: str) -> None:
         """Nothing listens at the address of this peer any more. If it led, ask for pre-votes soon."""

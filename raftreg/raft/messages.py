@@ -184,6 +184,14 @@ class PaceReport(TypedDict):
     recovering: bool
 
 
+class Busy(TypedDict):
+    """The sender runs, and its next tick is overdue; see `raftreg.links.pulse`."""
+
+    type: Literal["busy"]
+    term: int
+    leader: str | None
+
+
 # -- clocks -------------------------------------------------------------------------------------------------------
 
 
@@ -257,7 +265,7 @@ _RAFT = (AppendEntries, Acknowledgement, RequestVote, ResponseVote, TimeoutNow)
 _OWN = (
     PreVote, PreVoteGranted, CurrentTerm, ReadIndexRequest, ReadIndexReply, KnownPositions, CommittedMembers, CaughtUp,
     StorageReport, PaceReport, ClockQuestion, ClockReply, DigestWanted, DigestReply, DigestVerdict, DamageReport,
-    DamageStop,
+    DamageStop, Busy,
 )  # fmt: skip
 
 

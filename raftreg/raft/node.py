@@ -119,6 +119,7 @@ class RaftNode:
         self.journal = Journal(store)
         store.check_log(self.journal[:], applied_index)
         self.pace = Pace(timing)
+        self.stalls = self.pace.stalls
         self.observers = Observers(limits, timing, network.buffered)
         self.snapshots = Snapshots(
             store,

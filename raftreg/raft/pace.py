@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from raftreg.config import Timing
 from raftreg.raft.clock import now
+from raftreg.raft.stalls import Stalls
 
 # What an answer waits for: the commit under way at the peer that is asked, the one before its answer, and our own.
 _COMMITS_WAITED_FOR = 3
@@ -19,6 +20,9 @@ _COUNTED_MAX_S = 1.0
 _QUICKER_FACTOR = 2.0  # below that, a change of the leader costs more than it gains
 # For so many commits of this peer. Others whose disks became slow at the same time have said so by then.
 _QUICKER_COMMITS = 5
+# A voter counts as busy for this time after its pulse. Meanwhile timeouts are longer by the second amount: the pulse
+# itself waits for the interpreter's lock, which a search for garbage holds.
+_BUSY_S, _BUSY_EXTRA_S = 3.0, 0.5
 
 
 class Pace:
@@ -29,11 +33,13 @@ class Pace:
 
     def __init__(self, timing: Timing) -> None:
         self._timing = timing
+        self.stalls = Stalls(timing)
         self._others: dict[str, float] = {}
         self._quicker: dict[str, int] = {}  # voters with quicker disks, and for how many commits that was so
         self._committed_at = now()
         self._last_s = 0.0
         self.slowest_s = 0.0
+        self._busy_until = float("-inf")
 
     def committed(self, seconds: float) -> None:
         """This peer has committed to its disk."""
@@ -47,6 +53,14 @@ class Pace:
         """Another voter has reported its slowest recent commit."""
         if slowest_s >= 0:  # not NaN
             self._others[voter] = slowest_s
+
+    def heard_pulse(self) -> None:
+        """Another voter is too busy for its ticks."""
+        self._busy_until = now() + _BUSY_S
+
+    @property
+    def others_are_busy(self) -> bool:
+        return now() < self._busy_until
 
     def lost(self, peer: str) -> None:
         """The link to a peer broke."""
@@ -66,6 +80,10 @@ class Pace:
     def extra_s(self) -> float:
         """How much longer than configured this peer waits for another one. A commit above `turn_max_s` ends a
         process."""
+        return self._commits_s + (_BUSY_EXTRA_S if self.others_are_busy else 0.0)
+
+    @property
+    def _commits_s(self) -> float:
         return _COMMITS_WAITED_FOR * min(max(self.slowest_s, *self._others.values(), 0.0), self._timing.turn_max_s)
 
     @property
@@ -80,7 +98,7 @@ class Pace:
     @property
     def candidacy_s(self) -> float:
         """How long one voter may try to succeed a leader whose process has ended, before the next one does."""
-        return self._timing.heartbeat_s + self.extra_s
+        return self._timing.heartbeat_s + self._commits_s
 
     @property
     def leader_fallback_s(self) -> float:

@@ -64,8 +64,8 @@ class Status:
 
     @property
     def leader_silence_s(self) -> float:
-        """Seconds since the last message of a leader."""
-        return now() - self._leader_heard_at
+        """Seconds since the last message of a leader, without the stalls of this node."""
+        return now() - self._pace.stalls.present_s - self._leader_heard_at
 
     @property
     def term(self) -> int:
@@ -123,7 +123,17 @@ class Status:
 
     def leader_ended(self) -> None:
         """The leader's process has ended: that says as much as the longest election timeout without a message."""
-        self._leader_heard_at = min(self._leader_heard_at, now() - self._pace.election_max_s)
+        self._leader_heard_at = min(
+            self._leader_heard_at, now() - self._pace.stalls.present_s - self._pace.election_max_s
+        )
+
+    def excuse_silence(self, seconds: float) -> None:
+        """This node has not listened for so long: its timeouts for the others end that much later."""
+        core = self.core
+        self._leader_heard_at = min(now(), self._leader_heard_at + seconds)
+        core.set_election_deadline(min(core.election_deadline + seconds, now() + self._pace.election_max_s))
+        for voter in self.others if self.is_leader else ():
+            core.set_heard_from(voter, min(now(), core.heard_from(voter) + seconds))
 
     def note_recovery(self, voter: str, recovering: bool) -> None:
         """A linked voter has said whether it recovers."""

@@ -24,6 +24,7 @@ from zonegw.group.app import TOKENS_PATH, PeerHandlers, build_group_app
 from zonegw.group.control import GroupHandlers
 from zonegw.group.copies import ReplicatedStores
 from zonegw.group.directory import PeerDirectory
+from zonegw.group.fitness import Fitness
 from zonegw.group.offline import check_names, check_unfinished
 from zonegw.group.peer_caches import CacheHandlers, PeerCaches
 from zonegw.group.peers import FIELD_MAX_BYTES, FIELDS_MAX, Peers
@@ -80,6 +81,7 @@ class GroupGateway:
             new_uplink=lambda: Uplink(config, holder=self.machine.holder, was_up=reports.state != DEGRADED),
         )  # fmt: skip
         self.status = GroupStatus(config, replica, self.roles, self.peers, reports, self.repair)
+        self.fitness = Fitness(replica, self.roles, self.peers, self.stores, limits)
         self._router = Router(config, rules, replica, self.roles, self.peers)
         self._control = GroupHandlers(replica, self.roles, self.status, self.repair)
         self.listeners = Listeners(config, self.machine, self.connections)
@@ -120,7 +122,7 @@ class GroupGateway:
             self.roles, self.stores, limits, status=self.status,
             invitation=self._control.invitation,
         )  # fmt: skip
-        routes = handlers.routes() + CacheHandlers(self.machine.cache, limits).routes()
+        routes = handlers.routes() + self.fitness.routes() + CacheHandlers(self.machine.cache, limits).routes()
         app = build_group_app(routes, forwarded, self.replica, limits, self.connections, listeners.answers)
         app.on_shutdown.append(handlers.break_off_copies)
         assert self._rules.api_listen is not None
@@ -133,6 +135,7 @@ class GroupGateway:
         tasks: dict[str, Run] = {
             "group status": self.status.run, "tokens": partial(self._tokens.run, self._record_tokens),
             "probes": self.peers.probe, "ballast": self._keep_ballast, "group renewal": self.replica.holder.run,
+            "fitness": self.fitness.run,
         }  # fmt: skip
         self._background.start(tasks, self._fail)
         return self

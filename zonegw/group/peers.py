@@ -1,17 +1,22 @@
 """Client of the group's other gateways, at their API (`zonegw.group.app`).
 
-A request ends as soon as the Raft link shows that its gateway is gone, so no wait depends on TCP's timeouts.
+A request ends as soon as the Raft link shows that its gateway is gone, so no wait depends on TCP's timeouts. Image
+data have connections of their own, so a small request never waits behind them.
 """
 
 import asyncio
+import ssl
+from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
 import aiohttp
 import orjson
+from aiohttp.connector import Connection
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
@@ -30,6 +35,10 @@ _PROBE_EVERY_S, _PROBE_AGAIN_S = 2.0, 0.1
 # A link that breaks on a busy machine is back within this time.
 _LINK_GRACE_S = 1.0
 _CONNECT_MAX_S = 2.0
+# Handshakes of one pool with one gateway at a time. Each costs both about a millisecond.
+_OPENING_MAX = 16
+# Load adds at most half a minute to a deadline.
+_RENEWALS_MAX, _RENEWAL_MAX_S = 10, 3.0
 # Of the lines and headers of requests and answers: all that a client may send, and what forwarding adds.
 FIELD_MAX_BYTES, FIELDS_MAX = 64 << 10, 256
 # The longest answer is a page of parked writes.
@@ -56,16 +65,66 @@ class Answer:
 
 
 class _Watch:
-    """The deadline of one wait for the gateway `name`."""
+    """The deadline of one wait for the gateway `name`. It is renewed a few times while the group is busy."""
 
-    def __init__(self, name: str, timeout: asyncio.Timeout) -> None:
-        self.name, self._timeout = name, timeout
-        self.is_over = False
+    def __init__(self, name: str, timeout: asyncio.Timeout, replica: Replica, max_s: float) -> None:
+        self.name, self.max_s, self._timeout, self._replica = name, max_s, timeout, replica
+        self.is_connected = self._is_over = False
+        self._timer: asyncio.TimerHandle | None = None
+        self.allow(max_s)
 
-    def allow(self, seconds: float | None) -> None:
+    def allow(self, seconds: float | None, renewals: int = _RENEWALS_MAX) -> None:
         """Wait so long from now on; None: without limit."""
-        if not self.is_over and not self._timeout.expired():
-            self._timeout.reschedule(None if seconds is None else asyncio.get_running_loop().time() + seconds)
+        if self._timer is not None:
+            self._timer.cancel()
+        if seconds is not None and not self._is_over:
+            due = partial(self._due, seconds, renewals, self._replica.raft.stalls.total_s)
+            self._timer = asyncio.get_running_loop().call_later(seconds, due)
+
+    def _due(self, seconds: float, renewals: int, stalled_s: float) -> None:
+        if renewals and self._replica.was_busy(stalled_s):
+            self.allow(min(seconds, _RENEWAL_MAX_S), renewals - 1)
+        else:
+            self.expire()
+
+    def expire(self) -> None:
+        if not self._is_over:
+            self.end()
+            self._timeout.reschedule(0)
+
+    def end(self) -> None:
+        self._is_over = True
+        self.allow(None)
+
+
+_WATCH: ContextVar[_Watch] = ContextVar("watch")
+
+
+class _Pool(aiohttp.TCPConnector):
+    """Any number of connections, of which few are being opened at a time. So neither an iteration of the event loop nor
+    the other gateway's backlog has hundreds of handshakes, and requests that wait take connections that become free."""
+
+    def __init__(self, tls: ssl.SSLContext, limits: Limits) -> None:
+        super().__init__(ssl=tls, limit=0, keepalive_timeout=limits.connection_idle_max_s / 2)
+        self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(partial(asyncio.Semaphore, _OPENING_MAX))
+
+    async def connect(self, *arguments: Any, **options: Any) -> Connection:
+        watch = _WATCH.get()
+        watch.allow(None)
+        async with self._turns[watch.name]:
+            watch.allow(min(watch.max_s, _CONNECT_MAX_S))
+            connection = await super().connect(*arguments, **options)
+        watch.is_connected = True
+        watch.allow(watch.max_s)
+        return connection
+
+
+def _session(pool: _Pool) -> aiohttp.ClientSession:
+    return aiohttp.ClientSession(
+        connector=pool, middlewares=(send_once,), auto_decompress=False, timeout=aiohttp.ClientTimeout(total=None),
+        cookie_jar=aiohttp.DummyCookieJar(), max_field_size=FIELD_MAX_BYTES, max_headers=FIELDS_MAX,
+        skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
+    )  # fmt: skip
 
 
 class _Sent:
@@ -97,12 +156,7 @@ class Peers:
     def __init__(self, replica: Replica, limits: Limits) -> None:
         self._replica, self._limits = replica, limits
         context = replica.holder.client_context(checks_name=True)
-        self._session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(ssl=context, limit=0), middlewares=(send_once,), auto_decompress=False,
-            timeout=aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_MAX_S), cookie_jar=aiohttp.DummyCookieJar(),
-            skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
-            max_field_size=FIELD_MAX_BYTES, max_headers=FIELDS_MAX,
-        )  # fmt: skip
+        self._small, self._bulk = _session(_Pool(context, limits)), _session(_Pool(context, limits))
         self._watches: set[_Watch] = set()
         self._linked_at: dict[str, float] = {}
         # Of linked gateways: their last answer to `probe`, or why there is none.
@@ -176,21 +230,25 @@ class Peers:
         self._linked_at |= dict.fromkeys((*self._replica.raft.status.connected, *self._replica.raft.observers), at)
         for watch in self._watches:
             if watch.name not in self._linked_at:
-                watch.allow(0)
+                watch.expire()
 
     @asynccontextmanager
     async def _watching(self, name: str, max_s: float) -> AsyncIterator[_Watch]:
         """Raises TimeoutError after `max_s`, or when the gateway is gone."""
-        async with asyncio.timeout(max_s) as timeout:
-            watch = _Watch(name, timeout)
+        async with asyncio.timeout(None) as timeout:
+            watch = _Watch(name, timeout, self._replica, max_s)
+            token = _WATCH.set(watch)
             self._watches.add(watch)
             try:
                 yield watch
             finally:
-                watch.is_over = True
+                _WATCH.reset(token)
+                watch.end()
                 self._watches.discard(watch)
 
-    async def _request(self, name: str, method: str, path: str, **options: Any) -> aiohttp.ClientResponse:
+    async def _request(
+        self, session: aiohttp.ClientSession, name: str, method: str, path: str, **options: Any
+    ) -> aiohttp.ClientResponse:
         url = self._replica.addresses.api().get(name)
         if url is None:
             raise PeerAway(name, "it has no API", is_unsent=True)
@@ -198,7 +256,7 @@ class Peers:
         if (request_id := request_log.CURRENT_ID.get()) is not None:
             options["headers"] = CIMultiDict(options.get("headers") or ())
             options["headers"][request_log.HEADER] = request_id
-        return await self._session.request(method, target, server_hostname=name, allow_redirects=False, **options)
+        return await session.request(method, target, server_hostname=name, allow_redirects=False, **options)
 
     async def ask(
         self, name: str, method: str, path: str, body: bytes | AsyncIterator[bytes] | None = None, *, max_s: float,
@@ -210,14 +268,14 @@ class Peers:
         try:
             async with self._watching(name, max_s) as watch:
                 options = {"data": body} if sent is None else {"data": sent.pieces(watch), "expect100": True}
-                async with await self._request(name, method, path, headers=headers, **options) as response:
+                session = self._small if sent is None else self._bulk
+                async with await self._request(session, name, method, path, headers=headers, **options) as response:
                     return Answer(response.status, response.headers, await whole_body(response, _ANSWER_MAX_BYTES))
-        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
-            raise PeerAway(name, cause_of(error), is_unsent=True) from None
         except (aiohttp.ClientError, OSError) as error:  # TimeoutError is one
             if sent is not None and sent.problem is not None:
                 raise sent.problem from None
-            raise PeerAway(name, cause_of(error), is_unsent=sent is not None and not sent.has_begun) from None
+            is_sent = watch.is_connected if sent is None else sent.has_begun
+            raise PeerAway(name, cause_of(error), is_unsent=not is_sent) from None
 
     async def read(self, name: str, path: str, start: int, end: int | None = None) -> AsyncGenerator[bytes]:
         """The bytes of a file at a gateway, from `start` up to `end`. Raises NotFound, PeerAway."""
@@ -226,7 +284,7 @@ class Peers:
         watching = partial(self._watching, name, self._limits.fetch_idle_max_s)
         try:
             async with watching():
-                response = await self._request(name, "GET", path, headers=headers)
+                response = await self._request(self._bulk, name, "GET", path, headers=headers)
             async with response:
                 if response.status == NotFound.http_status:
                     raise NotFound("the image's data are gone")
@@ -242,4 +300,5 @@ class Peers:
             raise PeerAway(name, cause_of(error)) from None
 
     async def close(self) -> None:
-        await self._session.close()
+        await self._small.close()
+        await self._bulk.close()

@@ -50,7 +50,9 @@ _ERRORS: dict[int, type[errors.GatewayError]] = {
 # After a start or a pause of this peer, its links to running peers are open within this time.
 _RELINK_S = 1.0
 # Reads for which the first one waits, while more keep arriving: some milliseconds.
-_READS_TOGETHER_MAX = 64
+_READS_TOGETHER_MAX, _GATHER_MAX_S = 64, 0.02
+# How long reads wait for a leader that lives and is slow. Below the timeouts of balancers and clients.
+_SLOW_LEADER_MAX_S = 20.0
 # The map holds the state, the next one while a snapshot arrives, and the log. It is sparse.
 _MAP_FACTOR = 3
 # A gateway that restarts under load needs no snapshot: a minute of 300 commits per second.
@@ -110,7 +112,7 @@ class Replica(Host):
         machine = StateMachine(state.apply, state.applied_index, levels, STATE_CHECKS)
         try:
             store = _opened(replica_directory(data_dir), self.record, limits, runtime)
-            super().__init__(store, machine, endpoint, limits, timing, fatal=fatal, runtime=runtime)
+            super().__init__(store, machine, endpoint, limits, timing, fatal=fatal, runtime=runtime, has_pulse=True)
         except (StoreError, UnknownLevel) as error:
             raise ConfigError(str(error)) from None
         self._housekeeping_at = now()  # no link is missed before it could be made
@@ -234,7 +236,7 @@ class Replica(Host):
             await self._gather()
             waiters, self._readers_waiting = self._readers_waiting, []
             try:
-                await self.reads.barrier("linearizable")
+                await self._barrier()
             except engine_errors.RegistryError:
                 if self.leadership.lost_for_long():  # they would wait as long again
                     waiters, self._readers_waiting = waiters + self._readers_waiting, []
@@ -243,10 +245,24 @@ class Replica(Host):
             for waiter in (waiter for waiter in waiters if not waiter.done()):
                 waiter.set_result(None)
 
+    async def _barrier(self) -> None:
+        until = now() + _SLOW_LEADER_MAX_S
+        while True:
+            stalled_s = self.raft.stalls.total_s
+            try:
+                return await self.reads.barrier("linearizable")
+            except engine_errors.NoQuorum:
+                if self.raft.leader is None or now() >= until or not self.was_busy(stalled_s):
+                    raise
+
+    def was_busy(self, stalled_s: float) -> bool:
+        """Whether load may explain a late answer. `stalled_s` was `raft.stalls.total_s` when the wait began."""
+        return self.raft.pace.others_are_busy or self.raft.stalls.total_s > stalled_s
+
     async def _gather(self) -> None:
         """Let requests that have arrived get this far. A read index costs the group as much as several reads."""
-        gathered = 0
-        while gathered < len(self._readers_waiting) < _READS_TOGETHER_MAX:
+        gathered, until = 0, now() + _GATHER_MAX_S
+        while gathered < len(self._readers_waiting) < _READS_TOGETHER_MAX and now() < until:
             gathered = len(self._readers_waiting)
             for _ in range(2):  # a request that waits for its turn takes two iterations of the event loop
                 await asyncio.sleep(0)

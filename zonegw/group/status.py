@@ -42,6 +42,7 @@ def gauges_of_peer(replica: Replica) -> dict[str, Any]:
         "group_has_leader": raft.leader is not None, "group_recovering": raft.recovering, "group_term": raft.term,
         "group_applied_index": raft.applied, "group_voters": len(raft.status.voters),
         "group_voters_connected": 1 + sum(connected.values()), "group_peer_connected": connected,
+        "group_stalled_seconds_total": raft.stalls.total_s,
         "group_digest_mismatches_total": integrity["digest"]["mismatches"],
         "group_digest_compared_age_seconds": integrity["digest"]["compared_age_s"],
         "group_scrub_pass_age_seconds": integrity["scrub"]["finished_age_s"],

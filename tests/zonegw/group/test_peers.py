@@ -111,6 +111,7 @@ async def test_a_stopping_leader_turns_unhealthy_and_lets_an_upload_end(three: G
 async def test_a_deposed_leader_gives_no_answer_from_its_old_state(three: Group) -> None:
     """As after SIGSTOP: it has not noticed yet."""
     old = three.gateway("a")
+    old.replica._pulse.stop()
     old.replica._ticks._loop = None
     await three.elect("b")
     image = await three["c"].create()

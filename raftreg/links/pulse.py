@@ -1,0 +1,91 @@
+"""The pulse: a thread that tells the other voters that this one lives, while its event loop is too busy for a tick.
+
+With hundreds of transfers, one iteration of a gateway's event loop can take longer than an election timeout. The thread
+has a connection of its own to each linked voter. A process that is paused, dead or cut off has no pulse, and is
+replaced as quickly as without one.
+
+A pulse only postpones timeouts. It acknowledges nothing and confirms no read, so safety does not depend on it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+import threading
+from collections.abc import Callable
+
+from raftreg.causes import cause_of
+from raftreg.config import split_address
+from raftreg.links.frames import HELLO_BYTES_MAX, FrameProtocol
+from raftreg.raft.messages import Busy
+
+logger = logging.getLogger(__name__)
+
+PULSE = "pulse"
+"""The type of the first frame on such a connection. It is repeated so that firewalls keep an idle one open."""
+_REPEAT_S = 10.0
+_DIAL_MAX_S, _DIAL_RETRY_S = 10.0, 0.2
+_BUFFER_BYTES_MAX = 64 << 10
+
+
+class Pulse:
+    """Every `period_s` the thread calls `report`, and sends what that returns. The methods are for the event loop."""
+
+    def __init__(self, tls: ssl.SSLContext, period_s: float, report: Callable[[], Busy | None]) -> None:
+        self._tls, self._period_s, self._report = tls, period_s, report
+        # Name and address for each open link. The thread reads it, so it is replaced and never changed.
+        self._targets: dict[FrameProtocol, tuple[str, str]] = {}
+        self._is_stopped = False
+
+    def start(self) -> None:
+        threading.Thread(target=lambda: asyncio.run(self._run()), name="pulse", daemon=True).start()
+
+    def stop(self) -> None:
+        """The thread ends within a period."""
+        self._is_stopped = True
+
+    def accompany(self, link: FrameProtocol, name: str, address: str) -> None:
+        """Have a connection to this voter for as long as `link` is open."""
+        self._targets = self._targets | {link: (name, address)}
+        link.closed.add_done_callback(lambda _: self._forget(link))
+
+    def _forget(self, ended: FrameProtocol) -> None:
+        self._targets = {link: target for link, target in self._targets.items() if link is not ended}
+
+    # -- in the thread --------------------------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        dialling: dict[FrameProtocol, asyncio.Task[None]] = {}
+        connections: set[FrameProtocol] = set()
+        while not self._is_stopped:
+            targets = self._targets
+            for link in dialling.keys() - targets.keys():
+                dialling.pop(link).cancel()
+            for link in targets.keys() - dialling.keys():
+                dialling[link] = asyncio.create_task(self._dial_forever(*targets[link], connections))
+            if (report := self._report()) is not None:
+                for connection in connections:
+                    connection.send(report, _BUFFER_BYTES_MAX)
+            await asyncio.sleep(self._period_s)
+
+    async def _dial_forever(self, name: str, address: str, connections: set[FrameProtocol]) -> None:
+        while True:
+            try:
+                async with asyncio.timeout(_DIAL_MAX_S):
+                    _, connection = await asyncio.get_running_loop().create_connection(
+                        lambda: FrameProtocol(HELLO_BYTES_MAX, lambda *_: None, name), *split_address(address),
+                        ssl=self._tls,
+                    )  # fmt: skip
+            except OSError as error:  # TimeoutError is one
+                logger.info("no pulse to %s at %s: %s", name, address, cause_of(error))
+            else:
+                try:
+                    while not connection.closed.done() and connection.certified_name() == name:
+                        connection.send({"type": PULSE}, _BUFFER_BYTES_MAX)
+                        connections.add(connection)
+                        await asyncio.wait([connection.closed], timeout=_REPEAT_S)
+                finally:
+                    connections.discard(connection)
+                    connection.abort()
+            await asyncio.sleep(_DIAL_RETRY_S)

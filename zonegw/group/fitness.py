@@ -1,0 +1,145 @@
+"""A leader whose uplink or data store fails hands over to a gateway at which it works.
+
+The leader and the candidates make the same probes, at the same time. A candidate must lack one of the leader's faults
+and have no other, several times in a row. So leadership stays where it is when the whole zone is cut off or a shared
+store is down, and each transfer leaves the zone with fewer faults.
+"""
+
+import asyncio
+import logging
+import os
+import tempfile
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+
+import msgspec
+from aiohttp import web
+
+from raftreg.logs import STATE_CHANGE
+from raftreg.raft.clock import now
+from zonegw.config.limits import Limits
+from zonegw.errors import GatewayError, RegistryAway, RegistryRefused
+from zonegw.group.peers import PeerAway, Peers
+from zonegw.group.replica import Replica
+from zonegw.group.roles import Roles
+from zonegw.stores.filesystem import FilesystemStore
+from zonegw.stores.own import OwnStores
+
+logger = logging.getLogger(__name__)
+
+FITNESS_PATH = "/fitness"
+_UPLINK = "the uplink"
+# A link that returns, or an election in the registry, reaches the gateways at slightly different times.
+_ROUNDS = 3
+_ROUND_PAUSE_S = 0.5
+# A gateway that has handed over is no candidate for this time. That bounds the transfers under faults that come and go.
+_REST_S = 60.0
+# Of the event loop during a probe.
+_STALLED_MAX_S = 0.25
+
+
+class _Report(msgspec.Struct):
+    faults: set[str]
+    has_slow_disk: bool
+    rests: bool
+
+
+class Fitness:
+    """`run` at every gateway; `routes` are for the API between them."""
+
+    def __init__(self, replica: Replica, roles: Roles, peers: Peers, stores: OwnStores, limits: Limits) -> None:
+        self._replica, self._roles, self._peers, self._stores, self._limits = replica, roles, peers, stores, limits
+        self._rests_until = float("-inf")
+
+    def routes(self) -> list[web.RouteDef]:
+        return [web.get(FITNESS_PATH, self._answer)]
+
+    async def _answer(self, _request: web.Request) -> web.Response:
+        report = _Report(await self._faults(), self._replica.has_slow_disk, now() < self._rests_until)
+        return web.Response(body=msgspec.json.encode(report))
+
+    async def run(self) -> None:
+        """Never returns."""
+        while True:
+            await asyncio.sleep(self._limits.store_probe_keep_s)
+            await self.examine()
+
+    async def examine(self) -> None:
+        """Hand over if this gateway leads, and another one does better."""
+        role, faults = self._roles.current, set[str]()
+        candidates = list(filter(self._replica.can_lead, self._peers.linked()))
+        if not (role.leads and candidates) or (role.core.uplink.up and not await self._faults()):
+            return
+        for _ in range(_ROUNDS):
+            faults, answers = await asyncio.gather(self._faults(), asyncio.gather(*map(self._faults_at, candidates)))
+            found = zip(candidates, answers, strict=True)
+            better = {name: len(theirs) for name, theirs in found if theirs is not None and theirs < faults}
+            candidates = sorted(better, key=better.__getitem__)
+            if not candidates or self._roles.current is not role:
+                return
+            await asyncio.sleep(_ROUND_PAUSE_S)
+        what = " and ".join(sorted(faults))
+        logger.warning("this leader can't use %s; handing over to %s", what, candidates[0], extra=STATE_CHANGE)
+        try:
+            await self._roles.hand_over(candidates[0])
+            self._rests_until = now() + _REST_S
+        except GatewayError as error:
+            logger.warning("leadership was not transferred: %s", error)
+
+    async def _faults_at(self, name: str) -> set[str] | None:
+        """None for a gateway that is no candidate, such as one of release 922449c."""
+        max_s = self._limits.file_call_max_s + self._limits.uplink_deadline_s
+        try:
+            answer = await self._peers.ask(name, "GET", FITNESS_PATH, max_s=max_s)
+        except PeerAway:
+            return None
+        if answer.status != 200:
+            return None
+        report = msgspec.json.decode(answer.body, type=_Report)
+        would_hand_back = report.has_slow_disk and not self._replica.has_slow_disk
+        return None if report.rests or would_hand_back else report.faults
+
+    # Probes.
+
+    async def _faults(self) -> set[str]:
+        """What does not work at this gateway now."""
+        probes = {
+            _UPLINK: self._unless_busy(self._reaches_registry),
+            **{f"the data store {one.name}": _takes_files(one) for one in self._stores.files()},
+            **{f"the data store {one.name}": self._unless_busy(one.reachable) for one in self._stores.remote()},
+        }
+        return {name for name, works in zip(probes, await asyncio.gather(*probes.values()), strict=True) if not works}
+
+    async def _unless_busy(self, probe: Callable[[], Awaitable[bool]]) -> bool:
+        """A probe with a short timeout also fails at a leader that is only busy. That is no reason to hand over."""
+        stalls = self._replica.raft.stalls
+        before_s = stalls.total_s
+        return await probe() or (self._roles.current.leads and stalls.total_s - before_s > _STALLED_MAX_S)
+
+    async def _reaches_registry(self) -> bool:
+        role = self._roles.current
+        if role.leads and role.core.uplink.up:
+            return True
+        try:
+            async with asyncio.timeout(self._limits.uplink_deadline_s):
+                await role.core.uplink.zones()
+        except (RegistryAway, RegistryRefused, TimeoutError):
+            return False
+        return True
+
+
+async def _takes_files(store: FilesystemStore) -> bool:
+    if store.is_absent or store.problem() or store.disk.problem:
+        return False
+    try:
+        await store.disk.call(partial(_write_to, store.directory / "incoming"))
+    except (OSError, GatewayError):
+        return False
+    return True
+
+
+def _write_to(directory: Path) -> None:
+    with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
+        file.write(b"probe")
+        os.fsync(file.fileno())

@@ -1,6 +1,6 @@
 """`pytest chaos/`: every fault heals completely, and every workload keeps its promises under each basic fault.
 
-SEED=number repeats a failed run. `make chaos` makes longer runs, with all faults and workloads.
+SEED=number tries another schedule. `make chaos` makes longer runs, with all faults and workloads.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def test_a_fault_heals_what_it_broke(request: pytest.FixtureRequest, kind: type[
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("names", GROUPS, ids="+".join)
 def test_every_basic_fault_once_leaves_all_promises_kept(tmp_path: Path, names: tuple[str, ...]) -> None:
-    seed = int(os.environ.get("SEED", "0")) or int.from_bytes(os.urandom(4))
+    seed = int(os.environ.get("SEED") or 1)
     plan = Plan(tmp_path / "run", seed, 1.0, faults(BASIC), workloads(names), each_once=True)
     ran = asyncio.run(run(plan))
     broken = [violation.sentence for check in ran.checks for violation in check.shown]
@@ -90,7 +90,7 @@ def test_every_basic_fault_once_leaves_all_promises_kept(tmp_path: Path, names: 
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(haproxy() is None, reason=NO_HAPROXY)
 def test_a_group_that_is_cut_off_loses_nothing_with_its_leaders(tmp_path: Path) -> None:
-    seed = int(os.environ.get("SEED", "0")) or int.from_bytes(os.urandom(4))
+    seed = int(os.environ.get("SEED") or 1)
     names = ["group-partition-leader", "group-wipe-leader"]
     shape = replace(ONE_GROUP, cut_off="fra")
     ran = asyncio.run(

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import functools
 import gc
 import os
 from collections.abc import Iterator
@@ -12,12 +13,16 @@ from pathlib import Path
 
 import hypothesis
 import pytest
+from hypothesis.internal.conjecture import providers
+from oslo_policy import _parser as policy_parser
 
-from chaos.cluster import environment
+from chaos.cluster import environment, processes
 from chaos.power_loss import recorder
 from raftreg.log_output import TextLines
+from tests.harness import network, workers
+from tests.harness.commands import forked_command
+from tests.harness.seeds import SEED
 from tests.harness.state_life import Gateway, Life, a_state
-from zonegw.database import local_store
 
 _CLEAN = environment.clean(os.environ)
 for _name in set(os.environ) - set(_CLEAN):
@@ -26,16 +31,43 @@ for _name in set(os.environ) - set(_CLEAN):
         del os.environ[_name]
 environment.raise_open_files_limit()
 
-# No deadline holds on a busy machine. A failing example prints how to repeat it.
-hypothesis.settings.register_profile("raftreg", deadline=None, print_blob=True, derandomize=False)
+# No deadline holds on a busy machine. The examples are always the same, unless SEED is set.
+hypothesis.settings.register_profile(
+    "raftreg", deadline=None, print_blob=True, database=None, derandomize=not os.environ.get("SEED"),
+    suppress_health_check=[hypothesis.HealthCheck.too_slow],
+)  # fmt: skip
 hypothesis.settings.load_profile("raftreg")
+# Hypothesis would parse all imported modules for constants to try. That takes seconds, and the examples of a test would
+# depend on the tests before it.
+providers.is_local_module_file = lambda path: False
 
-# On a busy machine any commit may be slow. Gateways in this process wait for each, so that their tests don't depend on
-# that. `test_slow_disk` has the commits that go on in the background, and gateway processes keep the real bound.
-local_store.COMMIT_WAIT_MAX_S = 600
+# Each gateway parses the same rules several times, which is a third of its start.
+policy_parser._parse_text_rule = functools.cache(policy_parser._parse_text_rule)
+processes.short_command = forked_command
 
-# A test that reaches its timeout ends the whole run, so the timeout must mean that it hangs.
 SLOW_TIMEOUT_S = 600
+
+
+def pytest_addoption(pluginmanager):
+    for plugin in (network, workers):
+        pluginmanager.register(plugin)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config):
+    if os.environ.get("SEED"):
+        config.option.hypothesis_seed = str(SEED)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Collection makes many objects and hardly any garbage."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:

@@ -150,9 +150,13 @@ def python_command(module: str, *arguments: object) -> list[str]:
     return [sys.executable, "-m", module, *map(str, arguments)]
 
 
+# Tests replace it by one that saves the time of the imports.
+short_command = python_command
+
+
 def run_module(module: str, *arguments: object, timeout_s: float) -> str:
     """Run a module of this checkout to its end and return its standard output. Raises ProcessError if it fails."""
-    command = python_command(module, *arguments)
+    command, shown = short_command(module, *arguments), " ".join(map(str, (module, *arguments)))
     env = environment.clean(os.environ)
     try:
         done = subprocess.run(
@@ -160,9 +164,9 @@ def run_module(module: str, *arguments: object, timeout_s: float) -> str:
             check=False,
         )  # fmt: skip
     except subprocess.TimeoutExpired as error:
-        raise ProcessError(f"{' '.join(command[2:])} took more than {timeout_s:.0f} s") from error
+        raise ProcessError(f"{shown} took more than {timeout_s:.0f} s") from error
     if done.returncode != 0:
-        raise ProcessError(f"{' '.join(command[2:])} failed ({done.returncode}): {done.stdout}{done.stderr}")
+        raise ProcessError(f"{shown} failed ({done.returncode}): {done.stdout}{done.stderr}")
     return done.stdout
 
 

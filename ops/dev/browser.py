@@ -10,6 +10,8 @@ from playwright.async_api import Browser, Locator, Page, async_playwright
 
 PROGRAM = shutil.which("chromium") or shutil.which("chromium-browser")
 MISSING = "there is no Chromium in PATH: make deps installs it"
+# Chromium would look up its maker's hosts at each start.
+ARGUMENTS = ["--disable-gpu", "--disable-quic", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*"]
 
 
 @contextlib.asynccontextmanager
@@ -18,7 +20,7 @@ async def chromium() -> AsyncIterator[Browser]:
     if PROGRAM is None:
         raise FileNotFoundError(MISSING)
     async with async_playwright() as playwright:
-        browser = await playwright.chromium.launch(executable_path=PROGRAM, args=["--disable-gpu", "--disable-quic"])
+        browser = await playwright.chromium.launch(executable_path=PROGRAM, args=ARGUMENTS)
         async with browser:
             yield browser
 

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import secrets
-
 import pytest
 
 from chaos.fuzz import parts
 from raftreg.raft import node
 from raftreg.raft.snapshots import Snapshots
+from tests.harness.seeds import SEED
 from zonegw.sync import registry_images
 
 
 @pytest.mark.parametrize("part", ["feed", "frames", "snapshots"])
 def test_generated_inputs_stop_no_part(part: str) -> None:
     """A problem names the command that repeats it."""
-    assert parts.check(part, secrets.randbits(32), 1000).problems == {}
+    assert parts.check(part, SEED, 1000).problems == {}
 
 
 def test_a_rule_that_is_missing_is_found(monkeypatch: pytest.MonkeyPatch) -> None:

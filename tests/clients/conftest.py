@@ -23,6 +23,7 @@ from chaos.cluster.ports import split
 from ops.dev import setup
 from tests.clients.driving import Commands, Libraries, Library, Shell
 from tests.clients.servers import Identity, offering, serving
+from tests.harness import network
 from tests.harness.gateway import COPIES_BY_MEMBERS
 from zonegw.identity.static_tokens import create_token
 
@@ -69,38 +70,39 @@ class Place:
         return answer, content
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def home(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The clients' home directory. Skips the test where their environment cannot be installed."""
     try:
-        setup.prepare(setup.CLIENTS)
+        with network.installing_packages():
+            setup.prepare(setup.CLIENTS)
     except setup.SetupError as error:
         pytest.skip(f"the clients' environment can't be made: {error}")
     return tmp_path_factory.mktemp("home")
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def shell(home: Path) -> Iterator[Shell]:
     shell = Shell(home)
     yield shell
     shell.close()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def libraries(home: Path) -> Iterator[Libraries]:
     libraries = Libraries(home)
     yield libraries
     libraries.close()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def identity(home: Path) -> Iterator[str]:
     """URL of an identity service. It hides projects from tenants, so clients use a given name as the ID."""
     with serving(Identity) as url:
         yield url
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def source(home: Path) -> Iterator[str]:
     """URL of a server outside the zone that offers DATA as /image."""
     offered = home / "offered"
@@ -110,7 +112,7 @@ def source(home: Path) -> Iterator[str]:
         yield url
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def cluster(source: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """One registry peer is enough, because the tests concern the zone."""
     limits = {"fetch_idle_max_s": FETCH_IDLE_S}
@@ -142,7 +144,7 @@ def a_person(cluster: Cluster, project: str, *roles: str) -> Person:
     return Person(project, create_token(tokens, user=project, project=project, roles=list(roles)))
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def a_place(cluster: Cluster, libraries: Libraries, home: Path) -> Place:
     """fra, online, with two images that it knows from ams."""
     ams, fra = cluster.zones["ams"], cluster.zones["fra"]

@@ -47,7 +47,7 @@ class Cloud:
             return False
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def users(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Keystone]:
     """Keystone with tenants in two projects and the accounts of services."""
     if not setup.OPENSTACK.command("keystone-manage").exists():
@@ -62,7 +62,7 @@ def users(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Keystone]:
         yield server
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """URL of a web server from which zones may import; it offers /image, a qcow2."""
     offered = tmp_path_factory.mktemp("offered")
@@ -71,7 +71,7 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield url
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def cloud(users: Keystone, source: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cloud]:
     with zones(users, source, tmp_path_factory.mktemp("cloud")) as cloud:
         yield cloud

@@ -7,6 +7,7 @@ at the end the IDs of the others, {"passed": [...]}.
 
 import json
 import os
+import re
 import sys
 import sysconfig
 import unittest
@@ -55,7 +56,23 @@ def every(suite: Any) -> Iterator[unittest.TestCase]:
             yield from every(part)
 
 
+def keep_to_loopback() -> None:
+    """Some tests ask for imports from made-up hosts. They get a file that the test's own web server doesn't have."""
+    from tempest.config import CONF
+    from tempest.lib.common.rest_client import RestClient
+
+    genuine = RestClient.request
+
+    def request(self, method, url, extra_headers=False, headers=None, body=None, *more, **options):
+        if isinstance(body, str):
+            body = re.sub(r'https?://(?!127\.0\.0\.1:)[^"]+', f"{CONF.image.http_image}-missing", body)
+        return genuine(self, method, url, extra_headers, headers, body, *more, **options)
+
+    RestClient.request = request
+
+
 def main(words: list[str]) -> None:
+    keep_to_loopback()
     root = sysconfig.get_path("purelib")
     found = unittest.TestLoader().discover(os.path.join(root, *PACKAGE.split(".")), top_level_dir=root)
     others = words[:1] == ["--but"]

@@ -14,6 +14,7 @@ from ops.dev.keystone import PASSWORD, REGION
 from tests.clients.conftest import DATA, fresh, soon
 from tests.clients.driving import Commands, Libraries, Library, Shell
 from tests.cloud.conftest import Cloud
+from tests.harness import network
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -23,7 +24,8 @@ FORMATS = ("--disk-format", "raw", "--container-format", "bare")
 @pytest.fixture(scope="module")
 def home(cloud: Cloud, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A home directory whose clouds.yaml has alice, bob, and an application credential of alice."""
-    setup.prepare(setup.CLIENTS)
+    with network.installing_packages():
+        setup.prepare(setup.CLIENTS)
     home = tmp_path_factory.mktemp("home")
     config = home / ".config" / "openstack" / "clouds.yaml"
     config.parent.mkdir(parents=True)

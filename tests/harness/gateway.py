@@ -56,12 +56,13 @@ class Reachable(Protocol):
 async def until(condition: Callable[[], bool], what: str, progress: Callable[[], object] = lambda: None) -> None:
     """Wait until `condition` holds, for WAIT_S after the last change of `progress`; `what` names it in the failure."""
     loop = asyncio.get_running_loop()
-    seen, end = progress(), loop.time() + WAIT_S
+    seen, look, end = None, loop.time() + 1, loop.time() + WAIT_S
     while not condition():
-        if (latest := progress()) != seen:
-            seen, end = latest, loop.time() + WAIT_S
-        if loop.time() > end:
-            raise AssertionError(f"not within {WAIT_S} s: {what}; seen last: {seen}")
+        if loop.time() > look:  # `progress` may cost more than what is waited for
+            look = loop.time() + 1
+            if (latest := progress()) != seen:
+                seen, end = latest, loop.time() + WAIT_S
+            assert loop.time() < end, f"not within {WAIT_S} s: {what}; seen last: {seen}"
         await asyncio.sleep(0.01)
 
 

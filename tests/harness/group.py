@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import io
 import itertools
 import json
@@ -30,6 +31,7 @@ from zonegw.main import Gateway
 # The peers share a process with the test. When a busy machine stops it for a second, no link may break and no leader
 # change. Tests of failure detection use real processes or the simulator.
 _STEADY = "raft_min_timeout_s = 20\nraft_max_timeout_s = 21\nleader_fallback_s = 20\nlink_silence_s = 30\n"
+_parser = functools.cache(cli.parser)
 
 
 class Group:
@@ -160,7 +162,7 @@ class Group:
     async def command(self, name: str, *arguments: str) -> Any:
         """Run `zonegw` with `--json` for one peer. Raises RuntimeError, ConfigError."""
         chosen, printed = (
-            cli.parser().parse_args([*arguments, "--json", "--config", str(self.file(name))]),
+            _parser().parse_args([*arguments, "--json", "--config", str(self.file(name))]),
             io.StringIO(),
         )
         with contextlib.redirect_stdout(printed):

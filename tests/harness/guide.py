@@ -36,6 +36,7 @@ from chaos.cluster import environment
 from chaos.cluster.processes import KILL_WAIT_S, Process, wait_until
 from ops.dev import setup
 from ops.dev.guide_pages import ADDRESS, PAGES, Block, blocks_of, commands_of
+from tests.harness import commands
 
 __all__ = ["DEPLOY", "PAGES", "START_MAX_S", "Guide", "blocks_of", "commands_of"]
 
@@ -145,7 +146,8 @@ class Guide:
             output = self._start(on, command, script, ready)
         else:
             script += (
-                f'{self.real(command, on)}\nended=$?\n{{ export -p; echo "cd ${{PWD@Q}}"; }} >{state}\nexit $ended'
+                f"PATH={shlex.quote(str(commands.programs()))}:$PATH\n{self.real(command, on)}\n"
+                f'ended=$?\nPATH=${{PATH#*:}}\n{{ export -p; echo "cd ${{PWD@Q}}"; }} >{state}\nexit $ended'
             )
             done = subprocess.run(
                 ["bash", "-c", script], env=self._environment(on), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,

@@ -20,6 +20,7 @@ from packaging.requirements import Requirement
 from chaos.cluster.cluster import READY_TIMEOUT_S, Cluster
 from ops.dev import setup
 from ops.package import deb, manuals, release
+from tests.harness import network
 
 UNITS = sorted((deb.DEPLOY / "systemd").iterdir())
 PROGRAMS = Path(sys.executable).parent
@@ -154,7 +155,8 @@ def test_a_release_has_all_that_the_product_requires_and_no_tool_of_development(
 @pytest.mark.slow
 @pytest.mark.timeout(setup.INSTALL_TIMEOUT_S)
 def test_the_debian_package_runs_with_nothing_but_debian_s_python(tmp_path: Path) -> None:
-    built = ran(sys.executable, "-m", "ops.package", "deb", "--into", tmp_path, cwd=setup.ROOT)
+    with network.installing_packages():
+        built = ran(sys.executable, "-m", "ops.package", "deb", "--into", tmp_path, cwd=setup.ROOT)
     assert built.returncode == 0, built.stderr
     if "skipped" in built.stdout:
         pytest.skip(built.stdout.splitlines()[-1])

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ import pytest
 from chaos.cluster.cluster import Cluster
 from raftreg.certificates import api_client_context
 from tests.harness.registry import Http
+from tests.harness.seeds import SEED
 
 MakeCluster = Callable[..., Cluster]
 
@@ -51,7 +51,4 @@ async def asking(cluster: Cluster, name: str) -> AsyncIterator[Http]:
 
 @pytest.fixture
 def seed() -> int:
-    """A new seed for each run, printed when a test fails. SEED=... in the environment sets it."""
-    drawn = int(os.environ.get("SEED", "0")) or int.from_bytes(os.urandom(4))
-    print(f"seed {drawn}; to repeat: SEED={drawn} .venv/bin/python -m pytest ...")
-    return drawn
+    return SEED

@@ -11,6 +11,7 @@ from typing import IO, Any
 import aiohttp
 
 from tests.harness.gateway import WAIT_S, plain_tokens, queued_commands, running, seed_block, settings
+from tests.harness.seeds import SEED
 
 CLIENTS = 8
 ROUNDS = 3
@@ -49,9 +50,7 @@ async def burst(url: str, token: str, acknowledged: list[dict[str, Any]], enough
 
 
 async def test_sigkill_in_a_burst_loses_no_acknowledged_create_and_reissues_no_number(tmp_path: Path) -> None:
-    seed = random.SystemRandom().randrange(2**32)
-    print(f"seed {seed}")
-    chance = random.Random(seed)
+    chance = random.Random(SEED)
     seed_block(tmp_path, 1, 1_000_000)
     acknowledged: list[dict[str, Any]] = []
     for _ in range(ROUNDS):

@@ -55,15 +55,20 @@ async def test_changes_come_in_order_each_once_from_any_cursor(client: Client) -
     assert await changes(client, "1.4", 3) == found[4:]
 
 
-async def test_a_new_consumer_gets_a_heartbeat_at_once_and_then_every_second(cluster: Registry) -> None:
-    async with cluster.client() as client, asyncio.timeout(20), aclosing(client.changes("1.0", heartbeat_s=60)) as feed:
-        started = time.monotonic()
+async def test_a_new_consumer_gets_a_heartbeat_at_once_and_then_every_second(cluster: Registry, monkeypatch) -> None:
+    begun, run = [], changefeed._Consumer.run
+
+    def noted(consumer, write, heartbeat_s):
+        begun.append((consumer.heartbeat_due, heartbeat_s))
+        return run(consumer, write, heartbeat_s)
+
+    monkeypatch.setattr(changefeed._Consumer, "run", noted)
+    async with cluster.client() as client, asyncio.timeout(50), aclosing(client.changes("1.0", heartbeat_s=60)) as feed:
         first: Any = await anext(feed)
         assert (first["type"], first["cursor"]) == ("heartbeat", "1.0")
         assert 0 <= first["staleness_s"] < 5
-        assert time.monotonic() - started < 1.0
-        await anext(feed)
-        assert time.monotonic() - started < 3.0, "a heartbeat is due every second, whatever the consumer asked for"
+        assert (await anext(feed))["type"] == "heartbeat"
+        assert begun[0] == (0, 1), "a heartbeat is due every second, whatever the consumer asked for"
 
 
 async def test_json_and_msgpack_carry_the_same_changes(client: Client, http: Http) -> None:

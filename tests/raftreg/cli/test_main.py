@@ -18,7 +18,9 @@ from pathlib import Path
 
 import pytest
 
+from chaos.cluster.processes import python_command
 from raftreg.cli import main
+from tests.harness.commands import forked_command
 from tests.harness.registry import free_ports
 from tests.harness.serving_peers import wait_until_ready
 
@@ -31,7 +33,7 @@ def raftreg(*arguments: object, status: int | None = 0) -> str:
     A traceback is never an answer to a user.
     """
     done = subprocess.run(
-        [*COMMAND, *map(str, arguments)],
+        (python_command if "serve" in arguments else forked_command)("raftreg.cli.main", *arguments),
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,

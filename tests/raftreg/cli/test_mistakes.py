@@ -16,6 +16,7 @@ import pytest
 from raftreg import config
 from raftreg.backup import create as backup
 from raftreg.cli.main import main as raftreg
+from raftreg.client.client import Client
 from tests.raftreg.backup.test_backup import fill
 from zonegw.cli.main import main as zonegw
 
@@ -78,6 +79,12 @@ def prepared(tmp_path_factory: pytest.TempPathFactory) -> Path:
     shutil.copytree(directory / "good", directory / "lost")
     shutil.rmtree(directory / "lost" / "a" / "store")
     return directory
+
+
+@pytest.fixture(autouse=True)
+def short_deadline(monkeypatch):
+    """No registry runs, and commands would try for ten seconds."""
+    monkeypatch.setitem(Client.__init__.__kwdefaults__, "deadline_s", 0.3)
 
 
 def broken_toml(at: Path) -> None:
@@ -256,9 +263,14 @@ def test_a_host_name_that_dns_can_not_have_is_refused(host: str, here: Path, cap
     assert "HOST:PORT" in check("serve X", "good/a", capfd, raftreg)
 
 
-def test_a_host_name_that_is_not_ascii_is_refused(here: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def unknown_name(*arguments, **options):
+    raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+
+def test_a_host_name_that_is_not_ascii_is_refused(here: Path, capfd: pytest.CaptureFixture[str], monkeypatch) -> None:
     peer = "a=zürich.example:9590,zürich.example:9591"
     assert "xn--" in check(f"init new --peer {peer}", "", capfd, raftreg)
+    monkeypatch.setattr(socket, "getaddrinfo", unknown_name)
     assert "zürich" in check("status --endpoint https://zürich:9 --tls good/a/tls", "", capfd, raftreg)
     file = Path("good/a/raftreg.toml")
     file.write_text(file.read_text().replace("127.0.0.1", "zürich"))

@@ -66,27 +66,39 @@ async def silent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> 
     writer.close()
 
 
-async def test_an_endpoint_that_refuses_connections_costs_almost_nothing(plain: Registry) -> None:
+def attempts_of(client):
+    """A list that gets the URL and the timeout of each attempt of the client."""
+    made, once = [], client.once
+
+    def noted(attempt, endpoint, timeout_s):
+        made.append((endpoint.url, timeout_s))
+        return once(attempt, endpoint, timeout_s)
+
+    client.once = noted
+    return made
+
+
+async def test_an_endpoint_that_refuses_connections_is_left_without_waiting(plain: Registry) -> None:
     dead = [f"http://127.0.0.1:{port}" for port in free_ports(2)]
     for _ in range(5):
-        async with Client([*dead, plain.url("a")]) as client:
+        async with Client([*dead, plain.url("a")], attempt_s=3600, connect_s=3600, deadline_s=3600) as client:
             first_asks(client, dead[0])
-            started = time.monotonic()
+            attempts = attempts_of(client)
             await client.allocate_ids(1)
-            assert time.monotonic() - started < 0.9
+            assert [url for url, _ in attempts] in ([dead[0], plain.url("a")], [*dead, plain.url("a")])
 
 
 async def test_an_endpoint_that_never_answers_is_given_up_within_a_second_and_avoided(plain: Registry) -> None:
     async with server(silent) as black_hole, Client([black_hole, plain.url("a")]) as client:
         first_asks(client, black_hole)
-        for ask in (client.status, client.allocate_ids, client.list_images):
-            started = time.monotonic()
-            await ask()
-            assert time.monotonic() - started < 1.5
-        assert client.endpoints.preferred.url == plain.url("a")
-        started = time.monotonic()
+        attempts = attempts_of(client)
         await client.status()
-        assert time.monotonic() - started < 0.5
+        assert attempts[0][0] == black_hole
+        assert attempts[0][1] < 1
+        for ask in (client.allocate_ids, client.list_images, client.status):
+            attempts.clear()
+            await ask()
+            assert attempts[0][0] == client.endpoints.preferred.url == plain.url("a")
 
 
 async def test_a_write_with_a_key_is_repeated_after_a_lost_answer_and_applied_once(plain: Registry) -> None:
@@ -136,11 +148,11 @@ async def test_a_write_lost_on_an_idle_connection_is_indefinite(method: str) -> 
 async def test_what_was_never_sent_is_a_definite_failure_within_the_deadline() -> None:
     dead = [f"http://127.0.0.1:{port}" for port in free_ports(2)]
     async with Client(dead, deadline_s=0.5) as client:
-        started = time.monotonic()
+        attempts = attempts_of(client)
         with pytest.raises(errors.Unreachable, match="Connection refused") as unreachable:
             await client.allocate_ids(1)
         assert unreachable.value.definite
-        assert time.monotonic() - started < 1.0
+        assert max(timeout_s for _, timeout_s in attempts) <= 0.5
 
 
 async def test_a_keyed_write_whose_answers_all_got_lost_is_unknown_and_names_its_key(plain: Registry) -> None:

@@ -1,27 +1,26 @@
-"""A short run of the fuzzer with a fresh seed."""
+"""A short run of the fuzzer."""
 
 from __future__ import annotations
 
 import os
-import secrets
 import subprocess
 import sys
 from random import Random
 
 from chaos.fuzz.apply import fuzz
+from tests.harness.seeds import SEED
 
 COMMANDS = 1000
 
 
 def test_random_histories_are_applied_alike_by_all_peers() -> None:
     """The same run in another process, with another order of sets, ends with the same digests."""
-    seed = secrets.randbits(32)
-    code = f"from random import Random; from chaos.fuzz.apply import fuzz; print(fuzz(Random({seed}), {COMMANDS})[0])"
+    code = f"from random import Random; from chaos.fuzz.apply import fuzz; print(fuzz(Random({SEED}), {COMMANDS})[0])"
     print("repeat it with: python -c", repr(code))
     with subprocess.Popen(
         [sys.executable, "-c", code], env=os.environ | {"PYTHONHASHSEED": "7"}, stdout=subprocess.PIPE, text=True
     ) as other:
-        chain, reached = fuzz(Random(seed), COMMANDS)
+        chain, reached = fuzz(Random(SEED), COMMANDS)
         output, _ = other.communicate()
     assert output.split() == [chain]
     assert len(reached) > 20

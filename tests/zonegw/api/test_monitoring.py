@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import math
-import socket
 from pathlib import Path
 
 import aiohttp
 import pytest
 
+from tests.harness import network
 from tests.harness.gateway import Zone, running
 from tests.harness.group import group
 from tests.harness.registry import free_ports
@@ -52,16 +52,12 @@ async def test_a_proxy_on_this_machine_that_is_not_trusted_does_not_count_as_thi
 
 
 async def test_a_client_with_another_address_needs_a_token_except_at_the_monitoring_address(tmp_path: Path) -> None:
-    with socket.socket(type=socket.SOCK_DGRAM) as routed:
-        try:
-            routed.connect((ELSEWHERE, 9))  # sends nothing
-        except OSError:
-            pytest.skip("this machine has no address but loopback")
-        outer = routed.getsockname()[0]
+    if not network.is_isolated():
+        pytest.skip(network.NO_NAMESPACE)
     address = f"127.0.0.1:{free_ports(1)[0]}"
     async with (
         running(tmp_path, more=f'[monitoring]\nlisten = "{address}"') as zone,
-        aiohttp.ClientSession(connector=aiohttp.TCPConnector(local_addr=(outer, 0))) as http,
+        aiohttp.ClientSession(connector=aiohttp.TCPConnector(local_addr=(network.SECOND_ADDRESS, 0))) as http,
     ):
         assert await statuses(Zone(zone.gateway, http, zone.tokens), None, {}) == {401}
         for path in ("/metrics", "/zonegw/v1/status", "/livez", "/readyz"):

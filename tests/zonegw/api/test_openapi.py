@@ -290,7 +290,7 @@ async def exercise_imports(described_api: DescribedApi) -> None:
     await described_api("GET", task["self"], 200)
     assert (await described_api("GET", "/v2/tasks?limit=1&sort_key=status", 200))["tasks"]
     await described_api("POST", f"{path}/import", 400, json={"method": {}})
-    fetched = {"import_from": "http://images.example/1", "image_properties": {"disk_format": "raw"}}
+    fetched = {"import_from": "http://localhost/1", "image_properties": {"disk_format": "raw"}}
     await described_api("POST", "/v2/tasks", 201, json={"type": "import", "input": fetched})
     await described_api("POST", "/v2/tasks", 400, json={})
     for name in ("import", "stores", "usage"):

@@ -1,0 +1,159 @@
+"""A plugin of pytest: a test fails if it contacts or resolves a host that it did not set up.
+
+There are two guards. Python's sockets in the test's process refuse such a host, and the failure names it. And where the
+system allows it (Linux, as root), each process of pytest runs in a network namespace that has only loopback. That holds
+for child processes and native libraries too: a name server in the namespace notes what they look up, and the kernel
+counts what they try to send elsewhere.
+"""
+
+import contextlib
+import ctypes
+import fcntl
+import ipaddress
+import os
+import re
+import socket
+import struct
+import sys
+import threading
+from pathlib import Path
+
+import pytest
+
+# The namespace has this address too, for tests of clients that don't come from 127.0.0.0/8.
+SECOND_ADDRESS = "198.18.0.1"
+NO_NAMESPACE = "a network namespace needs Linux and root"
+
+_NAMESPACE = "/proc/thread-self/ns/net"
+_CLONE_NEWNET = 0x40000000
+_SIOCSIFFLAGS, _SIOCSIFADDR, _SIOCSIFNETMASK = 0x8914, 0x8916, 0x891C
+_libc = ctypes.CDLL(None, use_errno=True)
+_outer = _inner = None
+_refused = []
+_counted = 0
+name_servers = []
+
+
+def is_isolated():
+    return _inner is not None
+
+
+def unshare():
+    """Move this thread, and what it starts later, into a new namespace. False if that is not allowed."""
+    return _libc.unshare(_CLONE_NEWNET) == 0
+
+
+def pytest_configure():
+    sys.addaudithook(_audit)
+
+
+def pytest_collection_finish():
+    """Only processes that run tests collect them."""
+    global _outer, _inner
+    if sys.platform != "linux" or is_isolated():
+        return
+    _outer = os.open(_NAMESPACE, os.O_RDONLY)
+    if not unshare():
+        return
+    _inner = os.open(_NAMESPACE, os.O_RDONLY)
+    os.environ.pop("TOXIPROXY_URL", None)
+    with socket.socket() as control:
+        fcntl.ioctl(control, _SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", 1))
+        servers = _configured_name_servers()
+        for number, address in enumerate(one for one in (SECOND_ADDRESS, *servers) if not one.startswith("127.")):
+            for request, value in ((_SIOCSIFADDR, address), (_SIOCSIFNETMASK, "255.255.255.255")):
+                alias = struct.pack("16sH2x4s16x", b"lo:%d" % number, socket.AF_INET, socket.inet_aton(value))
+                fcntl.ioctl(control, request, alias)
+    for address in servers:
+        listener = socket.socket(type=socket.SOCK_DGRAM)
+        listener.bind((address, 53))
+        name_servers.append(listener)
+        threading.Thread(target=_refuse_names, args=[listener], daemon=True).start()
+
+
+def _configured_name_servers():
+    file = Path("/etc/resolv.conf")
+    text = file.read_text() if file.exists() else ""
+    return set(re.findall(r"(?m)^nameserver\s+([\d.]+)\s*$", text)) or {"127.0.0.1"}
+
+
+def _refuse_names(listener):
+    """The namespace's own name server: it notes each name, and answers that there is none (RFC 1035, 4.1)."""
+    while True:
+        query, client = listener.recvfrom(4096)
+        labels, rest = [], query[12:]
+        while rest and rest[0]:
+            labels.append(rest[1 : 1 + rest[0]])
+            rest = rest[1 + rest[0] :]
+        _refused.append(b".".join(labels).decode(errors="replace"))
+        listener.sendto(query[:2] + b"\x81\x83" + query[4:], client)
+
+
+@contextlib.contextmanager
+def installing_packages():
+    """Processes that this thread starts in the block have the machine's network. For pip, never for the product."""
+    _enter(_outer)
+    try:
+        yield
+    finally:
+        _enter(_inner)
+
+
+def _enter(namespace):
+    if is_isolated() and _libc.setns(namespace, _CLONE_NEWNET):
+        raise OSError(ctypes.get_errno(), "can't change the network namespace")
+
+
+def unroutable():
+    """How many connections and datagrams of this thread's namespace found no route."""
+    tables = Path("/proc/thread-self/net")
+    names, values = (line.split() for line in (tables / "snmp").read_text().splitlines()[:2])
+    count = int(values[names.index("OutNoRoutes")])
+    with contextlib.suppress(FileNotFoundError):
+        count += int((tables / "snmp6").read_text().partition("Ip6OutNoRoutes")[2].split(maxsplit=1)[0])
+    return count
+
+
+def _address(host):
+    """The address that `host` spells, or None for a name."""
+    with contextlib.suppress(ValueError):
+        found = ipaddress.ip_address(host)
+        return getattr(found, "ipv4_mapped", None) or found
+    with contextlib.suppress(OSError, ValueError):
+        return ipaddress.ip_address(socket.inet_aton(host))
+    return None
+
+
+def _audit(event, arguments):
+    if event in {"socket.getaddrinfo", "socket.gethostbyname"}:
+        host, sends = arguments[0], False
+    elif event in {"socket.connect", "socket.sendto"} and isinstance(arguments[1], tuple):
+        host, sends = arguments[1][0], True
+    else:
+        return
+    host = host.decode(errors="replace") if isinstance(host, bytes) else host
+    if not isinstance(host, str) or host.lower() in ("", "localhost"):
+        return
+    address = _address(host)
+    # In the namespace, only what a test has set up has a route.
+    if address is None or (sends and not (is_isolated() or address.is_loopback or address.is_unspecified)):
+        if address or ":" not in host:  # a malformed address is no host
+            _refused.append(host)
+        raise socket.gaierror(socket.EAI_NONAME, f"the test has not set up {host}")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown():
+    """The product may have handled the error, so the test itself can pass."""
+    global _counted
+    try:
+        result = yield
+    finally:
+        found = sorted(set(_refused))
+        _refused.clear()
+        before, _counted = _counted, unroutable() if is_isolated() else 0
+    if _counted > before:
+        found.append(f"{_counted - before} attempts without a route (`strace -f -e trace=network` shows them)")
+    if found:
+        pytest.fail(f"contact with hosts that the test did not set up: {', '.join(found)}", pytrace=False)
+    return result

@@ -1,0 +1,89 @@
+"""The guards of all tests, each tried on a few tests that break its rule."""
+
+import socket
+import subprocess
+import sys
+
+import pytest
+
+from chaos.checkout import ROOT
+from tests.harness import network
+
+
+def outcome(directory, tests, *options):
+    (directory / "test_it.py").write_text(tests)
+    plugins = ("xdist.plugin", "pytest_timeout", "tests.harness.network", "tests.harness.workers")
+    command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", *(f"-p{name}" for name in plugins)]
+    command += ["-rA", f"--rootdir={directory}", "-c/dev/null", *options, directory]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
+
+
+@pytest.mark.parametrize(
+    ("event", "arguments"),
+    [
+        ("socket.getaddrinfo", ("images.invalid", 80)),
+        ("socket.gethostbyname", (b"images.invalid",)),
+        ("socket.connect", (None, ("192.0.2.1", 80))),
+        ("socket.sendto", (None, ("2001:db8::1", 53, 0, 0))),
+    ],
+)
+def test_another_host_is_refused_and_noted(monkeypatch, event, arguments):
+    """Only the event is raised that precedes the call: no socket is used."""
+    monkeypatch.setattr(network, "_refused", [])
+    monkeypatch.setattr(network, "is_isolated", lambda: False)
+    with pytest.raises(OSError, match="has not set up"):
+        sys.audit(event, *arguments)
+    assert len(network._refused) == 1
+
+
+def test_the_name_server_of_the_namespace_notes_a_name_and_knows_none(monkeypatch):
+    if not network.is_isolated():
+        pytest.skip(network.NO_NAMESPACE)
+    monkeypatch.setattr(network, "_refused", [])
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+        query = b"id\1\0\0\1" + bytes(6) + b"\6images\7invalid\0\0\1\0\1"
+        client.sendto(query, network.name_servers[0].getsockname())
+        assert client.recv(512)[:4] == b"id\x81\x83"
+    assert network._refused == ["images.invalid"]
+
+
+@pytest.mark.slow
+def test_a_test_fails_if_its_child_finds_no_route(tmp_path):
+    """The address is loopback, in a namespace where that interface is down."""
+    if not network.is_isolated():
+        pytest.skip(network.NO_NAMESPACE)
+    tests = """
+import socket, subprocess, sys
+from tests.harness import network
+def test_alone():
+    assert not {name for _, name in socket.if_nameindex() if name.startswith(("eth", "en", "wl"))}
+def test_child():
+    assert network.unshare()
+    subprocess.run([sys.executable, "-c", "import socket; socket.socket().connect_ex(('127.0.0.1', 1))"], check=True)
+"""
+    output = outcome(tmp_path, tests)
+    assert "1 attempts without a route" in output
+    assert "2 passed, 1 error" in output
+
+
+@pytest.mark.slow
+def test_tests_that_hang_or_lack_a_service_fail_and_the_others_run(tmp_path):
+    tests = """
+import signal, time, pytest
+@pytest.mark.timeout(2)
+def test_waits():
+    time.sleep(600)
+@pytest.mark.timeout(1)
+def test_blocks():
+    signal.signal(signal.SIGALRM, signal.SIG_IGN)
+    time.sleep(600)
+def test_lacks():
+    pytest.skip("there is no Keystone")
+def test_as_user():
+    pytest.skip("root may write everywhere")
+def test_after():
+    pass
+"""
+    output = outcome(tmp_path, tests, "-n1", "--no-skips")
+    assert "3 failed, 1 passed, 1 skipped" in output
+    assert "--no-skips: there is no Keystone" in output

@@ -1,0 +1,98 @@
+"""A plugin of pytest: how tests are spread over processes, and what happens to one that hangs or is skipped.
+
+At its timeout a test gets an exception, fails, and stops its servers. If it goes on, its process prints all stacks and
+ends, and a new process runs the remaining tests.
+"""
+
+import faulthandler
+import os
+
+import pytest
+from xdist.scheduler import LoadScopeScheduling
+
+# The modules of each of these folders share servers that take long to start.
+SHARING = ("tests/cloud/", "tests/clients/", "tests/zonegw/stores/")
+# The longest tests come first, so that all processes end at about the same time.
+FIRST = (*SHARING, "chaos/", "tests/contract/", "tests/system/", "tests/ops/", "tests/zonegw/group/")
+GRACE_MAX_S = 60
+# A reason to skip that begins so names nothing that could be installed.
+NOTHING_MISSING = ("root ", "only Linux ", "this file system ")
+
+_ERRORS, _TIMEOUT = pytest.StashKey(), pytest.StashKey()
+
+
+def pytest_addoption(parser):
+    parser.addoption("--no-skips", action="store_true", help="fail tests that lack a program or a service")
+
+
+def pytest_configure(config):
+    # pytest redirects the standard descriptors while a test runs.
+    config.stash[_ERRORS] = os.dup(2)
+
+
+def pytest_timeout_set_timer(item, settings):
+    item.stash[_TIMEOUT] = settings
+    end_s = settings.timeout + min(settings.timeout, GRACE_MAX_S)
+    faulthandler.dump_traceback_later(end_s, exit=True, file=item.config.stash[_ERRORS])
+
+
+def pytest_timeout_cancel_timer():
+    faulthandler.cancel_dump_traceback_later()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_teardown(item):
+    """A failure cancels the timers, but the teardown after it may hang too."""
+    if _TIMEOUT in item.stash:
+        item.config.hook.pytest_timeout_cancel_timer(item=item)
+        item.config.hook.pytest_timeout_set_timer(item=item, settings=item.stash[_TIMEOUT])
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport(item):
+    return _without_skip((yield), item.config)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector):
+    return _without_skip((yield), collector.config)
+
+
+def _without_skip(report, config):
+    if report.skipped and config.getoption("no_skips") and not hasattr(report, "wasxfail"):
+        reason = report.longrepr[2].removeprefix("Skipped: ")
+        if not reason.startswith(NOTHING_MISSING):
+            report.outcome, report.longrepr = "failed", f"skipped in spite of --no-skips: {reason}"
+    return report
+
+
+def pytest_xdist_make_scheduler(config, log):
+    config.option.loadscopereorder = False
+    return ByModule(config, log)
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(items):
+    items.sort(key=lambda item: [not item.nodeid.startswith(folder) for folder in FIRST])
+
+
+class ByModule(LoadScopeScheduling):
+    """Tests that share servers stay in one process."""
+
+    def _split_scope(self, nodeid):
+        return next((folder for folder in SHARING if nodeid.startswith(folder)), nodeid.partition("::")[0])
+
+    def _reschedule(self, node):
+        """A process begins a test when it knows the next one. What it held beyond that, no idle one could take."""
+        while node in self.registered_collections and not node.shutting_down:
+            if self._pending_of(self.assigned_work[node]) >= 2:
+                return
+            super()._reschedule(node)
+
+    def remove_node(self, node):
+        """xdist would give the test that ended a process to the next one."""
+        units = self.assigned_work.pop(node)
+        pending = [(scope, test) for scope, tests in units.items() for test, done in tests.items() if not done]
+        for scope, test in pending[1:]:
+            self.workqueue.setdefault(scope, {})[test] = False
+        return pending[0][1] if pending else None

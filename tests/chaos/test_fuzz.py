@@ -11,12 +11,14 @@ from tests.harness.seeds import SEED
 from zonegw.sync import registry_images
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", ["feed", "frames", "snapshots"])
 def test_generated_inputs_stop_no_part(part: str) -> None:
     """A problem names the command that repeats it."""
     assert parts.check(part, SEED, 1000).problems == {}
 
 
+@pytest.mark.slow
 def test_a_rule_that_is_missing_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(registry_images, "check", lambda image: None)
     monkeypatch.setattr(node, "_TERM_STEP_MAX", 1 << 63)

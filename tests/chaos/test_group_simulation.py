@@ -22,6 +22,7 @@ def bench(tmp_path: Path) -> Iterator[Bench]:
         yield made
 
 
+@pytest.mark.slow
 def test_a_seed_gives_the_same_events_again_after_another_one(bench: Bench) -> None:
     first, other, again = (bench.run(Job(seed, 0, groups=True)) for seed in (2, 3, 2))
     assert (first.violation, other.violation) == (None, None)
@@ -40,6 +41,7 @@ def test_the_verdict_counts_what_happened_and_a_violation_names_its_command(
     assert re.search(r"to repeat it: make sim SEEDS=1 BASE=\d+ GROUPS=1", capsys.readouterr().out)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rule", "kinds", "violation"),
     [

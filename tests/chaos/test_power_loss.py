@@ -63,6 +63,7 @@ def read_rebuilt(record: Path, base: bytes, directory: Path, seed: int, moments:
     return read.returncode, read.stdout + read.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_every_rebuilt_file_opens_and_has_exactly_the_last_committed_transaction_or_the_next(
     library: Path, base: bytes, tmp_path: Path, seed: int
@@ -100,6 +101,7 @@ def test_writes_through_a_shared_map_are_refused_instead_of_being_missed(
         disk_of(record, base)
 
 
+@pytest.mark.slow
 def test_a_killed_process_leaves_a_record_that_rebuilds(library: Path, base: bytes, tmp_path: Path) -> None:
     process = start_writer(library, tmp_path, 1_000_000)
     try:

@@ -59,6 +59,7 @@ def simulate(directory: Path, *arguments: object) -> subprocess.CompletedProcess
     )
 
 
+@pytest.mark.slow
 def test_the_last_line_gives_the_result_and_counts_of_the_schedules(tmp_path: Path) -> None:
     """Not among the slow ones: it notices a part of a peer that the simulator lacks."""
     done = simulate(tmp_path, "--seeds", 4, "--base", 40)

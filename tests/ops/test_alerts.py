@@ -256,6 +256,7 @@ def test_the_example_configuration_and_its_rules_are_valid() -> None:
     promtool("check", "config", "--lint-fatal", DEPLOY / "prometheus" / "prometheus.yml")
 
 
+@pytest.mark.slow
 def test_every_alert_fires_after_its_time_and_is_silent_otherwise(tmp_path: Path) -> None:
     files = []
     for alert, rule in RULES.items():

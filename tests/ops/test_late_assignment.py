@@ -15,6 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum
 
+import pytest
 import msgspec
 
 
@@ -86,6 +87,7 @@ class Whole:
 '''
 
 
+@pytest.mark.slow
 def test_a_callback_and_a_collaborator_are_reported_and_data_are_not(tmp_path: Path) -> None:
     package = tmp_path / "zonegw"
     package.mkdir()

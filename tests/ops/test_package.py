@@ -54,6 +54,7 @@ def test_systemd_accepts_a_unit_and_finds_it_well_confined(unit: Path, tmp_path:
     print(rated.stdout.splitlines()[-1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.name)
 def test_a_wrong_configuration_ends_a_service_with_the_status_that_prevents_a_restart(
     unit: Path, tmp_path: Path
@@ -106,6 +107,7 @@ def test_the_man_page_of_a_command_has_all_its_verbs_and_options(program: str, g
             assert [word for word in (parser.prog, *options) if word not in page] == []
 
 
+@pytest.mark.slow
 @needs("groff")
 def test_the_man_pages_are_formatted_without_a_warning(generated: dict[str, str], tmp_path: Path) -> None:
     for name, text in generated.items():

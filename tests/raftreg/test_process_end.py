@@ -52,6 +52,7 @@ def unread_pipe() -> Iterator[int]:
     os.close(reading)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("log", [full_disk, closed_pipe, unread_pipe])
 def test_a_log_that_takes_nothing_does_not_keep_a_failed_process_alive(log: type) -> None:
     with log() as handle:

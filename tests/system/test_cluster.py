@@ -46,6 +46,7 @@ async def test_a_cluster_comes_back_on_other_ports_with_everything_that_it_held(
         await asyncio.to_thread(again.stop)
 
 
+@pytest.mark.slow
 def test_the_state_file_says_where_everything_is_and_only_its_owner_may_read_it(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(proxied=True)
     cluster.start()
@@ -63,6 +64,7 @@ def test_the_state_file_says_where_everything_is_and_only_its_owner_may_read_it(
     assert not any(process.running for process in cluster.processes.values())
 
 
+@pytest.mark.slow
 def test_a_peer_that_fails_to_start_is_named_with_its_log_and_nothing_is_left_running(
     make_cluster: MakeCluster,
 ) -> None:
@@ -74,6 +76,7 @@ def test_a_peer_that_fails_to_start_is_named_with_its_log_and_nothing_is_left_ru
     assert not any(process.running for process in cluster.processes.values())
 
 
+@pytest.mark.slow
 def test_a_voter_that_was_added_stops_with_its_cluster(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(peers=("a",), gateways={})
     cluster.start()
@@ -97,6 +100,7 @@ def test_two_programs_do_not_start_one_cluster(tmp_path: Path) -> None:
         pass
 
 
+@pytest.mark.slow
 def test_an_interrupted_init_is_done_again(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(gateways={}, peers=("a",))
     cluster.wiring.registry.mkdir(parents=True)

@@ -49,6 +49,7 @@ async def start(cluster: Cluster, faults: dict[str, str] | None = None) -> None:
     await asyncio.to_thread(cluster.wait_ready, cluster.peers)
 
 
+@pytest.mark.slow
 async def test_a_peer_that_alone_fails_to_apply_a_command_is_found_and_stops(make_cluster: MakeCluster) -> None:
     """Only peer b has the bug: it refuses what the others apply, so its state differs. Even if it leads, the client
     gets the result of the majority in the end."""
@@ -63,6 +64,7 @@ async def test_a_peer_that_alone_fails_to_apply_a_command_is_found_and_stops(mak
         assert after[0] > issued[1]
 
 
+@pytest.mark.slow
 async def test_a_log_with_an_entry_that_ended_every_peer_is_applied_by_this_release(make_cluster: MakeCluster) -> None:
     """An early release stopped at any exception, and again at each start, since the entry was committed."""
     cluster = make_cluster(gateways={}, peers=("a",))
@@ -86,6 +88,7 @@ async def test_a_log_with_an_entry_that_ended_every_peer_is_applied_by_this_rele
     assert any("allocate_ids of" in error for error in status["errors"]), status["errors"]
 
 
+@pytest.mark.slow
 async def test_an_entry_that_this_release_cannot_read_stops_the_peer_at_every_start(make_cluster: MakeCluster) -> None:
     """Skipping the entry would make this peer's state diverge, so the peer refuses to start and says why."""
     cluster = make_cluster(gateways={}, peers=("a",))
@@ -100,6 +103,7 @@ async def test_an_entry_that_this_release_cannot_read_stops_the_peer_at_every_st
     assert_ended_fatally(cluster.processes["a"], "upgrade this peer")
 
 
+@pytest.mark.slow
 async def test_a_blocked_peer_exits_and_the_others_continue(make_cluster: MakeCluster) -> None:
     """A leader whose disk hangs must not stay leader. Restarted without the fault, it resumes."""
     cluster = make_cluster(gateways={})
@@ -120,6 +124,7 @@ def failing_sync(tmp_path: Path) -> Path:
     return library
 
 
+@pytest.mark.slow
 async def test_a_failed_fsync_ends_the_process_before_it_answers(
     make_cluster: MakeCluster, failing_sync: Path, tmp_path: Path
 ) -> None:
@@ -166,6 +171,7 @@ async def fill(client: Client) -> tuple[list[str], str]:
     raise AssertionError("the database took 4000 images of 30 KB with a limit of 4 MiB")
 
 
+@pytest.mark.slow
 async def test_a_full_database_refuses_growth_and_takes_it_again_after_deletes_without_restart(
     make_cluster: MakeCluster,
 ) -> None:

@@ -65,6 +65,7 @@ async def test_no_request_fails_while_peers_are_stopped(make_cluster: MakeCluste
     assert clients.failures == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("to", ["nobody", None])
 async def test_an_impossible_transfer_is_refused_with_the_reason(make_cluster: MakeCluster, to: str | None) -> None:
     cluster = await started(make_cluster, gateways={}, peer_timing=STEADY)

@@ -76,7 +76,8 @@ async def test_an_observer_s_feed_and_bootstrap_come_from_its_own_state(make_clu
                         break
 
 
-@pytest.mark.parametrize("mode", ["blackhole", pytest.param("reset", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["blackhole", "reset"])
 async def test_an_isolated_observer_serves_stale_reads_and_reports_growing_staleness(
     make_cluster: MakeCluster, mode: links.Mode
 ) -> None:

@@ -57,7 +57,8 @@ async def test_a_flapping_link_between_two_peers_interrupts_no_peer_for_long(
     assert result.ok, f"seed {seed}, base {cluster.base}: {result.problems}"
 
 
-@pytest.mark.parametrize("mode", ["blackhole", pytest.param("reset", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["blackhole", "reset"])
 async def test_without_a_quorum_every_peer_gives_the_reason_and_serves_stale_reads(
     make_cluster: MakeCluster, mode: links.Mode
 ) -> None:

@@ -50,6 +50,7 @@ class Disks:
         return self._cluster.base / f"record-{name}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [3, pytest.param(30, marks=[pytest.mark.exhaustive, pytest.mark.timeout(900)])])
 async def test_power_failures_of_all_peers_lose_no_acknowledged_write(
     make_cluster: MakeCluster, library: Path, seed: int, count: int

@@ -133,6 +133,7 @@ def survivor(directory: Path) -> Path:
     return directory / "a"
 
 
+@pytest.mark.slow
 def test_possible_losses_are_listed_before_anything_changes(survivor: Path) -> None:
     output = raftreg("recover", "--from-survivor", survivor, status=1)
     assert "a holds the log up to term 3, index 3" in output
@@ -153,6 +154,7 @@ def test_a_person_confirms_with_the_cluster_s_id(
     assert stored_peer.read(stored_peer.below(survivor)[0]).identity.epoch == epoch
 
 
+@pytest.mark.slow
 def test_recover_refuses_what_would_lose_more_than_it_must(
     directory: Path, survivor: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -174,6 +176,7 @@ def test_recover_refuses_what_would_lose_more_than_it_must(
     assert "epoch 1" in offline(survivor)["note"]
 
 
+@pytest.mark.slow
 def test_an_interrupted_recovery_is_completed_by_the_same_command(survivor: Path) -> None:
     """The store already has the new epoch, raftreg.toml still names three voters."""
     store = Store(survivor, map_size_bytes=1 << 30)
@@ -202,11 +205,13 @@ def test_a_survivor_enters_the_new_epoch_in_one_transaction(survivor: Path) -> N
     assert (found.identity.epoch, found.last, found.term) == (1, (3, 3), 3)
 
 
+@pytest.mark.slow
 def test_an_observer_is_no_survivor(directory: Path) -> None:
     raftreg("init", directory, *peer_arguments("a"), "--observer", f"ams=127.0.0.1:{free_ports(1)[0]}")
     assert "is of an observer" in raftreg("recover", "--from-survivor", directory / "ams", "--yes", status=1)
 
 
+@pytest.mark.slow
 def test_a_recovery_for_several_voters_can_be_repeated_for_one(survivor: Path) -> None:
     """The others never came."""
     peers = arguments_of(survivor.parent, "abc")
@@ -219,6 +224,7 @@ def test_a_recovery_for_several_voters_can_be_repeated_for_one(survivor: Path) -
     assert (identity.epoch, identity.peers) == (5, ("a",))
 
 
+@pytest.mark.slow
 def test_a_running_voter_that_was_added_later_prevents_a_recovery(
     survivor: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -232,6 +238,7 @@ def test_a_running_voter_that_was_added_later_prevents_a_recovery(
         assert f"a program answers at {address}" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_the_certificate_of_a_lost_voter_is_not_valid_for_its_successor(survivor: Path) -> None:
     """Its machine could come back, and vote under the same name."""
     raftreg("recover", "--from-survivor", survivor, "--yes")

@@ -42,6 +42,7 @@ def test_the_version_is_an_option_too(capsys: pytest.CaptureFixture[str]) -> Non
     assert capsys.readouterr().out == printed
 
 
+@pytest.mark.slow
 def test_the_command_imports_neither_the_server_nor_the_client_of_the_registry() -> None:
     code = "import sys; from zonegw.cli.main import parser; parser(); print(*sys.modules)"
     imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
@@ -66,6 +67,7 @@ async def test_the_status_is_asked_without_a_proxy_and_only_of_gateways(
     assert "does not answer" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("length", "sentence"), [(0, "is empty"), (20_000, "move it away")])
 async def test_a_cut_off_database_is_named_and_not_taken_for_a_new_one(
     tmp_path: Path, length: int, sentence: str

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import IO, Any
 
 import aiohttp
+import pytest
 
 from tests.harness.gateway import WAIT_S, plain_tokens, queued_commands, running, seed_block, settings
 from tests.harness.seeds import SEED
@@ -49,6 +50,7 @@ async def burst(url: str, token: str, acknowledged: list[dict[str, Any]], enough
                     enough.set()
 
 
+@pytest.mark.slow
 async def test_sigkill_in_a_burst_loses_no_acknowledged_create_and_reissues_no_number(tmp_path: Path) -> None:
     chance = random.Random(SEED)
     seed_block(tmp_path, 1, 1_000_000)
@@ -74,6 +76,7 @@ async def test_sigkill_in_a_burst_loses_no_acknowledged_create_and_reissues_no_n
         assert len(await zone.all_pages("?limit=1000")) == len(queued) + 1
 
 
+@pytest.mark.slow
 async def test_a_second_gateway_on_the_same_directory_is_refused(tmp_path: Path) -> None:
     async with process(tmp_path):
         second = await asyncio.create_subprocess_exec(
@@ -93,6 +96,7 @@ async def test_sigterm_stops_a_gateway_in_order(tmp_path: Path) -> None:
             assert await gateway.wait() == 0
 
 
+@pytest.mark.slow
 async def test_status_and_parked_writes_are_shown_by_the_command_line(tmp_path: Path) -> None:
     async with process(tmp_path) as (_, url):
         for arguments, expected in (

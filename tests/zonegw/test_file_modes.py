@@ -6,9 +6,12 @@ import sys
 from pathlib import Path
 from urllib.request import Request, urlopen
 
+import pytest
+
 from tests.harness.gateway import plain_tokens, settings
 
 
+@pytest.mark.slow
 def test_files_of_a_gateway_are_private_whatever_the_umask(tmp_path: Path) -> None:
     settings(tmp_path)
     config, log = tmp_path / "zonegw.toml", tmp_path / "log"

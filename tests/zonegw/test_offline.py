@@ -241,6 +241,7 @@ async def test_full_metadata_refuses_creates_definitely_and_still_takes_deletes(
         assert queued_commands(zone) == []
 
 
+@pytest.mark.slow
 async def test_bytes_that_no_image_came_to_own_are_removed_after_a_start(tmp_path: Path, cluster: Registry) -> None:
     """Once the registry has confirmed that they are no image's."""
     async with running(tmp_path, registry=cluster) as zone:
@@ -309,6 +310,7 @@ async def test_clients_discover_versions_schemas_and_stores(zone: Zone) -> None:
         assert "zonegw_queue_depth 1.0" in await answer.text()
 
 
+@pytest.mark.slow
 async def test_an_uplink_that_swallows_everything_does_not_slow_the_zone(tmp_path: Path) -> None:
     """A server accepts connections and never answers; requests are timed while the uplink waits for it."""
     swallowed: list[asyncio.StreamWriter] = []

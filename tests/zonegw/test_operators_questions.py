@@ -32,6 +32,7 @@ async def zonegw(directory: Path, *arguments: str, status: int = 0) -> str:
     return output.getvalue()
 
 
+@pytest.mark.slow
 async def test_one_command_tells_who_created_shared_and_deleted_an_image_after_compaction(
     cluster: Registry, client: Client, fra: Zone, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -62,6 +63,7 @@ async def test_one_command_tells_who_created_shared_and_deleted_an_image_after_c
             await gateway.image_history(image["id"])
 
 
+@pytest.mark.slow
 async def test_projects_are_listed_by_their_use_of_a_zone(cluster: Registry, fra: Zone, ams: Zone) -> None:
     for zone, user, size in ((fra, "alice", 10), (fra, "alice", 20), (fra, "bob", 40), (ams, "alice", 80)):
         await zone.create_active(bytes(size), user=user)
@@ -77,6 +79,7 @@ async def test_projects_are_listed_by_their_use_of_a_zone(cluster: Registry, fra
     assert "is not registered" in await raftreg(cluster, "project", "usage", "--zone", "far", status=1)
 
 
+@pytest.mark.slow
 async def test_the_list_of_zones_has_the_endpoints_of_gateways_and_marks_one_that_is_away(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -90,6 +90,7 @@ async def copied_to_ams(fra: Zone, ams: Zone) -> dict[str, Any]:
     return image
 
 
+@pytest.mark.slow
 async def test_a_gateway_with_an_empty_store_says_that_its_queued_writes_are_lost(
     cluster: Registry, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -108,6 +109,7 @@ async def test_a_gateway_with_an_empty_store_says_that_its_queued_writes_are_los
         assert caplog.text.count("began with an empty store") == 1
 
 
+@pytest.mark.slow
 async def test_the_command_reports_the_same_in_a_dry_run_and_goes_on_after_an_interruption(
     cluster: Registry, client: Client
 ) -> None:
@@ -147,6 +149,7 @@ async def test_the_command_reports_the_same_in_a_dry_run_and_goes_on_after_an_in
                 await request()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limits", [PROMPT | {"heartbeat_interval_s": 600}])
 async def test_a_live_zone_that_is_retired_keeps_its_data_and_the_others_go_on_without_it(
     cluster: Registry, client: Client, fra: Zone, ams: Zone, tmp_path: Path
@@ -183,6 +186,7 @@ async def test_a_live_zone_that_is_retired_keeps_its_data_and_the_others_go_on_w
     assert all(file.exists() for file in files)
 
 
+@pytest.mark.slow
 async def test_data_that_were_put_into_a_retired_zone_are_not_withdrawn_for_ever(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:
@@ -199,6 +203,7 @@ async def test_data_that_were_put_into_a_retired_zone_are_not_withdrawn_for_ever
         await until(lambda: store.read().count("far_garbage") == 0, "ams to give up")
 
 
+@pytest.mark.slow
 async def test_a_retired_zone_that_comes_back_serves_nothing_and_its_writes_can_be_uploaded_elsewhere(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:

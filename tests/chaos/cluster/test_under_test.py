@@ -28,6 +28,7 @@ def park(cluster: ClusterUnderTest, images: list[str]) -> None:
     store.close()
 
 
+@pytest.mark.slow
 def test_all_parked_images_are_known_however_many(tmp_path: Path) -> None:
     """An hour of conflicts parks more writes than `zonegw parked list` shows on one page."""
     cluster = ClusterUnderTest(tmp_path, Shape(zones=("ams",)))
@@ -44,6 +45,7 @@ async def test_the_checker_finds_the_digest_of_an_upload_in_its_write(tmp_path: 
     assert [digest for write in parked for digest in write["data"]] == [sha512(b"bytes").hexdigest()]
 
 
+@pytest.mark.slow
 def test_writes_stay_known_as_parked_when_a_fault_puts_an_older_store_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -424,6 +424,7 @@ async def refused_for_want_of_quorum(http: Http, headers: dict[str, str]) -> boo
     return str(answer.error["code"]) == "no_quorum"
 
 
+@pytest.mark.slow
 async def test_a_write_without_a_quorum_fails_in_time_and_says_if_it_is_definite(tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster:
         leader = await cluster.leader()

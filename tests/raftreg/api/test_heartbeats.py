@@ -91,6 +91,7 @@ async def test_refusals_reach_the_gateway_with_their_reason(cluster: Registry) -
             await beat(gateway)
 
 
+@pytest.mark.slow
 async def test_heartbeats_follow_the_leader(tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster, beating(cluster) as gateway, cluster.client() as operator:
         first = await cluster.leader()
@@ -167,6 +168,7 @@ async def test_anything_but_a_heartbeat_ends_the_connection(
     assert [record for record in caplog.records if record.levelname == "ERROR"] == []
 
 
+@pytest.mark.slow
 async def test_a_silent_caller_loses_its_connection(tmp_path: Path) -> None:
     async with (
         registry(tmp_path, limits=Limits(connection_idle_max_s=2)) as cluster,

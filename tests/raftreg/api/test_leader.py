@@ -31,6 +31,7 @@ async def roles(cluster: Registry) -> tuple[str, str, str]:
 # -- transfer -----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_an_operator_transfers_leadership_through_any_peer(tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster:
         leader, first, second = await roles(cluster)
@@ -57,6 +58,7 @@ async def test_a_single_peer_can_not_transfer_leadership(http: Http) -> None:
 # -- finding the leader -------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_write_to_a_former_leader_is_forwarded_to_its_successor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -76,6 +78,7 @@ async def test_a_write_to_a_former_leader_is_forwarded_to_its_successor(
         assert asked == [second]
 
 
+@pytest.mark.slow
 async def test_a_forwarded_answer_names_the_peer_that_was_asked(tmp_path: Path) -> None:
     """Clients would take its endpoint for the leader's, and no longer use it once that one is removed."""
     async with registry(tmp_path, "abc") as cluster:
@@ -87,6 +90,7 @@ async def test_a_forwarded_answer_names_the_peer_that_was_asked(tmp_path: Path) 
             assert [endpoint.name for endpoint in client.endpoints] == [first]
 
 
+@pytest.mark.slow
 async def test_a_write_waits_for_the_next_leader_if_the_known_one_is_down(tmp_path: Path) -> None:
     # Long enough for many elections: after a split vote the next one comes a whole timeout later.
     limits = dataclasses.replace(Limits(), leader_wait_s=READY_S)
@@ -103,6 +107,7 @@ async def test_a_write_waits_for_the_next_leader_if_the_known_one_is_down(tmp_pa
         assert {answer.status for answer in answers} == {201}
 
 
+@pytest.mark.slow
 async def test_a_write_forwarded_to_a_silent_former_leader_fails_before_its_deadline(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -144,6 +144,7 @@ def class_codes() -> set[str]:
     return below(errors.RegistryError)
 
 
+@pytest.mark.slow
 def test_every_error_code_is_documented_and_no_other() -> None:
     raised = class_codes() | string_constants({"*": "code", "Refused": 0})
     assert raised >= NEVER_SENT
@@ -159,6 +160,7 @@ def properties(name: str) -> dict[str, Any]:
     return found
 
 
+@pytest.mark.slow
 def test_enumerations_are_those_of_the_code() -> None:
     assert tuple(enum("Visibility")) == commands.VISIBILITIES
     assert tuple(enum("ImageStatus")) == commands.STATUSES
@@ -397,6 +399,7 @@ async def follow(checked: CheckedHttp) -> None:
     checked.seen.add(("GET", f"{wire.PREFIX}/changes", "200"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("accept", [wire.JSON, wire.MSGPACK])
 async def test_every_answer_of_a_running_registry_is_as_documented(checked: CheckedHttp, accept: str) -> None:
     await exercise(checked, accept)

@@ -143,6 +143,7 @@ async def test_only_a_current_voter_can_speak_for_a_gateway_and_only_to_the_lead
         assert (await former("GET", "digest")).status == 200
 
 
+@pytest.mark.slow
 async def test_a_change_names_the_peer_that_vouched_for_its_caller(tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster:
         leader = await cluster.leader()

@@ -118,6 +118,7 @@ def offsets(size: int) -> list[int]:
     return sorted({*range(48), *range(48, size, size // 24), *range(size - 300, size)})
 
 
+@pytest.mark.slow
 def test_one_changed_byte_anywhere_is_refused(file: Path, whole: bytes) -> None:
     for position in offsets(len(whole)):
         file.write_bytes(whole[:position] + bytes((whole[position] ^ 0x41,)) + whole[position + 1 :])
@@ -127,6 +128,7 @@ def test_one_changed_byte_anywhere_is_refused(file: Path, whole: bytes) -> None:
     backup.verify(file)
 
 
+@pytest.mark.slow
 def test_a_file_that_was_cut_off_or_grew_is_refused(file: Path, whole: bytes) -> None:
     size = len(whole)
     for length in [*range(60), *range(60, size, size // 100), *range(size - 300, size)]:
@@ -203,6 +205,7 @@ def test_damaged_and_forged_backups_are_refused_with_a_reason(seed: int) -> None
     assert parts.check("backups", seed, 150).problems == {}
 
 
+@pytest.mark.slow
 def test_a_damaged_backup_makes_no_store(tmp_path: Path, file: Path, whole: bytes) -> None:
     directory = tmp_path / "new"
     raftreg("init", directory, *peer_arguments("a"))

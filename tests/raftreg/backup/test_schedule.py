@@ -226,6 +226,7 @@ def test_a_backup_that_cannot_be_read_back_is_deleted_and_older_ones_are_kept(
     assert sorted(runs.directory.iterdir()) == before
 
 
+@pytest.mark.slow
 def test_the_process_reports_one_event_per_line(runs: Runs) -> None:
     command = [sys.executable, "-m", "raftreg.backup.run"]
     done = subprocess.run([*command, runs.job().to_json()], capture_output=True, timeout=60, check=True)
@@ -267,6 +268,7 @@ def scheduled(settings: PeerConfig, directory: Path, *, every_s: float = 0.05, *
     return dataclasses.replace(settings, backup=schedule, limits=dataclasses.replace(settings.limits, **changed))
 
 
+@pytest.mark.slow
 async def test_backups_follow_each_other_and_a_later_start_knows_the_last(tmp_path: Path) -> None:
     peer = made(tmp_path / "my registry", images=3)
     seen: set[str] = set()
@@ -294,6 +296,7 @@ async def test_backups_follow_each_other_and_a_later_start_knows_the_last(tmp_pa
         assert newest in later.errors()[0]
 
 
+@pytest.mark.slow
 async def test_failures_are_reported_until_the_next_success(tmp_path: Path) -> None:
     peer = made(tmp_path / "my registry", images=3)
     directory = tmp_path / "in the way" / "backups"
@@ -403,6 +406,7 @@ def test_a_wrong_schedule_is_refused_with_the_setting_s_name(toml: Path, text: s
 # -- a peer that serves -------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_peer_that_serves_shows_its_backups_in_status_and_metrics(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:
@@ -449,6 +453,7 @@ async def test_a_peer_that_serves_shows_its_backups_in_status_and_metrics(
     assert values["last_duration_seconds"] == pytest.approx(last["seconds"])
 
 
+@pytest.mark.slow
 def test_a_peer_s_process_follows_its_schedule_and_leaves_no_child_process(toml: Path) -> None:
     with_schedule(toml, 'directory = "saved"\nevery_s = 3600')
     with serving(toml.parent) as process:

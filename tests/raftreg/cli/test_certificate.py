@@ -39,6 +39,7 @@ async def images(directory: Path, client: str) -> object:
         return (await registry.list_images())["images"]
 
 
+@pytest.mark.slow
 def test_nothing_is_made_if_one_certificate_can_not_be(directory: Path) -> None:
     raftreg("init", directory, *peer_arguments("a"), "--client", "backup")
     add = ("certificate", "add", directory)

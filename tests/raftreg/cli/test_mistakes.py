@@ -150,6 +150,7 @@ def check(command: str, path: Path | str, capfd: pytest.CaptureFixture[str], run
     return out + err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", lines(REGISTRY_COMMANDS))
 def test_a_registry_command_with_a_broken_path_ends_with_a_sentence(
     command: str, prepared: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
@@ -208,6 +209,7 @@ def here(prepared: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd:
     return tmp_path / "here"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", lines(GATEWAY_COMMANDS))
 def test_a_gateway_command_with_a_broken_path_ends_with_a_sentence(
     command: str, here: Path, capfd: pytest.CaptureFixture[str]

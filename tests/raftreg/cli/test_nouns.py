@@ -72,6 +72,7 @@ def cursor(directory: Path) -> str:
 # -- images -------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_an_image_is_created_changed_and_deleted(running: Path) -> None:
     made = documented(
         *("image", "create", "--id", UUID.upper(), "--name", "cirros", "--visibility", "public", "--min-ram", 64),
@@ -401,6 +402,7 @@ def last_words(process: subprocess.Popen[bytes]) -> str:
     return process.stderr.read().decode()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_tail_prints_changes_until_a_signal_and_continues_at_the_cursor(running: Path, number: signal.Signals) -> None:
     with tailing("--after", cursor(running)) as tail:
@@ -417,6 +419,7 @@ def test_tail_prints_changes_until_a_signal_and_continues_at_the_cursor(running:
     assert f"delete_image number {made['number']} uuid {made['uuid']}" in line
 
 
+@pytest.mark.slow
 def test_a_tail_with_filters_prints_matching_changes_and_images_that_are_gone(running: Path) -> None:
     before = cursor(running)
     documented("image", "create", "--name", "other", "--visibility", "private")
@@ -434,6 +437,7 @@ def test_a_tail_with_filters_prints_matching_changes_and_images_that_are_gone(ru
     assert lines[1] == f"{cursor(running)} gone from the filter: number {made['number']} uuid {made['uuid']}"
 
 
+@pytest.mark.slow
 def test_a_tail_ends_when_the_reader_closes_its_pipe(running: Path) -> None:
     before = cursor(running)
     said("id", "allocate")
@@ -446,6 +450,7 @@ def test_a_tail_ends_when_the_reader_closes_its_pipe(running: Path) -> None:
         assert last_words(tail).startswith("raftreg: continue with --after 1.")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(fcntl, "F_SETPIPE_SZ"), reason="only Linux tells and sets how much a pipe holds")
 def test_a_tail_with_a_blocked_reader_ends_at_a_signal(running: Path) -> None:
     before = cursor(running)
@@ -481,6 +486,7 @@ def waiting(descriptor: int) -> int:
     return count[0]
 
 
+@pytest.mark.slow
 def test_a_cursor_below_the_compaction_floor_exits_with_4_and_a_remedy(running: Path) -> None:
     for _ in range(3):
         documented("image", "create")

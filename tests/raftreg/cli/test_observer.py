@@ -117,12 +117,14 @@ def test_init_creates_observers_and_rejoin_replaces_a_wiped_one(directory: Path)
             wait_until_caught_up(directory, f"https://{where}")
 
 
+@pytest.mark.slow
 def test_a_voter_can_not_be_started_as_an_observer_or_vice_versa(directory: Path) -> None:
     raftreg("init", directory, *peer_arguments("a"), "--observer", f"ams={address()}")
     assert f"raftreg serve --observer {directory / 'ams'}" in raftreg("serve", directory / "ams", status=2)
     assert "is a voter" in raftreg("serve", "--observer", directory / "a", status=2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("observer", "sentence"),
     [
@@ -146,6 +148,7 @@ def test_an_invalid_observer_is_refused_and_creates_nothing(directory: Path, obs
     assert sorted(directory.rglob("*")) == before
 
 
+@pytest.mark.slow
 def test_an_observer_needs_the_certificate_authority_and_an_unused_address(directory: Path, tmp_path: Path) -> None:
     raftreg("init", directory, *peer_arguments("a"))
     with serving(directory / "a"):

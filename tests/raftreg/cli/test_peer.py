@@ -222,6 +222,7 @@ def test_wrong_changes_are_refused_and_change_nothing(directory: Path, capsys: p
     refused("run the command first on a machine that has one", empty, *arguments_of(directory, "abd"))
 
 
+@pytest.mark.slow
 def test_a_set_does_not_grow_while_too_few_voters_are_left_to_elect_a_leader(directory: Path) -> None:
     create_used(directory, "abc")
     shutil.rmtree(directory / "c")
@@ -232,6 +233,7 @@ def test_a_set_does_not_grow_while_too_few_voters_are_left_to_elect_a_leader(dir
     raftreg("peer", "rewrite", directory, "--offline", *arguments_of(directory, "abd"))
 
 
+@pytest.mark.slow
 def test_a_second_change_waits_until_the_first_one_is_finished(directory: Path) -> None:
     create_used(directory, "abcde")
     raftreg("peer", "rewrite", directory, *arguments_of(directory, "abc"))
@@ -239,6 +241,7 @@ def test_a_second_change_waits_until_the_first_one_is_finished(directory: Path) 
     assert "has not finished the change to generation 2" in said
 
 
+@pytest.mark.slow
 def test_a_store_that_was_lost_after_the_change_is_not_made_again_as_a_voter(directory: Path) -> None:
     create_used(directory, "a")
     raftreg("peer", "rewrite", directory, *arguments_of(directory, "abc"))
@@ -248,6 +251,7 @@ def test_a_store_that_was_lost_after_the_change_is_not_made_again_as_a_voter(dir
     assert "raftreg rejoin" in said
 
 
+@pytest.mark.slow
 def test_a_change_does_not_start_from_voters_that_may_never_have_been_agreed_on(directory: Path) -> None:
     """a led and removed c, alone. b and c know nothing of that and went on."""
     create_used(directory, "abc")
@@ -264,6 +268,7 @@ def test_a_change_does_not_start_from_voters_that_may_never_have_been_agreed_on(
     raftreg("peer", "rewrite", directory / "b", *wanted)
 
 
+@pytest.mark.slow
 def test_a_change_is_refused_while_a_peer_is_running(directory: Path) -> None:
     """Use a copy of the directory, like one on another machine, while the peer is running."""
     create_used(directory, "a")
@@ -276,6 +281,7 @@ def test_a_change_is_refused_while_a_peer_is_running(directory: Path) -> None:
     assert "generation 2" in raftreg("peer", "rewrite", copy, *wanted)
 
 
+@pytest.mark.slow
 def test_directories_that_stayed_behind_when_the_peers_were_copied_are_not_taken_for_peers(directory: Path) -> None:
     """The peers run on machines of their own. The copies on the machine with ca.key were never started."""
     raftreg("init", directory, *peer_arguments("abc"))
@@ -322,6 +328,7 @@ def test_a_voter_that_a_majority_needs_keeps_its_store(directory: Path) -> None:
             wait_until_ready(directory, "ac")
 
 
+@pytest.mark.slow
 def test_rejoin_reports_problems_and_changes_nothing(directory: Path) -> None:
     raftreg("init", directory, *peer_arguments("abc"))
     stranger = directory.parent / "stranger"
@@ -343,6 +350,7 @@ def test_rejoin_reports_problems_and_changes_nothing(directory: Path) -> None:
     assert not (directory / "c" / "store").exists()
 
 
+@pytest.mark.slow
 def test_a_single_peer_can_not_rejoin(directory: Path) -> None:
     raftreg("init", directory, *peer_arguments("a"))
     shutil.rmtree(directory / "a" / "store")

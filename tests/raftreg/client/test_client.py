@@ -194,6 +194,7 @@ async def test_answers_of_other_servers_are_errors() -> None:
             await client.status()
 
 
+@pytest.mark.slow
 async def test_writes_succeed_while_the_leader_changes(tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster, cluster.client() as client:
         longest, last = 0.0, (await client.allocate_ids(1))[1]

@@ -128,6 +128,7 @@ async def client(near_and_far: Places) -> AsyncIterator[Client]:
         yield client
 
 
+@pytest.mark.slow
 async def test_stale_and_bounded_reads_go_to_the_nearest_endpoint_and_others_to_the_leader(
     near_and_far: Places, client: Client
 ) -> None:

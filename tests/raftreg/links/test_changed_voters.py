@@ -6,6 +6,8 @@ import shutil
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
+
 from raftreg.raft.membership import Member, Membership
 from raftreg.storage.identity import initialise
 from tests.harness.registry import free_ports
@@ -46,6 +48,7 @@ async def test_a_voter_that_was_away_links_with_those_who_replaced_all_others(tm
             await cluster.stop(name)
 
 
+@pytest.mark.slow
 async def test_the_first_voter_rejoins_with_an_empty_disk(tmp_path: Path) -> None:
     cluster = Group(tmp_path, "a")
     try:

@@ -57,6 +57,7 @@ async def connected(address: str, tls: TlsFiles) -> AsyncIterator[Connection]:
         writer.close()
 
 
+@pytest.mark.slow
 async def test_an_observer_serves_all_reads_and_refuses_writes_with_the_leader_s_name(tmp_path: Path) -> None:
     async with group(tmp_path, "abc", observers="o") as cluster:
         leader, observer = await cluster.leader(), cluster.running["o"]
@@ -76,6 +77,7 @@ async def test_an_observer_serves_all_reads_and_refuses_writes_with_the_leader_s
         assert "o" not in leader.status()["peers"]
 
 
+@pytest.mark.slow
 async def test_a_wiped_observer_gets_a_snapshot_while_writes_go_on(tmp_path: Path) -> None:
     limits = replace(Limits(), log_keep_entries=5)
     async with group(tmp_path, "abc", observers="o", limits=limits) as cluster:
@@ -94,6 +96,7 @@ async def test_a_wiped_observer_gets_a_snapshot_while_writes_go_on(tmp_path: Pat
         assert observer.raft.role == "observer"
 
 
+@pytest.mark.slow
 async def test_a_full_observer_stops_no_writes(tmp_path: Path) -> None:
     async with group(tmp_path, "abc", observers="o") as cluster:
         leader, observer = await cluster.leader(), cluster.running["o"]
@@ -123,6 +126,7 @@ async def test_a_newer_connection_of_an_observer_ends_the_older_one(tmp_path: Pa
         assert not cluster.fatal
 
 
+@pytest.mark.slow
 async def test_an_observer_that_falls_silent_is_dropped(tmp_path: Path) -> None:
     async with group(tmp_path, "a") as cluster:
         voter = await cluster.leader()
@@ -133,6 +137,7 @@ async def test_an_observer_that_falls_silent_is_dropped(tmp_path: Path) -> None:
         assert "o" not in voter.raft.observers
 
 
+@pytest.mark.slow
 async def test_no_more_observers_than_the_limit_are_let_in_and_the_refusal_names_it(tmp_path: Path) -> None:
     async with group(tmp_path, "a", limits=replace(Limits(), observers_max=1), observers="op") as cluster:
         voter = await cluster.leader()

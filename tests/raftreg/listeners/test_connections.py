@@ -256,6 +256,7 @@ def test_a_certificate_gets_in_beside_many_handshakes_without_one(
     run(test())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("secured", [True, False], ids=["handshakes", "first requests"])
 def test_a_process_whose_commits_are_slow_lets_more_clients_in_after_each(
     run: Callable[[Awaitable[None]], None], tls: TlsFiles, secured: bool

@@ -139,6 +139,7 @@ some_or_all = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.slow
 @some_or_all
 @pytest.mark.parametrize("name", COMMANDS)
 def test_a_killed_command_can_be_repeated(name: str, every: bool, run: Runner, stopped: Path, tmp_path: Path) -> None:
@@ -159,6 +160,7 @@ def test_a_killed_command_can_be_repeated(name: str, every: bool, run: Runner, s
     kill_everywhere(run, fresh, command, every)
 
 
+@pytest.mark.slow
 @some_or_all
 async def test_a_killed_rejoin_can_be_repeated(every: bool, run: Runner, tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster:

@@ -124,6 +124,7 @@ def test_the_table_names_every_peer_with_its_verdict_and_what_is_known_of_it(
 # -- online -------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_running_peers_are_compared_at_a_common_index_at_rest_and_while_writes_go_on(tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster, cluster.client() as client:
         await populate(cluster)
@@ -139,6 +140,7 @@ async def test_running_peers_are_compared_at_a_common_index_at_rest_and_while_wr
         await asyncio.gather(writing, return_exceptions=True)
 
 
+@pytest.mark.slow
 async def test_a_peer_that_holds_something_else_deviates(tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster, cluster.client() as client:
         await populate(cluster)

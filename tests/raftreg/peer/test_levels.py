@@ -324,6 +324,7 @@ async def digests(cluster: Registry) -> set[str]:
     return {machine.digest(peer.store.view()) for peer in cluster.peers.values()}
 
 
+@pytest.mark.slow
 async def test_a_registry_raises_its_level_once_every_member_supports_it(tmp_path: Path) -> None:
     """Voters of this release, then of the next one: held back by one that is away, then raised with a migration in many
     steps. The digests agree, also after a restart."""
@@ -369,6 +370,7 @@ async def _all_linked(leader: Any) -> bool:
     return set(leader.links.levels()) == set(leader.raft.others)
 
 
+@pytest.mark.slow
 async def test_an_interrupted_migration_continues_also_while_peers_are_away(tmp_path: Path) -> None:
     with next_release():
         async with registry(tmp_path, "abc") as cluster, cluster.client() as client:
@@ -414,6 +416,7 @@ async def test_a_live_gateway_holds_the_level_back_and_a_later_one_is_refused(tm
             assert (await gateway.heartbeat("ams", "ams-1", level=LEVEL))["level"] == LEVEL
 
 
+@pytest.mark.slow
 async def test_a_gateway_that_was_not_upgraded_keeps_its_writes_and_reports_why(tmp_path: Path) -> None:
     """It came too late to hold the level back; upgraded, it drains what it had acknowledged meanwhile."""
     with next_release():

@@ -50,6 +50,7 @@ async def ended(node: Busy) -> list[str]:
     return reasons
 
 
+@pytest.mark.slow
 async def test_a_tick_that_hangs_ends_the_process_and_one_that_applies_many_entries_does_not() -> None:
     """Otherwise a peer that has much to apply after a restart would never get through."""
     assert await ended(Busy(2.0, progresses=False))

@@ -41,12 +41,14 @@ def test_the_hash_chain_is_blake2b_of_hash_and_payload() -> None:
     assert len(first) == 16
 
 
+@pytest.mark.slow
 @given(_VALUES)
 def test_both_encodings_can_be_decoded_again(value: Any) -> None:
     assert wire.unpack(wire.pack(value)) == value
     assert wire.from_json(wire.to_json(value)) == value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("as_msgpack", [False, True])
 @given(rows=st.lists(_VALUES, max_size=5), rest=st.dictionaries(st.text(min_size=1), _VALUES, max_size=3))
 def test_a_page_of_encoded_rows_is_the_same_document_as_encoding_it_whole(

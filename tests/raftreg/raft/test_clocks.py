@@ -36,6 +36,7 @@ def test_every_peer_knows_whose_clock_is_wrong(make_cluster: MakeCluster) -> Non
     assert not any(node.clocks.wrong() for node in cluster.nodes.values())
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(
     names=st.sampled_from(["A", "ABC", "ABCDE"]),
@@ -181,6 +182,7 @@ def test_a_leader_that_knows_no_other_time_applies_older_entries_before_it_write
     assert new.may_date(), "the log of a new registry has no date"
 
 
+@pytest.mark.slow
 def test_a_voter_with_a_wrong_clock_leads_only_if_no_other_can(make_cluster: MakeCluster) -> None:
     for seed in range(5):
         cluster = led(make_cluster, compares_clocks=True, seed=seed)

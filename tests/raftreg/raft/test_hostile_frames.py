@@ -77,6 +77,7 @@ def chunk(serialized: Any, term: int = 1) -> dict[str, Any]:
     return {"type": "append_entries", "term": term, "commit_index": 1, "serialized": serialized}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "frame",
     [
@@ -224,6 +225,7 @@ BOMB = bytes(64 * MIB)
 UNSIZED = zstandard.ZstdCompressor(write_content_size=False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "frames",
     [
@@ -319,6 +321,7 @@ def odd_frames(draw: st.DrawFn) -> dict[str, Any]:
     return frame
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(frames=st.lists(odd_frames() | st.dictionaries(FIELDS, VALUES, max_size=3), max_size=4))
 def test_no_frame_of_any_shape_stops_a_voter_or_reaches_its_log(cluster: Cluster, frames: list[dict[str, Any]]) -> None:

@@ -41,6 +41,7 @@ def begin_a_snapshot(cluster: Cluster, leader: str, follower: str) -> None:
             return
 
 
+@pytest.mark.slow
 @with_and_without((snapshots, "_ABANDONED_MAX", 1000))
 def test_links_that_flap_during_a_snapshot_use_up_no_databases(make_cluster: MakeCluster, rule: bool) -> None:
     """Every attempt leaves rows behind, faster than they are deleted; a new attempt has to wait for that. The leader's
@@ -122,6 +123,7 @@ class SlowLink:
         queue.extend(newer)
 
 
+@pytest.mark.slow
 @with_and_without((Snapshots, "_is_under_way", lambda *_: False))
 def test_a_late_reset_does_not_bring_a_snapshot_again_nor_hold_back_trimming(
     make_cluster: MakeCluster, rule: bool

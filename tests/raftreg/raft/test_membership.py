@@ -166,6 +166,7 @@ def test_in_a_smaller_set_no_voter_leads_without_the_entries_that_removed_voters
     assert [cluster.values(name) for name in "ABC"] == [["kept"]] * 3
 
 
+@pytest.mark.slow
 @with_and_without(WITHOUT_THE_TERM)
 def test_a_term_of_the_set_before_is_never_led_in_again(make_changing: MakeChanging, rule: bool) -> None:
     """E led in the last term with the votes of C, D and itself; its entry reached D alone. A leads in the new set."""
@@ -196,6 +197,7 @@ def test_a_term_of_the_set_before_is_never_led_in_again(make_changing: MakeChang
     assert (cluster.values("D") == cluster.values("A")) is rule
 
 
+@pytest.mark.slow
 def test_two_empty_voters_join_three_and_count_once_they_have_caught_up(make_changing: MakeChanging) -> None:
     cluster = led(make_changing, "ABCDE", starting="ABC")
     assert written(cluster, "A", ["before"], "ABC") == ["before"]

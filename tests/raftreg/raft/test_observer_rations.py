@@ -30,6 +30,7 @@ def test_an_observer_that_takes_nothing_makes_its_leader_keep_little_more_than_t
     assert cluster.nodes["O"].snapshots.installed == 0
 
 
+@pytest.mark.slow
 @with_and_without((Observers, "ration", lambda *_, **__: None))
 def test_observers_together_get_no_more_than_their_rate_and_each_gets_its_share(
     make_cluster: MakeCluster, rule: bool
@@ -55,6 +56,7 @@ def incompressible(number: int) -> str:
     return blake2b(bytes((number,)), digest_size=40).hexdigest()
 
 
+@pytest.mark.slow
 @with_and_without()
 def test_a_rationed_snapshot_arrives_once_although_writes_go_on(
     make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch, rule: bool

@@ -130,6 +130,7 @@ def change(life: Life, draw: random.Random, counter: int) -> None:
     life.do(*commands)
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(seed=st.integers(0, 2**32), rows=st.integers(1, 40), entries=st.integers(0, 4))
 def test_the_sum_comes_out_exactly_whatever_entries_change_during_a_pass(
@@ -174,6 +175,7 @@ def test_a_refused_atomic_batch_leaves_the_sum_of_the_pass_as_it_was(view: View)
 # -- damage -------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_flipped_bit_in_any_row_and_its_loss_are_found_wherever_it_lies(view: View) -> None:
     """Every row of every table in turn; the head has a checksum of its own."""
     populated(view)

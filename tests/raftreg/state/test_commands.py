@@ -183,6 +183,7 @@ def test_every_op_has_a_good_example_here() -> None:
     assert {command["op"] for command in GOOD} == commands.OPS
 
 
+@pytest.mark.slow
 @given(
     st.recursive(
         st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.text(max_size=5) | st.binary(max_size=5),

@@ -58,6 +58,7 @@ rebirths = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(rebirths)
 def test_no_sequence_of_restores_and_recoveries_issues_a_number_twice(history: list[tuple[int, int, int]]) -> None:

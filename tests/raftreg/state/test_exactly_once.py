@@ -183,6 +183,7 @@ def test_the_number_of_stored_sessions_is_limited(life: Life, monkeypatch: pytes
     assert [row["session"] for row in stored] == sorted([uuid_of("s2"), uuid_of("s3")])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("behind", "diverged"), [(0, False), (1, True)])
 def test_a_gateway_whose_whole_window_is_unanswered_has_not_diverged(life: Life, behind: int, diverged: bool) -> None:
     """The result of the last acknowledged operation has just left the window. No more operations can be in flight."""

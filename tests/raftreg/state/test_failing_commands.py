@@ -156,6 +156,7 @@ def test_sums_that_no_row_can_hold_are_refused_where_their_bound_is_missing(
     assert queries.counts(flawed.view)["images"] == 20 - len(flawed.found) == 16
 
 
+@pytest.mark.slow
 def test_a_failing_command_does_not_look_like_damage_to_a_scrub(tmp_path: Path) -> None:
     with a_state(tmp_path) as view:
         scrub = Pass()
@@ -202,6 +203,7 @@ def entries(commands: list[Document], sizes: list[int]) -> Iterator[list[Documen
     yield commands
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(histories, st.lists(st.integers(0, 6), max_size=6))
 def test_results_and_state_do_not_depend_on_batching_when_commands_fail(history: list[Any], sizes: list[int]) -> None:

@@ -30,6 +30,7 @@ def fill(life: Life) -> None:
     assert "remove properties" in life.refused(update(1, set={"properties.p": "x" * (length + 1)}))["message"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["properties", "members"])
 def test_names_that_were_removed_take_no_room_from_an_image_and_still_conflict(life: Life, kind: str) -> None:
     an_active_image(life)

@@ -7,12 +7,15 @@ import subprocess
 import sys
 from random import Random
 
+import pytest
+
 from chaos.fuzz.apply import fuzz
 from tests.harness.seeds import SEED
 
 COMMANDS = 1000
 
 
+@pytest.mark.slow
 def test_random_histories_are_applied_alike_by_all_peers() -> None:
     """The same run in another process, with another order of sets, ends with the same digests."""
     code = f"from random import Random; from chaos.fuzz.apply import fuzz; print(fuzz(Random({SEED}), {COMMANDS})[0])"

@@ -104,6 +104,7 @@ def flood(user: str, times: int, name_chars: int = 1) -> list[Document]:
     return commands
 
 
+@pytest.mark.slow
 def test_the_acts_of_one_user_push_out_neither_earlier_ones_nor_those_of_others(life: Life) -> None:
     life.do(create("a", visibility="shared", **by("alice")), upload(1))
     life.ok(update(1, set_members={"accomplice": {}}, **by("mallory")))
@@ -120,6 +121,7 @@ def test_the_acts_of_one_user_push_out_neither_earlier_ones_nor_those_of_others(
     assert len(found) < history.ACTS_MAX
 
 
+@pytest.mark.slow
 def test_many_users_fill_a_history_up_to_its_bound_and_every_act_is_counted(life: Life) -> None:
     life.do(create("a", visibility="shared"), upload(1))
     commands = [command for at in range(70) for command in flood(f"{at}".ljust(255, "𝄞"), 2, 100)]

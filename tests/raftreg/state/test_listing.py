@@ -101,6 +101,7 @@ MEMBERSHIPS: st.SearchStrategy[Document] = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(
     st.builds(dict.__or__, FILTERS, MEMBERSHIPS),
     st.sampled_from(listing.SORT_KEYS),
@@ -132,6 +133,7 @@ def test_ranges_are_inclusive_in_every_order(populated: Populated, name: str, en
             assert walk(life, 7, **filters, sort=sort) == expected(images, filters, sort, False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("descending", [False, True])
 @pytest.mark.parametrize("sort", listing.SORT_KEYS)
 @pytest.mark.parametrize("filters", [{}, {"owner": "p2"}], ids=["all", "few"])

@@ -9,6 +9,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -498,6 +499,7 @@ def cuts(commands: list[Document], sizes: list[int]) -> Iterator[list[Document]]
     yield commands
 
 
+@pytest.mark.slow
 def test_the_generated_histories_cover_every_refusal_of_the_model() -> None:
     """The test below covers only what the histories reach."""
     reached: set[str] = set()
@@ -516,6 +518,7 @@ def test_the_generated_histories_cover_every_refusal_of_the_model() -> None:
     }  # fmt: skip
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(histories, st.lists(st.integers(0, 6), max_size=6))
 def test_every_result_matches_the_model_however_commands_are_batched(history: list[Any], sizes: list[int]) -> None:

@@ -33,6 +33,7 @@ VALUES = st.recursive(
 )  # fmt: skip
 
 
+@pytest.mark.slow
 @given(VALUES)
 def test_rows_have_the_bytes_that_every_release_writes(value: Any) -> None:
     """The digest covers them, so a peer whose library encoded a value otherwise would count as damaged."""

@@ -29,6 +29,7 @@ async def zone(tmp_path: Path) -> AsyncIterator[Zone]:
             yield zone
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("visibility", ["public", "community", "shared"])
 async def test_no_route_lets_a_tenant_change_the_image_of_another(zone: Zone, visibility: str) -> None:
     queued = await zone.create(tags=["old"], **FORMATS)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from tests.harness.gateway import Zone, until
 from tests.zonegw.cache.test_cache import cached
 
@@ -20,6 +22,7 @@ async def shown(zone: Zone) -> tuple[list[str], list[str]]:
     return [row["image_id"] for row in listed["cached_images"]], listed["queued_images"]
 
 
+@pytest.mark.slow
 async def test_an_administrator_caches_an_image_of_another_zone_and_removes_it(fra: Zone, ams: Zone) -> None:
     image = await ams.create_active(b"x" * 100, name="base", **PUBLIC)
     await fra.seen(image, status="active")
@@ -34,6 +37,7 @@ async def test_an_administrator_caches_an_image_of_another_zone_and_removes_it(f
     assert await fra.data(image) == b"x" * 100
 
 
+@pytest.mark.slow
 async def test_the_cache_and_its_queue_are_cleared_together_or_alone(fra: Zone, ams: Zone) -> None:
     here, pinned, away = [await ams.create_active(b"x", name=name, **PUBLIC) for name in ("here", "pinned", "away")]
     await fra.seen(away, status="active")
@@ -52,6 +56,7 @@ async def test_the_cache_and_its_queue_are_cleared_together_or_alone(fra: Zone, 
     assert await shown(fra) == ([pinned["id"]], [])
 
 
+@pytest.mark.slow
 async def test_damaged_files_are_cleaned_and_a_smaller_cache_is_pruned(fra: Zone, ams: Zone) -> None:
     images = [await ams.create_active(b"x" * 100, name=name, **PUBLIC) for name in ("first", "second", "third")]
     for image in images:

@@ -17,6 +17,7 @@ from tests.harness.registry import until as eventually
 OVERVIEW, PARKED = "/zonegw/v1/overview", "/zonegw/v1/parked"
 
 
+@pytest.mark.slow
 async def test_a_tenant_learns_nothing_of_the_gateway_and_decides_nothing(tmp_path: Path, cluster: Registry) -> None:
     await taken(cluster, tmp_path / "fra")
     async with running(tmp_path / "fra", registry=cluster) as zone:
@@ -53,6 +54,7 @@ async def report_of(client: Client) -> Any:
     return (await client.request("GET", "activity"))["zones"][0]["report"]
 
 
+@pytest.mark.slow
 async def test_heartbeats_report_the_zone_and_go_on_when_its_status_fails(
     fra: Zone, client: Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -68,6 +70,7 @@ async def test_heartbeats_report_the_zone_and_go_on_when_its_status_fails(
     await until(lambda: len(beats) > 1, "further heartbeats")
 
 
+@pytest.mark.slow
 async def test_a_follower_of_a_group_lists_and_retries_parked_writes(
     tmp_path: Path, cluster: Registry, client: Client
 ) -> None:

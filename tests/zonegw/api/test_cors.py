@@ -52,6 +52,7 @@ async def test_other_pages_methods_and_headers_get_no_permission(tmp_path: Path)
             assert permission(answer) == {}
 
 
+@pytest.mark.slow
 async def test_without_settings_no_page_is_allowed_and_a_star_allows_all(zone: Zone, tmp_path: Path) -> None:
     assert await preflight(zone) == (401, {})
     rules = '[cors]\nallowed_origin = ["*"]\nallow_credentials = false'

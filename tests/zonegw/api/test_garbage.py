@@ -31,6 +31,7 @@ def no_search_by_python(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     gc.enable()
 
 
+@pytest.mark.slow
 async def test_uploads_that_are_cut_off_keep_a_bounded_amount_of_memory(tmp_path: Path) -> None:
     async with running(tmp_path) as zone:
         image = await zone.create(name="n", **FORMATS)
@@ -52,6 +53,7 @@ async def test_uploads_that_are_cut_off_keep_a_bounded_amount_of_memory(tmp_path
         assert tracemalloc.get_traced_memory()[0] < KEPT_MAX_BYTES
 
 
+@pytest.mark.slow
 async def test_inspections_keep_a_bounded_amount_of_memory() -> None:
     async def data() -> AsyncIterator[bytes]:
         for _ in range(4):

@@ -65,6 +65,7 @@ async def test_data_can_be_sent_and_read_through_an_endpoint_with_a_slash(zone: 
     assert await zone.data(through) == DATA
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("headers", "status", "body"),
     [
@@ -158,6 +159,7 @@ async def test_attributes_that_glance_lacks_are_shown_to_those_who_ask(zone: Zon
     assert (await zone.get("/v2/images", headers=plain))["images"] == [shown]
 
 
+@pytest.mark.slow
 async def test_an_image_of_another_zone_names_its_home(fra: Zone, ams: Zone) -> None:
     """There it can't be changed while the registry is away."""
     image = await fra.create(visibility="community")

@@ -66,6 +66,7 @@ def flat(image: Image) -> dict[str, Any]:
     return {name: value for name, value in image.items() if name in (*CORE_VALUES, "tags")} | image["properties"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("content_type", [PATCH_V20, PATCH_V21])
 @given(done=st.lists(operations(), max_size=8))
 def test_the_operations_of_a_patch_are_applied_in_order(content_type: str, done: list[tuple[str, str, Any]]) -> None:
@@ -98,6 +99,7 @@ ROUGHLY = st.fixed_dictionaries(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("content_type", [PATCH_V20, PATCH_V21, "application/json"])
 @given(said=JSON | st.lists(ROUGHLY | JSON, max_size=4))
 def test_any_patch_body_is_accepted_or_refused_with_a_message(content_type: str, said: Any) -> None:

@@ -49,6 +49,7 @@ def is_cached(zone: Zone, image: dict[str, Any]) -> bool:
     return known is not None and known.key is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limits", [{"data_cache_max_bytes": 250, "data_pinned_max_bytes": 150}])
 async def test_pinned_data_are_not_evicted_and_have_their_own_limit(
     fra: Zone, ams: Zone, capsys: pytest.CaptureFixture[str]
@@ -129,6 +130,7 @@ async def test_nothing_is_evicted_for_data_that_would_not_fit_without_the_cache(
     assert not is_cached(fra, small)
 
 
+@pytest.mark.slow
 async def test_a_fetch_that_failed_leaves_no_open_file(fra: Zone, ams: Zone) -> None:
     """Its space on the disk would stay taken."""
     image = await ams.create_active(BIG, name="big", **PUBLIC)
@@ -149,6 +151,7 @@ def open_files(directory: Path) -> list[str]:
     return [link for link in links if link.startswith(str(directory))]
 
 
+@pytest.mark.slow
 async def test_a_pin_survives_a_restart_and_ends_with_its_image(cluster: Registry, tmp_path: Path) -> None:
     async with ams_of(tmp_path, cluster) as ams:
         image = await ams.create_active(b"x" * 100, name="n", **PUBLIC)
@@ -247,6 +250,7 @@ async def black_hole() -> AsyncIterator[str]:
             writer.close()
 
 
+@pytest.mark.slow
 async def test_a_silent_zone_hardly_delays_a_download_if_another_one_has_a_copy(tmp_path: Path) -> None:
     async with reader_of_two(tmp_path, **IMPATIENT) as (fra, ams, reader), black_hole() as nowhere:
         first = await fra.create_active(b"both have it", name="n")
@@ -276,6 +280,7 @@ async def test_a_silent_gateway_hardly_delays_a_download_if_its_zone_has_another
         assert await reader.data(image) == b"x"
 
 
+@pytest.mark.slow
 async def test_a_download_continues_from_another_zone_when_its_source_dies(tmp_path: Path) -> None:
     async with reader_of_two(tmp_path, more=SLOW, data_chunk_bytes=1 << 16) as (fra, ams, reader):
         image = await fra.create_active(BIG, name="n")

@@ -53,6 +53,7 @@ def leftovers(zone: Zone) -> tuple[dict[str, int], list[Any], list[Path]]:
     return zone.gateway.cache.files(), zone.gateway.cached.all(), files
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("data", [b"", b"x" * 100])
 @pytest.mark.parametrize("change", [deleted, moved])
 async def test_data_that_an_image_lost_during_their_fetch_reach_the_client_and_not_the_cache(
@@ -89,6 +90,7 @@ async def test_data_of_an_image_that_left_the_zones_tenants_during_their_fetch_a
         assert leftovers(fra) == ({}, [], [])
 
 
+@pytest.mark.slow
 async def test_an_image_deleted_during_its_prefetch_leaves_nothing(cluster: Registry, tmp_path: Path) -> None:
     async with ams_of(tmp_path, cluster) as ams, fra_of(tmp_path, cluster, POLICY) as fra:
         fetch = HeldFetch(fra)
@@ -100,6 +102,7 @@ async def test_an_image_deleted_during_its_prefetch_leaves_nothing(cluster: Regi
         assert leftovers(fra) == ({}, [], [])
 
 
+@pytest.mark.slow
 async def test_an_image_that_an_operator_wanted_is_fetched_after_a_restart_unless_it_was_deleted(
     cluster: Registry, tmp_path: Path
 ) -> None:
@@ -119,6 +122,7 @@ async def test_an_image_that_an_operator_wanted_is_fetched_after_a_restart_unles
         await until(lambda: fra.gateway.cache_management.queued() == [], "the queue to be empty")
 
 
+@pytest.mark.slow
 async def test_a_crash_between_a_delete_and_its_effect_on_the_cache_is_made_up_for(
     cluster: Registry, tmp_path: Path
 ) -> None:

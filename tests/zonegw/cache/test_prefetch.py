@@ -26,6 +26,7 @@ async def fra_of(tmp_path: Path, cluster: Registry, policy: str = POLICY, **limi
         yield zone
 
 
+@pytest.mark.slow
 async def test_data_of_a_new_public_image_are_prefetched_and_pinned(cluster: Registry, tmp_path: Path) -> None:
     async with ams_of(tmp_path, cluster) as ams, fra_of(tmp_path, cluster) as fra:
         private = await ams.create_active(b"p" * 100, name="private")

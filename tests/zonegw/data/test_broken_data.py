@@ -235,6 +235,7 @@ async def torn(zone: Zone, image: dict[str, Any]) -> bytes:
     raise AssertionError("the download ended as if it were complete")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limits", [{"fetch_outage_max_s": 0.1, "retry_delay_min_s": 0.01}])
 async def test_a_source_zone_that_dies_during_a_download_breaks_the_transfer_and_a_retry_resumes(
     fra: Zone, ams: Zone, tmp_path: Path

@@ -52,6 +52,7 @@ async def forgotten(cluster: Registry) -> None:
         await client.compact(floor=made["revision"])
 
 
+@pytest.mark.slow
 async def test_every_zone_with_data_confirms_their_deletion(fra: Zone, ams: Zone, client: Client) -> None:
     image = await fra.create_active(b"x" * 99, name="n")
     await imported(fra, image, method("copy-image") | {"stores": ["ams"]})
@@ -83,6 +84,7 @@ async def _never(images: list[Any]) -> Any:
     await asyncio.get_running_loop().create_future()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compacted", [False, True], ids=["in the feed", "past the compaction floor"])
 async def test_a_zone_that_was_down_during_a_delete_removes_the_data_when_it_is_back(
     cluster: Registry, client: Client, tmp_path: Path, compacted: bool
@@ -103,6 +105,7 @@ async def test_a_zone_that_was_down_during_a_delete_removes_the_data_when_it_is_
         assert fra.gateway.feed.resyncs == int(compacted)
 
 
+@pytest.mark.slow
 async def test_data_stay_for_a_day_if_a_resync_says_that_their_image_was_deleted(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:
@@ -177,6 +180,7 @@ async def test_a_copy_removed_while_the_zone_was_down_is_deleted_after_a_resync_
             assert await fra.data(image) == b"x"
 
 
+@pytest.mark.slow
 async def test_data_of_images_unknown_to_the_registry_are_kept_and_checked_again(tmp_path: Path) -> None:
     """The registry is restored from a backup without these images, and their writes are no longer retained."""
     async with restorable(tmp_path) as registry, zone_of(registry, tmp_path, queue_retain_h=1e-9) as fra:
@@ -231,6 +235,7 @@ class ProtectingLink(LossyLink):
         return await super().session_operations(session, operations)
 
 
+@pytest.mark.slow
 async def test_an_image_that_was_protected_before_its_delete_arrived_can_be_downloaded(
     fra: Zone, client: Client
 ) -> None:
@@ -247,6 +252,7 @@ async def test_an_image_that_was_protected_before_its_delete_arrived_can_be_down
     assert await fra.data(image) == b"precious"
 
 
+@pytest.mark.slow
 async def test_an_image_deleted_before_the_registry_heard_of_it_leaves_no_data_and_never_reaches_it(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:
@@ -266,6 +272,7 @@ async def test_an_image_deleted_before_the_registry_heard_of_it_leaves_no_data_a
         assert (await client.list_images())["images"] == []
 
 
+@pytest.mark.slow
 async def test_a_delete_is_sent_if_an_older_copy_of_the_database_takes_the_create_for_unsent(
     cluster: Registry, tmp_path: Path
 ) -> None:

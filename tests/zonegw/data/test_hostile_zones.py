@@ -85,6 +85,7 @@ async def upload_to_ams(fra: Zone) -> int:
 # -- answers ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_invalid_answers_make_a_zone_unreachable_and_nothing_else(fra: Zone, attacker: Attacker) -> None:
     answers: dict[str, bytes] = {}
 
@@ -109,6 +110,7 @@ async def test_invalid_answers_make_a_zone_unreachable_and_nothing_else(fra: Zon
         assert await upload_to_ams(fra) == 503, answers["PUT"][:40]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limits", [{"fetch_idle_max_s": 0.3}])
 async def test_an_answer_that_drips_is_given_up(fra: Zone, attacker: Attacker) -> None:
     async def handler(request: web.Request) -> web.StreamResponse:
@@ -128,6 +130,7 @@ async def test_an_answer_that_drips_is_given_up(fra: Zone, attacker: Attacker) -
             pass
 
 
+@pytest.mark.slow
 async def test_requests_reach_gateways_of_the_zone_only(fra: Zone, attacker: Attacker) -> None:
     """Otherwise another zone could send requests into this zone's network."""
     asked: list[str] = []
@@ -152,6 +155,7 @@ async def test_requests_reach_gateways_of_the_zone_only(fra: Zone, attacker: Att
     assert asked == []
 
 
+@pytest.mark.slow
 async def test_no_more_of_lost_data_is_taken_than_the_image_has(
     fra: Zone, attacker: Attacker, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -229,6 +233,7 @@ async def test_data_that_are_registered_falsely_still_count_as_the_senders(
 # -- sums ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_usage_beyond_64_bits_is_counted_and_taken_back(fra: Zone, attacker: Attacker) -> None:
     """The registry bounds the sum of active copies only, and a gateway counts the missing ones too."""
     size = (1 << 53) - 1

@@ -41,6 +41,7 @@ async def keys(zone: Zone, capsys: pytest.CaptureFixture[str], *words: str) -> s
     return {row["key"] for row in listed["orphans"]}
 
 
+@pytest.mark.slow
 async def test_data_with_any_owner_are_not_listed_as_orphans(
     cluster: Registry, client: Client, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -81,6 +82,7 @@ async def test_data_with_any_owner_are_not_listed_as_orphans(
         assert await fra.data(drained) == b"1"
 
 
+@pytest.mark.slow
 async def test_only_named_or_old_orphans_are_deleted(fra: Zone, capsys: pytest.CaptureFixture[str]) -> None:
     image = await fra.create_active(b"owned", name="n")
     owned = fra.known(image)["locations"][0]["key"]

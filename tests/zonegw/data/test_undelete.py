@@ -30,6 +30,7 @@ async def kept(zone: Zone, capsys: pytest.CaptureFixture[str]) -> list[dict[str,
     return listed
 
 
+@pytest.mark.slow
 async def test_undelete_creates_a_new_image_with_the_metadata_and_data_of_the_deleted_one(
     fra: Zone, client: Client, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -86,6 +87,7 @@ async def test_a_late_tombstone_leaves_the_data_of_the_undeleted_image(
         assert await fra.data(await fra.get(f"/v2/images/{made['image']}")) == b"bytes"
 
 
+@pytest.mark.slow
 async def test_an_image_that_the_registry_never_had_can_be_undeleted_while_it_is_away(
     cluster: Registry, client: Client, tmp_path: Path, limits: dict[str, Any], capsys: pytest.CaptureFixture[str]
 ) -> None:

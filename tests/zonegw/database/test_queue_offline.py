@@ -85,6 +85,7 @@ async def check_offline(zone: Zone, old: dict[str, Any]) -> None:
     assert [image["name"] for image in v1["images"]] == LISTS["?sort=name:asc"]
 
 
+@pytest.mark.slow
 async def test_what_was_written_offline_is_in_every_read_before_and_after_a_restart_and_in_the_registry_in_the_end(
     cluster: Registry, tmp_path: Path
 ) -> None:
@@ -121,6 +122,7 @@ class Clock:
         return int((time.time() + self.offset_s) * 1e6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step_s", [-2 * DAY_S, 400 * DAY_S], ids=["backwards", "forwards"])
 async def test_a_step_of_the_clock_changes_neither_order_nor_staleness_nor_what_is_kept(
     cluster: Registry, tmp_path: Path, step_s: int

@@ -55,6 +55,7 @@ async def test_a_project_leaves_the_last_places_of_the_queue_to_others(tmp_path:
         assert kept(zone) == counted(zone)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("parked", [False, True])
 async def test_a_project_leaves_the_last_bytes_to_others_and_can_still_upload_and_delete(
     tmp_path: Path, parked: bool
@@ -73,6 +74,7 @@ async def test_a_project_leaves_the_last_bytes_to_others_and_can_still_upload_an
         assert await zone.status("DELETE", image["self"]) == 204
 
 
+@pytest.mark.slow
 async def test_the_sums_follow_writes_that_are_withdrawn_parked_retried_and_sent(
     cluster: Registry, tmp_path: Path
 ) -> None:

@@ -127,6 +127,7 @@ async def send_writes(store: LocalStore, *requests: Coroutine[Any, Any, int]) ->
 # A gateway.
 
 
+@pytest.mark.slow
 async def test_clients_read_while_writes_and_feed_changes_wait_for_the_disk(
     client: Client, fra: Zone, ams: Zone
 ) -> None:
@@ -282,6 +283,7 @@ async def test_a_repeated_write_that_changes_nothing_waits_for_the_commit_of_the
         assert await asyncio.gather(*puts) == [204, 204]
 
 
+@pytest.mark.slow
 async def test_a_withdrawal_of_another_zone_is_answered_after_its_commit(fra: Zone, ams: Zone) -> None:
     key, store = mint_key(), fra.gateway.machine.store
     await ams.gateway.interzone.write("fra", key, str(uuid4()), pieces(BLOB), None)
@@ -305,6 +307,7 @@ async def test_a_write_that_has_waited_for_the_retirement_of_its_zone_is_refused
     assert await creating == 503
 
 
+@pytest.mark.slow
 async def test_a_write_whose_client_stops_waiting_during_a_commit_is_parked_if_it_is_refused(
     client: Client, fra: Zone, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -23,6 +23,7 @@ async def status_becomes(zone: Zone, image: dict[str, Any], status: str) -> None
             await asyncio.sleep(0.01)
 
 
+@pytest.mark.slow
 async def test_each_step_of_an_image_may_be_at_another_gateway(three: Group) -> None:
     async def life(first: Zone, second: Zone, third: Zone, data: bytes) -> int:
         image = await first.create(name="before", **FORMATS)
@@ -44,6 +45,7 @@ async def test_each_step_of_an_image_may_be_at_another_gateway(three: Group) -> 
     assert sorted(await asyncio.gather(*lives)) == [1, 2, 3, 4, 5, 6]
 
 
+@pytest.mark.slow
 async def test_a_follower_that_has_not_applied_a_write_yet_waits_for_it(three: Group) -> None:
     link = three.gateway("c").replica.links._peers["a"].inbound
     assert link is not None
@@ -56,6 +58,7 @@ async def test_a_follower_that_has_not_applied_a_write_yet_waits_for_it(three: G
     assert await reading == 200
 
 
+@pytest.mark.slow
 async def test_a_follower_answers_as_the_leader_does(three: Group) -> None:
     image = await three["a"].create_active(b"data", name="ü")
     queued = await three["a"].create(**FORMATS)
@@ -100,11 +103,13 @@ async def test_a_follower_behind_a_trusted_balancer_forwards_the_commands_of_an_
         assert (await zone.command("b", "leader", "transfer"))["to"] == "b"
 
 
+@pytest.mark.slow
 async def test_a_client_cannot_pose_as_another_one_by_the_header_of_forwarded_requests(three: Group) -> None:
     image = await three["a"].create()
     assert await three["b"].status("DELETE", image["self"], user="bob", headers={"X-Zonegw-Origin": "x"}) == 404
 
 
+@pytest.mark.slow
 async def test_every_gateway_shows_an_upload_under_way_and_a_broken_one_leaves_nothing(three: Group) -> None:
     image, go_on = await three["a"].create(**FORMATS), asyncio.Event()
 
@@ -122,6 +127,7 @@ async def test_every_gateway_shows_an_upload_under_way_and_a_broken_one_leaves_n
     await three["c"].upload(image, b"again")
 
 
+@pytest.mark.slow
 async def test_staged_data_are_imported_after_the_death_of_the_gateway_that_took_them(three: Group) -> None:
     images = [await three["a"].create(**FORMATS) for _ in range(6)]
     for image in images:
@@ -140,6 +146,7 @@ async def test_staged_data_are_imported_after_the_death_of_the_gateway_that_took
         assert await three["c"].data(image) == image["id"].encode() + DATA[:100_000]
 
 
+@pytest.mark.slow
 async def test_the_group_is_one_gateway_for_the_registry_and_for_other_zones(tmp_path: Path, cluster: Registry) -> None:
     async with (
         group(tmp_path / "fra", registry=cluster) as fra,
@@ -183,6 +190,7 @@ async def status_becomes_visible(zone: Zone, image: dict[str, Any]) -> None:
     await status_becomes(zone, image, "active")
 
 
+@pytest.mark.slow
 async def test_two_gateways_of_a_zone_that_are_no_group_are_warned(
     tmp_path: Path, cluster: Registry, caplog: pytest.LogCaptureFixture
 ) -> None:

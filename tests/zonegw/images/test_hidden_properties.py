@@ -56,6 +56,7 @@ async def asked(zone: Zone, image: dict[str, Any], method: str, path: str, optio
     return answer.status, re.sub(r"\d\d:\d\d:\d\d|req-[0-9a-f-]+", "", told)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("roles", [{}, {"create": ["@"]}, {"create": ["@"], "delete": ["@"]}, {"update": ["@"]}])
 async def test_answers_about_an_image_do_not_depend_on_its_hidden_properties(
     tmp_path: Path, roles: dict[str, list[str]]

@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from tests.harness.gateway import Zone
 from zonegw.access.identity import Identity
 from zonegw.identity.static_tokens import with_implied
@@ -9,6 +11,7 @@ from zonegw.images.images import Changes, Request
 from zonegw.images.members import Members
 
 
+@pytest.mark.slow
 async def test_an_update_that_took_effect_is_not_refused_because_a_delete_shares_its_commit(fra: Zone) -> None:
     images, request = fra.gateway.images, Request(Identity("alice", "demo", with_implied(["member"])))
     uuid = (await images.create(request, None, {"name": "before"}, {}, []))["uuid"]

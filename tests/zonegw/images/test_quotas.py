@@ -146,6 +146,7 @@ async def test_an_import_that_would_pass_the_quota_is_refused_at_once(tmp_path: 
         assert (await zone.get(image["self"]))["status"] == "uploading"
 
 
+@pytest.mark.slow
 async def test_the_sums_follow_whatever_happens_to_images_here_and_elsewhere_over_restarts_and_resyncs(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:

@@ -105,6 +105,7 @@ async def test_an_image_is_shared_with_a_bounded_number_of_projects(tmp_path: Pa
         assert [await share(zone, image, project) for project in ("a", "b", "c")] == [200, 200, 413]
 
 
+@pytest.mark.slow
 async def test_sharing_reaches_the_other_zone_and_is_accepted_there(cluster: Registry, tmp_path: Path) -> None:
     async with (
         running(tmp_path / "fra", zone="fra", gateway="fra-1", registry=cluster) as fra,

@@ -25,6 +25,7 @@ def patch(name: str) -> dict[str, Any]:
     return {"json": [{"op": "replace", "path": "/name", "value": name}], "headers": {"Content-Type": PATCH_TYPE}}
 
 
+@pytest.mark.slow
 async def test_every_write_that_waits_is_in_the_registry_when_it_is_answered(fra: Zone, client: Client) -> None:
     async with fra.ask("POST", f"/v2/images{WAIT}", json=SHARED) as answer:
         assert answer.status == 201
@@ -109,6 +110,7 @@ async def test_a_refused_create_is_parked_if_other_clients_have_written_to_the_i
     assert (await asked(fra, "PUT", f"/v2/images/{uuid}/tags/u{WAIT}"))[0] in (404, 409)
 
 
+@pytest.mark.slow
 async def test_a_client_that_waits_for_a_write_of_a_lost_session_gets_an_unknown_outcome(
     fra: Zone, client: Client
 ) -> None:

@@ -63,6 +63,7 @@ def hanging(store: FilesystemStore, *calls: str) -> Iterator[list[str]]:
     assert not in_loop
 
 
+@pytest.mark.slow
 async def test_a_store_that_hangs_fails_only_its_own_requests_and_loses_nothing(
     cluster: Registry, tmp_path: Path
 ) -> None:
@@ -92,6 +93,7 @@ async def test_a_store_that_hangs_fails_only_its_own_requests_and_loses_nothing(
         assert gateway.own_stores.local.used_bytes == 2 * len(BLOB)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("call", ["statvfs", "open", "writev", "fsync", "close", "rename"])
 async def test_an_upload_that_hangs_at_any_step_gets_503_and_leaves_nothing(tmp_path: Path, call: str) -> None:
     async with running(tmp_path, more=STORES, **LIMITS) as zone:

@@ -38,6 +38,7 @@ def set_aside(zone: Zone) -> list[tuple[str, bytes]]:
     return [(row["source"], row["key"]) for row in zone.gateway.quarantine.listed(zone.gateway.store.read())]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("data", "retained_max"), [(NO_MSGPACK, 1000), (pack(7), 1), (pack({"acked_us": 0}), 1000)])
 async def test_a_damaged_drained_write_keeps_no_new_one_back(
     cluster: Registry, tmp_path: Path, data: bytes, retained_max: int
@@ -53,6 +54,7 @@ async def test_a_damaged_drained_write_keeps_no_new_one_back(
         assert set_aside(zone) == [("retained", key)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", ["catalogue", "overlay"])
 @pytest.mark.parametrize("data", [NO_MSGPACK, pack("text")])
 async def test_a_damaged_image_comes_again_with_its_data_and_its_pending_write(
@@ -76,6 +78,7 @@ async def test_a_damaged_image_comes_again_with_its_data_and_its_pending_write(
         assert usage.of(zone.gateway.store.read(), image["owner"]).images == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", ["catalogue", "overlay"])
 async def test_a_damaged_image_fails_one_list_of_a_zone_that_is_cut_off(
     cluster: Registry, tmp_path: Path, table: str
@@ -93,6 +96,7 @@ async def test_a_damaged_image_fails_one_list_of_a_zone_that_is_cut_off(
         await zone.seen(image, name="damaged")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", ["catalogue", "overlay"])
 async def test_a_pending_write_that_made_a_damaged_image_private_still_holds(
     cluster: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, table: str
@@ -117,6 +121,7 @@ async def test_a_pending_write_that_made_a_damaged_image_private_still_holds(
         assert await zone.status("GET", image["self"], user="bob") == 404
 
 
+@pytest.mark.slow
 async def test_a_damaged_overlay_shows_no_parked_write_of_an_image_that_the_registry_has(
     cluster: Registry, tmp_path: Path
 ) -> None:
@@ -146,6 +151,7 @@ async def test_a_damaged_overlay_shows_no_parked_write_of_an_image_that_the_regi
         assert await zone.names() == []
 
 
+@pytest.mark.slow
 async def test_a_resync_that_is_asked_for_during_another_follows_it(
     cluster: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -162,6 +168,7 @@ async def test_a_resync_that_is_asked_for_during_another_follows_it(
         await until(lambda: len(done) == 2, "a second bootstrap")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", ["catalogue", "overlay", "quarantine"])
 async def test_a_resync_passes_a_damaged_row_of_no_image(cluster: Registry, tmp_path: Path, table: str) -> None:
     async with running(tmp_path / "fra", registry=cluster) as zone:
@@ -176,6 +183,7 @@ async def test_a_resync_passes_a_damaged_row_of_no_image(cluster: Registry, tmp_
         assert await zone.status("GET", "/zonegw/v1/status") == 200
 
 
+@pytest.mark.slow
 async def test_damaged_sums_are_counted_again_even_over_a_damaged_image(cluster: Registry, tmp_path: Path) -> None:
     async with running(tmp_path / "fra", registry=cluster) as zone:
         image, _ = await zone.create(name="one"), await zone.create(name="two")

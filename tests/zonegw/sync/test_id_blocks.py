@@ -28,6 +28,7 @@ async def create(zone: Zone, count: int) -> list[int | None]:
     return [(await zone.create(name="backup"))["os_glance_v1_id"] for _ in range(count)]
 
 
+@pytest.mark.slow
 async def test_blocks_are_replaced_under_load_and_every_create_gets_a_unique_number(
     cluster: Registry, tmp_path: Path
 ) -> None:
@@ -41,6 +42,7 @@ async def test_blocks_are_replaced_under_load_and_every_create_gets_a_unique_num
         await zone.drained()
 
 
+@pytest.mark.slow
 async def test_an_exhausted_block_stops_only_v1_creates_until_the_registry_is_back(
     cluster: Registry, tmp_path: Path
 ) -> None:

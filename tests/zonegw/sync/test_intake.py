@@ -111,6 +111,7 @@ async def feed(tmp_path: Path) -> AsyncIterator[Feed]:
     await core.machine.close()
 
 
+@pytest.mark.slow
 async def test_no_record_stops_the_feed_or_shows_an_image_to_more_projects(feed: Feed) -> None:
     @given(damaged(), st.booleans(), st.booleans())
     def each(bad: Any, by_bootstrap: bool, is_known: bool) -> None:

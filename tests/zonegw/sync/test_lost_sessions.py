@@ -37,6 +37,7 @@ async def lost(cluster: Registry, directory: Path, client: Client) -> AsyncItera
         yield zone, images
 
 
+@pytest.mark.slow
 async def test_writes_of_a_lost_session_are_retried_together_without_duplicates(
     client: Client, cluster: Registry, tmp_path: Path
 ) -> None:
@@ -64,6 +65,7 @@ async def retry_lost(zone: Zone) -> dict[str, str]:
     return {row["write"]["uuid"]: row["reason"]["code"] for row in reversed(zone.parked())}
 
 
+@pytest.mark.slow
 async def test_a_gateway_with_a_new_name_goes_on_with_a_session_of_its_own(cluster: Registry, tmp_path: Path) -> None:
     async with running(tmp_path / "ams", zone="ams", gateway="ams-1", registry=cluster, **PROMPT) as ams:
         await ams.create(name="before")
@@ -90,6 +92,7 @@ async def in_a_new_session(zone: Zone) -> None:
     await until(has_begun, "a new session")
 
 
+@pytest.mark.slow
 async def test_two_gateways_with_one_name_say_so_and_lose_nothing_once_one_is_renamed(
     client: Client, cluster: Registry, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -116,6 +119,7 @@ async def test_two_gateways_with_one_name_say_so_and_lose_nothing_once_one_is_re
         assert [await first.data(image) for image in images] == [b"data", b"data"]
 
 
+@pytest.mark.slow
 async def test_writes_retried_together_do_not_override_what_another_client_changed_since(
     client: Client, cluster: Registry, tmp_path: Path
 ) -> None:
@@ -146,6 +150,7 @@ async def test_writes_retried_together_do_not_override_what_another_client_chang
         assert (await client.get_image(same["id"]))["name"] == "ours again"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pending", [False, True])
 async def test_writes_retried_together_do_not_override_newer_ones_of_this_zone(
     client: Client, cluster: Registry, tmp_path: Path, pending: bool
@@ -172,6 +177,7 @@ async def test_writes_retried_together_do_not_override_newer_ones_of_this_zone(
         assert (await client.get_image(image["id"]))["name"] == "newer"
 
 
+@pytest.mark.slow
 async def test_writes_of_several_lost_sessions_are_retried_as_successive_changes(
     client: Client, cluster: Registry, tmp_path: Path
 ) -> None:
@@ -190,6 +196,7 @@ async def test_writes_of_several_lost_sessions_are_retried_as_successive_changes
         assert (await client.get_image(image["id"]))["name"] == "second"
 
 
+@pytest.mark.slow
 async def test_a_retried_chain_follows_its_own_writes_that_were_applied_before_the_session_was_lost(
     fra: Zone, client: Client
 ) -> None:
@@ -212,6 +219,7 @@ async def test_a_retried_chain_follows_its_own_writes_that_were_applied_before_t
     assert (registered["name"], registered["min_ram"]) == ("third", 8)
 
 
+@pytest.mark.slow
 async def test_retrying_an_applied_create_makes_no_second_image_even_before_the_feed_has_it(
     client: Client, cluster: Registry, tmp_path: Path
 ) -> None:

@@ -10,6 +10,7 @@ from tests.harness.registry import Registry
 from zonegw.database import overlay
 
 
+@pytest.mark.slow
 async def test_a_zone_that_was_cut_off_has_no_conflict_with_its_own_merged_changes(
     cluster: Registry, tmp_path: Path
 ) -> None:

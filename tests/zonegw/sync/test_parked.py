@@ -35,6 +35,7 @@ async def conflicting(cluster: Registry, directory: Path, renames: int = 1, **li
     return image
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("renames", "limits"), [(3, {}), (40, {"park_batch_max": 4})], ids=["short", "long"])
 async def test_a_retried_update_overrides_the_conflicting_value_and_retries_its_dependents_in_order(
     cluster: Registry, tmp_path: Path, renames: int, limits: dict[str, Any]
@@ -53,6 +54,7 @@ async def test_a_retried_update_overrides_the_conflicting_value_and_retries_its_
         await zone.drained()
 
 
+@pytest.mark.slow
 async def test_a_dependent_write_is_not_retried_or_discarded_alone(cluster: Registry, tmp_path: Path) -> None:
     await conflicting(cluster, tmp_path / "fra")
     async with running(tmp_path / "fra", registry=cluster) as zone:
@@ -70,6 +72,7 @@ async def test_a_dependent_write_is_not_retried_or_discarded_alone(cluster: Regi
         assert zone.parked() == []
 
 
+@pytest.mark.slow
 async def test_an_image_whose_uuid_was_taken_gets_a_new_one_everywhere(cluster: Registry, tmp_path: Path) -> None:
     image = await taken(cluster, tmp_path / "fra")
     async with running(tmp_path / "fra", registry=cluster) as zone, cluster.client() as client:
@@ -91,6 +94,7 @@ async def test_an_image_whose_uuid_was_taken_gets_a_new_one_everywhere(cluster: 
         assert sorted(await zone.names()) == ["first", "second"]
 
 
+@pytest.mark.slow
 async def test_a_chain_waits_for_room_in_the_queue_and_is_retried_as_a_whole(cluster: Registry, tmp_path: Path) -> None:
     """The queue takes fewer writes than the chain has."""
     small: dict[str, Any] = {"queue_depth_max": 5, "retry_delay_max_s": 0.2}
@@ -113,6 +117,7 @@ async def test_a_chain_waits_for_room_in_the_queue_and_is_retried_as_a_whole(clu
         assert await zone.data(image) == b"data"
 
 
+@pytest.mark.slow
 async def test_a_chain_is_neither_retried_nor_discarded_before_all_of_it_is_parked(
     cluster: Registry, tmp_path: Path
 ) -> None:
@@ -139,6 +144,7 @@ async def test_a_chain_is_neither_retried_nor_discarded_before_all_of_it_is_park
         assert (await zone.get(image["self"]))["name"] == "n5"
 
 
+@pytest.mark.slow
 async def test_a_create_is_not_discarded_while_its_upload_is_unanswered(
     cluster: Registry, client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -170,6 +176,7 @@ async def test_a_create_is_not_discarded_while_its_upload_is_unanswered(
         assert places(zone) == [(first, None), (first + 1, first)]
 
 
+@pytest.mark.slow
 async def test_an_unanswered_upload_follows_its_refused_create_after_a_restore_of_the_registry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -201,6 +208,7 @@ async def test_an_unanswered_upload_follows_its_refused_create_after_a_restore_o
             assert (other["name"], other["status"]) == ("theirs", "queued")
 
 
+@pytest.mark.slow
 async def test_writes_retried_together_delete_no_image_that_was_changed_since(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:
@@ -236,6 +244,7 @@ async def test_an_image_takes_no_more_changes_than_can_be_retried_together(tmp_p
         assert await zone.status("DELETE", image["self"]) == 204
 
 
+@pytest.mark.slow
 async def test_discarding_an_image_with_data_needs_confirmation_and_removes_the_data(
     cluster: Registry, tmp_path: Path
 ) -> None:
@@ -253,6 +262,7 @@ async def test_discarding_an_image_with_data_needs_confirmation_and_removes_the_
         assert await zone.names() == ["first"]
 
 
+@pytest.mark.slow
 async def test_data_that_a_registered_image_may_own_are_not_removed_while_the_registry_is_away(
     cluster: Registry, tmp_path: Path
 ) -> None:
@@ -268,6 +278,7 @@ async def test_data_that_a_registered_image_may_own_are_not_removed_while_the_re
         await until(lambda: zone.gateway.own_stores.local.used_bytes == 0, "the bytes to be removed")
 
 
+@pytest.mark.slow
 async def test_operators_list_show_retry_and_discard_on_the_command_line(
     cluster: Registry, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -63,6 +63,7 @@ async def test_writes_of_others_never_follow_a_parked_create_with_the_same_uuid(
         assert (await fra.get(f"/v2/images/{done['uuid']}"))["visibility"] == "shared"
 
 
+@pytest.mark.slow
 async def test_no_part_of_a_long_chain_reaches_another_image_with_the_same_uuid(
     cluster: Registry, client: Client, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -90,6 +91,7 @@ async def test_no_part_of_a_long_chain_reaches_another_image_with_the_same_uuid(
             await until(lambda: zone.gateway.retries.under_way() is None, "the end of the retries")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("created_in", ["registry", "zone"])
 async def test_a_parked_update_reaches_no_other_image_after_a_restore_of_the_registry(
     tmp_path: Path, created_in: str
@@ -134,6 +136,7 @@ async def test_a_parked_update_reaches_no_other_image_after_a_restore_of_the_reg
             assert (await client.get_image(image["id"]))["name"] == "theirs"
 
 
+@pytest.mark.slow
 async def test_staged_data_of_a_discarded_image_don_t_become_those_of_another_one_with_its_uuid(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:
@@ -155,6 +158,7 @@ async def test_staged_data_of_a_discarded_image_don_t_become_those_of_another_on
         assert uuid not in zone.gateway.activity.staged
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["file", "stage"])
 async def test_an_upload_that_was_begun_for_a_discarded_image_does_not_end_in_another_one_with_its_uuid(
     cluster: Registry, client: Client, tmp_path: Path, where: str
@@ -183,6 +187,7 @@ async def test_an_upload_that_was_begun_for_a_discarded_image_does_not_end_in_an
         assert (await client.get_image(uuid))["status"] == "queued"
 
 
+@pytest.mark.slow
 async def test_staged_data_follow_an_image_that_is_created_again(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:
@@ -207,6 +212,7 @@ async def test_staged_data_follow_an_image_that_is_created_again(
         assert await zone.data({"self": self}) == b"data"
 
 
+@pytest.mark.slow
 async def test_staged_data_of_an_image_that_vanished_are_not_those_of_a_new_one_with_its_uuid(
     cluster: Registry, tmp_path: Path
 ) -> None:
@@ -222,6 +228,7 @@ async def test_staged_data_of_an_image_that_vanished_are_not_those_of_a_new_one_
         assert image["id"] not in zone.gateway.activity.staged
 
 
+@pytest.mark.slow
 async def test_writes_whose_create_is_damaged_reach_no_other_image(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:

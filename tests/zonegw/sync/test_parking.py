@@ -102,6 +102,7 @@ def test_parking_a_malformed_write_does_not_scan_the_queue(zone: Zone, rows_read
     assert len(zone.parked()) == len(OF_THE_FIRST)
 
 
+@pytest.mark.slow
 def test_a_lost_session_is_parked_in_transactions_of_bounded_size(zone: Zone, rows_read: list[int]) -> None:
     rows_read[0] = 0
     with zone.store.transaction() as txn:

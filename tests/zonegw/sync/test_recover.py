@@ -23,6 +23,7 @@ from zonegw.records import BootstrapChunk
 BLOB = b"image data"
 
 
+@pytest.mark.slow
 async def test_writes_acknowledged_during_a_recovery_from_a_survivor_are_drained(fra: Zone, cluster: Registry) -> None:
     before = await fra.create_active(BLOB, name="before")
     await fra.drained()
@@ -46,6 +47,7 @@ async def test_writes_acknowledged_during_a_recovery_from_a_survivor_are_drained
     assert after["os_glance_v1_id"] > EPOCH_IDS
 
 
+@pytest.mark.slow
 async def test_a_registry_whose_disks_were_put_back_gets_no_writes_before_a_new_epoch(
     fra: Zone, cluster: Registry
 ) -> None:
@@ -87,6 +89,7 @@ async def test_a_registry_whose_disks_were_put_back_gets_no_writes_before_a_new_
     assert fra.gateway.status.document()["parked"] == 0
 
 
+@pytest.mark.slow
 async def test_a_zone_that_was_away_meanwhile_notices_it_as_well(tmp_path: Path, cluster: Registry) -> None:
     """The registry has as many changes again when the zone returns, but not the zone's own."""
     store, snapshot = cluster.directory / "a" / "store", cluster.directory / "snapshot"
@@ -115,6 +118,7 @@ async def test_a_zone_that_was_away_meanwhile_notices_it_as_well(tmp_path: Path,
         assert zone.gateway.status.document()["parked"] == 0
 
 
+@pytest.mark.slow
 async def test_an_open_session_takes_no_numbers_from_a_registry_that_was_put_back(
     tmp_path: Path, cluster: Registry
 ) -> None:
@@ -144,6 +148,7 @@ async def put_back(cluster: Registry, snapshot: Path) -> None:
     await cluster.start("a")
 
 
+@pytest.mark.slow
 async def test_a_peer_that_has_not_applied_the_beginning_of_the_epoch_gives_no_images(
     fra: Zone, cluster: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -96,6 +96,7 @@ async def watched(zone: Zone, images: list[dict[str, Any]], stop: asyncio.Event)
     return count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after", "offline"),
     [(12, 24, 6), pytest.param(60, 500, 40, marks=pytest.mark.exhaustive)],
@@ -157,6 +158,7 @@ async def test_writes_of_two_zones_after_a_backup_return_after_its_restore(
                     assert await zone.data(work.there[uuid]) == data
 
 
+@pytest.mark.slow
 async def test_the_date_of_an_image_survives_a_restore_if_its_gateway_s_clock_was_ahead(tmp_path: Path) -> None:
     """The registry takes no date of the future; after the restore the gateway's own date is past."""
     async with restorable(tmp_path) as registry, zone_of(registry, tmp_path) as zone:

@@ -11,6 +11,7 @@ from tests.harness.registry import Registry
 from tests.zonegw.sync.test_lost_sessions import PROMPT, retry_lost
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_place", [True, False])
 async def test_a_number_that_is_shown_again_is_not_bound_twice_and_its_image_is_not_lost(
     cluster: Registry, client: Client, tmp_path: Path, in_place: bool

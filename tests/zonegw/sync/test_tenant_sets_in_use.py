@@ -5,6 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from raftreg.client.client import Client
 from tests.harness.gateway import Zone, running, seed_block, until
 from tests.harness.registry import Registry
@@ -31,6 +33,7 @@ def pass_of(zone: Zone) -> int:
     return int(zone.gateway.store.committed().row("meta", b"feed.pass"))
 
 
+@pytest.mark.slow
 async def test_a_zone_holds_the_images_that_its_tenants_see_from_bootstrap_and_feed(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:
@@ -51,6 +54,7 @@ async def test_a_zone_holds_the_images_that_its_tenants_see_from_bootstrap_and_f
         ]
 
 
+@pytest.mark.slow
 async def test_an_image_that_leaves_the_tenant_set_leaves_the_catalogue_but_keeps_its_data_until_it_is_deleted(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:
@@ -71,6 +75,7 @@ async def test_an_image_that_leaves_the_tenant_set_leaves_the_catalogue_but_keep
         await until(lambda: zone.gateway.own_stores.local.used_bytes == 0, "the tombstone to take the bytes")
 
 
+@pytest.mark.slow
 async def test_added_tenants_are_back_filled_without_a_new_bootstrap(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:
@@ -98,6 +103,7 @@ async def test_added_tenants_are_back_filled_without_a_new_bootstrap(
         assert pass_of(zone) == passes
 
 
+@pytest.mark.slow
 async def test_a_smaller_tenant_set_drops_images_that_no_tenant_sees(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:
@@ -115,6 +121,7 @@ async def test_a_smaller_tenant_set_drops_images_that_no_tenant_sees(
         assert zone.gateway.own_stores.local.used_bytes == len(b"kept")
 
 
+@pytest.mark.slow
 async def test_images_outside_the_tenant_set_stay_while_own_writes_are_pending(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:

@@ -82,6 +82,7 @@ async def retry(zone: Zone) -> None:
     assert zone.parked() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", ANSWERS)
 async def test_a_write_with_unreadable_answers_is_parked_and_the_others_go_on(
     cluster: Registry, client: Client, tmp_path: Path, what: str
@@ -119,6 +120,7 @@ async def test_a_write_that_the_registry_never_applies_is_parked_with_its_succes
         assert (await client.get_image(image["id"]))["name"] == "renamed"
 
 
+@pytest.mark.slow
 async def test_an_outage_parks_nothing_however_long_it_lasts(cluster: Registry, tmp_path: Path) -> None:
     async with running(tmp_path / "fra", registry=cluster, **TRIES) as zone:
         link = lose(zone, lambda operations: True)
@@ -130,6 +132,7 @@ async def test_an_outage_parks_nothing_however_long_it_lasts(cluster: Registry, 
         assert zone.parked() == []
 
 
+@pytest.mark.slow
 async def test_data_that_the_registry_may_have_given_to_an_image_are_not_removed(
     cluster: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).resolve().parents[2]
 # Lines with a comment are reported, for what it says.
 PLANTED = '''
@@ -15,7 +17,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum
 
-import pytest
 import msgspec
 
 

@@ -6,9 +6,9 @@ import asyncio
 import json
 import random
 import sys
-import time
 from collections import Counter
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,6 +18,7 @@ from chaos.cluster.cluster import Zone
 from chaos.workloads.images_api import ImagesApi
 from ops.bench.latencies import quantiles_ms, spread_ms
 from ops.soak import __main__ as program
+from ops.soak.load import steady_requests
 from ops.soak.load.image_load import CreatedImage, ImageLoad
 from ops.soak.load.plain_clients import PlainClients
 from ops.soak.load.steady_requests import Pace, pace
@@ -101,7 +102,7 @@ def test_median_and_p99_are_in_milliseconds() -> None:
     assert quantiles_ms([1.0]) == {"p50_ms": 0.0, "p99_ms": 0.0}
 
 
-async def test_requests_are_sent_on_schedule_even_if_answers_are_late() -> None:
+async def test_requests_are_sent_on_schedule_even_if_answers_are_late(monkeypatch) -> None:
     begun: list[int] = []
     answered = asyncio.Event()
 
@@ -111,7 +112,8 @@ async def test_requests_are_sent_on_schedule_even_if_answers_are_late() -> None:
             answered.set()
         await answered.wait()
 
-    assert await pace(Pace(200.0, time.monotonic() + 0.2), ask) == len(begun) >= 10
+    monkeypatch.setattr(steady_requests, "time", SimpleNamespace(monotonic=lambda: len(begun) / 200))
+    assert await pace(Pace(200.0, 0.1), ask) == len(begun) >= 10
     assert begun == sorted(begun)
 
 

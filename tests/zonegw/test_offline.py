@@ -312,7 +312,7 @@ async def test_clients_discover_versions_schemas_and_stores(zone: Zone) -> None:
 
 @pytest.mark.slow
 async def test_an_uplink_that_swallows_everything_does_not_slow_the_zone(tmp_path: Path) -> None:
-    """A server accepts connections and never answers; requests are timed while the uplink waits for it."""
+    """A server accepts connections and never answers; a request that waited with the uplink would time out."""
     swallowed: list[asyncio.StreamWriter] = []
 
     async def swallow(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -320,17 +320,12 @@ async def test_an_uplink_that_swallows_everything_does_not_slow_the_zone(tmp_pat
 
     hole = await asyncio.start_server(swallow, "127.0.0.1", 0)
     host, port = hole.sockets[0].getsockname()
-    async with running(tmp_path, endpoint=f"http://{host}:{port}") as zone:
+    patience = dict.fromkeys(("uplink_attempt_s", "uplink_deadline_s", "heartbeat_deadline_s"), 3600)
+    async with running(tmp_path, endpoint=f"http://{host}:{port}", **patience) as zone:
         await until(lambda: len(swallowed) > 0, "the uplink to try")
-        loop = asyncio.get_running_loop()
-        slowest = 0.0
         for n in range(100):
-            started = loop.time()
             image = await zone.create(name=f"n{n}")
-            await zone.get(image["self"])
-            slowest = max(slowest, loop.time() - started)
-        # The uplink's shortest wait for an answer is 0.8 s: no request may have waited for one.
-        assert slowest < 0.7
+            assert (await zone.get(image["self"]))["name"] == f"n{n}"
         assert zone.gateway.status.state == "degraded"
     for writer in swallowed:
         writer.close()

@@ -3,6 +3,8 @@ numbers again.
 
 A snapshot of the machine or its disk brings the identity back with the data. Nothing on the machine can tell that from
 a restart; the registry does, at the next handshake (`zonegw.sync.sessions`).
+
+The number of a device may change with each boot, so another number alone does not make a copy.
 """
 
 import ctypes
@@ -13,6 +15,8 @@ from typing import TypedDict
 from zonegw.database.store import Txn
 
 MACHINE_ID = Path("/etc/machine-id")
+# Beside the identity, which earlier releases compare as a whole.
+_FILE_SYSTEM_ROW = b"identity.file_system"
 # statx(2): AT_FDCWD, the mask and offset of stx_btime, and the size of struct statx.
 _AT_FDCWD, _STATX_BTIME, _BTIME_OFFSET, _STATX_BYTES = -100, 0x800, 0x50, 256
 
@@ -44,8 +48,9 @@ def birth_time_ns(path: Path) -> int | None:
     buffer = ctypes.create_string_buffer(_STATX_BYTES)
     try:
         statx = ctypes.CDLL(None, use_errno=True).statx
-    except (OSError, AttributeError):
-        return None
+    except (OSError, AttributeError):  # macOS has it in stat
+        born_s = getattr(path.stat(), "st_birthtime", None) if path.exists() else None
+        return None if born_s is None else int(born_s * 1e9)
     if statx(_AT_FDCWD, os.fsencode(path), 0, _STATX_BTIME, buffer) != 0:
         return None
     mask = int.from_bytes(buffer.raw[:4], "little")
@@ -55,19 +60,33 @@ def birth_time_ns(path: Path) -> int | None:
     return int.from_bytes(raw[:8], "little", signed=True) * 1_000_000_000 + int.from_bytes(raw[8:], "little")
 
 
+def _file_system(directory: Path) -> int | None:
+    """The ID of the file system, if it outlasts a boot: ext4, Btrfs and ZFS have one, XFS repeats the device number."""
+    found = os.statvfs(directory).f_fsid
+    return None if found in (0, directory.stat().st_dev) else found
+
+
 def unchanged(txn: Txn, directory: Path) -> bool:
     """Whether the directory has the recorded identity. The first start records it."""
-    now = current(directory)
+    now, file_system = current(directory), _file_system(directory)
     recorded: Identity | None = txn.row("meta", b"identity")
-    if recorded is None:
-        txn.put_row("meta", b"identity", now)
-        return True
-    return recorded == now
+    recorded_system = txn.row("meta", _FILE_SYSTEM_ROW)
+    if recorded is not None and recorded != now:
+        if {**recorded, "device": now["device"]} != now:
+            return False
+        # A snapshot of Btrfs or ZFS has the same inode and birth time. A copy on another disk may get the same inode.
+        is_same = now["born"] is not None if recorded_system is None else recorded_system == file_system
+        if not is_same:
+            return False
+    if (recorded, recorded_system) != (now, file_system):
+        record(txn, directory)
+    return True
 
 
 def record(txn: Txn, directory: Path) -> None:
     """Record the present identity, once the numbers that were granted to another one are given up."""
     txn.put_row("meta", b"identity", current(directory))
+    txn.put_row("meta", _FILE_SYSTEM_ROW, _file_system(directory))
 
 
 def forget(txn: Txn, *, is_copy: bool) -> None:

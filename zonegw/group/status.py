@@ -129,8 +129,9 @@ class GroupStatus:
         return DEGRADED if self._replica.lacks_majority else self._reports.state
 
     def staleness_s(self) -> float | None:
-        own = self._roles.current.core.status.staleness_s()
-        return self._reports.staleness_s() if own is None else own
+        feed = self._roles.current.core.feed
+        known = feed.measured_staleness_s(), self._reports.staleness_s(), feed.staleness_s()
+        return next((age_s for age_s in known if age_s is not None), None)
 
     def cursor(self) -> str:
         return self._roles.current.core.status.cursor()

@@ -23,6 +23,7 @@ from zonegw.errors import Degraded, FeedGone, RegistryAway, RegistryRefused, Sto
 from zonegw.records import BootstrapChunk, FeedMessage, Image, Metadef, Position
 from zonegw.sync.history import History
 from zonegw.sync.intake import Intake
+from zonegw.sync.last_contact import LastContact
 from zonegw.sync.tenant_set import TenantSet
 from zonegw.sync.zones import Zones
 
@@ -66,7 +67,7 @@ class FeedConsumer:
     def __init__(
         self, store: Store, catalogue: Catalogue, source: Source, session: Session, data: DataLifecycle, zones: Zones,
         tenants: TenantSet, intake: Intake, history: History, limits: Limits, *,
-        clock: Callable[[], float] = time.monotonic,
+        clock: Callable[[], float] = time.monotonic, now_us: Callable[[], int] = lambda: time.time_ns() // 1000,
     ) -> None:  # fmt: skip
         self._store = store
         self._catalogue = catalogue
@@ -81,6 +82,7 @@ class FeedConsumer:
         self._clock = clock
         self._began_at = clock()
         self._complete_to: float | None = None
+        self._last_contact = LastContact(store, clock, now_us)
         self._confirmations: deque[tuple[Position, float]] = deque()
         self._resync = False
         self.current = False
@@ -91,7 +93,11 @@ class FeedConsumer:
         source.on_position(self._confirm)
 
     def staleness_s(self) -> float | None:
-        """Upper bound of the catalogue's age in seconds; None until the first heartbeat is caught up with."""
+        """Upper bound of the catalogue's age in seconds; None if the catalogue was never known to be complete."""
+        return self._last_contact.age_s() if self._complete_to is None else self.measured_staleness_s()
+
+    def measured_staleness_s(self) -> float | None:
+        """The same without the wall clock: None until the first heartbeat since the start is caught up with."""
         return None if self._complete_to is None else self._clock() - self._complete_to
 
     @property
@@ -164,6 +170,7 @@ class FeedConsumer:
                 self.resyncs += 1
             except (RegistryAway, RegistryRefused, StorageFull, TimeoutError) as error:
                 self.last_error = str(error) or "the feed fell silent"
+                self._last_contact.save(self._complete_to, every_s=0)
             finally:
                 self.current = False
             await asyncio.sleep(self._backoff.next_s())
@@ -230,6 +237,7 @@ class FeedConsumer:
             raise FeedGone(f"epoch {message['position'][0]} instead of {position[0]}")
         if position is None or message["position"] > position:
             self._apply(message)
+        self._last_contact.save(self._complete_to)
         if message["type"] == "heartbeat":
             self.current, self.last_error = True, None
             self._backoff.reset()

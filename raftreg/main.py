@@ -31,6 +31,7 @@ from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import raise_open_files_limit
 from raftreg.listeners.metrics import ConnectionMetrics
 from raftreg.listeners.monitoring import serve_monitoring
+from raftreg.logs import STATE_CHANGE
 from raftreg.peer.census import Census, count_lost, count_zones
 from raftreg.peer.compaction import ChangeCompactor
 from raftreg.peer.failed_commands import FailedCommands
@@ -74,7 +75,9 @@ async def _serve(config: PeerConfig) -> int:
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # the files are about to be read
     async with running(config) as (peer, _):
+        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, _reload, peer)
         peer.on_removed(stop.set)
         garbage.spare_long_lived()
         service_manager.ready(f"{config.name} listens on {config.api_listen}")
@@ -82,6 +85,11 @@ async def _serve(config: PeerConfig) -> int:
         service_manager.stopping()
         logger.info("stopping")
     return 0
+
+
+def _reload(peer: Peer) -> None:
+    peer.holder.reload()
+    logger.info("SIGHUP: the certificates were read again; other settings need a restart", extra=STATE_CHANGE)
 
 
 @contextlib.asynccontextmanager

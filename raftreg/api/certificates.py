@@ -59,13 +59,14 @@ class Certificates:
         return self._context.answer(request, {"revocations": revocations.listed(await self._context.view(request))})
 
     async def revoke(self, request: web.Request) -> web.Response:
-        """{"revocation", "fenced": whether a session was}. For operators."""
+        """{"revocation", "fenced": whether a session was}. Operators send new ones, gateways earlier ones."""
         context = self._context
         body = await context.body(request, RevocationBody)
         wanted = Revocation(body.role, body.name, body.issued_until, wire.as_bytes(body.signature, "signature"))
         if not context.holder.is_authentic(wanted):
             raise errors.BadRequest("this cluster's authority has not signed that; use `raftreg certificate revoke`")
-        if abs(ahead_s := (body.issued_until - context.now_us()) / 1e6) > _CLOCK_ERROR_MAX_S:
+        ahead_s = (body.issued_until - context.now_us()) / 1e6
+        if (abs(ahead_s) if context.caller(request).is_operator else ahead_s) > _CLOCK_ERROR_MAX_S:
             wrong = f"{abs(ahead_s):.0f} s {'ahead' if ahead_s > 0 else 'behind'}"
             raise errors.BadRequest(f"the clock of the machine with ca.key is {wrong}: correct it first")
         if body.role == "peer" and context.addresses.is_member(body.name):

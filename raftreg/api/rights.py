@@ -28,6 +28,8 @@ _AUDITORS: Rights = {"operator": "yes", "client": "yes"}
 _JOINER: Rights = {"joiner": "own"}
 _WRITERS: Rights = {"operator": "yes", "gateway": "own", "client": "metadata"}
 _GATEWAY: Rights = {"operator": "yes", "gateway": "own"}
+# The authority's signature is the right. Gateways offer the revocations that a restore has lost.
+_SIGNED: Rights = {"operator": "yes", "gateway": "yes"}
 _INTERNAL: Rights = {}
 """Only the leader itself proposes it."""
 
@@ -82,7 +84,7 @@ ROUTES: Mapping[str, Rights] = {
     f"PUT {_V1}/projects/{{project}}": _OPERATOR,
     f"GET {_V1}/zones/{{zone}}/retirement": _OPERATOR,
     f"POST {_V1}/zones/{{zone}}/retirement": _OPERATOR,
-    f"POST {_V1}/revocations": _OPERATOR,
+    f"POST {_V1}/revocations": _SIGNED,
     f"POST {_V1}/compact": _OPERATOR,
     f"POST {_V1}/leader/transfer": _OPERATOR,
     f"POST {_V1}/level/raise": _OPERATOR,
@@ -110,7 +112,7 @@ COMMANDS: Mapping[str, Rights] = {
     "seal_blocks": _GATEWAY,
     "set_quota": _OPERATOR,
     "retire_zone": _OPERATOR,
-    "revoke_certificates": _OPERATOR,
+    "revoke_certificates": _SIGNED,
     "compact_changes": _OPERATOR,
     "raise_level": _OPERATOR,
     "set_zone_lease": _INTERNAL,

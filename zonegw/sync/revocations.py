@@ -1,4 +1,5 @@
-"""Revoked certificates, from the registry. They are stored for good, so that a restart needs no registry."""
+"""Revoked certificates, from the registry. They are stored for good, so that a restart needs no registry, and a
+restored registry gets them back."""
 
 import asyncio
 import contextlib
@@ -9,6 +10,7 @@ from raftreg.credentials.holder import CHECK_S, Holder
 from raftreg.credentials.revocations import Revocation
 from zonegw.config.limits import Limits
 from zonegw.database.store import Store, Txn
+from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.sync.uplink import Uplink
 
 _KEY = b"revocations"
@@ -21,15 +23,15 @@ class Revocations:
     def __init__(self, store: Store, uplink: Uplink, holder: Holder, limits: Limits) -> None:
         self._store, self._uplink, self._holder, self._limits = store, uplink, holder, limits
         self._changed = asyncio.Event()
-        self._lost: list[Revocation] = []
+        self._lost: dict[Revocation, str] = {}
         uplink.on_revocation(self._changed.set)
         uplink.on_link_change(lambda _up: self._changed.set())
         holder.learn(_stored(store.read()))
 
     @property
     def problem(self) -> str | None:
-        """Which revocations the registry has lost, as by a restore."""
-        names = ", ".join(f"{one.role} {one.name}" for one in self._lost)
+        """Which revocations the registry has lost, as by a restore, and does not take back."""
+        names = ", ".join(f"{one.role} {one.name} ({why})" for one, why in self._lost.items())
         return f"the registry has lost the revocation of {names}: run `raftreg certificate revoke`" if names else None
 
     async def follow(self) -> None:
@@ -53,12 +55,13 @@ class Revocations:
         if found is None:
             return
         self._holder.learn(found)
-        known, there = self._holder.revocations, set(found)
-        if self._uplink.up:  # otherwise only an outdated observer may have answered
-            self._lost = [one for one in known if one not in there]
+        known = self._holder.revocations
         if known != _stored(self._store.read()):
             with self._store.transaction() as txn:
                 txn.put_row("meta", _KEY, [msgspec.structs.asdict(one) for one in known])
+        if known and self._uplink.up:
+            with contextlib.suppress(RegistryAway, RegistryRefused):
+                self._lost = await self._uplink.offer_revocations(known)
 
 
 def _stored(txn: Txn) -> list[Revocation]:

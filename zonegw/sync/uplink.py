@@ -103,6 +103,7 @@ class Uplink:
         self._config = config
         self._limits = config.limits
         self._client = client or _registry_client(config, holder)
+        self._holder = holder
         self._wanted = FeedFilter(tenants=frozenset(config.tenants))
         self._failures = config.limits.heartbeat_failures_max - was_up
         self._registered = False
@@ -230,6 +231,9 @@ class Uplink:
 
     async def open_session(self, handshake: Handshake) -> HandshakeAnswer:
         """The session handshake."""
+        if self._holder is not None and (own := self._holder.revocation("gateway", self._config.gateway, 0)):
+            # Offered later, the revocation of an earlier certificate would fence the session of the present one.
+            await self.offer_revocations([own])
         with _translated():
             return cast("HandshakeAnswer", await self._client.open_session(**handshake))
 
@@ -274,6 +278,25 @@ class Uplink:
         """The revocations that any peer has, unchecked; None if no peer answers. All are asked: a stolen one would
         leave out its own."""
         return await self._client.revocations_of_all(self._limits.uplink_deadline_s)
+
+    async def offer_revocations(self, known: list[Revocation]) -> dict[Revocation, str]:
+        """Send those that the registry lacks, as after a restore. Returns the refused ones with the reasons."""
+        refused = {}
+        with _translated():
+            there = {(one.role, one.name): one.issued_until for one in await self._client.revocations()}
+            for one in known:
+                if there.get((one.role, one.name), 0) >= one.issued_until:
+                    continue
+                try:
+                    await self._client.revoke(one)
+                except errors.RegistryError as error:
+                    if isinstance(error, errors.Indefinite | errors.NotLeader | errors.NoQuorum):
+                        raise
+                    refused[one] = error.message
+                else:
+                    logger.warning("the registry was reminded that %s", one, extra=STATE_CHANGE)
+                    self._registered = self._registered and one.name != self._config.gateway
+        return refused
 
     async def metadefs(self) -> list[Metadef]:
         """All namespaces of metadata definitions."""

@@ -24,6 +24,7 @@ from raftreg.protocol import wire
 from raftreg.state import machine
 from tests.harness.gateway import running, until
 from tests.harness.registry import Registry, registry
+from tests.harness.restoring import Restorable, in_epoch, zone_of
 
 
 def revocation(cluster: Registry, role: str, name: str) -> Revocation:
@@ -142,6 +143,34 @@ async def test_a_gateway_remembers_and_names_a_revocation_that_the_registry_has_
         assert [one.name for one in fra.gateway.machine.holder.revocations] == ["ams-1"]
         errors_of = fra.gateway.status.document
         await until(lambda: "revocation of gateway ams-1" in errors_of()["errors"].get("revocations", ""), "the error")
+
+
+async def test_a_restored_registry_gets_later_revocations_back_and_fences_no_new_certificate(
+    cluster: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    restorable = Restorable(cluster)
+    async with cluster.client() as operator:
+        await operator.raise_level()
+        backup = await restorable.save()
+        revoked = [revocation(cluster, "client", "app"), revocation(cluster, "gateway", "fra-1")]
+        for one in revoked:
+            await operator.revoke(one)
+    init.add_certificates(cluster.directory, {"fra-1": "fra"}, [], replace=True)
+    monkeypatch.setattr("raftreg.api.certificates._CLOCK_ERROR_MAX_S", 0)  # they are old by now
+    async with zone_of(restorable, tmp_path) as fra:
+        await until(lambda: fra.gateway.machine.holder.revocations == revoked, "fra to hear of them")
+        await restorable.stop(fra)
+        image = await fra.create()
+        await restorable.start_from(backup)
+        await until(lambda: cluster.peers["a"].holder.revocations == revoked, "the registry to have them again")
+        await in_epoch(fra, 3)
+        assert image["id"] in await restorable.images()
+        async with cluster.http("app") as http, cluster.client() as operator:
+            assert (await http("GET", "images")).error["code"] == "certificate_revoked"
+            assert [session["fenced"] for session in (await operator.sessions()).values()] == [None]
+        async with cluster.client("fra-1") as gateway:
+            with pytest.raises(errors.BadRequest, match="has not signed"):
+                await gateway.revoke(msgspec.structs.replace(revoked[1], name="ams-1"))
 
 
 async def test_the_command_warns_of_a_name_that_this_role_does_not_have(

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from raftreg.cli.connection import DONE, Commands, add_command
 from raftreg.offline import joining
+from raftreg.storage.directories import CLAIM_FILE
 
 _EXAMPLES = """\
   raftreg join TOKEN /srv/registry/d
@@ -31,7 +32,9 @@ def add(commands: Commands) -> None:
 
 def _join(arguments: argparse.Namespace) -> int:
     token = sys.stdin.readline().strip() if arguments.token == "-" else arguments.token
-    invitation = asyncio.run(joining.fetch(token, joining.Invitation, "raftreg peer add"))
+    if not (arguments.directory / CLAIM_FILE).exists():  # a mistyped directory must not use the token up
+        joining.check_vacant(arguments.directory)
+    invitation = asyncio.run(joining.fetch(token, joining.Invitation, "raftreg peer add", arguments.directory))
     settings = joining.make_peer(arguments.directory, invitation)
     print(f"{settings.name} is in {arguments.directory}; start it with: raftreg serve {arguments.directory}")
     return DONE

@@ -12,7 +12,7 @@ from raftreg.client.client import Client
 from raftreg.config import PeerConfig
 from raftreg.offline import init
 from raftreg.offline.init import ClusterIdentity, InitError, PlannedObserver
-from raftreg.storage.durable import built
+from raftreg.storage.directories import filled, is_vacant
 from raftreg.storage.identity import has_store, read_identity
 
 _ASK_S = 1.0
@@ -102,7 +102,7 @@ def _is_made(directory: Path, planned: PlannedObserver, raft_peers: dict[str, st
 def _check(directory: Path, planned: PlannedObserver, raft_peers: dict[str, str]) -> None:
     if not (directory / "ca.key").is_file():
         raise InitError(f"{directory} has no ca.key; use the cluster's directory from `raftreg init`")
-    if (directory / planned.name).exists():
+    if not is_vacant(directory / planned.name, config.FILE_NAME):
         raise InitError(f"{directory / planned.name} exists already; choose another name, or move it away")
     if not raft_peers:
         raise InitError(f"{directory} has no voter's directory; list the voters with --peer")
@@ -140,5 +140,5 @@ def _make(
     identity: ClusterIdentity,
 ) -> None:
     authority = certificates.load_authority(directory)
-    with built(directory / planned.name) as unfinished:
+    with filled(directory / planned.name, config.FILE_NAME) as unfinished:
         init.make_observer(unfinished, planned, raft_peers, api_peers, authority, identity)

@@ -147,6 +147,7 @@ def losses(label: Label, epoch: int, id_floor: int | None) -> list[str]:
         "gateways send their own later writes again, with the same numbers and UUIDs, if they are not older than "
         "limits.queue_retain_h. Writes that conflict by then go to the gateway's dead-letter queue (zonegw parked "
         "list). Image data is not affected",
+        recovery.LOST_REVOCATIONS,
         f"image numbers continue above {number}. For clients that know only numbers below 2^31 (Images API v1), use "
         "--id-floor N with a number above all that were ever issued",
         f"the new epoch is {epoch}; if the cluster ever had that epoch before, use a higher one with --epoch: "

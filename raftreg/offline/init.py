@@ -20,6 +20,7 @@ from raftreg import certificates, config, errors
 from raftreg.certificates import Authority, Subject
 from raftreg.client.client import Client
 from raftreg.config import FILE_NAME, PeerConfig, TlsFiles
+from raftreg.storage.directories import is_vacant, move_into_place
 from raftreg.storage.durable import built, sync_directory
 from raftreg.storage.identity import initialise as initialise_store
 from raftreg.storage.identity import read_identity
@@ -143,7 +144,7 @@ def initialise(directory: Path, plan: Plan, *, offline: bool = False) -> str:
         with built(complete) as unfinished:
             _make(unfinished, plan, secrets.token_hex(8))
     for part in sorted(complete.iterdir()):
-        part.rename(directory / part.name)
+        move_into_place(part, directory / part.name, FILE_NAME)
     sync_directory(directory)
     complete.rmdir()
     return read_identity(directory / plan.peers[0].name).cluster_id
@@ -187,7 +188,7 @@ def _check_clients(clients: Sequence[str]) -> None:
 def _refuse_existing(directory: Path, plan: Plan) -> None:
     made = [peer.name for peer in plan.peers] + [observer.name for observer in plan.observers]
     for name in ("ca.pem", "ca.key", GATEWAYS, CLIENTS, *made):
-        if (directory / name).exists():
+        if not is_vacant(directory / name, FILE_NAME):
             raise InitError(
                 f"{directory / name} exists already. A cluster is initialised once: `raftreg serve` starts it again; "
                 "for a new cluster choose another directory, or move this one away."
@@ -268,8 +269,9 @@ def add_certificates(
     for place, subject in (wanted if replace else missing).items():
         for parent in (place.parent, place):
             parent.mkdir(mode=0o700, exist_ok=True)
-        shutil.rmtree(place / "tls", ignore_errors=True)
-        with built(place / "tls") as unfinished:
+        tls = (place / "tls").resolve()
+        shutil.rmtree(tls, ignore_errors=True)
+        with built(tls) as unfinished:
             certificates.issue(authority, subject, unfinished)
     return {place / "tls": replace or place in missing for place in wanted}
 

@@ -3,7 +3,7 @@
 `raftreg peer add` makes the peer's certificate where the authority is, seals it together with everything else that the
 peer must know, and leaves the sealed **invitation** with the voters for an hour. The token has the key to the seal, and
 a certificate that is good for nothing but fetching this invitation. No peer can read it.
-`raftreg gateway add` does the same for a gateway.
+`raftreg gateway add` does the same for a gateway. A token works for one directory (`raftreg.credentials.invitations`).
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import hashlib
 import secrets
 import ssl
 import tempfile
+from contextlib import nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
@@ -31,14 +32,17 @@ from raftreg import certificates, config, errors
 from raftreg.certificates import Authority, Subject
 from raftreg.client.client import Client
 from raftreg.config import PeerConfig, TlsFiles
+from raftreg.credentials.invitations import HEADER_CLAIM, claim_of
 from raftreg.offline.init import InitError
-from raftreg.storage.durable import built
+from raftreg.storage.directories import filled, is_vacant
 from raftreg.storage.identity import initialise
 
 T = TypeVar("T")
 
 VALID_S = 3600
 """How long a token and its invitation are good for."""
+_FETCH_MAX_S = 10.0  # an answer that comes too late has used the token up
+_CLAIM_OF_PROCESS = secrets.token_hex()
 
 
 class Invitation(msgspec.Struct, frozen=True):
@@ -146,11 +150,20 @@ async def leave(registry: Client, token: Token, invitation: msgspec.Struct) -> T
     return token
 
 
-async def fetch(text: str, form: type[T], command: str) -> T:
-    """The invitation of a token that `command` has printed. Raises InitError with the answer of each peer."""
+async def fetch(text: str, form: type[T], command: str, directory: Path | None = None) -> T:
+    """The invitation of a token that `command` has printed. It can be fetched again only for the same `directory`.
+    Raises InitError with the answer of each peer."""
     token = Token.parse(text, command)
-    async with Client(token.urls, ssl=token.context()) as registry:
-        answers = await registry.each("GET", f"joins/{token.join}")
+    with claim_of(directory, token.join) if directory else nullcontext(_CLAIM_OF_PROCESS) as claim:
+        return await _fetch(token, form, command, claim)
+
+
+async def _fetch(token: Token, form: type[T], command: str, claim: str) -> T:
+    async with Client(token.urls, ssl=token.context(), headers={HEADER_CLAIM: claim}) as registry:
+        answers = await registry.each("GET", f"joins/{token.join}", deadline_s=_FETCH_MAX_S)
+    for answer in answers.values():
+        if isinstance(answer, errors.Conflict):  # also if another peer has missed the first use
+            raise InitError(answer.message)
     for answer in answers.values():
         if not isinstance(answer, errors.RegistryError):
             return token.open_as(answer["sealed"].encode(), form)
@@ -158,17 +171,21 @@ async def fetch(text: str, form: type[T], command: str) -> T:
     raise InitError("\n  ".join([f"no peer has returned the invitation of `{command}`:", *refusals]))
 
 
+def check_vacant(directory: Path) -> None:
+    """Raises InitError if a new peer can't have this directory."""
+    if not is_vacant(directory, config.FILE_NAME):
+        raise InitError(f"{directory} is not empty; choose another directory, or move its content away")
+
+
 def make_peer(directory: Path, invitation: Invitation) -> PeerConfig:
     """Make the directory of the invited peer: certificate, configuration and empty store. One that was made from the
     same invitation stays as it is. Raises InitError."""
     cert = directory / "tls" / "cert.pem"
-    if cert.is_file() and cert.read_bytes() == invitation.cert:
+    if (directory / config.FILE_NAME).is_file() and cert.is_file() and cert.read_bytes() == invitation.cert:
         return config.load(directory)
-    if directory.exists() and any(directory.iterdir()):
-        raise InitError(f"{directory} is not empty; choose another directory, or move it away")
+    check_vacant(directory)
     name = invitation.name
-    directory.parent.mkdir(parents=True, exist_ok=True)
-    with built(directory) as unfinished:
+    with filled(directory, config.FILE_NAME) as unfinished:
         tls = unfinished / "tls"
         tls.mkdir(mode=0o700)
         files = TlsFiles(tls / "ca.pem", tls / "cert.pem", tls / "key.pem")

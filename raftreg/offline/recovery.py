@@ -35,12 +35,16 @@ from raftreg.raft.journal import Journal
 from raftreg.raft.membership import Members, present_identity
 from raftreg.state import machine, tables
 from raftreg.state.commands import EPOCH_IDS, Invalid, validate
-from raftreg.storage.durable import sync_directory
-from raftreg.storage.identity import Identity, initialise, new_store, store_path
+from raftreg.storage.directories import move_aside
+from raftreg.storage.identity import DATA, Identity, initialise, new_store, store_path
 from raftreg.storage.store import Store
 from raftreg.stored_peer import Configured, StoredPeer, readable
 
 EPOCH_STEP = 2  # the uncertain entries get the epoch between
+LOST_REVOCATIONS = (
+    "certificates that were revoked later are accepted again, until a gateway that knows of the revocation connects. "
+    "Check `raftreg certificate list` afterwards, and revoke again what it lacks"
+)
 _COMMIT_ROWS = 50_000  # rows between two commits, which bounds the memory for changed pages
 
 
@@ -108,6 +112,7 @@ def losses(found: StoredPeer) -> list[str]:
         lines.append(f"{other} was last known to hold index {known_index} in term {known_term}: {lacks}")
     if index > found.commit_index:
         lines.append("images that were created after the surely committed index keep their UUIDs and get new numbers")
+    lines.append(LOST_REVOCATIONS)
     lines.append(
         "writes that a majority without it acknowledged since its last contact are lost. Compare all survivors and "
         "recover from the one with the highest (term, index)"
@@ -334,7 +339,6 @@ def set_aside_older(directory: Path, identity: Identity) -> list[str]:
         epoch = found.identity.epoch
         if epoch < identity.epoch and not voter_change.is_unused(found):  # that peer runs elsewhere
             path = store_path(data_dir)
-            path.rename(path.with_name(f"{path.name}.epoch-{epoch}"))
-            sync_directory(data_dir)
-            moved.append(f"{path} is {path.name}.epoch-{epoch} now")
+            aside = move_aside(path / DATA, f"{path.name}.epoch-{epoch}")
+            moved.append(f"{path} is {aside.relative_to(data_dir)} now")
     return moved

@@ -16,9 +16,9 @@ from raftreg import certificates, errors, stored_peer
 from raftreg.client.client import Client
 from raftreg.config import PeerConfig
 from raftreg.offline.init import InitError
-from raftreg.storage.durable import sync_directory
+from raftreg.storage.directories import move_aside
 from raftreg.storage.errors import StoreError
-from raftreg.storage.identity import Identity, initialise, store_path
+from raftreg.storage.identity import DATA, Identity, initialise, store_path
 from raftreg.stored_peer import Configured
 
 _ASK_S = 15.0  # a peer on a busy machine needs seconds
@@ -153,9 +153,7 @@ def _check_led(configured: Configured, answers: dict[str, Status | errors.Regist
 def _move_aside(settings: PeerConfig) -> Path:
     path = store_path(settings.data_dir)
     for number in range(1, _MOVED_ASIDE_MAX):
-        aside = path.with_name(f"{path.name}.replaced-{number}")
-        if not aside.exists():
-            path.rename(aside)
-            sync_directory(path.parent)
-            return aside
+        name = f"{path.name}.replaced-{number}"
+        if not path.with_name(name).exists() and not (path / name).exists():
+            return move_aside(path / DATA, name)
     raise InitError(f"{path.parent} holds {_MOVED_ASIDE_MAX} replaced stores: delete some")

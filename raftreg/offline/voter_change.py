@@ -8,7 +8,6 @@ interrupted change. `raftreg.raft.voter_set` has the rule that makes every incom
 from __future__ import annotations
 
 import asyncio
-import shutil
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -19,8 +18,9 @@ from raftreg.offline import init as cluster_init
 from raftreg.offline.init import InitError, Plan, PlannedPeer
 from raftreg.raft.journal import Journal
 from raftreg.raft.membership import Members, present_identity
-from raftreg.storage.durable import built, replace_file
-from raftreg.storage.identity import Identity, initialise, store_path
+from raftreg.storage.directories import filled, is_vacant
+from raftreg.storage.durable import replace_file
+from raftreg.storage.identity import DATA, Identity, initialise, store_path
 from raftreg.storage.store import Store
 from raftreg.stored_peer import Configured, StoredPeer, readable
 
@@ -295,7 +295,7 @@ def _make_anew(change: Change) -> list[str]:
     added = {peer.name for peer in change.added}
     outdated = [peer for peer in change.copies if peer.identity.peer in added] if _is_due(change) else []
     for peer in outdated:
-        shutil.rmtree(store_path(peer.settings.data_dir))
+        (store_path(peer.settings.data_dir) / DATA).unlink()
         _make_store(change, peer.settings)
     return [peer.identity.peer for peer in outdated]
 
@@ -305,12 +305,12 @@ def _is_due(change: Change) -> bool:
 
 
 def _make_added(change: Change) -> list[str]:
-    missing = [peer for peer in change.added if not (change.directory / peer.name).exists()]
+    missing = [peer for peer in change.added if is_vacant(change.directory / peer.name, config.FILE_NAME)]
     if not _is_due(change) or not missing or not has_authority(change.directory):
         return []
     authority = certificates.load_authority(change.directory)
     for peer in missing:
-        with built(change.directory / peer.name) as unfinished:
+        with filled(change.directory / peer.name, config.FILE_NAME) as unfinished:
             _make_store(change, cluster_init.make_directory(unfinished, peer, change.peers, authority))
     return [peer.name for peer in missing]
 

@@ -142,7 +142,8 @@ class SpoolKeeper:
         self.damage: str | None = None
         self._directory.mkdir(exist_ok=True)
         for leftover in self._directory.iterdir():
-            leftover.unlink()
+            if not leftover.is_dir():  # a disk of its own has lost+found
+                leftover.unlink()
 
     def ready(self, first_index: int) -> Spool | None:
         """A spool that the log continues. None: there is none yet, and a copy is wanted."""

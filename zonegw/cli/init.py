@@ -89,7 +89,9 @@ def _init(arguments: argparse.Namespace) -> int:
     file = Path(arguments.config or PACKAGED_CONFIG).absolute()
     if file.exists():
         raise ConfigError(f"{file} exists already: edit it, or move it and tls away for a new gateway")
-    invitation = fetch_invitation(sys.stdin.readline().strip() if arguments.join == "-" else arguments.join)
+    invitation = fetch_invitation(
+        sys.stdin.readline().strip() if arguments.join == "-" else arguments.join, file.parent
+    )
     values = _values(arguments, invitation, file.parent)
     files = {_TLS["ca"]: invitation.ca, _TLS["cert"]: invitation.cert, _TLS["key"]: invitation.key}
     for name, content in files.items():

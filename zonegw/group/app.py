@@ -13,6 +13,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from raftreg.certificates import subject_of
+from raftreg.credentials.invitations import HEADER_CLAIM
 from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.pace import incoming
@@ -75,11 +76,11 @@ def _check_caller(request: web.Request, replica: Replica) -> None:
 
 
 class PeerHandlers:
-    """`invitation(join)` is a sealed invitation."""
+    """`invitation(join, claim)` is a sealed invitation."""
 
     def __init__(
         self, roles: Roles, stores: ReplicatedStores, limits: Limits, *,
-        status: GroupStatus, invitation: Callable[[str], bytes],
+        status: GroupStatus, invitation: Callable[[str, str | None], bytes],
     ) -> None:  # fmt: skip
         self._roles, self._stores, self._limits = roles, stores, limits
         self._status, self._invitation = status, invitation
@@ -106,7 +107,7 @@ class PeerHandlers:
         return web.Response(body=orjson.dumps(self._status.settings()))
 
     async def join(self, request: web.Request) -> web.Response:
-        return web.Response(body=self._invitation(request.match_info["join"]))
+        return web.Response(body=self._invitation(request.match_info["join"], request.headers.get(HEADER_CLAIM)))
 
     async def tokens(self, request: web.Request) -> web.Response:
         changes = msgspec.msgpack.decode(await request.read(), type=list[tokens.TokenChange])

@@ -4,7 +4,6 @@ A new peer gets its directory with one token, as a peer of the registry does (`r
 keeps the sealed invitation in memory for an hour.
 """
 
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -14,7 +13,8 @@ from aiohttp import web
 from raftreg import certificates
 from raftreg import errors as engine_errors
 from raftreg.certificates import Subject
-from raftreg.offline.joining import VALID_S, Token
+from raftreg.credentials.invitations import KEPT_MAX, Invitations
+from raftreg.offline.joining import Token
 from zonegw.errors import BadRequest, Conflict, NotFound, NotLeader
 from zonegw.group.directory import AUTHORITY_KEY, PeerRecord
 from zonegw.group.repair import Repair
@@ -24,7 +24,7 @@ from zonegw.group.status import GroupStatus
 from zonegw.operators.app import json_object, json_response
 
 JOINS_PATH = "/joins"
-INVITATIONS_MAX = 64
+INVITATIONS_MAX = KEPT_MAX
 
 
 class Invitation(msgspec.Struct, frozen=True):
@@ -39,7 +39,7 @@ class GroupHandlers:
 
     def __init__(self, replica: Replica, roles: Roles, status: GroupStatus, repair: Repair) -> None:
         self._replica, self._roles, self._status, self._repair = replica, roles, status, repair
-        self._invitations: dict[str, tuple[float, bytes]] = {}
+        self._invitations = Invitations()
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -86,14 +86,14 @@ class GroupHandlers:
             epoch=identity.epoch, founders=list(identity.peers),
         )  # fmt: skip
         token = Token.make(authority, [replica.addresses.api()[replica.name]])
-        self._invitations = dict([*self._invitations.items()][1 - INVITATIONS_MAX :])
-        self._invitations[token.join] = time.monotonic(), token.seal(Invitation(record, files))
+        self._invitations.keep(token.join, token.seal(Invitation(record, files)))
         return str(token)
 
-    def invitation(self, join: str) -> bytes:
-        """The sealed invitation. Raises NotFound."""
-        made_at, sealed = self._invitations.get(join, (0.0, b""))
-        if not sealed or time.monotonic() - made_at > VALID_S:
+    def invitation(self, join: str, claim: str | None = None) -> bytes:
+        """The sealed invitation. Raises NotFound, and Conflict if another machine has claimed it."""
+        with _of_engine():
+            sealed = self._invitations.take(join, claim)
+        if sealed is None:
             raise NotFound("the invitation has expired, or its gateway was restarted: run `zonegw peer add` again")
         return sealed
 

@@ -12,7 +12,8 @@ from pathlib import Path
 import msgspec
 
 from raftreg.config import TlsFiles
-from raftreg.storage.durable import built, replace_file
+from raftreg.storage.directories import filled, is_vacant
+from raftreg.storage.durable import replace_file
 from raftreg.storage.identity import Identity, initialise
 from zonegw.errors import ConfigError
 
@@ -69,10 +70,9 @@ class PeerDirectory:
 
     def create(self, record: PeerRecord, files: Mapping[str, bytes]) -> None:
         """Make the directory, complete or not at all. Raises ConfigError if it has content."""
-        if self.path.exists() and any(self.path.iterdir()):
+        if not is_vacant(self.path, _RECORD):
             raise ConfigError(f"{self.path} (group.directory) is not empty: move it away, or name another directory")
-        self.path.parent.mkdir(parents=True, exist_ok=True)
-        with built(self.path) as unfinished:
+        with filled(self.path, _RECORD) as unfinished:
             for name, content in {**files, _RECORD: msgspec.json.encode(record)}.items():
                 (unfinished / name).touch(0o600)
                 (unfinished / name).write_bytes(content)

@@ -18,6 +18,7 @@ import msgspec
 from raftreg import certificates
 from raftreg.causes import cause_of
 from raftreg.certificates import Subject
+from raftreg.credentials.invitations import HEADER_CLAIM, claim_of
 from raftreg.offline.init import InitError, answering
 from raftreg.offline.joining import Token
 from raftreg.raft import membership
@@ -191,7 +192,8 @@ def join(config: Config | WitnessConfig, token_text: str) -> PeerRecord:
                 "then give this peer an empty data_dir"
             )
         token = Token.parse(token_text, "zonegw peer add")
-        invitation = token.open_as(_fetched(token), Invitation)
+        with claim_of(config.data_dir, token.join) as claim:
+            invitation = token.open_as(_fetched(token, claim), Invitation)
         record, target = invitation.record, replica_directory(config.data_dir)
         if record.is_witness != isinstance(config, WitnessConfig):
             advice = "a witness: add --witness" if record.is_witness else "a gateway: leave --witness out"
@@ -209,11 +211,11 @@ def join(config: Config | WitnessConfig, token_text: str) -> PeerRecord:
         return record
 
 
-def _fetched(token: Token) -> bytes:
+def _fetched(token: Token, claim: str) -> bytes:
     address = urlsplit(token.urls[0]).netloc
     with closing(http.client.HTTPSConnection(address, timeout=_FETCH_MAX_S, context=token.context())) as connection:
         try:
-            connection.request("GET", f"{JOINS_PATH}/{token.join}")
+            connection.request("GET", f"{JOINS_PATH}/{token.join}", headers={HEADER_CLAIM: claim})
             answer = connection.getresponse()
             body = answer.read(1 << 20)
         except (OSError, http.client.HTTPException) as error:

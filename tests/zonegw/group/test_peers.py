@@ -171,6 +171,8 @@ async def test_only_gateways_of_the_group_can_use_its_api(tmp_path: Path) -> Non
         for path in ("/status", "/images/v2/info/usage", "/operators/parked", "/copies/default/" + "0" * 32):
             assert [await asked_with(zone, holder, path) for holder in (witness, token)] == [403, 403]
         assert [await asked_with(zone, holder, f"/joins/{token.join}") for holder in (token, other)] == [200, 403]
+        with pytest.raises(ConfigError, match="used already"):
+            await zone.command("c", "join", str(token))
         with pytest.raises(aiohttp.ClientError):
             await asked_with(zone, PeerDirectory(tmp_path / "other" / "b" / "group"), "/status")
 

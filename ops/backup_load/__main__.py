@@ -18,6 +18,7 @@ import argparse
 import asyncio
 import contextlib
 import hashlib
+import itertools
 import json
 import sys
 import time
@@ -29,17 +30,17 @@ from typing import Any
 import aiohttp
 from rich.console import Console
 
-from chaos.cluster import environment
 from chaos.cluster.processes import ProcessError, cpu_s
 from chaos.cluster.state_file import ClusterError
 from chaos.workloads.images_api import OCTETS, ImagesApi
 from ops.backup_load.figures import AFTER, OUTAGE, QUIET, LoadFigures, ZoneFigures
 from ops.backup_load.schedule import DAY_S, Backup, Schedule
 from ops.backup_load.target import Target, status_of, target
+from ops.measure import runner
+from ops.measure.driver import UNDER_WAY_MAX, drive, meanwhile
 from raftreg import errors
 from raftreg.protocol import wire
 
-CLIENTS = 64
 SAMPLE_PERIOD_S = 1.0
 DRAINED_MAX_S = 900.0
 _LOOK_S = 0.2
@@ -70,7 +71,6 @@ class BackupLoad:
         self._data_bytes = data_bytes
         self._apis = {name: ImagesApi(zone) for name, zone in at.zones.items()}
         self._phases = dict.fromkeys(at.zones, QUIET)
-        self._room = asyncio.Semaphore(CLIENTS)
         self._began = 0.0
         self.figures = LoadFigures({name: ZoneFigures() for name in at.zones})
 
@@ -80,15 +80,10 @@ class BackupLoad:
                 await stack.enter_async_context(api)
             self._began = time.monotonic()
             before = await self._registry()
-            watching = asyncio.create_task(self._watch())
-            async with asyncio.TaskGroup() as tasks:
-                for one in self._outages:
-                    tasks.create_task(self._break(one))
-                await self._back_up(tasks)
-            self.figures.seconds = self._now()
-            await self._drained()
-            watching.cancel()
-            await asyncio.gather(watching, return_exceptions=True)
+            async with meanwhile(self._watch()), meanwhile(self._back_up(), *map(self._break, self._outages)) as load:
+                await asyncio.gather(*load)
+                self.figures.seconds = self._now()
+                await self._drained()
             await self._sample()
             self._compare(before, await self._registry())
         return self.figures
@@ -98,28 +93,20 @@ class BackupLoad:
 
     # Backups.
 
-    async def _back_up(self, tasks: asyncio.TaskGroup) -> None:
-        """Begin each backup when it is due. With more than CLIENTS at once, later ones wait; the report shows this."""
-        for backup in self._schedule.backups():
-            if backup.due_s >= self._seconds:
-                return
-            await asyncio.sleep(max(0.0, backup.due_s - self._now()))
-            await self._room.acquire()
-            self.figures.asked += 1
-            self.figures.late_most_s = max(self.figures.late_most_s, self._now() - backup.due_s)
-            tasks.create_task(self._one(backup))
+    async def _back_up(self) -> None:
+        """Begin each backup when it is due. With too many at once, later ones wait; the report shows this."""
+        backups = itertools.takewhile(lambda backup: backup.due_s < self._seconds, self._schedule.backups())
+        self.figures.asked = await drive([self._one] * UNDER_WAY_MAX, backups, lambda one: self._began + one.due_s)
 
     async def _one(self, backup: Backup) -> None:
-        try:
-            if await self._ask(backup, "create", "POST", "/v2/images", 201, json=self._body(backup)):
-                self.figures.created += 1
-                if self._data_bytes:
-                    path = f"/v2/images/{backup.uuid}/file"
-                    await self._ask(backup, "upload", "PUT", path, 204, data=self._data(backup), headers=OCTETS)
-            if backup.expired is not None:
-                await self._ask(backup, "delete", "DELETE", f"/v2/images/{backup.expired}", 204)
-        finally:
-            self._room.release()
+        self.figures.late_most_s = max(self.figures.late_most_s, self._now() - backup.due_s)
+        if await self._ask(backup, "create", "POST", "/v2/images", 201, json=self._body(backup)):
+            self.figures.created += 1
+            if self._data_bytes:
+                path = f"/v2/images/{backup.uuid}/file"
+                await self._ask(backup, "upload", "PUT", path, 204, data=self._data(backup), headers=OCTETS)
+        if backup.expired is not None:
+            await self._ask(backup, "delete", "DELETE", f"/v2/images/{backup.expired}", 204)
 
     def _body(self, backup: Backup) -> dict[str, str]:
         return {
@@ -249,12 +236,11 @@ async def _run(given: argparse.Namespace) -> LoadFigures:
 def main(arguments: Sequence[str]) -> int:
     """0 if every request succeeded, 1 if some failed, 2 without a cluster."""
     given = parser().parse_args(arguments)
-    environment.clean_own()
     try:
-        figures = asyncio.run(_run(given))
-    except (ClusterError, ProcessError) as error:
+        figures = runner.run("backup-load", lambda: _run(given))
+    except runner.EndedEarly as error:
         print(error, file=sys.stderr)
-        return 2
+        return 2 if isinstance(error.__cause__, ClusterError | ProcessError) else 1
     console = Console()
     for table in figures.tables():
         console.print(table)

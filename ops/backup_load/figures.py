@@ -13,7 +13,7 @@ from typing import Any
 
 from rich.table import Table
 
-from ops.bench.latencies import Latencies
+from ops.measure.latencies import Latencies
 
 QUIET, OUTAGE, AFTER = "quiet", "outage", "after"
 PHASES = (QUIET, OUTAGE, AFTER)

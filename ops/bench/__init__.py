@@ -3,15 +3,13 @@
 parts        what a run consists of: comparisons in turns, drain, backups, failover
 targets      figures, targets and the verdict
 report       tables and plots
-load         the load generator, and what the servers use meanwhile
-connections  its HTTP and gRPC clients
+load         a turn of load, and what the servers use meanwhile
+data         uploads and downloads
 registry     requests to the registry
 images_api   requests to a gateway or to Glance
 etcd         runs etcd, and the requests to it
 glance       runs Glance on PostgreSQL
 programs     finds, installs and runs their programs
-latencies    quantiles
-worker       processes that are controlled by JSON lines
 empty_server a server that does nothing, as the bound for aiohttp
 ceilings     the most that changes of the state machine could save
 scale        how the system grows; see SCALE.md

@@ -2,6 +2,7 @@
 
     make bench                     everything, in eight minutes; QUICK=1: in two, with one short turn each
     make bench ARGS="registry --only-ours --work create"
+    make bench ARGS=data           one upload and download beside sha512 alone, Glance and nginx
     make bench ARGS=scale          how the system grows; further arguments are those of ops.bench.scale
     make bench ARGS=ceilings       the most that changes of the state machine could save
 
@@ -12,26 +13,22 @@ described in docs/performance.md.
 from __future__ import annotations
 
 import argparse
-import asyncio
 import dataclasses
-import gc
 import math
 import os
 import shlex
-import signal
 import sys
 import time
 from collections.abc import Sequence
-
-import uvloop
+from functools import partial
 
 from chaos.checkout import commit
-from chaos.cluster import environment
 from chaos.cluster.processes import python_command
-from ops.bench import etcd, glance, parts, report, targets
+from ops.bench import data, etcd, glance, parts, report, targets
 from ops.bench.load import Missing
 from ops.bench.parts import PARTS, Plan
 from ops.bench.targets import Figures
+from ops.measure import runner
 
 # Measurements with a program and a report of their own.
 PROGRAMS = ("scale", "ceilings")
@@ -50,7 +47,7 @@ def _parser() -> argparse.ArgumentParser:
     works = list(dict.fromkeys(work.key for work, _ in (*targets.REGISTRY, *targets.GATEWAY)))
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)}; default: all")
     parser.add_argument("--quick", action="store_true", help="fewer and shorter measurements")
-    parser.add_argument("--only-ours", action="store_true", help="run neither etcd, Glance nor the empty server")
+    parser.add_argument("--only-ours", action="store_true", help="run neither etcd, Glance, nginx nor the empty server")
     parser.add_argument("--work", action="append", default=[], choices=works, help="only this work; can be repeated")
     parser.add_argument("--seconds", type=_positive, help=f"length of one turn (default {parts.FULL.turn_s})")
     parser.add_argument(
@@ -83,16 +80,10 @@ def main(arguments: Sequence[str]) -> int:
         plan, turn_s=options.seconds or plan.turn_s, steady_s=options.steady, compares=not options.only_ours,
         works=tuple(options.work),
     )  # fmt: skip
-    environment.raise_open_files_limit()
-    run = f"`{shlex.join(['python', '-m', 'ops.bench', *arguments])}` on commit {commit()}; {report.machine()}"
+    command = f"make bench ARGS={shlex.quote(' '.join(arguments))}" if arguments else "make bench"
+    run = f"`{command}` on commit {commit()}; {report.machine()}"
     print(run, flush=True)
-    # A full collection of all imported modules would appear in the latencies.
-    gc.freeze()
-    try:
-        figures = uvloop.run(_measure(options.parts or list(PARTS), plan))
-    except (asyncio.CancelledError, KeyboardInterrupt):
-        print("bench: stopped before its end: FAIL")
-        return 1
+    figures = _measure(options.parts or list(PARTS), plan)
     report.show(figures)
     if options.write:
         report.write(figures, run)
@@ -102,7 +93,7 @@ def main(arguments: Sequence[str]) -> int:
 
 def _install() -> int:
     status = 0
-    for name, install in ((etcd.NAME, etcd.install), (glance.NAME, glance.install)):
+    for name, install in ((etcd.NAME, etcd.install), (glance.NAME, glance.install), (data.NGINX, data.install_nginx)):
         try:
             install()
             print(f"{name} is installed")
@@ -112,19 +103,16 @@ def _install() -> int:
     return status
 
 
-async def _measure(names: Sequence[str], plan: Plan) -> Figures:
-    """The error of one part is recorded, and the others still run. SIGTERM ends the run and its processes."""
-    running = asyncio.current_task()
-    assert running is not None
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, running.cancel)
+def _measure(names: Sequence[str], plan: Plan) -> Figures:
+    """The error of one part is recorded, and the others still run."""
     figures = Figures()
     for name in names:
         print(f"{name} ...", flush=True)
         began = time.monotonic()
         try:
-            await PARTS[name](plan, figures)
-        except Exception as error:
-            figures.problems.append(f"the part {name} ended early: {type(error).__name__}: {error}")
+            runner.run("bench", partial(PARTS[name], plan, figures), fast=True)
+        except runner.EndedEarly as error:
+            figures.problems.append(f"the part {name} ended early: {error}")
         print(f"{name} took {time.monotonic() - began:.0f} s", flush=True)
     return figures
 

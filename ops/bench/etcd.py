@@ -19,9 +19,9 @@ from chaos.checkout import RUN_DIR
 from chaos.cluster.ports import HOST, Reservation
 from chaos.cluster.processes import Process, until
 from ops.bench import load, programs
-from ops.bench.connections import Grpc, WrongAnswer, connect, expect
 from ops.bench.load import BATCH, STORED, Missing, Numbers, System, new_uuid
 from ops.dev import deps, setup
+from ops.measure.connections import Grpc, WrongAnswer, connect, expect
 from raftreg import certificates
 from raftreg.config import TlsFiles
 

@@ -14,10 +14,10 @@ from chaos.cluster.ports import HOST, Reservation
 from chaos.cluster.processes import Process
 from chaos.cluster.readout import get
 from ops.bench import programs
-from ops.bench.connections import Http
 from ops.bench.images_api import Requests
 from ops.bench.load import Missing, System
 from ops.dev import setup
+from ops.measure.connections import Http
 
 NAME = "Glance"
 WORKERS = 2
@@ -83,7 +83,7 @@ async def running() -> AsyncIterator[System[Http]]:
         await requests.store()
         release = programs.run([postgresql / "postgres", "--version"]).split()[2]
         version = f"{setup.locked('glance.txt')['glance']} on PostgreSQL {release}"
-        yield System(NAME, version, [server, database], requests.connect, requests.works)
+        yield System(NAME, version, [server, database], requests.connect, requests.works, images=requests.server)
 
 
 @contextlib.asynccontextmanager

@@ -11,8 +11,9 @@ from chaos.cluster.cluster import Cluster
 from chaos.cluster.processes import until
 from chaos.workloads.images_api import ImagesApi
 from ops.bench import load
-from ops.bench.connections import Http, connect, expect, http_request
 from ops.bench.load import BLANK_UUID, LISTED, STORED, System, Work, new_uuid
+from ops.measure.connections import Http, connect, expect, http_request
+from ops.measure.stream_client import Server
 from ops.soak import peers
 
 NAME, ZONE, GATEWAY = "zonegw", "fra", "fra-1"
@@ -30,7 +31,7 @@ class Requests:
     """Requests to the server at HOST:PORT, with the headers that identify the tenant."""
 
     def __init__(self, address: str, headers: Mapping[str, str]) -> None:
-        self._address = address
+        self._address, self.server = address, Server(f"http://{address}", headers)
         self._stored = [new_uuid() for _ in range(STORED)]
         self._to_read = itertools.cycle(self._stored)
         self._get = http_request("GET", f"/v2/images/{BLANK_UUID}", headers)
@@ -82,4 +83,6 @@ async def gateway(cluster: Cluster) -> System[Http]:
 
     await requests.store()
     await settle()
-    return System(NAME, commit(), list(cluster.processes.values()), requests.connect, requests.works, settle)
+    return System(
+        NAME, commit(), list(cluster.processes.values()), requests.connect, requests.works, settle, requests.server
+    )

@@ -1,4 +1,4 @@
-"""The load generator, the same for every system: clients that send the next request when they have an answer."""
+"""A turn of load, the same for every system: clients that send the next request when they have an answer."""
 
 from __future__ import annotations
 
@@ -8,14 +8,16 @@ import os
 import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Generic
 
 from chaos.cluster.processes import Process
-from ops.bench.connections import C, WrongAnswer
-from ops.bench.latencies import quantiles_ms
+from ops.measure.connections import C, WrongAnswer
+from ops.measure.driver import Answers, drive, lasting
+from ops.measure.latencies import quantiles_ms
+from ops.measure.stream_client import Server
 
 BATCH = 100
 LISTED = 20
@@ -47,6 +49,7 @@ class Work:
 CREATE, CREATE_BATCH = Work("create", "create"), Work("batch", f"create in batches of {BATCH}", BATCH)
 ID, READ = Work("id", "ID"), Work("read", "linearizable read")
 GET, LIST, POST = Work("get", "GET"), Work("list", f"list of {LISTED}"), Work("post", "POST")
+UPLOAD, DOWNLOAD = Work("upload", "uploaded MiB"), Work("download", "downloaded MiB")
 
 
 async def _nothing() -> None:
@@ -66,6 +69,7 @@ class System(Generic[C]):
     connect: Callable[[int], Awaitable[list[C]]]
     requests: Mapping[Work, Callable[[C], Awaitable[None]]]
     settle: Callable[[], Awaitable[None]] = _nothing
+    images: Server | None = None  # its Images API
 
     @contextlib.asynccontextmanager
     async def clients(self, work: Work, count: int) -> AsyncIterator[list[Client]]:
@@ -76,19 +80,6 @@ class System(Generic[C]):
         finally:
             for connection in connections:
                 connection.close()
-
-
-@dataclass
-class Answers:
-    """The seconds that each correct answer took, and the number of the others with the first of them."""
-
-    latencies: list[float] = field(default_factory=list)
-    errors: int = 0
-    first_error: str = ""
-
-    def failed(self, error: Exception) -> None:
-        self.errors += 1
-        self.first_error = self.first_error or f"{type(error).__name__}: {error}"
 
 
 @dataclass(frozen=True)
@@ -105,50 +96,41 @@ class Turn:
     first_error: str = ""
 
 
-async def drive(clients: Sequence[Client], goes_on: Callable[[], bool], timeout_s: float) -> Answers:
-    """Let each client repeat its request while `goes_on`. A client whose connection is lost ends."""
-    answers = Answers()
+async def answers_of(clients: Sequence[Client], work: Iterable[int], timeout_s: float) -> Answers:
+    """Send a request for each item of `work`. A lost connection is an error that ends the load."""
+    answers = Answers(counted=(WrongAnswer,))
 
-    async def repeat(client: Client) -> None:
-        while goes_on():
-            before = time.perf_counter()
-            try:
-                await client()
-            except WrongAnswer as error:
-                answers.failed(error)
-            except ConnectionError as error:
-                answers.failed(error)
-                return
-            else:
-                answers.latencies.append(time.perf_counter() - before)
+    def ask(client: Client, _number: int) -> Awaitable[bool]:
+        return answers.record(client())
 
     try:
-        await asyncio.wait_for(asyncio.gather(*map(repeat, clients)), timeout_s)
+        await asyncio.wait_for(drive([partial(ask, client) for client in clients], work), timeout_s)
     except TimeoutError:
         answers.failed(TimeoutError(f"requests were not answered after {timeout_s:.0f} s"))
+    except ConnectionError as error:
+        answers.failed(error)
     return answers
 
 
-async def _drive_for(clients: Sequence[Client], seconds: float) -> Answers:
-    end = time.perf_counter() + seconds
-    return await drive(clients, lambda: time.perf_counter() < end, seconds + ANSWER_MAX_S)
+async def answers_for(clients: Sequence[Client], seconds: float) -> Answers:
+    return await answers_of(clients, lasting(seconds), seconds + ANSWER_MAX_S)
 
 
 async def turn(system: System[C], work: Work, count: int, seconds: float) -> Turn:
     """Measure `count` clients for `seconds`. Errors of the warm-up count too."""
     async with system.clients(work, count) as clients:
-        warm_up = await _drive_for(clients, WARM_UP_S)
+        warm_up = await answers_for(clients, WARM_UP_S)
         await system.settle()
         servers_s, own_s, began = cpu_s(system.processes), time.process_time(), time.perf_counter()
-        answers = await _drive_for(clients, seconds)
+        answers = await answers_for(clients, seconds)
         took_s, own_s = time.perf_counter() - began, time.process_time() - own_s
         await system.settle()
         servers_s, memory = cpu_s(system.processes) - servers_s, memory_bytes(system.processes)
-    operations = len(answers.latencies) * work.operations
+    operations = len(answers.took) * work.operations
     return Turn(
-        per_s=operations / took_s, **quantiles_ms(answers.latencies), cpu_us=1e6 * servers_s / max(1, operations),
+        per_s=operations / took_s, **quantiles_ms(answers.took), cpu_us=1e6 * servers_s / max(1, operations),
         memory_mib=memory / 2**20, load_cores=own_s / took_s,
-        errors=warm_up.errors + answers.errors, first_error=warm_up.first_error or answers.first_error,
+        errors=warm_up.errors + answers.errors, first_error=[*warm_up.failures, *answers.failures, ""][0],
     )  # fmt: skip
 
 

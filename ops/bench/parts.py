@@ -18,9 +18,9 @@ from chaos.cluster.cluster import Cluster
 from chaos.cluster.disturbances import Disturbances
 from chaos.cluster.readout import registry_images
 from chaos.workloads.images_api import ImagesApi
-from ops.bench import empty_server, etcd, glance, images_api, load, registry, targets
+from ops.bench import data, empty_server, etcd, glance, images_api, load, registry, targets
 from ops.bench.images_api import DRAINED_MAX_S, GATEWAY, LOOK_S, ZONE
-from ops.bench.load import Missing, System, Work
+from ops.bench.load import System, Work
 from ops.bench.targets import Comparison, Figures, Target, rounded
 from ops.soak import peers
 from ops.soak.runs import kills, many_gateways
@@ -42,13 +42,14 @@ class Plan:
     pending_writes: int
     backups_s: float
     kills: int
+    data_mib: int
     steady_s: float = 0.0
     compares: bool = True
     works: tuple[str, ...] = ()
 
 
-FULL = Plan(turns=3, turn_s=1.5, pending_writes=20_000, backups_s=15.0, kills=9)
-QUICK = Plan(turns=1, turn_s=0.5, pending_writes=5000, backups_s=5.0, kills=3)
+FULL = Plan(turns=3, turn_s=1.5, pending_writes=20_000, backups_s=15.0, kills=9, data_mib=512)
+QUICK = Plan(turns=1, turn_s=0.5, pending_writes=5000, backups_s=5.0, kills=3, data_mib=128)
 
 
 async def registry_and_etcd(plan: Plan, figures: Figures) -> None:
@@ -68,6 +69,10 @@ async def gateway_and_glance(plan: Plan, figures: Figures) -> None:
         figures.elections += await asyncio.to_thread(registry.term, cluster) - term
 
 
+async def image_data(plan: Plan, figures: Figures) -> None:
+    await data.measure(figures, mib=plan.data_mib, turns=plan.turns, compares=plan.compares)
+
+
 async def _compare(
     plan: Plan,
     figures: Figures,
@@ -82,23 +87,22 @@ async def _compare(
     async with contextlib.AsyncExitStack() as stack:
         systems = [ours]
         if plan.compares:
-            try:
+            with figures.unless_missing(other):
                 systems.append(await stack.enter_async_context(running()))
+            with figures.unless_missing(empty_server.NAME):
                 empty = empty_server.running(cheapest, has_tls=ours.name == registry.NAME)
                 systems.append(await stack.enter_async_context(empty))
-            except Missing as reason:
-                figures.missing[empty_server.NAME if systems[1:] else other] = str(reason)
         figures.versions |= {system.name: system.version for system in systems}
         for (work, clients), ratio_min in ratios.items():
             if plan.works and work.key not in plan.works:
                 continue
             able = [system for system in systems if work in system.requests]
-            comparison = Comparison(work, clients, {system.name: [] for system in able})
+            comparison = Comparison(work, clients, {system.name: [] for system in able}, {other: ratio_min})
             for number in range(plan.turns):
                 for system in reversed(able) if number % 2 else able:
                     comparison.turns[system.name].append(await load.turn(system, work, clients, plan.turn_s))
                 figures.load_s += plan.turn_s
-            figures.add(comparison, other, ratio_min)
+            figures.add(comparison)
             rates = ", ".join(f"{name} {rounded(turn.per_s)}/s" for name, turn in comparison.medians.items())
             print(f"  {comparison.title}: {rates}", flush=True)
 
@@ -119,17 +123,16 @@ async def drain(plan: Plan, figures: Figures) -> None:
     async with peers.running(gateways={GATEWAY: ZONE}) as cluster:
         gateway = await images_api.gateway(cluster)
         await asyncio.to_thread(cluster.kill, *cluster.peers)
-        sent = itertools.count()
         async with gateway.clients(load.POST, _WRITERS) as clients:
-            answers = await load.drive(clients, lambda: next(sent) < plan.pending_writes, DRAINED_MAX_S)
+            answers = await load.answers_of(clients, range(plan.pending_writes), DRAINED_MAX_S)
         if answers.errors:
-            figures.problems.append(f"creates during the outage: {answers.errors} errors, first {answers.first_error}")
+            figures.problems.append(f"creates during the outage: {answers.errors} errors, first {answers.failures[0]}")
         per_s = await _drained_per_s(cluster)
         async with cluster.client() as client:
-            stored, acknowledged = len(await registry_images(client)), load.STORED + len(answers.latencies)
+            stored, acknowledged = len(await registry_images(client)), load.STORED + len(answers.took)
     if stored != acknowledged:
         figures.problems.append(f"after the drain the registry has {stored} images of {acknowledged}")
-    note = f"{len(answers.latencies):,} pending creates"
+    note = f"{len(answers.took):,} pending creates"
     figures.targets.append(Target("drain after an outage, writes/s", per_s, targets.DRAINED_PER_S_MIN, True, note))
 
 
@@ -160,17 +163,16 @@ async def _longest_get_ms(disk: Disturbances, plan: Plan, figures: Figures) -> t
         await asyncio.to_thread(cluster.wait_ready, [GATEWAY])
         gateway = await images_api.gateway(cluster)
         disk.set(GATEWAY, sync_delay_ms=targets.SLOW_SYNC_MS)
-        end = time.monotonic() + _SLOW_DISK_TURNS * plan.turn_s
         async with gateway.clients(load.GET, 1) as readers, gateway.clients(load.POST, _WRITERS) as writers:
             reads, writes = await asyncio.gather(
-                *(load.drive(clients, lambda: time.monotonic() < end, DRAINED_MAX_S) for clients in (readers, writers))
+                *(load.answers_for(clients, _SLOW_DISK_TURNS * plan.turn_s) for clients in (readers, writers))
             )
         disk.set(GATEWAY)
-    figures.problems += [f"beside slow syncs: {answers.first_error}" for answers in (reads, writes) if answers.errors]
-    if 1000 * min(writes.latencies) < targets.SLOW_SYNC_MS:
+    figures.problems += [f"beside slow syncs: {answers.failures[0]}" for answers in (reads, writes) if answers.errors]
+    if 1000 * min(writes.took) < targets.SLOW_SYNC_MS:
         figures.problems.append("a create was acknowledged in less time than a sync takes")
-    note = f"{len(reads.latencies):,} GETs; a create took {1000 * statistics.median(writes.latencies):.0f} ms"
-    return 1000 * max(reads.latencies), note
+    note = f"{len(reads.took):,} GETs; a create took {1000 * statistics.median(writes.took):.0f} ms"
+    return 1000 * max(reads.took), note
 
 
 async def backups(plan: Plan, figures: Figures) -> None:
@@ -196,6 +198,7 @@ async def failover(plan: Plan, figures: Figures) -> None:
 PARTS: dict[str, Callable[[Plan, Figures], Awaitable[None]]] = {
     "registry": registry_and_etcd,
     "gateway": gateway_and_glance,
+    "data": image_data,
     "drain": drain,
     "slow-disk": slow_disk,
     "backups": backups,

@@ -11,8 +11,8 @@ import msgspec
 from chaos.checkout import commit
 from chaos.cluster.cluster import Cluster
 from ops.bench import load
-from ops.bench.connections import Http, WrongAnswer, connect, expect, http_request
 from ops.bench.load import BATCH, BLANK_UUID, STORED, Numbers, System, new_uuid
+from ops.measure.connections import Http, WrongAnswer, connect, expect, http_request
 from raftreg.protocol import wire
 
 NAME = "raftreg"

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import statistics
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from ops.bench.load import CREATE, CREATE_BATCH, GET, ID, LIST, POST, READ, Turn, Work
+from ops.bench.load import CREATE, CREATE_BATCH, GET, ID, LIST, POST, READ, Missing, Turn, Work
 
 CLIENTS = (1, 16, 64, 256)
 # (work, clients) -> the least ratio of our operations per second to the other system's; None without a target.
@@ -18,9 +19,8 @@ REGISTRY: dict[tuple[Work, int], float | None] = {
 }
 # Reads come first, while both systems have the same number of images.
 GATEWAY: dict[tuple[Work, int], float | None] = {(GET, 16): 100, (LIST, 16): 60, (POST, 16): 60}
-# A tenth of the processor time that commit fd857e0 needed for an image in a batch. That was 4.0 to 5.4 times etcd's for
-# a put, on a busy machine; the lowest counts. As a ratio, the limit holds on other machines too.
 BATCH_CPU_RATIO_MAX = 0.4
+UPLOAD_TO_SHA512_MIN, UPLOAD_TO_GLANCE_MIN = 0.6, 4.0
 DRAINED_PER_S_MIN = 5000.0
 SLOW_SYNC_MS = 400
 # A GET that waited for such a sync would take at least twice as long.
@@ -45,11 +45,13 @@ def median(turns: Sequence[Turn]) -> Turn:
 
 @dataclass(frozen=True)
 class Comparison:
-    """The turns of one work by system. Ours is the first, and ratios are to the second, which may be absent."""
+    """The turns of one work by system. Ours is the first. `others` has the least ratio to each system that we are held
+    against, or None without a target; such a system may be missing."""
 
     work: Work
     clients: int
     turns: dict[str, list[Turn]]
+    others: dict[str, float | None]
 
     @property
     def title(self) -> str:
@@ -59,10 +61,15 @@ class Comparison:
     def medians(self) -> dict[str, Turn]:
         return {system: median(turns) for system, turns in self.turns.items()}
 
-    def ratio(self, figure: str = "per_s") -> float | None:
+    def ratio(self, other: str, figure: str = "per_s") -> float | None:
         """Our median of this figure of `Turn` divided by theirs; None without theirs."""
-        ours, *others = (float(getattr(turn, figure)) for turn in self.medians.values())
-        return ours / others[0] if others and others[0] else None
+        found = {system: float(getattr(turn, figure)) for system, turn in self.medians.items()}
+        return next(iter(found.values())) / found[other] if found.get(other) else None
+
+    @property
+    def targets(self) -> list[Target]:
+        wanted = ((other, least) for other, least in self.others.items() if least is not None)
+        return [Target(f"{self.title} ÷ {other}", self.ratio(other), least, True) for other, least in wanted]
 
 
 @dataclass(frozen=True)
@@ -102,17 +109,24 @@ class Figures:
     elections: int = 0
     load_s: float = 0.0
 
-    def add(self, comparison: Comparison, other: str, ratio_min: float | None) -> None:
-        """Record a comparison with the system `other`, its errors and its targets."""
+    @contextmanager
+    def unless_missing(self, system: str) -> Iterator[None]:
+        """Record why the block could not start this system, and go on without it."""
+        try:
+            yield
+        except Missing as reason:
+            self.missing[system] = str(reason)
+
+    def add(self, comparison: Comparison) -> None:
+        """Record a comparison, its errors and its targets."""
         self.comparisons.append(comparison)
         for system, turn in comparison.medians.items():
             if turn.errors:
                 self.problems.append(f"{system}, {comparison.title}: {turn.errors} errors, first {turn.first_error}")
-        if ratio_min is not None:
-            self.targets.append(Target(f"{comparison.title} ÷ {other}", comparison.ratio(), ratio_min, True))
-        if comparison.work == CREATE_BATCH:
-            what, note = f"{comparison.work.name}: processor time ÷ {other}", "a tenth of what commit fd857e0 needed"
-            self.targets.append(Target(what, comparison.ratio("cpu_us"), BATCH_CPU_RATIO_MAX, False, note))
+        self.targets += comparison.targets
+        for other in comparison.others if comparison.work == CREATE_BATCH else ():
+            what = f"{comparison.work.name}: processor time ÷ {other}"
+            self.targets.append(Target(what, comparison.ratio(other, "cpu_us"), BATCH_CPU_RATIO_MAX, False))
 
     @property
     def all_targets(self) -> list[Target]:
@@ -125,11 +139,12 @@ class Figures:
         return [*self.targets, elections]
 
     def verdict(self) -> str:
-        """One line. Errors and wrong answers fail the run; missed targets and missing systems are counted."""
+        """One line. It ends with PASS only if there was no error, and every target was measured and reached."""
         targets = self.all_targets
         reached, unknown = sum(t.is_reached for t in targets), sum(t.figure is None for t in targets)
         parts = [f"{reached} of {len(targets)} targets reached, {len(targets) - reached - unknown} missed"]
         parts += [f"{unknown} not measured"] if unknown else []
         parts += [f"{system} missing" for system in self.missing]
-        parts += [f"{len(self.problems)} measurements with errors: FAIL" if self.problems else "no errors: PASS"]
+        word = "MISSED" if reached + unknown < len(targets) else "INCOMPLETE" if unknown or self.missing else "PASS"
+        parts += [f"{len(self.problems)} measurements with errors: FAIL" if self.problems else f"no errors: {word}"]
         return f"bench: {', '.join(parts)}"

@@ -7,14 +7,12 @@ also appended to .run/soak/results.jsonl.
 from __future__ import annotations
 
 import argparse
-import asyncio
 import functools
-import signal
 import time
 from collections.abc import Awaitable, Callable
 
 from chaos.checkout import RUN_DIR
-from chaos.cluster import environment
+from ops.measure import runner
 from ops.soak.outcome import Outcome
 from ops.soak.runs import (
     checker,
@@ -91,18 +89,17 @@ def main() -> int:
         RUNS["upgrade"] = functools.partial(upgrade.run, previous=options.previous)
     if unknown := [name for name in options.names if name not in RUNS]:
         parser.error(f"{unknown[0]} is not one of {', '.join(RUNS)}")
-    environment.clean_own()
-    try:
-        outcomes = [_measured(name, options.count) for name in options.names or RUNS]
-    except asyncio.CancelledError:
-        print("soak: stopped before its end")
-        return 1
+    outcomes = [_measured(name, options.count) for name in options.names or RUNS]
     return 1 if any(outcome.problems or (outcome.slow and not options.any_speed) for outcome in outcomes) else 0
 
 
 def _measured(name: str, count: int | None) -> Outcome:
     began = time.monotonic()
-    outcome = asyncio.run(_bounded(name, count))
+    run = RUNS[name] if count is None else functools.partial(RUNS[name], count)
+    try:
+        outcome = runner.run("soak", run, limit_s=LONG_RUN_MAX_S.get(name, RUN_MAX_S))
+    except runner.EndedEarly as error:
+        outcome = Outcome(name, problems=[str(error)])
     line = outcome.line(time.monotonic() - began)
     print(line, flush=True)
     results = RUN_DIR / "soak" / "results.jsonl"
@@ -111,22 +108,6 @@ def _measured(name: str, count: int | None) -> Outcome:
         file.write(line + "\n")
     print(outcome.verdict(), flush=True)
     return outcome
-
-
-async def _bounded(name: str, count: int | None) -> Outcome:
-    """Run with a time limit. SIGTERM ends the run and its processes."""
-    running = asyncio.current_task()
-    assert running is not None
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, running.cancel)
-    limit_s = LONG_RUN_MAX_S.get(name, RUN_MAX_S)
-    try:
-        async with asyncio.timeout(limit_s) as bound:
-            return await (RUNS[name]() if count is None else RUNS[name](count))
-    except Exception as error:
-        if bound.expired():
-            return Outcome(name, problems=[f"not over within {limit_s:.0f} s"])
-        # The error of a run is its result. Errors of a cluster name the logs.
-        return Outcome(name, problems=[f"{type(error).__name__}: {error}"])
 
 
 if __name__ == "__main__":

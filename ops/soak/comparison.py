@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import random
 import statistics
-import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, TypeVar
 
+from ops.measure.driver import in_turns
 from ops.soak.outcome import Outcome
 
 RATIO_MAX = 1.3
@@ -36,12 +37,10 @@ async def compare(small: S, large: S, requests: Mapping[str, Callable[[S], Await
     """
     for number in range(ROUNDS + 1):
         for name, ask in requests.items():
-            for turn in range(REQUESTS_PER_ROUND):
-                for side in (small, large) if turn % 2 else (large, small):
-                    began = time.perf_counter()
-                    await ask(side)
-                    if number:
-                        side.took[name].append(time.perf_counter() - began)
+            took = await in_turns({"small": partial(ask, small), "large": partial(ask, large)}, REQUESTS_PER_ROUND)
+            if number:
+                small.took[name] += took["small"]
+                large.took[name] += took["large"]
     rows: list[tuple[float, str, Sequence[float]]] = []
     for name in requests:
         medians = [statistics.median(side.took[name]) * 1000 for side in (small, large)]

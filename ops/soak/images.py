@@ -15,6 +15,7 @@ from typing import Any
 
 from chaos.checkout import RUN_DIR
 from chaos.cluster.cluster import Cluster
+from ops.measure.driver import drive
 from raftreg import certificates, errors
 from raftreg.client.client import Client
 
@@ -69,13 +70,8 @@ def client(cluster: Cluster) -> Client:
 async def load(registry: Client, count: int) -> float:
     """Create `count` images; returns the seconds."""
     started = time.monotonic()
-    firsts = iter(range(0, count, BATCH))
-
-    async def sender() -> None:
-        for first in firsts:
-            await _send(registry, [image(number) for number in range(first, min(first + BATCH, count))])
-
-    await asyncio.gather(*(sender() for _ in range(BATCHES_AT_ONCE)))
+    batches = ([*map(image, range(first, min(first + BATCH, count)))] for first in range(0, count, BATCH))
+    await drive([lambda batch: _send(registry, batch)] * BATCHES_AT_ONCE, batches)
     return time.monotonic() - started
 
 

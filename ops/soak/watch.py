@@ -12,6 +12,7 @@ from pathlib import Path
 
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.processes import Process
+from ops.measure.driver import meanwhile
 from raftreg import certificates
 from raftreg.storage.identity import store_path
 
@@ -30,15 +31,9 @@ class Watch:
         self.copier: list[int] = [0]
         self.reader_s: list[float] = [0.0]
 
-    @contextlib.asynccontextmanager
-    async def running(self) -> AsyncIterator[None]:
+    def running(self) -> contextlib.AbstractAsyncContextManager[object]:
         """Take samples for as long as the block lasts."""
-        task = asyncio.create_task(self._run())
-        try:
-            yield
-        finally:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
+        return meanwhile(self._run())
 
     async def _run(self) -> None:
         while True:
@@ -95,9 +90,5 @@ async def memory_of(process: Process) -> AsyncIterator[list[int]]:
             samples.append(anonymous_bytes(process))
             await asyncio.sleep(_SAMPLE_PERIOD_S)
 
-    task = asyncio.create_task(watch())
-    try:
+    async with meanwhile(watch()):
         yield samples
-    finally:
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)

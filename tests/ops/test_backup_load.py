@@ -17,7 +17,7 @@ from ops.backup_load import __main__ as backup_load
 from ops.backup_load.figures import SAMPLES_MAX, LoadFigures, Series, ZoneFigures
 from ops.backup_load.schedule import DAY_S, Backup, Schedule
 from ops.backup_load.target import links_of
-from ops.bench.latencies import STEP, Latencies
+from ops.measure.latencies import STEP, Latencies
 
 ZONES = ("ams", "fra", "nyc")
 

@@ -14,11 +14,11 @@ import pytest
 
 from chaos.cluster.processes import Process, wait_until
 from chaos.cluster.readout import registry_images
-from ops.bench import ceilings, empty_server, etcd, images_api, load, registry, report
-from ops.bench.connections import C, Grpc, Http, WrongAnswer
+from ops.bench import ceilings, data, empty_server, etcd, images_api, load, registry, report
 from ops.bench.load import Missing, Numbers, Turn
 from ops.bench.targets import Comparison, Figures, Target
 from ops.dev import deps
+from ops.measure.connections import C, Grpc, Http, WrongAnswer
 from ops.soak import peers
 
 WAIT_S = 60.0
@@ -30,7 +30,7 @@ def turn(per_s: float, errors: int = 0) -> Turn:
 
 def compared(ours: list[Turn], theirs: list[Turn] | None, ratio_min: float = 1.0) -> Figures:
     figures = Figures()
-    figures.add(Comparison(load.CREATE, 16, {"ours": ours} | ({"etcd": theirs} if theirs else {})), "etcd", ratio_min)
+    figures.add(Comparison(load.CREATE, 16, {"ours": ours} | ({"etcd": theirs} if theirs else {}), {"etcd": ratio_min}))
     return figures
 
 
@@ -45,10 +45,10 @@ def test_a_target_says_by_how_much_it_is_missed(figure: float | None, is_minimum
     assert Target("what", figure, 2.0, is_minimum).result == result
 
 
-def test_a_ratio_is_that_of_the_medians_and_a_missed_one_is_counted_without_failing() -> None:
+def test_a_ratio_is_that_of_the_medians_and_a_missed_one_is_no_pass() -> None:
     figures = compared([turn(100), turn(9000), turn(200)], [turn(400), turn(400), turn(1)])
     assert figures.targets[0].figure == 0.5
-    assert figures.verdict() == "bench: 0 of 1 targets reached, 1 missed, no errors: PASS"
+    assert figures.verdict() == "bench: 0 of 1 targets reached, 1 missed, no errors: MISSED"
 
 
 def test_an_error_in_one_turn_of_either_system_fails_the_run() -> None:
@@ -68,7 +68,9 @@ def test_a_system_that_can_not_be_installed_is_missing_and_reaches_no_target(
         etcd.install()
     figures = compared([turn(1)], None)
     figures.missing["etcd"] = str(raised.value)
-    assert figures.verdict() == "bench: 0 of 1 targets reached, 0 missed, 1 not measured, etcd missing, no errors: PASS"
+    assert figures.verdict().endswith(
+        "0 of 1 targets reached, 0 missed, 1 not measured, etcd missing, no errors: INCOMPLETE"
+    )
 
 
 @pytest.mark.parametrize(
@@ -85,7 +87,7 @@ def test_writing_replaces_only_the_generated_part_of_the_page(tmp_path: Path) ->
     report.write(compared([turn(1234)], [turn(617)]), "this run", page)
     assert report.around_generated(page) == (before, after)
     assert "old figures" not in page.read_text()
-    assert "| create, 16 clients ÷ etcd | 2 | ≥ 1 | reached |" in page.read_text()
+    assert "| create; etcd | 16 | 1,234 | 617 | 2 | 1 |" in page.read_text()
     _, ours, theirs = ElementTree.parse(tmp_path / "throughput.svg").findall("{*}rect")
     assert int(ours.attrib["width"]) == 2 * int(theirs.attrib["width"])
     page.write_text("only prose")
@@ -100,9 +102,9 @@ async def test_wrong_answers_are_counted_and_are_no_operations() -> None:
     async def client() -> None:
         numbers.add(issued.pop())
 
-    answers = await load.drive([client], lambda: bool(issued), WAIT_S)
-    assert (len(answers.latencies), answers.errors) == (3, 1)
-    assert "2 was issued twice" in answers.first_error
+    answers = await load.answers_of([client], range(4), WAIT_S)
+    assert (len(answers.took), answers.errors) == (3, 1)
+    assert "2 was issued twice" in answers.failures[0]
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
@@ -186,6 +188,15 @@ async def test_a_registry_and_a_gateway_answer_every_request_of_the_bench() -> N
             await system.settle()
         async with cluster.client() as client:
             assert len(await registry_images(client)) == 2 * (load.STORED + 2) + 2 * load.BATCH
+
+
+@pytest.mark.slow
+async def test_an_upload_is_held_against_sha512_and_against_no_other_system_in_place_of_glance() -> None:
+    figures = Figures()
+    await data.measure(figures, mib=2, turns=1, compares=False)
+    upload, download = (comparison.medians for comparison in figures.comparisons)
+    assert [target.figure for target in figures.targets] == [None, upload["zonegw"].per_s / upload[data.SHA512].per_s]
+    assert list(download) == ["zonegw"]
 
 
 def test_each_way_of_the_ceilings_leaves_the_rows_that_it_should(monkeypatch: pytest.MonkeyPatch) -> None:

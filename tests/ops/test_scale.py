@@ -1,28 +1,23 @@
-"""The larger sizes of ops/bench/SCALE.md follow from the measured ones, and are marked as computed."""
+"""The bounds of `make bench ARGS=scale` follow from the measured sizes, and are marked as computed."""
 
 from __future__ import annotations
 
 import math
 import re
-from dataclasses import fields, replace
+from dataclasses import replace
 
 import pytest
 
 from ops.bench.scale import __main__ as program
 from ops.bench.scale import model, page
-from ops.bench.scale.model import Crowd, Distance, Figures, GatewayCosts, Requests, Size, Totals
-from raftreg.config import GIB, Limits, Timing
+from ops.bench.scale.model import Crowd, Distance, Figures, GatewayCosts, Size
+from raftreg.config import GIB, Limits
 from zonegw.config.limits import Limits as GatewayLimits
 
 
 def size(images: int) -> Size:
     """Each total is a fixed part and a part for each image."""
-    totals = Totals(
-        rows=10 * images, database_bytes=GIB + 1024 * images, catalogue_bytes=512 * images, backup_bytes=200 * images,
-        backup_s=100 + images / 10_000, scrub_s=images / 1e5, snapshot_s=2 + images / 1e5,
-        bootstrap_peers_s=images / 1e5, bootstrap_gateway_s=2 + images / 1000,
-    )  # fmt: skip
-    return Size(images, totals, Requests(create_s=0.002, get_s=0.0004, list_s=0.001, digest_s=0.0002))
+    return Size(images, 10 * images, GIB + 1024 * images, 512 * images, images / 1e5, images / 1e5, 2 + images / 1000)
 
 
 SIZES = [size(100), size(1000)]
@@ -34,28 +29,15 @@ FAR = Distance(100, 0.11, 0.1, 0.2, writes_per_s=400, reads_per_s=500, batched_p
 FIGURES = Figures(SIZES, COSTS, [Crowd(100, 0.25, 0.1, 0.02)], [FAR], create_bytes=512)
 
 
-def test_totals_grow_by_the_cost_of_an_image_and_fixed_costs_count_once() -> None:
-    assert vars(model.size_at(10**7, SIZES).totals) == pytest.approx(vars(size(10**7).totals))
-
-
-def test_requests_grow_with_the_depth_of_the_tree() -> None:
-    assert model.size_at(10**7, SIZES).requests.create_s == pytest.approx(0.002 * 8 / 4)
-
-
 def test_a_bound_is_met_where_the_computed_size_equals_it() -> None:
     bounds = {bound.name: bound.at for bound in model.image_bounds(SIZES)}
-    assert size(round(bounds["db_soft_limit_bytes"])).totals.database_bytes == Limits().db_soft_limit_bytes
+    assert size(round(bounds["db_soft_limit_bytes"])).database_bytes == Limits().db_soft_limit_bytes
     assert bounds["store_soft_limit_bytes"] == GatewayLimits().store_soft_limit_bytes / 512
-    assert size(round(bounds["snapshot_reader_max_s"])).totals.backup_s == Limits().snapshot_reader_max_s
-    bootstrap_s = size(round(bounds["changes_keep_rows"])).totals.bootstrap_gateway_s
-    assert bootstrap_s * model.RATE == pytest.approx(Limits().changes_keep_rows)
-    assert model.first(model.image_bounds(SIZES)).name == "snapshot_reader_max_s"
 
 
-def test_a_cost_that_noise_made_shrink_meets_no_bound_and_never_gets_negative() -> None:
-    noisy = [SIZES[0], replace(SIZES[1], totals=replace(SIZES[1].totals, backup_s=99))]
-    assert model.size_at(10**7, noisy).totals.backup_s == 99
-    assert {bound.name for bound in model.image_bounds(noisy) if math.isinf(bound.at)} == {"snapshot_reader_max_s"}
+def test_no_bound_of_images_is_computed_from_a_time() -> None:
+    noisy = [SIZES[0], replace(SIZES[1], scrub_s=99, bootstrap_peers_s=99, bootstrap_gateway_s=99)]
+    assert model.image_bounds(noisy) == model.image_bounds(SIZES)
 
 
 def test_heartbeats_grow_with_the_gateways_lists_with_their_square_and_the_feed_up_to_its_pace() -> None:
@@ -92,28 +74,14 @@ def test_figures_have_two_significant_digits(value: float, shown: str) -> None:
 
 def test_tables_say_what_is_measured_and_end_with_the_verdict() -> None:
     text = page.tables(FIGURES, "Commit abc.", clients=64)
-    assert "| 100 (measured) | 1,000 (measured) | 1,000,000 (computed) | 10,000,000 (computed) |" in text
-    assert "| database of a peer | 1 GiB | 1 GiB | 2 GiB | 11 GiB | 1 KiB |" in text
+    assert "| images (measured) | 100 | 1,000 |\n" in text
+    assert "| catalogue of a gateway | 50 KiB | 500 KiB |\n" in text
     for table in (part for part in text.split("\n\n") if part.startswith("|")):
         head, _, *rows = table.splitlines()
         assert all(re.search("measured|computed", head + row) and row.count("|") == head.count("|") for row in rows)
-    assert text.splitlines()[-1].startswith("scale: the first bounds are at 2,000,000 images (snapshot_reader_max_s)")
+    assert text.splitlines()[-1].startswith("scale: the first bounds are at 7,300,000 images (db_soft_limit_bytes)")
     assert text.endswith("100 gateways take 0.25 core at the leader (target 0.05: missed)\n")
     assert page.verdict(replace(FIGURES, crowds=[Crowd(100, 0.05, 0.01, 0.02)])).endswith("met)")
-
-
-def test_a_run_replaces_the_tables_and_keeps_the_prose() -> None:
-    prose = page.prose(page.PAGE.read_text(encoding="utf-8"))
-    assert prose.startswith("# Growth")
-    assert page.prose(prose + page.tables(FIGURES, "Commit abc.", clients=64)) == prose
-    with pytest.raises(ValueError, match="put it back"):
-        page.prose("# Growth\n")
-
-
-def test_the_limits_that_the_page_names_exist() -> None:
-    named = set(re.findall(r"`(?:timing\.)?([a-z]+(?:_[a-z]+)+)`", page.PAGE.read_text(encoding="utf-8")))
-    assert named
-    assert named <= {field.name for table in (Limits, Timing, GatewayLimits) for field in fields(table)}
 
 
 def test_too_few_images_are_refused_before_anything_starts(capsys: pytest.CaptureFixture[str]) -> None:

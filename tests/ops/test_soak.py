@@ -16,12 +16,12 @@ import pytest
 from chaos.checker.history import History
 from chaos.cluster.cluster import Zone
 from chaos.workloads.images_api import ImagesApi
-from ops.bench.latencies import quantiles_ms, spread_ms
+from ops.measure.driver import Pace, pace
+from ops.measure.latencies import quantiles_ms, spread_ms
 from ops.soak import __main__ as program
 from ops.soak.load import steady_requests
 from ops.soak.load.image_load import CreatedImage, ImageLoad
 from ops.soak.load.plain_clients import PlainClients
-from ops.soak.load.steady_requests import Pace, pace
 from ops.soak.outcome import Outcome
 from ops.soak.runs import offline, uplink_traffic
 

@@ -1,48 +1,45 @@
-"""Measure how the costs grow with images, gateways and distance, and write the tables of ops/bench/SCALE.md."""
+"""Measure how the costs grow with images, gateways and distance, and print the tables."""
 
 from __future__ import annotations
 
 import argparse
-import asyncio
-import os
-import platform
 import sys
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-import uvloop
-
 from chaos.checkout import commit
+from ops.bench import report
 from ops.bench.scale import distance, gateways, images, page
 from ops.bench.scale.model import Figures
+from ops.measure import runner
 
 
 @dataclass(frozen=True)
 class Plan:
-    """The sizes that are measured, the requests of each kind at each number of images, and the seconds of each load."""
+    """The sizes that are measured, and the seconds of each load."""
 
     images: tuple[int, ...]
-    requests: int
     gateways: tuple[int, ...]
     gateway_seconds: float
     round_trips_ms: tuple[int, ...]
     distance_seconds: float
 
 
-FULL = Plan((10_000, 30_000), 300, (1, 10, 100), 3.0, (1, 20, 100), 1.5)
-QUICK = Plan((200, 1000), images.REQUESTS_MIN, (3,), 0.5, (20,), 0.2)
+FULL = Plan((10_000, 30_000), (1, 10, 100), 3.0, (1, 20, 100), 1.5)
+QUICK = Plan((200, 1000), (3,), 0.5, (20,), 0.2)
 
 
 def measure(plan: Plan) -> Figures:
     """Run three clusters, one after the other."""
     _announce("images", plan.images)
-    sizes = uvloop.run(images.measure(plan.images, plan.requests))
+    sizes = runner.run("scale", lambda: images.measure(plan.images), fast=True)
     _announce("gateways", plan.gateways)
     # uvloop would log an error for each gateway that is stopped while it receives.
-    costs, crowds = asyncio.run(gateways.measure(plan.gateways, plan.gateway_seconds))
+    costs, crowds = runner.run("scale", lambda: gateways.measure(plan.gateways, plan.gateway_seconds))
     _announce("ms between peers", plan.round_trips_ms)
-    distances, create_bytes = uvloop.run(distance.measure(plan.round_trips_ms, plan.distance_seconds))
+    distances, create_bytes = runner.run(
+        "scale", lambda: distance.measure(plan.round_trips_ms, plan.distance_seconds), fast=True
+    )
     return Figures(sizes, costs, crowds, distances, create_bytes)
 
 
@@ -53,9 +50,7 @@ def _announce(what: str, sizes: Sequence[int]) -> None:
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m ops.bench.scale", description=__doc__)
     choice = parser.add_mutually_exclusive_group()
-    choice.add_argument(
-        "--quick", action="store_true", help="try the command at sizes too small for figures; write no file"
-    )
+    choice.add_argument("--quick", action="store_true", help="try the command at sizes too small for figures")
     choice.add_argument(
         "--images", type=int, default=FULL.images[-1], help="the most images that are measured (default %(default)s)"
     )
@@ -65,17 +60,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if sys.platform != "linux":
         parser.error("the processor time of other processes is read as on Linux: run it there")
     plan = QUICK if options.quick else replace(FULL, images=(FULL.images[0], options.images))
-    prose = page.prose(page.PAGE.read_text(encoding="utf-8"))
-    measured_at, load, began = commit(), os.getloadavg()[0], time.monotonic()
-    figures = measure(plan)
-    origin = (
-        f"Commit {measured_at}; {platform.system()} on {platform.machine()} with {os.cpu_count()} cores, Python "
-        f"{platform.python_version()}; load average {load:.1f} at the start; {time.monotonic() - began:.0f} s."
-    )
-    tables = page.tables(figures, origin, distance.CLIENTS)
-    if not options.quick:
-        page.PAGE.write_text(prose + tables, encoding="utf-8")
-    print(tables, end="")
+    origin = f"Commit {commit()}; {report.machine()}."
+    try:
+        print(page.tables(measure(plan), origin, distance.CLIENTS), end="")
+    except runner.EndedEarly as error:
+        print(f"scale: {error}: FAIL")
+        return 1
+    if options.quick:
+        print("scale: these sizes are too small for figures; run it without --quick")
     return 0
 
 

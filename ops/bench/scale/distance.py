@@ -11,6 +11,7 @@ from typing import Any
 from chaos.cluster.cluster import Cluster
 from ops.bench.scale.model import Distance
 from ops.bench.scale.processor import PATIENT
+from ops.measure.driver import Answers, drive, lasting
 from ops.soak import peers
 from ops.soak.images import BATCH, BATCHES_AT_ONCE, ZONES, image, load
 from raftreg.client.client import Client
@@ -70,21 +71,12 @@ async def _at(cluster: Cluster, registry: Client, round_trip_ms: int, seconds: f
 
 
 async def _latency_s(ask: Callable[[], Awaitable[object]], seconds: float) -> float:
-    return statistics.median(await _repeat(ask, time.monotonic() + seconds))
+    answers = Answers(counted=())
+    await drive([lambda _: answers.record(ask())], lasting(seconds))
+    return statistics.median(answers.took)
 
 
 async def _per_s(ask: Callable[[], Awaitable[object]], clients: int, seconds: float) -> float:
     await asyncio.gather(*(ask() for _ in range(clients)))  # opens the connections
     began = time.monotonic()
-    took = await asyncio.gather(*(_repeat(ask, began + seconds) for _ in range(clients)))
-    return sum(map(len, took)) / (time.monotonic() - began)
-
-
-async def _repeat(ask: Callable[[], Awaitable[object]], ends: float) -> list[float]:
-    """Ask at least once, and again until this time; returns the seconds of each request."""
-    took: list[float] = []
-    while not took or time.monotonic() < ends:
-        began = time.perf_counter()
-        await ask()
-        took.append(time.perf_counter() - began)
-    return took
+    return await drive([lambda _: ask()] * clients, lasting(seconds)) / (time.monotonic() - began)

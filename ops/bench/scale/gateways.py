@@ -22,9 +22,9 @@ from chaos.cluster.cluster import Cluster
 from chaos.cluster.processes import until
 from ops.bench.scale.model import GATEWAY, RATE, Crowd, GatewayCosts
 from ops.bench.scale.processor import PATIENT, Meter
+from ops.measure.driver import Pace, drive, pace
 from ops.soak import peers
 from ops.soak.images import ZONES, client, image
-from ops.soak.load.steady_requests import Pace, pace
 from raftreg.client.client import Client
 from raftreg.protocol import wire
 from zonegw.config import gateway as config
@@ -175,9 +175,7 @@ class _Run:
 
     async def listed_zone_s(self, more: int) -> float:
         """The leader's processor time for one zone when a client reads all, after so many more were registered."""
-        for first in range(0, more, _REGISTERING_MAX):
-            numbers = range(first, min(first + _REGISTERING_MAX, more))
-            await asyncio.gather(*(self._registry.register_zone(f"far{number}") for number in numbers))
+        await drive([self._registry.register_zone] * _REGISTERING_MAX, (f"far{number}" for number in range(more)))
         meter = Meter(self._cluster)
         listed = sum([len(await self._registry.zones()) for _ in range(_ZONE_LISTS)])
         return meter.seconds()[self.leader] / listed

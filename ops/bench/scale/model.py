@@ -1,10 +1,10 @@
-"""The measured figures, the larger sizes that follow from them, and where those meet the product's default bounds."""
+"""The measured figures, and the sizes at which they meet the product's default bounds."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 
 from raftreg.config import Limits, Timing
 from raftreg.state.commands import ZONES_MAX
@@ -35,76 +35,30 @@ def first(bounds: Sequence[Bound]) -> Bound:
 
 
 @dataclass(frozen=True)
-class Totals:
-    """What grows in proportion to the images. Seconds are processor time."""
+class Size:
+    """A registry and a gateway with so many images. Seconds are processor time."""
 
-    rows: float
-    database_bytes: float
-    catalogue_bytes: float
-    backup_bytes: float
-    backup_s: float
+    images: int
+    rows: int
+    database_bytes: int
+    catalogue_bytes: int
     scrub_s: float
-    snapshot_s: float
     bootstrap_peers_s: float
     bootstrap_gateway_s: float
 
 
-@dataclass(frozen=True)
-class Requests:
-    """The leader's processor time for one request."""
-
-    create_s: float
-    get_s: float
-    list_s: float
-    digest_s: float
-
-
-@dataclass(frozen=True)
-class Size:
-    """A registry and a gateway with so many images."""
-
-    images: int
-    totals: Totals
-    requests: Requests
-
-
-def per_image(measured: Sequence[Size]) -> Totals:
-    """The cost of one more image, between the smallest and the largest size. Fixed costs, like a start, cancel out."""
-    small, large = measured[0], measured[-1]
-    before, added = asdict(small.totals), large.images - small.images
-    return Totals(**{name: max(0.0, value - before[name]) / added for name, value in asdict(large.totals).items()})
-
-
-def size_at(images: int, measured: Sequence[Size]) -> Size:
-    """Continue from the largest measured size: totals by `per_image`, and requests as if all their time were spent
-    descending a tree, whose depth is the logarithm of its rows. That is too much while the database fits in memory."""
-    large, unit = measured[-1], asdict(per_image(measured))
-    added = images - large.images
-    totals = Totals(**{name: value + unit[name] * added for name, value in asdict(large.totals).items()})
-    deeper = math.log(totals.rows) / math.log(large.totals.rows)
-    return Size(images, totals, Requests(**{name: s * deeper for name, s in asdict(large.requests).items()}))
-
-
-def scrub_pass_s(rows: float) -> float:
-    """How long the background scrub takes to come back to a row."""
-    return max(TIMING.scrub_pass_s, rows / REGISTRY.scrub_step_rows * TIMING.scrub_step_s)
-
-
 def image_bounds(measured: Sequence[Size]) -> list[Bound]:
-    """The bounds that images meet."""
-    large, unit = measured[-1], per_image(measured)
+    """The bounds that images meet. Only bytes are continued beyond the measured sizes: times vary too much."""
+    small, large = measured[0], measured[-1]
 
     def at(total: str, most: float) -> float:
-        slope: float = getattr(unit, total)
-        return large.images + (most - getattr(large.totals, total)) / slope if slope else math.inf
+        per_image: float = (getattr(large, total) - getattr(small, total)) / (large.images - small.images)
+        return large.images + (most - getattr(large, total)) / per_image if per_image > 0 else math.inf
 
-    changes_kept_s = max(REGISTRY.bootstrap_max_s, REGISTRY.changes_keep_rows / RATE)
     return [
         Bound("db_soft_limit_bytes", "a peer's database", at("database_bytes", REGISTRY.db_soft_limit_bytes)),
         Bound("map_size_bytes", "a peer's database", at("database_bytes", REGISTRY.map_size_bytes)),
         Bound("store_soft_limit_bytes", "a gateway's catalogue", at("catalogue_bytes", GATEWAY.store_soft_limit_bytes)),
-        Bound("snapshot_reader_max_s", "the time of a backup", at("backup_s", REGISTRY.snapshot_reader_max_s)),
-        Bound("changes_keep_rows", "changes during a bootstrap", at("bootstrap_gateway_s", changes_kept_s)),
     ]
 
 
@@ -151,11 +105,6 @@ class LeaderLoad:
 def consumers_of_a_peer(gateways: int) -> float:
     """Gateways spread over the voters. Those without a place there need observers."""
     return min(gateways / VOTERS, REGISTRY.feed_consumers_max)
-
-
-def feed_round_s(gateways: int) -> float:
-    """How long a peer takes to write to each of its consumers once: the most that pacing adds to a change's lag."""
-    return consumers_of_a_peer(gateways) / REGISTRY.feed_writes_per_s_max
 
 
 def leader_load(gateways: int, costs: GatewayCosts) -> LeaderLoad:

@@ -1,21 +1,13 @@
-"""The tables of SCALE.md and its verdict."""
+"""The tables of a run, and its verdict."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import astuple
 
-from chaos.checkout import ROOT
 from ops.bench.scale import model
 from ops.bench.scale.model import Bound, Figures, Size
-
-PAGE = ROOT / "ops" / "bench" / "SCALE.md"
-MARK = "<!-- `make bench ARGS=scale` writes everything below this line. -->"
-IMAGES, GATEWAYS = (1_000_000, 10_000_000), (100, 1000, 10_000)
-"""The sizes that are computed."""
-LEADER_CORES_MAX = 0.05
-"""The target for 100 gateways at `model.RATE`."""
+from ops.bench.targets import LEADER_CORES_MAX
 
 _SECONDS = ((3600.0, "h"), (60.0, "min"), (1.0, "s"), (1e-3, "ms"), (1e-6, "µs"))
 _BYTES = ((2.0**30, "GiB"), (2.0**20, "MiB"), (2.0**10, "KiB"), (1.0, "B"))
@@ -50,18 +42,9 @@ _TOTALS: dict[str, tuple[str, Callable[[float], str]]] = {
     "rows": ("rows of a peer", rounded),
     "database_bytes": ("database of a peer", _size),
     "catalogue_bytes": ("catalogue of a gateway", _size),
-    "backup_bytes": ("backup: file", _size),
-    "backup_s": ("backup: processor time", _time),
     "scrub_s": ("all rows against the digest (`raftreg verify --scrub`), at each peer", _time),
-    "snapshot_s": ("start of an empty peer from a snapshot, at that peer", _time),
     "bootstrap_peers_s": ("start of an empty gateway, at the peer that it reads", _time),
     "bootstrap_gateway_s": ("the same at the gateway", _time),
-}
-_REQUESTS = {
-    "create_s": "one create, at the leader",
-    "get_s": "one linearizable read",
-    "list_s": "one page of 20",
-    "digest_s": "the digest of the state",
 }
 
 
@@ -79,20 +62,11 @@ def _name(bound: Bound) -> str:
 
 
 def _images(measured: Sequence[Size]) -> list[str]:
-    computed = [model.size_at(images, measured) for images in IMAGES]
-    sizes, unit = [*measured, *computed], model.per_image(measured)
-    head = [f"{size.images:,} ({'measured' if size in measured else 'computed'})" for size in sizes]
-    rows = [
-        [label, *(show(getattr(size.totals, name)) for size in sizes), show(getattr(unit, name))]
-        for name, (label, show) in _TOTALS.items()
-    ]
-    rows += [[label, *(_time(getattr(size.requests, name)) for size in sizes), ""] for name, label in _REQUESTS.items()]
-    passes = (_time(model.scrub_pass_s(size.totals.rows)) for size in sizes)
-    rows.append(["elapsed time between two background scrubs of a row (all computed)", *passes, ""])
+    rows = [[label, *(show(getattr(size, name)) for size in measured)] for name, (label, show) in _TOTALS.items()]
     return [
         "### Images",
         "Times are processor time.",
-        _table(("images", *head, "each further image (measured)"), rows),
+        _table(("images (measured)", *(f"{size.images:,}" for size in measured)), rows),
         _bounds(model.image_bounds(measured), "images"),
     ]
 
@@ -111,20 +85,11 @@ def _gateways(figures: Figures) -> list[str]:
         (f"{crowd.gateways:,}", _cores(crowd.leader_cores), _cores(crowd.follower_cores), _time(crowd.lag_s))
         for crowd in figures.crowds
     )
-    loads = {count: model.leader_load(count, costs) for count in GATEWAYS}
-    computed = (
-        (f"{count:,}", *map(_cores, (load.total, *astuple(load))), _time(model.zone_lists_s(count, costs)),
-         _time(model.feed_round_s(count)))
-        for count, load in loads.items()
-    )  # fmt: skip
-    times = ("lists of zones if all start at once", "one round of the feed")
-    parts = ("no work", "creates", "heartbeats", "feed", "lists of zones")
     return [
         "### Gateways",
         f"One gateway in each zone, and {model.RATE:g} creates per second in total. Loads are in cores.",
         _table(("at the leader (measured)", "cost"), units),
         _table(("gateways (measured)", "leader", "busier follower", "from a change to the gateways, median"), crowds),
-        _table(("gateways (computed)", "leader", *parts, *times), computed),
         _bounds(model.gateway_bounds(costs), "gateways"),
     ]
 
@@ -169,11 +134,3 @@ def tables(figures: Figures, origin: str, clients: int) -> str:
     """Markdown that begins with `origin` and ends with the verdict."""
     parts = [origin, *_images(figures.sizes), *_gateways(figures), *_distance(figures, clients), verdict(figures)]
     return "\n\n".join(parts) + "\n"
-
-
-def prose(page: str) -> str:
-    """The part of a page that is written by hand, with the mark. Raises ValueError without the mark."""
-    before, mark, _ = page.partition(MARK)
-    if not mark:
-        raise ValueError(f"{PAGE} has lost the line {MARK}: put it back where the tables begin")
-    return f"{before}{mark}\n\n"

@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 
 import uvloop
 
-from ops.bench.latencies import quantiles_ms
+from ops.measure.latencies import quantiles_ms
 from raftreg import certificates
 from raftreg.config import TlsFiles
 from raftreg.protocol import wire

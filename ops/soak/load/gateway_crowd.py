@@ -22,8 +22,8 @@ from typing import Any
 import uvloop
 
 from chaos.simulation.patches import replaced
-from ops.bench.latencies import Latencies
-from ops.soak.load.steady_requests import Pace, pace
+from ops.measure.driver import Pace, pace
+from ops.measure.latencies import Latencies
 from zonegw.access.identity import Identity
 from zonegw.config import gateway as config
 from zonegw.database.catalogue import Catalogue

@@ -7,10 +7,8 @@ import time
 from collections import deque
 from typing import Any
 
-import aiohttp
-
-from chaos.cluster.processes import until
 from chaos.workloads.images_api import OCTETS, PATCH, ImagesApi, ImagesApiError
+from ops.measure.driver import Answers, progress
 
 _DATA_BYTES = 16 << 10
 _NEW = {"name": "backup", "disk_format": "raw", "container_format": "bare"}
@@ -24,35 +22,31 @@ HALF_WRITES: Life = (
 )  # fmt: skip
 # The same, from clients that also poll the image's status.
 QUARTER_WRITES: Life = (*HALF_WRITES[:2], *[_SHOW] * 4, *HALF_WRITES[2:4], *[_SHOW] * 4, *HALF_WRITES[4:])
-_WAIT_MAX_S = 60.0
 
 
-class ImageLives:
+class ImageLives(Answers):
     """Each request takes an image one step further, so it must see what the one before did at another gateway."""
 
     def __init__(self, api: ImagesApi, per_s: int, life: Life = HALF_WRITES) -> None:
+        super().__init__()
         self._api, self._per_s, self._life, self._data = api, per_s, life, os.urandom(_DATA_BYTES)
         self._idle: deque[tuple[str, int]] = deque()
-        self.failures: list[str] = []
-        self.took: list[float] = []
         self.writes: list[tuple[float, float]] = []  # when those that succeeded were sent and answered
 
     async def ask(self, _number: int) -> None:
         uuid, step = self._idle.popleft() if self._idle else ("", 0)
+        await self.record(self._step(uuid, step), f"{self._life[step][0]} {uuid}{self._life[step][1]}")
+
+    async def _step(self, uuid: str, step: int) -> None:
         method, rest, status = self._life[step]
         bodies: dict[str, dict[str, Any]] = {
             "POST": {"json": _NEW}, "PUT": {"data": self._data, "headers": OCTETS},
             "PATCH": {"json": _RENAME, "headers": PATCH},
         }  # fmt: skip
         path, began = f"/v2/images/{uuid}{rest}".rstrip("/"), time.monotonic()
-        try:
-            answer = await self._api.expect(status, method, path, **bodies.get(method, {}))
-            if (method, rest) == ("GET", "/file") and answer.body != self._data:
-                raise ImagesApiError(f"{path} has other data")
-        except (ImagesApiError, aiohttp.ClientError, OSError) as error:
-            self.failures.append(f"{method} {path}: {error!r}")
-            return
-        self.took.append(time.monotonic() - began)
+        answer = await self._api.expect(status, method, path, **bodies.get(method, {}))
+        if (method, rest) == ("GET", "/file") and answer.body != self._data:
+            raise ImagesApiError(f"{path} has other data")
         if method != "GET":
             self.writes.append((began, time.monotonic()))
         if step + 1 < len(self._life):
@@ -60,9 +54,4 @@ class ImageLives:
 
     async def progress(self) -> None:
         """Wait for a second's worth of further requests."""
-        goal = len(self.took) + self._per_s
-
-        async def reached() -> bool:
-            return len(self.took) >= goal
-
-        await until(reached, _WAIT_MAX_S)
+        await progress(self.took, self._per_s)

@@ -16,6 +16,7 @@ from typing import Any
 
 from chaos.checker.history import History
 from chaos.workloads.images_api import OCTETS, PATCH, Image, ImagesApi
+from ops.measure.driver import drive
 
 CLIENTS = 16
 STEP = "step"
@@ -52,26 +53,17 @@ class ImageLoad:
     seed: int
     images: list[CreatedImage] = field(default_factory=list)
     requests: int = 0
-    begun: int = 0
     moved: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def run(self) -> None:
         """Make all images. Raises ImagesApiError for a refusal, and TimeoutError for a request after PATIENCE_S."""
-        async with asyncio.TaskGroup() as tasks:
-            for number in range(CLIENTS):
-                tasks.create_task(self._client(f"client-{number}"))
+        await drive([partial(self._image, f"client-{number}") for number in range(CLIENTS)], range(1, self.count + 1))
 
     async def reached(self, images: int) -> None:
         """Wait until so many images are acknowledged."""
         while len(self.images) < images:
             self.moved.clear()
             await self.moved.wait()
-
-    async def _client(self, name: str) -> None:
-        while self.begun < self.count:
-            self.begun += 1
-            await self._image(name, self.begun)
-            self.moved.set()
 
     async def _image(self, client: str, number: int) -> None:
         chance = random.Random(f"{self.seed}.{number}")
@@ -87,6 +79,7 @@ class ImageLoad:
             await self._share(image)
         if not chance.randrange(DELETED):
             await self._delete(image)
+        self.moved.set()
 
     async def _create(self, image: CreatedImage) -> None:
         body = {

@@ -1,58 +1,37 @@
-"""Creates at a steady rate during a measurement, with their durations."""
+"""Creates at a steady rate during a measurement."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
+import itertools
 from collections.abc import AsyncIterator
-from dataclasses import dataclass, field
 
-from ops.bench.latencies import quantiles_ms
+from ops.measure.driver import Answers, Pace, drive, meanwhile
+from ops.measure.latencies import quantiles_ms
 from ops.soak.images import image
-from raftreg import errors
 from raftreg.client.client import Client
 
 _WRITERS = 16
 
 
-@dataclass
-class Writes:
-    """Creates at a steady rate by a few writers. `done` contains the time of each request and its duration."""
-
-    rate: float
-    done: list[tuple[float, float]] = field(default_factory=list)
-    refused: int = 0
-    _stopped: bool = False
-    _next: float = 0.0
+class Writes(Answers):
+    def __init__(self, rate: float) -> None:
+        super().__init__()
+        self._pace = Pace(rate, catches_up=False)
 
     @contextlib.asynccontextmanager
     async def running(self, registry: Client) -> AsyncIterator[None]:
-        """Write for as long as the block lasts."""
-        self._next = time.monotonic()
-        async with asyncio.TaskGroup() as tasks:
-            for _ in range(_WRITERS):
-                tasks.create_task(self._writer(registry))
-            try:
-                yield
-            finally:
-                self._stopped = True
+        """Write for as long as the block lasts. The last writes are awaited: they may be the slowest."""
+        goes_on = True
+        writers = [lambda _due: self.record(registry.create_image(**image(self.requests)))] * _WRITERS
+        async with meanwhile(drive(writers, itertools.takewhile(lambda _: goes_on, self._pace.times()), float)) as load:
+            yield
+            goes_on = False
+            await asyncio.wait(load)
 
-    async def _writer(self, registry: Client) -> None:
-        while not self._stopped:
-            due = max(self._next, time.monotonic())
-            self._next = due + 1 / self.rate
-            await asyncio.sleep(due - time.monotonic())
-            asked = time.monotonic()
-            try:
-                await registry.create_image(**image(len(self.done)))
-            except errors.RegistryError:
-                self.refused += 1
-            else:
-                self.done.append((asked, time.monotonic() - asked))
-
-    def between(self, start: float, end: float) -> str:
-        taken = [took for at, took in self.done if start <= at < end]
+    def described(self, start: float, end: float) -> str:
+        taken = self.between(start, end)
         if len(taken) < 2:
             return "no writes"
         quantiles = quantiles_ms(taken)

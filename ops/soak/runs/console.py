@@ -16,8 +16,8 @@ from playwright.async_api import Locator, Page
 
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.processes import until
-from ops.bench.latencies import spread_ms
 from ops.dev import browser
+from ops.measure.latencies import spread_ms
 from ops.soak import peers
 from ops.soak.outcome import Outcome
 

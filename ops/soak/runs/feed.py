@@ -19,8 +19,8 @@ from typing import Any
 import aiohttp
 
 from chaos.cluster.cluster import Cluster
-from ops.bench.latencies import quantiles_ms
-from ops.bench.worker import Worker, ready
+from ops.measure.latencies import quantiles_ms
+from ops.measure.worker import Worker, ready
 from ops.soak import peers
 from ops.soak.images import ZONES, client, load
 from ops.soak.load.steady_writes import Writes
@@ -88,7 +88,7 @@ def _check(
     figures = outcome.figures
     p99 = []
     for name, spans in (("without", without), ("with", with_all)):
-        taken = [took for start, end in spans for at, took in writes.done if start <= at < end]
+        taken = [took for start, end in spans for took in writes.between(start, end)]
         quantiles = quantiles_ms(taken)
         p99.append(quantiles["p99_ms"])
         figures |= {f"p50_{name}_ms": quantiles["p50_ms"], f"p99_{name}_ms": quantiles["p99_ms"]}
@@ -96,10 +96,10 @@ def _check(
     figures["lag_p50_ms"] = max(crowd["lag_p50_ms"] for crowd in followed)
     figures["lag_p99_ms"] = max(crowd["lag_p99_ms"] for crowd in followed)
     figures["complete"] = f"{sum(crowd['complete'] for crowd in followed)} of {sum(c['consumers'] for c in followed)}"
-    figures["writes_refused"] = writes.refused
+    figures["writes_refused"] = writes.errors
     wrong = [sentence for crowd in followed for sentence in crowd["wrong"]]
     outcome.require(not wrong, f"{len(wrong)} consumers did not get every change in order: {wrong[:3]}")
-    outcome.require(writes.refused == 0, f"{writes.refused} creates were refused")
+    outcome.require(writes.errors == 0, f"{writes.errors} creates were refused")
     outcome.within(p99[1] <= P99_RATIO_MAX * p99[0], f"p99 of a create beyond {P99_RATIO_MAX} times that without")
 
 

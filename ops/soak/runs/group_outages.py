@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
 import random
 import time
 from collections.abc import AsyncIterator
@@ -20,10 +19,10 @@ from collections.abc import AsyncIterator
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.groups.group import Group
 from chaos.workloads.images_api import ImagesApi
-from ops.bench.latencies import quantiles_ms, spread_ms
+from ops.measure.driver import Pace, meanwhile, pace
+from ops.measure.latencies import quantiles_ms, spread_ms
 from ops.soak import peers
 from ops.soak.load.image_lives import HALF_WRITES, QUARTER_WRITES, ImageLives, Life
-from ops.soak.load.steady_requests import Pace, pace
 from ops.soak.outcome import Outcome
 
 KILLS = 10
@@ -52,13 +51,8 @@ async def run(count: int = KILLS) -> Outcome:
 @contextlib.asynccontextmanager
 async def _loaded(api: ImagesApi, life: Life) -> AsyncIterator[ImageLives]:
     load = ImageLives(api, REQUESTS_PER_S, life)
-    sending = asyncio.create_task(pace(Pace(REQUESTS_PER_S, math.inf, random.Random(1)), load.ask))
-    try:
+    async with meanwhile(pace(Pace(REQUESTS_PER_S, chance=random.Random(1)), load.ask)):
         yield load
-    finally:
-        sending.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await sending
 
 
 async def _restarts(cluster: Cluster, group: Group, load: ImageLives, outcome: Outcome, name: str) -> float:
@@ -72,10 +66,10 @@ async def _restarts(cluster: Cluster, group: Group, load: ImageLives, outcome: O
         await asyncio.to_thread(cluster.start_process, peer)
         await asyncio.to_thread(group.wait_whole)
         await load.progress()
-    requests = len(load.took) + len(load.failures)
+    requests = load.requests
     per_s = requests / (time.monotonic() - began)
     figures = {
-        "requests": requests, "requests_per_s": round(per_s), "failed": len(load.failures), **quantiles_ms(load.took),
+        "requests": requests, "requests_per_s": round(per_s), "failed": load.errors, **quantiles_ms(load.took),
         "slowest_ms": round(max(load.took) * 1000),
     }  # fmt: skip
     outcome.figures |= {f"{name}_{key}": value for key, value in figures.items()}
@@ -84,7 +78,7 @@ async def _restarts(cluster: Cluster, group: Group, load: ImageLives, outcome: O
 
 
 async def _kills(cluster: Cluster, group: Group, load: ImageLives, outcome: Outcome, count: int) -> None:
-    pauses, failed_before = [], len(load.failures)
+    pauses, failed_before = [], load.errors
     for _ in range(count):
         leader = await asyncio.to_thread(group.wait_leader)
         killed_at = time.monotonic()
@@ -96,6 +90,6 @@ async def _kills(cluster: Cluster, group: Group, load: ImageLives, outcome: Outc
         await asyncio.to_thread(cluster.start_process, leader)
         await asyncio.to_thread(group.wait_whole)
         await load.progress()
-    outcome.figures |= {**spread_ms("pause", pauses), "failed_in_kills": len(load.failures) - failed_before}
+    outcome.figures |= {**spread_ms("pause", pauses), "failed_in_kills": load.errors - failed_before}
     outcome.figures["pauses"] = [round(pause, 3) for pause in pauses]
     outcome.within(max(pauses) <= PAUSE_MAX_S, f"writes paused for more than {PAUSE_MAX_S} s after a kill")

@@ -14,13 +14,15 @@ from __future__ import annotations
 
 import asyncio
 import statistics
-import time
-from collections import Counter, defaultdict
+from collections import Counter
 from contextlib import AsyncExitStack
+from functools import partial
 from urllib.parse import urlsplit
 
 from chaos.cluster.cluster import Cluster, Zone
 from chaos.workloads.images_api import ImagesApi
+from ops.measure.connections import Http, connect, http_request
+from ops.measure.driver import drive, in_turns, lasting
 from ops.soak import peers
 from ops.soak.outcome import Outcome
 
@@ -57,13 +59,7 @@ async def _create(api: ImagesApi) -> str:
 
 
 async def _creates(apis: dict[str, ImagesApi], leader: str, count: int, outcome: Outcome) -> None:
-    took: dict[str, list[float]] = defaultdict(list)
-    for _ in range(count):
-        for name, api in apis.items():
-            began = time.perf_counter()
-            await _create(api)
-            took[name].append(time.perf_counter() - began)
-            await asyncio.sleep(_GAP_S)
+    took = await in_turns({name: partial(_create, api) for name, api in apis.items()}, count, _GAP_S)
     followers = [seconds for name in apis if name not in (SINGLE, leader) for seconds in took[name]]
     sides = {"single": took[SINGLE], "leader": took[leader], "follower": followers, "group": took[leader] + followers}
     p50_ms = {side: statistics.median(seconds) * 1000 for side, seconds in sides.items()}
@@ -80,9 +76,8 @@ async def _reads(cluster: Cluster, zones: dict[str, Zone], images: dict[str, str
     cpu_s: dict[str, dict[str, float]] = {side: dict.fromkeys(names, 0.0) for side, names in sides.items()}
     for _ in range(ROUNDS):
         for side, names in sides.items():
-            before, ends = {name: cluster.processes[name].cpu_s for name in names}, time.monotonic() + ROUND_S
-            readers = [_read(zones[name], images[name], ends) for name in names for _ in range(CONNECTIONS)]
-            answered[side] += sum(await asyncio.gather(*readers))
+            before = {name: cluster.processes[name].cpu_s for name in names}
+            answered[side] += sum(await asyncio.gather(*(_read(zones[name], images[name]) for name in names)))
             for name in names:
                 cpu_s[side][name] += cluster.processes[name].cpu_s - before[name]
     read_us = {side: sum(cpu_s[side].values()) / answered[side] * 1e6 for side in sides}
@@ -96,19 +91,12 @@ async def _reads(cluster: Cluster, zones: dict[str, Zone], images: dict[str, str
     outcome.within(ratio >= READS_RATIO_MIN, f"three gateways serve only {ratio:.2f} times the reads of one")
 
 
-async def _read(zone: Zone, uuid: str, ends: float) -> int:
+async def _read(zone: Zone, uuid: str) -> int:
     """Read one image again and again; returns how often. A library's client would need more time than the gateway."""
-    url, count = urlsplit(zone.url), 0
-    request = f"GET /v2/images/{uuid} HTTP/1.1\r\nHost: {url.netloc}\r\nX-Auth-Token: {zone.token}\r\n\r\n".encode()
-    reader, writer = await asyncio.open_connection(url.hostname, url.port)
+    request = http_request("GET", f"/v2/images/{uuid}", {"X-Auth-Token": zone.token})
+    connections = await connect(Http, urlsplit(zone.url).netloc, None, CONNECTIONS)
     try:
-        while time.monotonic() < ends:
-            writer.write(request)
-            head = await reader.readuntil(b"\r\n\r\n")
-            if not head.startswith(b"HTTP/1.1 200"):
-                raise RuntimeError(f"a read failed: {head[:40]!r}")
-            await reader.readexactly(int(head.partition(b"Content-Length: ")[2].partition(b"\r")[0]))
-            count += 1
+        return await drive([connection.ask for connection in connections], (request for _ in lasting(ROUND_S)))
     finally:
-        writer.close()
-    return count
+        for connection in connections:
+            connection.close()

@@ -16,10 +16,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 from chaos.cluster.cluster import Cluster
 from chaos.workloads.images_api import ImagesApi
-from ops.bench.latencies import quantiles_ms
-from ops.bench.worker import Worker, ready
+from ops.measure.driver import Answers, Pace, pace
+from ops.measure.latencies import quantiles_ms
+from ops.measure.worker import Worker, ready
 from ops.soak import peers
-from ops.soak.load.steady_requests import Pace, pace
 from ops.soak.outcome import Outcome
 from ops.soak.runs.uplink import SEED, Clients
 from zonegw.identity.static_tokens import create_token
@@ -46,10 +46,11 @@ async def run(connections: int = CONNECTIONS) -> Outcome:
             metrics = str((await api.ask("GET", "/metrics")).body, "utf-8")
             outcome.figures["wrong_tokens_answered"] = _total(metrics, 'zonegw_requests_total{.*status="401"}')
             outcome.figures["connections_closed"] = _total(metrics, "zonegw_connections_closed_total{.*}")
-            outcome.problems += clients.samples.failures[:5]
-            took = clients.samples.took
+            outcome.problems += clients.problems()
             for method, what in (("GET", "zone reads"), ("POST", "zone creates")):
-                _compare(outcome, what, {phase: took[phase, method] for phase in (BEFORE, ATTACKED, AFTER)})
+                _compare(
+                    outcome, what, {phase: clients.answers[phase, method].took for phase in (BEFORE, ATTACKED, AFTER)}
+                )
         await _registry(cluster, connections, outcome)
     return outcome
 
@@ -60,12 +61,9 @@ async def _registry(cluster: Cluster, connections: int, outcome: Outcome) -> Non
     async with cluster.client() as client:
 
         async def phase(name: str, seconds: float) -> None:
-            async def allocate(_number: int) -> None:
-                began = time.perf_counter()
-                await client.allocate_ids(1)
-                took[name].append(time.perf_counter() - began)
-
-            await pace(Pace(COMMANDS_PER_S, time.monotonic() + seconds, chance), allocate)
+            answers, wanted = Answers(counted=()), Pace(COMMANDS_PER_S, time.monotonic() + seconds, chance)
+            await pace(wanted, lambda _: answers.record(client.allocate_ids(1)))
+            took[name] = answers.took
 
         wiring = cluster.wiring
         addresses = [wiring.listen(f"{port}-{peer}") for peer in cluster.peers for port in ("api", "raft")]

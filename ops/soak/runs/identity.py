@@ -8,14 +8,15 @@ from __future__ import annotations
 import asyncio
 import statistics
 import tempfile
-import time
+from functools import partial
 from pathlib import Path
 
-import aiohttp
-
+from chaos.cluster.cluster import Zone
 from chaos.cluster.ports import Reservation
+from chaos.workloads.images_api import ImagesApi
 from ops.dev import setup
 from ops.dev.keystone import PASSWORD, keystone
+from ops.measure.driver import in_turns
 from ops.soak import servers
 from ops.soak.outcome import Outcome
 from zonegw.identity.static_tokens import create_token
@@ -53,16 +54,10 @@ async def run(requests: int = REQUESTS) -> Outcome:
 
 async def _measure(url: str, tokens: dict[str, str], requests: int) -> dict[str, list[float]]:
     """Seconds of each request. The tokens take turns, so that a slow moment of the machine affects both."""
-    took: dict[str, list[float]] = {name: [] for name in tokens}
-    async with aiohttp.ClientSession(raise_for_status=True) as http:
-        headers = {name: {"X-Auth-Token": token} for name, token in tokens.items()}
-        async with http.post(f"{url}/v2/images", json={"name": "asked for"}, headers=headers["static"]) as answer:
-            image = f"{url}/v2/images/{(await answer.json())['id']}"
-        for number in range(requests + 1):
-            for name in sorted(tokens, reverse=bool(number % 2)):
-                began = time.perf_counter()
-                async with http.get(image, headers=headers[name]) as answer:
-                    await answer.read()
-                if number:  # Keystone is asked with the first request.
-                    took[name].append(time.perf_counter() - began)
-    return took
+    async with ImagesApi(Zone(url, tokens["static"])) as api:
+        image = (await api.expect(201, "POST", "/v2/images", json={"name": "asked for"})).document()["self"]
+        sides = {
+            name: partial(api.expect, 200, "GET", image, headers={"X-Auth-Token": tokens[name]}) for name in tokens
+        }
+        await in_turns(sides, 1)  # Keystone is asked with the first request
+        return await in_turns(sides, requests)

@@ -13,7 +13,7 @@ import time
 
 from chaos.faults.kill import Outage, kill_and_restart
 from chaos.workloads.registry_load import RegistryLoad
-from ops.bench.latencies import spread_ms
+from ops.measure.latencies import spread_ms
 from ops.soak import peers
 from ops.soak.outcome import Outcome
 

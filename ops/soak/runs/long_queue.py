@@ -111,8 +111,7 @@ def _report(outcome: Outcome, clients: Clients, memory: int) -> None:
             for name, value in clients.spread(phase, method).items():
                 outcome.figures[f"{method}_{phase.replace(' ', '_')}_{name}"] = value
     outcome.figures["memory_mib"] = memory // _MIB
-    failures = clients.samples.failures
-    outcome.require(not failures, f"{len(failures)} requests failed: {failures[:3]}")
+    outcome.problems += clients.problems()
     outcome.require(memory <= MEMORY_MAX_BYTES, f"the gateway took more than {MEMORY_MAX_BYTES // 10**6} MB of memory")
 
 

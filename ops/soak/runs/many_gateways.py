@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import Any
 
 from chaos.cluster.cluster import Cluster
-from ops.bench.latencies import Latencies
-from ops.bench.worker import Worker, ready
+from ops.measure.latencies import Latencies
+from ops.measure.worker import Worker, ready
 from ops.soak import peers
 from ops.soak.load.gateway_crowd import project_of
 from ops.soak.outcome import Outcome

@@ -6,10 +6,11 @@ The client library knows all endpoints and must choose the observer.
 from __future__ import annotations
 
 import asyncio
-import time
+from functools import partial
 
 from chaos.cluster.cluster import Cluster
-from ops.bench.latencies import quantiles_ms
+from ops.measure.driver import in_turns
+from ops.measure.latencies import quantiles_ms
 from ops.soak import peers
 from ops.soak.outcome import Outcome
 from raftreg.client.client import Client
@@ -30,7 +31,8 @@ async def run(reads: int = READS) -> Outcome:
         async with Client([*far, near], ssl=cluster.client_context()) as client:
             image = await client.create_image(attributes={"name": "read"})
             await asyncio.sleep(_SETTLE_S)  # the client measures its endpoints, and the observer catches up
-            took = [await _read(client, image["uuid"]) for _ in range(reads)]
+            read = partial(client.get_image, image["uuid"], consistency="bounded", max_staleness=MAX_STALENESS_S)
+            took = (await in_turns({near: read}, reads))[near]
             endpoint = client.nearest().url
     quantiles = quantiles_ms(took)
     outcome.figures = {
@@ -57,9 +59,3 @@ def _delay(cluster: Cluster) -> list[str]:
         cluster.links.latency(f"far-{peer}", ONE_WAY_MS)
         urls.append(f"https://{address}")
     return urls
-
-
-async def _read(client: Client, uuid: str) -> float:
-    began = time.perf_counter()
-    await client.get_image(uuid, consistency="bounded", max_staleness=MAX_STALENESS_S)
-    return time.perf_counter() - began

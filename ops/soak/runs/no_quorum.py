@@ -14,7 +14,7 @@ from collections import Counter
 import aiohttp
 
 from chaos.cluster.cluster import Cluster
-from ops.bench.latencies import spread_ms
+from ops.measure.latencies import spread_ms
 from ops.soak import peers
 from ops.soak.outcome import Outcome
 from raftreg import certificates

@@ -20,7 +20,7 @@ from chaos.cluster.cluster import Cluster, started
 from chaos.cluster.processes import ProcessError
 from chaos.faults.kill import kill_and_restart
 from chaos.workloads.registry_load import RegistryLoad, disordered_ids
-from ops.bench.latencies import spread_ms
+from ops.measure.latencies import spread_ms
 from ops.soak.comparison import Side, compare
 from ops.soak.images import ZONES, client, filled, image, owner
 from ops.soak.load.steady_writes import Writes
@@ -185,9 +185,9 @@ async def _backup(cluster: Cluster, file: Path, watch: Watch, outcome: Outcome) 
         "backup_mib": size // _MIB,
         **dict(zip(("backup_s", "backup_verify_s", "verify_s"), taken, strict=True)),
         "growth": round(growth, 2),
-        "writes_before": writes.between(moments[0], moments[1]),
-        "writes_meanwhile": writes.between(moments[1], moments[-1]),
-        "writes_refused": writes.refused,
+        "writes_before": writes.described(moments[0], moments[1]),
+        "writes_meanwhile": writes.described(moments[1], moments[-1]),
+        "writes_refused": writes.errors,
     }
     outcome.require(growth <= GROWTH_MAX, f"a database grew beyond {GROWTH_MAX} times its size")
-    outcome.require(writes.refused == 0, f"{writes.refused} writes were refused")
+    outcome.require(writes.errors == 0, f"{writes.errors} writes were refused")

@@ -14,20 +14,16 @@ import os
 import shutil
 import statistics
 import time
-import urllib.error
-import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import orjson
-
 from chaos.checkout import RUN_DIR
 from chaos.cluster.ports import Reservation
 from chaos.cluster.processes import Process
+from ops.measure import bare_server
+from ops.measure.stream_client import MIB, KnownBytes, Server
 from ops.soak import servers
-from ops.soak.load import stream_client
-from ops.soak.load.stream_client import MIB, KnownBytes
 from ops.soak.outcome import Outcome
 
 LARGE_GB = 10
@@ -41,8 +37,8 @@ class Place:
     """The servers and files that are measured."""
 
     def __init__(self, base: Path, known: KnownBytes, gateway: str, bare: str) -> None:
-        self.base, self.known, self.gateway, self.bare = base, known, gateway, bare
-        self.file = base / "bare.data"
+        self.base, self.known, self.gateway, self.bare = base, known, Server(gateway), Server(bare)
+        self.file = base / bare_server.FILE
 
     # The file system alone.
 
@@ -66,31 +62,28 @@ class Place:
     # Bare HTTP.
 
     def drop(self, mib: int) -> float:
-        return stream_client.upload(self.bare, "/", self.known, mib)
+        return self.bare.upload("/", self.known, mib)
 
     def send(self, mib: int) -> float:
         forget(self.file)
-        return stream_client.download(self.bare, "/", self.known, mib)
+        return self.bare.download("/", self.known, mib)
 
     # The gateway.
 
     def store(self, mib: int) -> tuple[str, float]:
         """Create and upload an image; returns its path and the seconds."""
-        body = {"name": "stream", "disk_format": "raw", "container_format": "bare"}
-        image = _asked("POST", f"{self.gateway}/v2/images", body)["self"]
-        took = stream_client.upload(self.gateway, f"{image}/file", self.known, mib)
-        shown = _asked("GET", f"{self.gateway}{image}")
-        if shown["status"] != "active" or shown["os_hash_value"] != self.known.sha512(mib):
-            raise RuntimeError(f"the image is not what was uploaded: {shown}")
+        image = self.gateway.create()
+        took = self.gateway.upload(f"{image}/file", self.known, mib)
+        self.gateway.check(image, self.known, mib)
         return image, took
 
     def fetch(self, image: str, mib: int) -> float:
         for file in (self.base / "data" / "data").glob("??/*"):
             forget(file)
-        return stream_client.download(self.gateway, f"{image}/file", self.known, mib)
+        return self.gateway.download(f"{image}/file", self.known, mib)
 
     def delete(self, image: str) -> None:
-        _asked("DELETE", f"{self.gateway}{image}")
+        self.gateway.ask("DELETE", image)
 
 
 def forget(path: Path) -> None:
@@ -101,15 +94,6 @@ def forget(path: Path) -> None:
         os.posix_fadvise(handle, 0, 0, os.POSIX_FADV_DONTNEED)
     finally:
         os.close(handle)
-
-
-def _asked(method: str, url: str, body: object = None) -> dict[str, str]:
-    data = None if body is None else orjson.dumps(body)
-    request = urllib.request.Request(url, data, {"Content-Type": "application/json"}, method=method)
-    with urllib.request.urlopen(request, timeout=servers.START_MAX_S) as answer:
-        text = answer.read()
-    found: dict[str, str] = orjson.loads(text) if text else {}
-    return found
 
 
 async def run(large_gb: int = LARGE_GB) -> Outcome:
@@ -133,8 +117,8 @@ def _run(large_gb: int) -> Outcome:
 @contextmanager
 def _processes(base: Path) -> Iterator[tuple[Place, Process, Process]]:
     known, port = KnownBytes(base), Reservation()
-    bare_server = servers.serving(base, "bare", port, "ops.soak.load.bare_server", port.port, base / "bare.data")
-    with servers.gateway(base) as (gateway_url, gateway), bare_server as (bare_url, bare):
+    serving = servers.serving(base, "bare", port, bare_server.__name__, port.port, base)
+    with servers.gateway(base) as (gateway_url, gateway), serving as (bare_url, bare):
         yield Place(base, known, gateway_url, bare_url), gateway, bare
 
 

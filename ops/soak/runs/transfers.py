@@ -9,7 +9,7 @@ import asyncio
 import time
 
 from chaos.cluster.cluster import Cluster
-from ops.bench.latencies import spread_ms
+from ops.measure.latencies import spread_ms
 from ops.soak import peers
 from ops.soak.load.plain_clients import PlainClients
 from ops.soak.outcome import Outcome
@@ -41,10 +41,10 @@ async def run(transfers: int = TRANSFERS) -> Outcome:
         **spread_ms("stop_pause", by_stop),
         "unwanted_elections": unwanted,
         "requests": clients.requests,
-        "failed": len(clients.failures),
-        "failures": clients.failures[:20],
+        "failed": clients.errors,
+        "failures": clients.failures,
     }
-    outcome.require(not clients.failures, f"{len(clients.failures)} requests failed")
+    outcome.require(not clients.failures, f"{clients.errors} requests failed")
     median_ms = max(outcome.figures["transfer_pause_median_ms"], outcome.figures["stop_pause_median_ms"])
     outcome.within(median_ms <= PAUSE_MEDIAN_MAX_S * 1000, f"median pause above {PAUSE_MEDIAN_MAX_S} s")
     return outcome

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import math
 import os
 import random
 import shutil
@@ -26,11 +25,11 @@ from chaos.cluster.cluster import READY_TIMEOUT_S, started
 from chaos.cluster.processes import ProcessError, until, wait_until
 from chaos.cluster.readout import registry_images
 from chaos.workloads.images_api import OCTETS, ImagesApi, ImagesApiError
-from ops.bench.latencies import quantiles_ms
+from ops.measure.driver import Pace, meanwhile, pace
+from ops.measure.latencies import quantiles_ms
 from ops.package.release import Skipped
 from ops.soak import peers, releases
 from ops.soak.load.image_lives import ImageLives
-from ops.soak.load.steady_requests import Pace, pace
 from ops.soak.outcome import Outcome
 from ops.soak.releases import ZONE, InstalledCluster, Release
 from raftreg import errors
@@ -173,19 +172,13 @@ async def run(count: int = REQUESTS_PER_S, previous: str | None = None) -> Outco
 async def _under_load(operator: _Operator, load: ImageLives, kept: _Kept, per_s: int, outcome: Outcome) -> None:
     began = time.monotonic()
     streams = ((per_s, load.ask), (per_s / _KEPT_EVERY, kept.upload), (per_s / _KEPT_EVERY, kept.create))
-    sending = [asyncio.create_task(pace(Pace(rate, math.inf, random.Random(1)), ask)) for rate, ask in streams]
-    try:
+    async with meanwhile(*(pace(Pace(rate, chance=random.Random(1)), ask) for rate, ask in streams)):
         outcome.figures |= await operator.upgrade()
-        outcome.problems += [f"a client has ended: {task.exception()!r}" for task in sending if task.done()]
-    finally:
-        for task in sending:
-            task.cancel()
-        await asyncio.gather(*sending, return_exceptions=True)
-    failures = load.failures + kept.failures
-    requests = len(load.took) + 2 * len(kept.uploaded) + len(kept.created) + len(failures)
+    failures, failed = load.failures + kept.failures, load.errors + len(kept.failures)
+    requests = len(load.took) + 2 * len(kept.uploaded) + len(kept.created) + failed
     outcome.figures |= {
         "restarts": operator.restarts, "requests": requests,
-        "requests_per_s": round(requests / (time.monotonic() - began)), "failed": len(failures),
+        "requests_per_s": round(requests / (time.monotonic() - began)), "failed": failed,
         **quantiles_ms(load.took), "slowest_ms": round(max(load.took) * 1000),
     }  # fmt: skip
     outcome.require(not failures, f"requests failed: {failures[:3]}")

@@ -12,18 +12,15 @@ import random
 import time
 import uuid
 from collections import defaultdict
-from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any
-
-import aiohttp
 
 from chaos.cluster import processes
 from chaos.cluster.cluster import Cluster
 from chaos.workloads.images_api import ImagesApi
-from ops.bench.latencies import quantiles_ms
+from ops.measure.driver import Answers, Pace, pace
+from ops.measure.latencies import quantiles_ms
 from ops.soak import peers
-from ops.soak.load.steady_requests import Pace, pace
 from ops.soak.outcome import Outcome
 
 ROUNDS, PHASE_S = 10, 12.0
@@ -37,14 +34,6 @@ _STATE_MAX_S = 60.0
 _SETTLE_S = 2.0
 
 
-@dataclass
-class Samples:
-    """Durations of requests by phase and kind, and a sentence for each failure."""
-
-    took: dict[tuple[str, str], list[float]] = field(default_factory=lambda: defaultdict(list))
-    failures: list[str] = field(default_factory=list)
-
-
 class Clients:
     """Creates images at a steady rate, and reads and lists them."""
 
@@ -52,7 +41,7 @@ class Clients:
         self._api = api
         self._chance = random.Random(SEED)
         self._paths = ["/v2/images?limit=20"]
-        self.samples = Samples()
+        self.answers: dict[tuple[str, str], Answers] = defaultdict(Answers)  # by phase and method
 
     async def phase(self, name: str, seconds: float) -> None:
         ends = time.monotonic() + seconds
@@ -62,7 +51,11 @@ class Clients:
         )
 
     def spread(self, phase: str, method: str) -> dict[str, float]:
-        return quantiles_ms(self.samples.took[phase, method])
+        return quantiles_ms(self.answers[phase, method].took)
+
+    def problems(self) -> list[str]:
+        failed = ((key, one) for key, one in self.answers.items() if one.errors)
+        return [f"{phase}: {one.errors} {method}s failed: {one.failures[:3]}" for (phase, method), one in failed]
 
     async def _write(self, phase: str) -> None:
         one = str(uuid.uuid4())
@@ -73,16 +66,7 @@ class Clients:
         await self._ask(phase, "GET", self._paths[number % len(self._paths)], 200)
 
     async def _ask(self, phase: str, method: str, path: str, wanted: int, **options: Any) -> bool:
-        began = time.perf_counter()
-        try:
-            status = (await self._api.ask(method, path, **options)).status
-        except (aiohttp.ClientError, OSError, TimeoutError) as error:
-            self.samples.failures.append(f"{phase}: {method} {path}: {error!r}")
-            return False
-        self.samples.took[phase, method].append(time.perf_counter() - began)
-        if status != wanted:
-            self.samples.failures.append(f"{phase}: {method} {path} gave {status}")
-        return status == wanted
+        return await self.answers[phase, method].record(self._api.expect(wanted, method, path, **options))
 
 
 async def run(rounds: int = ROUNDS) -> Outcome:
@@ -93,7 +77,7 @@ async def run(rounds: int = ROUNDS) -> Outcome:
             await clients.phase("warm-up", PHASE_S / 2)
             for number in range(rounds):
                 await _round(cluster, clients, outcome, number)
-        _compare(clients.samples, outcome, rounds)
+        _compare(clients, outcome, rounds)
         await _start_behind_slow_links(cluster, outcome)
     return outcome
 
@@ -133,12 +117,12 @@ async def _start_behind_slow_links(cluster: Cluster, outcome: Outcome) -> None:
     outcome.require(online, f"a gateway started {2 * ONE_WAY_MS} ms away from the registry did not come online")
 
 
-def _compare(samples: Samples, outcome: Outcome, rounds: int) -> None:
+def _compare(clients: Clients, outcome: Outcome, rounds: int) -> None:
     """Compare all rounds together, and report each one: a pause of the disk affects single rounds."""
     for method in ("POST", "GET"):
         p99 = {}
         for phase in (QUIET, SLOW, DEAD):
-            took = [samples.took[f"{phase} {number}", method] for number in range(rounds)]
+            took = [clients.answers[f"{phase} {number}", method].took for number in range(rounds)]
             named = quantiles_ms(list(chain.from_iterable(took)))
             p99[phase] = named["p99_ms"]
             outcome.figures |= {f"{method}_{phase}_{name}": value for name, value in named.items()}
@@ -147,5 +131,5 @@ def _compare(samples: Samples, outcome: Outcome, rounds: int) -> None:
             ratio = p99[phase] / p99[QUIET]
             outcome.figures[f"{method}_{phase}_ratio"] = round(ratio, 2)
             outcome.within(ratio <= RATIO_MAX, f"p99 of {method} is {ratio:.2f} times as long with a {phase} uplink")
-    outcome.figures["requests"] = sum(map(len, samples.took.values()))
-    outcome.require(not samples.failures, f"{len(samples.failures)} requests failed: {samples.failures[:3]}")
+    outcome.figures["requests"] = sum(one.requests for one in clients.answers.values())
+    outcome.problems += clients.problems()

@@ -20,6 +20,7 @@ from chaos.cluster.cluster import Cluster, Zone
 from chaos.cluster.processes import until
 from chaos.cluster.tcp_proxy import Link
 from chaos.workloads.images_api import OCTETS, ImagesApi
+from ops.measure.driver import drive
 from ops.soak import peers
 from ops.soak.outcome import Outcome
 from raftreg import certificates
@@ -153,13 +154,7 @@ def _check_reads(outcome: Outcome, idle: Window, reading: Window) -> None:
 
 async def _read(api: ImagesApi, image: str, reads: int) -> None:
     paths = (f"/v2/images/{image}", "/v2/images?limit=20", f"/v2/images/{image}/file")
-    numbers = iter(range(reads))
-
-    async def client() -> None:
-        for number in numbers:
-            await api.expect(200, "GET", paths[number % len(paths)])
-
-    await asyncio.gather(*(client() for _ in range(CLIENTS)))
+    await drive([lambda number: api.expect(200, "GET", paths[number % len(paths)])] * CLIENTS, range(reads))
 
 
 async def _upload(api: ImagesApi, size: int) -> None:

@@ -1,0 +1,10 @@
+"""What `make bench`, `make soak` and `make backup-load` share.
+
+runner         runs a measurement: environment, time limit, signals, errors
+driver         sends every load, and records the answers
+connections    HTTP and gRPC clients that cost little
+stream_client  the same for image data
+bare_server    a server that does nothing, as the bound for aiohttp
+latencies      quantiles
+worker         processes that are controlled by JSON lines
+"""

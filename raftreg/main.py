@@ -29,6 +29,7 @@ from raftreg.credentials.metrics import CertificateMetrics
 from raftreg.listeners import garbage
 from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import raise_open_files_limit
+from raftreg.listeners.event_loop import Loop
 from raftreg.listeners.metrics import ConnectionMetrics
 from raftreg.listeners.monitoring import serve_monitoring
 from raftreg.logs import STATE_CHANGE
@@ -54,7 +55,7 @@ def run(config: PeerConfig) -> int:
     """Serve until SIGTERM or SIGINT; returns the exit status. Raises StoreError when the store cannot be used."""
     raise_open_files_limit()
     with only_server(config.data_dir):
-        return uvloop.run(_serve(config))
+        return uvloop.run(_serve(config), loop_factory=Loop)
 
 
 @contextlib.contextmanager

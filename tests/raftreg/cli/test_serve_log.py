@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 import subprocess
 from pathlib import Path
 
@@ -10,7 +11,7 @@ from tests.harness.serving_peers import wait_until_ready
 from tests.raftreg.cli.test_main import COMMAND, peer_arguments, raftreg
 
 
-def test_a_peer_logs_in_the_chosen_format_at_the_chosen_level(tmp_path: Path) -> None:
+def test_a_peer_logs_in_the_chosen_format_at_the_chosen_level_and_outlives_sighup(tmp_path: Path) -> None:
     directory = tmp_path / "registry"
     raftreg("init", directory, *peer_arguments("a"))
     with (directory / "a" / "raftreg.toml").open("a") as file:
@@ -19,10 +20,12 @@ def test_a_peer_logs_in_the_chosen_format_at_the_chosen_level(tmp_path: Path) ->
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as peer:
         try:
             wait_until_ready(directory, "a")
+            peer.send_signal(signal.SIGHUP)
             raftreg("id", "allocate", "--config", directory)
         finally:
             peer.terminate()
         lines = [json.loads(line) for line in peer.communicate(timeout=60)[0].splitlines()]
     (write,) = [line for line in lines if line.get("outcome") == "changed"]
     assert (write["process"], write["level"], write["certificate"]) == ("a", "info", "operator operator")
+    assert any(line["message"].startswith("SIGHUP") for line in lines)
     assert "stopping" in [line["message"] for line in lines]

@@ -1,21 +1,29 @@
 """A running gateway: the parts of `zonegw.core` with their listeners and background tasks."""
 
 import asyncio
+import logging
 import os
 import signal
+from collections.abc import Callable
 from typing import Any
 
-from raftreg import logs, service_manager
+from raftreg import logs, mistakes, service_manager
 from raftreg.credentials.metrics import CertificateMetrics
 from raftreg.listeners import garbage
 from raftreg.listeners.connections import Connections, raise_open_files_limit
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.core import Core
+from zonegw.errors import ConfigError
 from zonegw.group.directory import PeerDirectory
 from zonegw.group.gateway import GroupGateway, Witness
 from zonegw.listeners import READS, Address, Listeners, as_writers
 from zonegw.machine import Machine, open_store
 from zonegw.sync.uplink import Uplink
+
+logger = logging.getLogger(__name__)
+
+Load = Callable[[], Config | WitnessConfig]
+"""Reads the configuration again. Raises ConfigError."""
 
 # Image data, metadata and tokens are for the user of this process only.
 PRIVATE = 0o077
@@ -65,26 +73,60 @@ class Gateway(Core):
             self.failed.set_exception(error or RuntimeError("a background task ended"))
 
 
-async def serve(config: Config | WitnessConfig) -> None:
+async def serve(config: Config | WitnessConfig, load: Load | None = None) -> None:
     """Run until SIGTERM or SIGINT, until a part fails, or until this peer is removed from its group."""
     os.umask(PRIVATE)
     raise_open_files_limit()
-    stop = asyncio.Event()
+    stop, hung_up = asyncio.Event(), asyncio.Event()
     loop = asyncio.get_running_loop()
     for name in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(name, stop.set)
+    loop.add_signal_handler(signal.SIGHUP, hung_up.set)
     running = _made(config)
     async with running:
         print(logs.formatted(__name__, _announcement(running)), flush=True)
         garbage.spare_long_lived()
         service_manager.ready(_announcement(running))
         stopping = asyncio.create_task(stop.wait())
+        reloading = asyncio.create_task(_reload_when(hung_up, running, load or (lambda: config)))
         waiting: set[asyncio.Future[Any]] = {stopping, running.failed}
         await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
         stopping.cancel()
+        reloading.cancel()
         service_manager.stopping()
         if running.failed.done():
             running.failed.result()
+
+
+async def _reload_when(asked: asyncio.Event, running: Gateway | GroupGateway | Witness, load: Load) -> None:
+    """Never returns, whatever is in the files."""
+    while await asked.wait():
+        asked.clear()
+        try:
+            what = await _reload(running, load)
+        except Exception as error:
+            is_defect = not isinstance(error, ConfigError | OSError)
+            logger.error(
+                "SIGHUP: the earlier rules stay in force: %s", error, exc_info=is_defect, extra=logs.STATE_CHANGE
+            )
+        else:
+            logger.info("SIGHUP: %s were read again; other settings need a restart", what, extra=logs.STATE_CHANGE)
+
+
+async def _reload(running: Gateway | GroupGateway | Witness, load: Load) -> str:
+    """Returns what was read. Tokens need nothing: each request notices a change of their file."""
+    if not isinstance(running, Gateway):
+        running.replica.holder.reload()
+    if isinstance(running, Witness):
+        return "the certificates"
+    if running.machine.holder is not None:
+        running.machine.holder.reload()
+    with mistakes.logged():
+        fresh = await asyncio.to_thread(load)
+    assert isinstance(fresh, Config)
+    running.config.policy.reload(fresh.policy)
+    running.config.protections.reload(fresh.protections)
+    return "policy, property protections and certificates"
 
 
 def process_name(config: Config | WitnessConfig) -> str:

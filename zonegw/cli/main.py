@@ -121,7 +121,7 @@ def _serve(arguments: argparse.Namespace) -> int:
     logs.set_up(logs.chosen(chosen.log, arguments), process_name(chosen))
     mistakes.log(*warnings)
     with asyncio.Runner(loop_factory=Loop) as runner:
-        runner.run(serve(chosen))
+        runner.run(serve(chosen, lambda: configured_peer(arguments)))
     return EXIT_OK
 
 

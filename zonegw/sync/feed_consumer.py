@@ -13,6 +13,7 @@ from functools import partial
 from itertools import count
 from typing import Protocol
 
+from raftreg.age_clock import age_now
 from raftreg.backoff import Backoff
 from zonegw.config.limits import Limits
 from zonegw.config.tenants import Tenants
@@ -23,7 +24,7 @@ from zonegw.errors import Degraded, FeedGone, RegistryAway, RegistryRefused, Sto
 from zonegw.records import BootstrapChunk, FeedMessage, Image, Metadef, Position
 from zonegw.sync.history import History
 from zonegw.sync.intake import Intake
-from zonegw.sync.last_contact import LastContact
+from zonegw.sync.last_contact import LastContact, machine_clocks
 from zonegw.sync.tenant_set import TenantSet
 from zonegw.sync.zones import Zones
 
@@ -67,7 +68,7 @@ class FeedConsumer:
     def __init__(
         self, store: Store, catalogue: Catalogue, source: Source, session: Session, data: DataLifecycle, zones: Zones,
         tenants: TenantSet, intake: Intake, history: History, limits: Limits, *,
-        clock: Callable[[], float] = time.monotonic, now_us: Callable[[], int] = lambda: time.time_ns() // 1000,
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:  # fmt: skip
         self._store = store
         self._catalogue = catalogue
@@ -82,7 +83,8 @@ class FeedConsumer:
         self._clock = clock
         self._began_at = clock()
         self._complete_to: float | None = None
-        self._last_contact = LastContact(store, clock, now_us)
+        lasting = machine_clocks if clock is age_now else lambda: {"simulated": clock()}
+        self._last_contact = LastContact(store, clock, lasting)
         self._confirmations: deque[tuple[Position, float]] = deque()
         self._resync = False
         self.current = False

@@ -1,27 +1,41 @@
 """When the catalogue was last known to be complete. It is stored for a gateway that restarts without the registry."""
 
+import time
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 
 from zonegw.database.store import DamagedRow, Store
 from zonegw.errors import StorageFull
 
-_KEY = b"feed.complete_us"
+_KEY = b"feed.complete_at"
 # Each save costs an idle gateway a sync. After a crash the staleness is too high by at most this much.
 SAVE_EVERY_S = 60.0
 
+_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+
+
+def machine_clocks() -> dict[str, float]:
+    """Clocks that outlast a process, in seconds by name: the wall clock, and that of this boot, which can't be set."""
+    clocks = {"wall": time.time()}
+    with suppress(OSError):
+        boot = _BOOT_ID.read_text().strip()
+        clocks[boot] = time.clock_gettime(time.CLOCK_BOOTTIME)
+    return clocks
+
 
 class LastContact:
-    """Times are those of `clock`. Only the wall clock, `now_us`, spans a restart."""
+    """Times are those of `clock`. A restart took as long as the most that any of the `lasting` clocks shows."""
 
-    def __init__(self, store: Store, clock: Callable[[], float], now_us: Callable[[], int]) -> None:
-        self._store, self._clock, self._now_us = store, clock, now_us
+    def __init__(self, store: Store, clock: Callable[[], float], lasting: Callable[[], dict[str, float]]) -> None:
+        self._store, self._clock, self._lasting = store, clock, lasting
         self._saved: float | None = None
         self._recalled: float | None = None
-        with suppress(DamagedRow):
-            stored = store.read().row("meta", _KEY)
-            if isinstance(stored, int) and stored <= now_us():  # otherwise the clock was set back
-                self._recalled = clock() - (now_us() - stored) / 1e6
+        with suppress(DamagedRow, TypeError):
+            stored, began = store.read().row("meta", _KEY) or {}, clock()
+            age_s = max((now - stored[name] for name, now in lasting().items() if name in stored), default=-1)
+            if age_s >= 0:  # otherwise there is none, or the clock was set back
+                self._recalled = began - age_s
 
     def age_s(self) -> float | None:
         """Seconds since the time that was stored before the start; None if that is unknown."""
@@ -32,5 +46,6 @@ class LastContact:
         if complete_to is None or (self._saved is not None and complete_to - self._saved <= every_s):
             return
         self._saved = complete_to
+        clocks, age_s = self._lasting(), self._clock() - complete_to
         with suppress(StorageFull), self._store.transaction() as txn:
-            txn.put_row("meta", _KEY, self._now_us() - int((self._clock() - complete_to) * 1e6))
+            txn.put_row("meta", _KEY, {name: now - age_s for name, now in clocks.items()})

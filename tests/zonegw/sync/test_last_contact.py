@@ -26,10 +26,14 @@ async def test_the_staleness_outlasts_restarts_and_counts_the_time_between_them(
                 assert not zone.gateway.feed.has_caught_up, "data are removed only after a contact of this process"
 
 
-@pytest.mark.parametrize(("wall_s", "age_s"), [(1500, 600), (800, None)], ids=["later", "clock set back"])
-def test_it_is_saved_now_and_then_and_dated_by_the_wall_clock(store, wall_s, age_s):
-    contact = LastContact(store, lambda: 100.0, lambda: 1000 * 10**6)
+@pytest.mark.parametrize(
+    ("later", "age_s"),
+    [({"wall": 1500, "next boot": 9}, 600), ({"wall": 950, "boot": 700}, 600), ({"wall": 800, "next boot": 9}, None)],
+    ids=["reboot", "clock set back", "both"],
+)
+def test_it_is_saved_now_and_then_and_dated_by_the_clocks_that_last(store, later, age_s):
+    contact = LastContact(store, lambda: 100.0, lambda: {"wall": 1000, "boot": 200})
     assert contact.age_s() is None
     contact.save(0.0)
     contact.save(SAVE_EVERY_S / 2)
-    assert LastContact(store, lambda: 5.0, lambda: wall_s * 10**6).age_s() == age_s
+    assert LastContact(store, lambda: 5.0, lambda: later).age_s() == age_s

@@ -72,7 +72,7 @@ def _from_survivor(arguments: argparse.Namespace, configured: Configured, peers:
             configured.settings, [address for at in found.addresses.values() for address in at if address]
         )
     print(f"epoch {found.identity.epoch} of cluster {found.identity.cluster_id} ends here:")
-    for line in recovery.losses(found):
+    for line in recovery.losses(found) + recovery.wrong_clock(recovery.latest_us(found), new_epoch.now_us()):
         print(f"  {line}")
     if arguments.id_floor is None:
         print(

@@ -124,7 +124,7 @@ def _first(
         print(
             f"  {', '.join(unknown)} voted too, at addresses that {first.file} doesn't name: stop them for good first"
         )
-    for line in losses(label, epoch, arguments.id_floor):
+    for line in losses(label, epoch, arguments.id_floor) + recovery.wrong_clock(label.created_us, new_epoch.now_us()):
         print(f"  {line}")
     new_epoch.confirm(arguments, label.cluster_id)
     with bar(f"restoring to {first.settings.data_dir}") as progress:

@@ -13,6 +13,8 @@ from raftreg.protocol import wire
 
 ANSWER_MAX_S = 1.0
 """A peer that takes longer counts as away. Enough for a new connection across an ocean."""
+FAR_ANSWER_MAX_S = 3.0
+"""The same if no peer has answered in that time, as over a satellite."""
 REUSE_S = 0.2
 """For so long an overview serves further callers, so that the peers' work does not grow with the number of pages."""
 _OF_PEER = ("name", "role", "term", "leader", "applied", "revision", "staleness_s", "errors")
@@ -46,6 +48,8 @@ class Overview:
     async def _asked(self) -> Document | str:
         """Return the document, or why there is none. That is reused too, or callers would queue for silent peers."""
         answers = await self._registry.peer_status(ANSWER_MAX_S)
+        if not any(isinstance(answer, dict) for answer in answers.values()):
+            answers = await self._registry.peer_status(FAR_ANSWER_MAX_S)
         statuses = {url: answer for url, answer in answers.items() if isinstance(answer, dict)}
         failures = {url: answer.message for url, answer in answers.items() if not isinstance(answer, dict)}
         if not statuses:

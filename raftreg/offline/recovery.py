@@ -34,7 +34,7 @@ from raftreg.raft.engine import regular_entry
 from raftreg.raft.journal import Journal
 from raftreg.raft.membership import Members, present_identity
 from raftreg.state import machine, tables
-from raftreg.state.commands import EPOCH_IDS, Invalid, validate
+from raftreg.state.commands import CLOCK_BACK_IGNORED_US, EPOCH_IDS, Invalid, validate
 from raftreg.storage.directories import move_aside
 from raftreg.storage.identity import DATA, Identity, initialise, new_store, store_path
 from raftreg.storage.store import Store
@@ -60,6 +60,20 @@ def begin_epoch_entry(epoch: int, id_floor: int | None, now_us: int) -> bytes:
     except Invalid as invalid:
         raise InitError(f"the new epoch can't begin: {invalid}") from None
     return regular_entry(msgpack.packb([ENTRY_VERSION, now_us, [command]]))
+
+
+def wrong_clock(latest_us: int, now_us: int) -> list[str]:
+    """A warning if this machine's clock is before the latest date of the state: the new epoch takes its time."""
+    if latest_us - now_us <= CLOCK_BACK_IGNORED_US:
+        return []
+    behind_s = (latest_us - now_us) // 1_000_000
+    return [f"the registry's dates go back by {behind_s} s, to this machine's clock. If that is wrong, set it first"]
+
+
+def latest_us(found: StoredPeer) -> int:
+    """The date of the last entry that a survivor has applied."""
+    with stored_peer.opened(found.settings) as store:
+        return tables.read_head(store.view()).time_us
 
 
 def refuse_answering(settings: PeerConfig, more: Sequence[str] = ()) -> None:

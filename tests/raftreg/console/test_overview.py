@@ -152,3 +152,9 @@ def test_the_command_refuses_other_machines_and_a_weak_token(
     ):
         assert main(["console", "--endpoint", "http://127.0.0.1:1", *options]) != 0
         assert advice in capsys.readouterr().err
+
+
+async def test_peers_that_are_all_far_get_more_time(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(overview, "ANSWER_MAX_S", 0)
+    monkeypatch.setattr(overview, "FAR_ANSWER_MAX_S", 60)
+    assert (await overview.Overview(client).document())["leader"] == "a"

@@ -232,3 +232,12 @@ def test_uncertain_entries_of_a_recovered_registry_keep_their_date(directory: Pa
     dates = [msgpack.unpackb(entry.command[1:])[1] for entry in log]
     assert dates == [dates[1], dates[1], now_us]
     assert dates[1] != now_us
+
+
+@pytest.mark.parametrize("behind_s", [0, 3600])
+def test_it_warns_of_lost_revocations_and_of_a_clock_that_is_behind(directory, file, restore, monkeypatch, behind_s):
+    made_us = backup.verify(file)[0].created_us
+    monkeypatch.setattr("raftreg.cli.new_epoch.now_us", lambda: made_us - behind_s * 10**6)
+    said = restore(file, directory / "a", status=1)
+    assert "revoked later are accepted again" in said
+    assert (f"dates go back by {behind_s} s" in said) == bool(behind_s)

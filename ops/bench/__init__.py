@@ -12,5 +12,5 @@ glance       runs Glance on PostgreSQL
 programs     finds, installs and runs their programs
 empty_server a server that does nothing, as the bound for aiohttp
 ceilings     the most that changes of the state machine could save
-scale        how the system grows; see SCALE.md
+scale        how the system grows
 """

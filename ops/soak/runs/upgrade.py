@@ -15,7 +15,7 @@ import random
 import shutil
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 
 import aiohttp
@@ -41,8 +41,16 @@ DIRECTORY = RUN_DIR / "soak" / "upgrade"
 # For so many requests, one more image is uploaded in the zone to stay, and one is created at the registry.
 _KEPT_EVERY = 20
 _KEPT_BYTES = 4096
+# One in so many of these uploads takes so long, so that some are under way at each restart.
+_SLOW_EVERY, _SLOW_S = 5, 5.0
 # Each look asks all gateways for their status, which must not become a load of its own.
 _LOOK_S = 0.5
+
+
+async def _slowly(data: bytes) -> AsyncIterator[bytes]:
+    yield data[: len(data) // 2]
+    await asyncio.sleep(_SLOW_S)
+    yield data[len(data) // 2 :]
 
 
 class _Kept:
@@ -54,11 +62,12 @@ class _Kept:
         self.created: list[str] = []
         self.failures: list[str] = []
 
-    async def upload(self, _number: int) -> None:
+    async def upload(self, number: int) -> None:
         data, new = os.urandom(_KEPT_BYTES), {"name": "kept", "disk_format": "raw", "container_format": "bare"}
         try:
             uuid = (await self._api.expect(201, "POST", "/v2/images", json=new)).document()["id"]
-            await self._api.expect(204, "PUT", f"/v2/images/{uuid}/file", data=data, headers=OCTETS)
+            body = data if number % _SLOW_EVERY else _slowly(data)
+            await self._api.expect(204, "PUT", f"/v2/images/{uuid}/file", data=body, headers=OCTETS)
         except (ImagesApiError, aiohttp.ClientError, OSError) as error:
             self.failures.append(f"upload: {error!r}")
         else:

@@ -82,7 +82,7 @@ def test_only_an_hour_of_load_shows_that_there_are_no_elections(elections: int, 
 
 def test_writing_replaces_only_the_generated_part_of_the_page(tmp_path: Path) -> None:
     before, after = report.around_generated(report.RESULTS)
-    page = tmp_path / "RESULTS.md"
+    page = tmp_path / "performance.md"
     page.write_text(f"{before}\nold figures\n{after}")
     report.write(compared([turn(1234)], [turn(617)]), "this run", page)
     assert report.around_generated(page) == (before, after)

@@ -123,7 +123,7 @@ async def test_requests_are_not_served_by_root(gateways: Gateways) -> None:
     assert await gateways.status("GET", "/") == 200
     if not can_drop_rights():
         pytest.skip("only root starts the HAProxy of a package as its service does")
-    status = Path(f"/proc/{gateways.balancer.process.identity.pid}/status").read_text()
+    status = await asyncio.to_thread(Path(f"/proc/{gateways.balancer.process.identity.pid}/status").read_text)
     fields = {name: values for name, *values in map(str.split, status.splitlines())}
     user = pwd.getpwnam("haproxy")
     assert (set(fields["Uid:"]), set(fields["Gid:"])) == ({str(user.pw_uid)}, {str(user.pw_gid)})

@@ -78,6 +78,7 @@ async def test_a_revocation_holds_after_a_restart_and_for_requests_that_a_follow
             assert (await follower("POST", "images", {}, headers=forwarded)).status == status
 
 
+@pytest.mark.slow
 async def test_a_new_certificate_of_a_revoked_name_can_write_through_a_follower(tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster, cluster.client() as operator:
         leader = cluster.peers[await cluster.leader()]
@@ -89,6 +90,7 @@ async def test_a_new_certificate_of_a_revoked_name_can_write_through_a_follower(
             assert (await http("POST", "images", {})).status == 201
 
 
+@pytest.mark.slow
 async def test_a_gateway_keeps_its_writes_while_revoked_and_others_stop_fetching_from_it(
     cluster: Registry, tmp_path: Path
 ) -> None:
@@ -120,6 +122,7 @@ async def test_a_gateway_keeps_its_writes_while_revoked_and_others_stop_fetching
         await until(lambda: ams.gateway.zones.endpoints("fra") == [endpoint], "fra to register again")
 
 
+@pytest.mark.slow
 async def test_a_gateway_remembers_and_names_a_revocation_that_the_registry_has_lost(
     cluster: Registry, tmp_path: Path
 ) -> None:
@@ -236,6 +239,7 @@ async def test_a_stolen_peer_can_not_lead_a_client_to_a_server_without_tls(
         assert "without TLS" in str(answers)
 
 
+@pytest.mark.slow
 async def test_a_stolen_peer_that_hides_the_others_from_a_gateway_can_not_hide_its_revocation(
     cluster: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -23,6 +23,7 @@ from tests.harness.registry import Http, Registry, registry, until
 TOKEN = "t" * 32
 
 
+@pytest.mark.slow
 async def test_a_follower_shows_all_peers_and_what_the_leader_has_heard_of_the_zones(tmp_path: Path) -> None:
     async with registry(tmp_path, "abc") as cluster:
         leader = await cluster.leader()

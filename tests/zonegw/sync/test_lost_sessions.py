@@ -244,6 +244,7 @@ async def test_retrying_an_applied_create_makes_no_second_image_even_before_the_
         assert (await client.get_image(filled["id"]))["number"] == filled["os_glance_v1_id"]
 
 
+@pytest.mark.slow
 async def test_a_lost_session_is_parked_while_clients_are_served_and_a_restart_continues_it(
     cluster: Registry, tmp_path: Path
 ) -> None:

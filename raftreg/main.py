@@ -36,8 +36,10 @@ from raftreg.logs import STATE_CHANGE
 from raftreg.peer.census import Census, count_lost, count_zones
 from raftreg.peer.compaction import ChangeCompactor
 from raftreg.peer.failed_commands import FailedCommands
+from raftreg.peer.host import Runtime
 from raftreg.peer.id_forecast import IdForecast
 from raftreg.peer.leases import LeaseKeeper
+from raftreg.peer.level_proposer import LevelProposer
 from raftreg.peer.levels import Levels, admit
 from raftreg.peer.peer import Peer
 from raftreg.peer.readiness import readiness
@@ -47,6 +49,7 @@ from raftreg.peer.voter_changes import VoterChanges
 from raftreg.settings import split_address
 from raftreg.state import machine, queries
 from raftreg.storage.errors import StoreError
+from raftreg.upgraded_store import UpgradedStore
 
 logger = logging.getLogger(__name__)
 
@@ -105,7 +108,9 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
         applied_index=machine.applied_index,
         checks=STATE_CHECKS,
         admit=admit,
+        runtime=Runtime(store=UpgradedStore),
     )
+    proposer = LevelProposer(peer)
     peer.raft.on_commit(metrics.fsync_s.observe)
     peer.on_tick(metrics.turn_s.observe)
     identity = peer.store.identity
@@ -133,7 +138,7 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
     checks = readiness(peer)
     app = api.build_app(
         checks=checks,
-        proposer=peer.proposer,
+        proposer=proposer,
         reads=peer.reads,
         leadership=peer.leadership,
         status=lambda: {**status(), "level": levels.status()},  # that reads all zones: too much for each scrape
@@ -161,7 +166,7 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
         routes = Status(app[api.CONTEXT], checks).monitoring_routes()
         monitoring = await serve_monitoring(routes, split_address(config.monitoring_listen), peer.connections)
     # An observer never leads, and only a leader has anything to do there.
-    tasks = [asyncio.create_task(each.run()) for each in ((leases, compactor) if not config.observer else ())]
+    tasks = [asyncio.create_task(each.run()) for each in ((proposer, leases, compactor) if not config.observer else ())]
     tasks += [asyncio.create_task(zones.run()), asyncio.create_task(lost.run())]
     tasks.append(asyncio.create_task(_keep_certificate(peer)))
     if backups is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 from aiohttp import web
@@ -12,7 +13,10 @@ from raftreg.api.context import Context
 from raftreg.protocol import wire
 from raftreg.state import queries
 from raftreg.state.commands import CONFIRMATIONS_MAX, NAME_CHARS_MAX, Invalid, check_reference
-from raftreg.state.schema import ImageRef
+from raftreg.state.schema import DataOwner, ImageRef
+from raftreg.state.tables import read_head
+
+_STEP_IMAGES = 200
 
 
 class StatusesBody(Body):
@@ -61,7 +65,21 @@ class Deletions:
         if not all(isinstance(key, str) and 0 < len(key) <= NAME_CHARS_MAX for key in keys):
             raise errors.BadRequest(f"each key is a text of 1 to {NAME_CHARS_MAX} characters")
         view = await context.view(request)
+        if read_head(view).is_first_release:
+            return context.answer(request, {"images": await self._searched(keys)})
         return context.answer(request, {"images": [queries.image_with_data(view, key) for key in keys]})
+
+    async def _searched(self, keys: list[str]) -> list[DataOwner | None]:
+        """The same from all images, for a state without the index of data keys."""
+        found: dict[str, DataOwner | None] = dict.fromkeys(keys)
+        after: int | None = 0
+        while after is not None:
+            images, after = queries.state_chunk(self._context.reads.view(), after, _STEP_IMAGES)
+            for image in images:
+                named = (at["key"] for at in image["locations"] if at["key"] in found)
+                found |= {key: found[key] or queries.data_owner(image, key) for key in named}
+            await asyncio.sleep(0)
+        return [found[key] for key in keys]
 
     async def confirm(self, request: web.Request) -> web.Response:
         """{"confirmed": for how many of these images the zone was still listed as a holder}. May be repeated."""

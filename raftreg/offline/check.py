@@ -8,9 +8,11 @@ from pathlib import Path
 
 from raftreg.state import machine
 from raftreg.state.scrub import Pass
+from raftreg.state.tables import Rules, read_head
 from raftreg.storage.errors import StoreError
 from raftreg.storage.store import Store
 from raftreg.stored_peer import readable
+from raftreg.upgraded_store import may_be_wrongly_marked
 
 _STEP_ROWS = 5_000
 _STEP_BYTES = 8 << 20
@@ -37,11 +39,11 @@ def check(data_dir: Path, progress: Callable[[int, int], None] = lambda _done, _
     store = readable(Store(data_dir, map_size_bytes=0, read_only=True))
     try:
         report = Report(store.identity.peer)
-        marked = store.damage()
-        if marked is not None:
-            report.findings.append(f"this peer stopped for good because {marked}")
         _check_log(store, report)
         _check_rows(store, report, progress)
+        marked = store.damage()
+        if marked is not None and (report.findings or not may_be_wrongly_marked(store)):
+            report.findings.insert(0, f"this peer stopped for good because {marked}")
         return report
     finally:
         store.close()
@@ -59,12 +61,15 @@ def _check_log(store: Store, report: Report) -> None:
 def _check_rows(store: Store, report: Report, progress: Callable[[int, int], None]) -> None:
     view, run, total = store.view(), Pass(), store.state_rows()
     try:
+        # The next start builds the index of data keys anew if an earlier release wrote the state.
+        data_keys = read_head(view).rules is not Rules.UNKNOWN
+        run = Pass(data_keys=data_keys)
         while not run.step(view, _STEP_ROWS, _STEP_BYTES):
             progress(run.rows, total)
         progress(total, total)
         report.applied, report.digest = machine.applied_index(view), machine.digest(view)
         if not run.findings:
-            machine.validate_state(view)
+            machine.validate_state(view, data_keys=data_keys)
     except AssertionError as broken:
         run.findings.append(f"the state contradicts itself: {broken}")
     except Exception as error:

@@ -39,6 +39,7 @@ from raftreg.storage.directories import move_aside
 from raftreg.storage.identity import DATA, Identity, initialise, new_store, store_path
 from raftreg.storage.store import Store
 from raftreg.stored_peer import Configured, StoredPeer, readable
+from raftreg.upgraded_store import UpgradedStore
 
 EPOCH_STEP = 2  # the uncertain entries get the epoch between
 LOST_REVOCATIONS = (
@@ -174,7 +175,9 @@ def is_from(found: StoredPeer, label: Label, epoch: int | None) -> bool:
 def renumber(found: StoredPeer, id_floor: int, now_us: int) -> None:
     """Let the image numbers of an epoch that was begun, and not started since, continue at `id_floor`."""
     settings = found.settings
-    owner = readable(Store(settings.data_dir, map_size_bytes=settings.limits.map_size_bytes, peer=settings.name))
+    owner = readable(
+        UpgradedStore(settings.data_dir, map_size_bytes=settings.limits.map_size_bytes, peer=settings.name)
+    )
     try:
         waiting = list(owner.log_after(machine.applied_index(owner.view())))
         owner.delete_log(waiting[0].log_index, waiting[-1].log_index)
@@ -193,7 +196,9 @@ def renumber(found: StoredPeer, id_floor: int, now_us: int) -> None:
 def from_survivor(configured: Configured, *, id_floor: int | None, now_us: int) -> Identity:
     """Make a survivor the only voter of a new epoch, with everything that its log holds."""
     settings = configured.settings
-    owner = readable(Store(settings.data_dir, map_size_bytes=settings.limits.map_size_bytes, peer=settings.name))
+    owner = readable(
+        UpgradedStore(settings.data_dir, map_size_bytes=settings.limits.map_size_bytes, peer=settings.name)
+    )
     try:
         begin_epoch(owner, owner.identity.epoch + EPOCH_STEP, id_floor=id_floor, now_us=now_us)
         identity = owner.identity

@@ -23,6 +23,7 @@ from raftreg.storage.durable import replace_file
 from raftreg.storage.identity import DATA, Identity, initialise, store_path
 from raftreg.storage.store import Store
 from raftreg.stored_peer import Configured, StoredPeer, readable
+from raftreg.upgraded_store import UpgradedStore
 
 
 @dataclass(frozen=True)
@@ -336,7 +337,9 @@ def _make_store(change: Change, settings: PeerConfig) -> None:
 
 
 def _change_identity(change: Change, settings: PeerConfig) -> None:
-    owner = readable(Store(settings.data_dir, map_size_bytes=settings.limits.map_size_bytes, peer=settings.name))
+    owner = readable(
+        UpgradedStore(settings.data_dir, map_size_bytes=settings.limits.map_size_bytes, peer=settings.name)
+    )
     try:
         change_store(owner, change.names)
     finally:

@@ -24,8 +24,10 @@ from raftreg.state.schema import (
 )
 from raftreg.state.tables import (
     CLOCK_JUMPS,
+    DATA_KEYS,
     DIGEST_MODULUS,
     EPOCHS,
+    NUMBER_MAX,
     RowWatch,
     View,
     change_key,
@@ -113,6 +115,9 @@ class Context:
 
     def advance_time(self, now_us: int) -> None:
         """Follow the leader's clock, also back: then it was wrong before, or is now."""
+        if self.head.is_first_release:
+            self.head.time_us = max(self.head.time_us, now_us)
+            return
         now_us = min(max(now_us, 1), TIME_US_MAX)  # 0: no entry had a time yet
         passed = now_us - self.head.time_us
         if -CLOCK_BACK_IGNORED_US <= passed <= 0:
@@ -175,6 +180,8 @@ class Context:
         self._put(key, value)
 
     def put_index_keys(self, keys: list[bytes]) -> None:
+        if not self.head.keeps_data_keys:
+            keys = [key for key in keys if not key.startswith(DATA_KEYS.prefix)]
         self.view.put_keys(keys)
 
     def delete_derived(self, key: bytes) -> None:
@@ -267,6 +274,8 @@ class Context:
 
     def ids_left(self) -> int:
         """Return how many image numbers the epoch's range still has."""
+        if self.head.is_first_release:  # its epochs have no ranges
+            return NUMBER_MAX + 1 - self.head.next_id
         return EPOCH_IDS - 1 - (self.head.next_id - 1) % EPOCH_IDS
 
     def issue(self, count: int) -> int:

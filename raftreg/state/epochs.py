@@ -20,7 +20,7 @@ from raftreg.state.commands import EPOCH_IDS, EPOCH_IDS_SKIPPED
 from raftreg.state.context import Context, Refused
 from raftreg.state.numbers import skip_to
 from raftreg.state.schema import BeginEpoch, Epoch, EpochBegun
-from raftreg.state.tables import epoch_key, pack
+from raftreg.state.tables import NUMBER_MAX, epoch_key, pack
 
 
 def begin_epoch(ctx: Context, command: BeginEpoch) -> EpochBegun:
@@ -31,6 +31,8 @@ def begin_epoch(ctx: Context, command: BeginEpoch) -> EpochBegun:
     unknown = ctx.head.next_id
     end = command["epoch"] * EPOCH_IDS
     first = command.get("id_floor") or end - EPOCH_IDS + 1 + command.get("id_offset", 0)
+    if ctx.head.is_first_release and "id_offset" not in command:
+        first, end = command.get("id_floor") or 0, NUMBER_MAX + 1
     skip_to(ctx, min(max(unknown + EPOCH_IDS_SKIPPED, first), end))
     revision = ctx.next_revision()
     row: Epoch = {

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from raftreg.state import first_release
 from raftreg.state.commands import IDEMPOTENCY_PRUNE_MAX, IDEMPOTENCY_RETENTION_US, IDEMPOTENCY_ROWS_MAX
 from raftreg.state.context import Context, Refused, outcome
 from raftreg.state.images import with_current_images, without_images
 from raftreg.state.schema import Actor, Command, IdempotencyRow, Ok, Result
-from raftreg.state.tables import KEYS, KEYS_BY_AGE, hash16, pack, prefix_end, u64, unpack
+from raftreg.state.tables import KEYS, KEYS_BY_AGE, Rules, hash16, pack, prefix_end, u64, unpack
 
 SCOPE = ("certificate", "user", "project", "gateway")
 """The fields of the actor to which an idempotency key belongs. Another caller may use the same key for other things."""
@@ -25,18 +26,19 @@ def once(ctx: Context, command: Command, action: Callable[[Context, Any], Ok]) -
 
     The same key in the same scope with other arguments is refused.
     """
-    name, arguments = _name(command), hash16(pack(_arguments(command)))
-    value = ctx.get(KEYS + name)
-    if value is not None:
-        row = IdempotencyRow(*unpack(value))
-        if not _is_expired(ctx, row.time):
-            return _first(ctx, row, arguments, command)
-        _forget(ctx, row.time, name)
+    names, arguments = _names(ctx, command), hash16(pack(_arguments(command)))
+    name = names[0]
+    for known in names:
+        if (value := ctx.get(KEYS + known)) is not None:
+            row = IdempotencyRow(*unpack(value))
+            if not _is_expired(ctx, row.time):
+                return _first(ctx, row, arguments, command)
+            _forget(ctx, row.time, known)
     _prune(ctx)
     if ctx.head.keys >= IDEMPOTENCY_ROWS_MAX:
         return Refused("too_many_keys", f"{ctx.head.keys} idempotency keys are remembered; try again later").result()
     result = outcome(action, ctx, command)
-    ctx.insert(KEYS + name, pack(IdempotencyRow(ctx.age_us, arguments, without_images(result))))
+    ctx.insert(KEYS + name, pack(IdempotencyRow(ctx.age_us, arguments, without_images(ctx, result))))
     ctx.put_derived(KEYS_BY_AGE + u64(ctx.age_us) + name)
     ctx.head.keys += 1
     return result
@@ -56,10 +58,17 @@ def _first(ctx: Context, row: IdempotencyRow, arguments: bytes, command: Command
     return result
 
 
-def _name(command: Command) -> bytes:
+def _names(ctx: Context, command: Command) -> list[bytes]:
+    """Return the name of a new row, then those that an earlier attempt may have left before the level was raised."""
+    earlier, actor = _name(command, first_release.IDEMPOTENCY_SCOPE), command.get("actor")
+    was_under_way = ctx.head.rules is Rules.LATER and actor and "certificate" not in actor
+    return [earlier] if ctx.head.is_first_release or was_under_way else [_name(command, SCOPE), earlier]
+
+
+def _name(command: Command, fields: tuple[str, ...]) -> bytes:
     """Return the row's name: the scope, then the key. Increasing keys are adjacent in LMDB, which saves page writes."""
     actor: Actor = command.get("actor") or {}
-    scope = pack([actor.get(name) for name in SCOPE])
+    scope = pack([actor.get(name) for name in fields])
     return hash16(scope) + command["key"].encode()
 
 
@@ -83,7 +92,8 @@ def _ordered(value: Any) -> Any:
 
 
 def _is_expired(ctx: Context, age_us: int) -> bool:
-    return age_us + IDEMPOTENCY_RETENTION_US <= ctx.age_us
+    kept_us = first_release.IDEMPOTENCY_RETENTION_US if ctx.head.is_first_release else IDEMPOTENCY_RETENTION_US
+    return age_us + kept_us <= ctx.age_us
 
 
 def _prune(ctx: Context) -> None:

@@ -81,11 +81,12 @@ def create_image(ctx: Context, command: CreateImage, session: Session | None = N
     if home_zone is not None:
         require_zone(ctx, home_zone)
         sender = (command.get("actor") or {}).get("zone")
-        if sender not in (None, home_zone):
+        if sender not in (None, home_zone) and not ctx.head.is_first_release:
             raise Refused("forbidden", f"a gateway of zone {sender} can't create an image with home zone {home_zone}")
     image = _new_image(ctx, command, home_zone)
     image["locations"] = locations.added(ctx, image, command.get("locations") or (), command.get("actor"))
-    locations.check_data(None, image)
+    if not ctx.head.is_first_release:
+        locations.check_data(None, image)
     charged = charges(ctx, None, image)
     if number is not None:
         claim(ctx, command, number, session)
@@ -111,6 +112,8 @@ def _packed(ctx: Context, image: Image, before: Image | None = None) -> bytes:
     """
     image["revision"] = ctx.head.revision + 1
     packed = pack(image)
+    if ctx.head.is_first_release:
+        return packed
     while len(packed) > IMAGE_BYTES_MAX and (listed := len(image["attribute_versions"].keys() - {OTHERS})):
         _merge_attribute_versions(image, kept=listed // 2)
         packed = pack(image)
@@ -217,16 +220,16 @@ def _named(ref: ImageRef) -> str:
 # -- stored results -----------------------------------------------------------------------------------------------
 
 
-def without_images(result: Result) -> Result:
+def without_images(ctx: Context, result: Result) -> Result:
     """Return a result as it is stored for retries: without copies of images."""
     ((kind, body),) = result.items()
     kept = dict(cast("Mapping[str, Any]", body))
     if "image" in kept:
         kept["image"] = None
-    if "cause" in kept:
+    if "cause" in kept and not ctx.head.is_first_release:
         kept["cause"] = {name: value for name, value in kept["cause"].items() if name != "image"}
     if "results" in kept:
-        kept["results"] = [without_images(inner) for inner in kept["results"]]
+        kept["results"] = [without_images(ctx, inner) for inner in kept["results"]]
     return cast(Result, {kind: kept})
 
 
@@ -285,7 +288,7 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
     changed += _change_members(image["members"], command, ctx.time_us)
     if "locations" in changed and any(location["status"] == "active" for location in image["locations"]):
         image.pop("lost_with", None)
-    _check_whole(before, image)
+    _check_whole(ctx, before, image)
     if ctx.head.level >= 2 and command.get("remove_locations"):
         _check_last_copy(before, image)
     save_changed(ctx, command, packed, before, image, changed)
@@ -372,7 +375,7 @@ def _unset(image: Image, unset: list[str], wanted: dict[str, Any]) -> list[str]:
 def _move_locations(ctx: Context, image: Image, command: UpdateImage) -> list[str]:
     new, gone = command.get("add_locations") or (), command.get("remove_locations") or ()
     before = image["locations"]
-    image["locations"] = locations.removed(image, gone, command.get("actor"))
+    image["locations"] = locations.removed(image, gone, None if ctx.head.is_first_release else command.get("actor"))
     image["locations"] = locations.added(ctx, image, new, command.get("actor"))
     return ["locations"] if image["locations"] != before else []
 
@@ -403,7 +406,7 @@ def _check_last_copy(before: Image, image: Image) -> None:
         raise Refused("last_copy", "that is the last copy of the data which can be read; delete the image instead")
 
 
-def _check_whole(before: Image, image: Image) -> None:
+def _check_whole(ctx: Context, before: Image, image: Image) -> None:
     """Check the rules that concern the whole image."""
     was, status = before["status"], image["status"]
     if status != was and status not in _TRANSITIONS[was]:
@@ -414,8 +417,9 @@ def _check_whole(before: Image, image: Image) -> None:
             f"the image has its data already; {', '.join(_DATA_ATTRIBUTES)} of an {was} image do not change",
             status=was,
         )
-    locations.check_data(before, image)
-    if was != "queued" and _formats(before) != _formats(image):
+    if not ctx.head.is_first_release:
+        locations.check_data(before, image)
+    if was != "queued" and _formats(before) != _formats(image) and not ctx.head.is_first_release:
         raise Refused("data_already_there", f"formats change only while an image is queued; it is {was}", status=was)
     if status == "active" and not image["locations"] and "lost_with" not in image:
         raise Refused("invalid", "an active image needs data: keep or add a location, or delete the image")

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftreg.state import tables
+from raftreg.state import first_release, tables
 from raftreg.state.commands import MIGRATION_ROWS_MAX
 from raftreg.state.context import Context, Refused
 from raftreg.state.schema import LevelRaised, RaiseLevel
@@ -24,6 +24,10 @@ Migration = Callable[[Context, bytes, int], bytes | None]
 
 MIGRATIONS: dict[int, Migration] = {}
 """Migrations by the level that they lead to. A level without one keeps all rows as they are."""
+
+
+def _index_data_keys(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
+    return first_release.index_data_keys(ctx.view, position, rows_max)
 
 
 def raise_level(ctx: Context, command: RaiseLevel) -> LevelRaised:
@@ -40,7 +44,7 @@ def raise_level(ctx: Context, command: RaiseLevel) -> LevelRaised:
             f"the entry raises the feature level to {wanted}, this release supports {tables.FEATURE_LEVEL}: start a "
             f"release that supports feature level {wanted}"
         )
-    migration = MIGRATIONS.get(wanted)
+    migration = _index_data_keys if head.is_first_release else MIGRATIONS.get(wanted)
     position = None if migration is None else migration(ctx, ctx.row(MIGRATION) or b"", MIGRATION_ROWS_MAX)
     if position is not None:
         head.raising = 1
@@ -48,6 +52,8 @@ def raise_level(ctx: Context, command: RaiseLevel) -> LevelRaised:
         return {"level": head.level, "more": True, "revision": head.revision}
     ctx.delete(MIGRATION)
     head.level, head.raising = wanted, 0
+    if head.is_first_release:
+        head.rules = tables.Rules.LATER
     revision = ctx.next_revision()
     ctx.record("level", command, {"level": wanted})
     return {"level": wanted, "more": False, "revision": revision}

@@ -23,6 +23,8 @@ def added(ctx: Context, image: Image, new: Iterable[NewLocation], actor: Actor |
     """Return the image's locations with new ones, which replace those with the same keys. Raises Refused."""
     zone = (actor or {}).get("zone")
     by_key = {location["key"]: location for location in image["locations"]}
+    if ctx.head.is_first_release:
+        return list((by_key | {given["key"]: _location(given, None, None) for given in new}).values())
     for given in new:
         key = given["key"]
         if given["zone"] is not None:

@@ -16,7 +16,7 @@ from typing import Any
 
 import lmdb
 
-from raftreg.state import history
+from raftreg.state import first_release, history
 from raftreg.state.commands import COMPACT_BYTES_MAX, COMPACT_ROWS_MAX, OPS, Invalid, validate
 from raftreg.state.context import Context, Refused, command_failed, context, outcome
 from raftreg.state.deletions import confirm_deletions
@@ -80,6 +80,7 @@ def _apply(
     with view.nested() as nested:
         ctx = context(nested)
         if commands:
+            first_release.follow(nested, ctx.head, commands)
             ctx.advance_time(now_us)
         results = [run(ctx, command) for command in commands]
         ctx.close(index)
@@ -138,6 +139,8 @@ def run(ctx: Context, command: Any) -> Result:
     """Apply one command and return its result. Raises UnknownEntry if this release does not know it."""
     try:
         validate(command, ctx.head.level)
+        if ctx.head.is_first_release:
+            first_release.validate(command)
     except Invalid as invalid:
         if type(command) is dict and command.get("op") not in OPS:
             raise UnknownEntry(
@@ -194,7 +197,7 @@ def compact_changes(ctx: Context, command: CompactChanges) -> ChangesCompacted:
     keeper = history.Keeper(ctx)
     wanted = min(command["floor"], ctx.head.revision + 1)
     floor, end, removed_bytes = ctx.head.floor, min(wanted, ctx.head.floor + COMPACT_ROWS_MAX), 0
-    while floor < end and removed_bytes < COMPACT_BYTES_MAX:
+    while floor < end and (removed_bytes < COMPACT_BYTES_MAX or ctx.head.is_first_release):
         key = change_key(floor)
         if (change := ctx.get(key)) is not None:
             removed_bytes += len(change) + keeper.keep(change)

@@ -97,9 +97,11 @@ def image_with_data(view: View, key: str) -> DataOwner | None:
     """Return the image that has data under this key. Each key belongs to one image."""
     number = number_with_data(view, key)
     value = None if number is None else view.get(image_key(number))
-    if value is None:
-        return None
-    image: Image = unpack(value)
+    return None if value is None else data_owner(unpack(value), key)
+
+
+def data_owner(image: Image, key: str) -> DataOwner:
+    """Describe an image that has data under this key."""
     place = next(location for location in image["locations"] if location["key"] == key)
     placed_by = place.get("placed_by")
     return {"number": image["number"], "uuid": image["uuid"], "zone": place["zone"], "placed_by": placed_by}

@@ -9,9 +9,11 @@ also compares canonical rows with the rows derived from them, in both directions
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 
 from raftreg.state.schema import Image, Project, Tombstone
 from raftreg.state.tables import (
+    DATA_KEYS,
     DIGEST_MODULUS,
     DIGESTED,
     HEAD,
@@ -41,6 +43,7 @@ from raftreg.state.tables import (
 FINDINGS_MAX = 20
 """Later findings are dropped: a disk that loses whole pages damages very many rows."""
 
+_Check = Callable[[View, bytes, bytes], str | None]
 _END = b"\xff"
 _PLAN_BY_CODE = {index.code: IndexPlan.of([index]) for index in INDEXES}
 
@@ -49,9 +52,11 @@ class Pass:
     """One scrub, from the first row to the last. All views on which entries are applied meanwhile need its `watch`.
 
     `findings` are sentences, each of which means certain damage. When a snapshot replaces the state, start a new pass.
+    Without `data_keys`, that index is not checked; nor is it in a state that doesn't have it yet.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, data_keys: bool = True) -> None:
+        self._data_keys = data_keys
         self.watch = RowWatch()
         self.rows = 0
         self.findings: list[str] = []
@@ -60,12 +65,13 @@ class Pass:
         """Read up to `rows_max` rows and `bytes_max` bytes, at least one row. Returns True at the end."""
         watch, size = self.watch, 0
         rows_end = self.rows + rows_max
+        checks = _CHECKS if self._data_keys and not read_head(view).is_first_release else _CHECKS_WITHOUT_DATA_KEYS
         for key, value in view.scan(watch.position, _END):
             if self.rows >= rows_end or size >= bytes_max:
                 return False
             if key[0] in DIGESTED:
                 watch.total += row_hash(key, value)
-            self._check(view, key, value)
+            self._check(checks.get(key[0]), view, key, value)
             # The lowest key after this one: from now on, apply updates the sum for this row.
             watch.position = key + b"\x00"
             self.rows += 1
@@ -78,8 +84,7 @@ class Pass:
     def _adds_up(self, view: View) -> bool:
         return self.watch.total % DIGEST_MODULUS == read_head(view).rows_digest % DIGEST_MODULUS
 
-    def _check(self, view: View, key: bytes, value: bytes) -> None:
-        check = _CHECKS.get(key[0])
+    def _check(self, check: _Check | None, view: View, key: bytes, value: bytes) -> None:
         if check is None:
             return
         try:
@@ -115,11 +120,11 @@ def _name(key: bytes) -> str:
 # -- canonical rows, and the rows that must be derived from them -----------------------------------------------------
 
 
-def _check_image(view: View, key: bytes, value: bytes) -> str | None:
+def _check_image(plan: IndexPlan, view: View, key: bytes, value: bytes) -> str | None:
     image: Image = unpack(value)
     if key != image_key(image["number"]):
         return f"it holds image {image['number']}"
-    missing = sum(view.get(listed) is None for listed in index_keys(image))
+    missing = sum(view.get(listed) is None for listed in index_keys(image, plan))
     if missing:
         return f"{missing} rows of its listing indexes are missing"
     return _check_uuid_of(view, image)
@@ -174,13 +179,18 @@ def _check_unknown(_view: View, key: bytes, _value: bytes) -> str | None:
     return None if key[0] in DIGESTED or key == HEAD else "no table has such rows"
 
 
-_CHECKS: dict[int, Callable[[View, bytes, bytes], str | None]] = {
+_CHECKS: dict[int, _Check] = {
     **{code: _check_unknown for code in range(256) if code not in DIGESTED},
-    IMAGES[0]: _check_image,
+    IMAGES[0]: partial(_check_image, IndexPlan.of(INDEXES)),
     TOMBSTONES[0]: _check_tombstone,
     PROJECTS[0]: _check_project,
     KEYS[0]: _check_idempotency,
     UUIDS[0]: _check_uuid,
     LISTING[0]: _check_listed,
     KEYS_BY_AGE[0]: _check_by_age,
+}
+_CHECKS_WITHOUT_DATA_KEYS: dict[int, _Check] = {
+    **_CHECKS,
+    IMAGES[0]: partial(_check_image, IndexPlan.of(index for index in INDEXES if index != DATA_KEYS)),
+    LISTING[0]: lambda view, key, value: None if key.startswith(DATA_KEYS.prefix) else _check_listed(view, key, value),
 }

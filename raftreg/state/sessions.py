@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Literal
 
+from raftreg.state import first_release
 from raftreg.state.commands import (
     PAYLOAD_DEPTH_MAX,
     SESSION_OPS,
@@ -276,7 +277,7 @@ def _advance(ctx: Context, command: SessionOperation, session: Session) -> Opera
     session["last_hash"] = hash16(command["previous_hash"] + command["payload"])
     ctx.touch(session)
     ctx.insert(
-        result_key(session["session"], sequence), pack(SessionResult(session["last_hash"], without_images(result)))
+        result_key(session["session"], sequence), pack(SessionResult(session["last_hash"], without_images(ctx, result)))
     )
     if sequence > SESSION_WINDOW:
         ctx.delete(result_key(session["session"], sequence - SESSION_WINDOW))
@@ -293,6 +294,8 @@ def _perform(ctx: Context, command: SessionOperation, session: Session) -> Resul
         return Refused("invalid", _UNREADABLE).result()
     try:
         validate(inner, ctx.head.level)
+        if ctx.head.is_first_release:
+            first_release.validate(inner)
         if inner["op"] not in SESSION_OPS:
             raise Invalid(f"op {inner['op']} cannot come in a session; {', '.join(sorted(SESSION_OPS))} can")
     except Invalid as invalid:

@@ -5,7 +5,7 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 
 | prefix | rest of the key | value |
 |---|---|---|
-| `!` | - | head: checksum (crc32), then format, applied index, digest, counters |
+| `!` | - | head: checksum (crc32), then format, applied index, digest with `Rules`, counters |
 | `I` | number | image |
 | `T` | number | tombstone of a deleted image |
 | `U` | UUID (16 bytes) | number of the image or tombstone |
@@ -30,6 +30,7 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 
 from __future__ import annotations
 
+import enum
 import functools
 import zlib
 from collections.abc import Callable, Iterable, Mapping
@@ -177,6 +178,15 @@ class DamagedHead(Exception):
     """The head is damaged. The peer must stop, since it holds the digest and the counters."""
 
 
+class Rules(enum.Enum):
+    """Whose rules a state follows (`raftreg.state.first_release`). The value is the length of the digest in the head:
+    earlier releases accept leading zeros there, but no further field or row. UNKNOWN is applied as LATER."""
+
+    UNKNOWN = 16
+    FIRST = 17
+    LATER = 18
+
+
 class Head:
     """The counters of the state in one row, which is read and written once per entry.
 
@@ -185,7 +195,7 @@ class Head:
     is 1 during the migration to the next one, otherwise 0.
     """
 
-    __slots__ = ("applied", "rows_digest", *COUNTERS)
+    __slots__ = ("applied", "rows_digest", "rules", *COUNTERS)
 
     applied: int
     rows_digest: int
@@ -205,7 +215,8 @@ class Head:
     blocks: int
     projects: int
 
-    def __init__(self, applied: int, rows_digest: int, counters: list[int]) -> None:
+    def __init__(self, applied: int, rows_digest: int, counters: list[int], rules: Rules = Rules.UNKNOWN) -> None:
+        self.rules = rules
         self.applied = applied
         self.rows_digest = rows_digest
         self.restore(counters)
@@ -229,6 +240,16 @@ class Head:
     def format(self) -> int:
         """The feature level that a release needs to read this state."""
         return self.level + self.raising
+
+    @property
+    def is_first_release(self) -> bool:
+        """Whether entries are applied as release 32406e3 does."""
+        return self.rules is Rules.FIRST
+
+    @property
+    def keeps_data_keys(self) -> bool:
+        """Whether apply writes the index DATA_KEYS. It is complete unless `is_first_release`."""
+        return self.rules is not Rules.FIRST or bool(self.raising)
 
 
 _CHECKSUM_BYTES = 4
@@ -268,11 +289,11 @@ def decode_head(row: bytes) -> Head:
             f"that supports {level} and {level + 1}, run `raftreg level raise`, then start this one again"
         )
     applied, rows_digest, counters = fields
-    return Head(applied, int.from_bytes(rows_digest, "little"), counters)
+    return Head(applied, int.from_bytes(rows_digest, "little"), counters, Rules(len(rows_digest)))
 
 
 def write_head(view: View, head: Head) -> None:
-    packed = pack([head.format, head.applied, head.rows_digest.to_bytes(16, "little"), head.counters()])
+    packed = pack([head.format, head.applied, head.rows_digest.to_bytes(head.rules.value, "little"), head.counters()])
     view.put(HEAD, zlib.crc32(packed).to_bytes(_CHECKSUM_BYTES, "big") + packed)
 
 
@@ -494,10 +515,10 @@ def plan_of_changed(changed: frozenset[str], members: bool) -> IndexPlan:
 
 def data_key_prefix(key: str) -> bytes:
     """Return the beginning of the index row that leads from a data key to its image."""
-    return _OF_DATA_KEYS.prefix + scope_value(key)
+    return DATA_KEYS.prefix + scope_value(key)
 
 
-_OF_DATA_KEYS = next(index for index in INDEXES if index.scope == "data_key")
+DATA_KEYS = next(index for index in INDEXES if index.scope == "data_key")
 
 INDEXED = frozenset(SORTS) | {"owner", "visibility", "home_zone", "tags", "locations"}
 """Attributes whose change can change the index keys of an image. Any change of members can, too."""

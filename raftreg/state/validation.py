@@ -12,6 +12,7 @@ from raftreg.state.schema import ActKind, Image, Session, Tombstone
 from raftreg.state.tables import (
     BLOCKS,
     CHANGES,
+    DATA_KEYS,
     DIGEST_MODULUS,
     DIGESTED,
     ENDED_HISTORIES,
@@ -66,10 +67,13 @@ def _hex(rows_digest: int, head: Head) -> str:
     return f"{(rows_digest + head_hash(head)) % DIGEST_MODULUS:032x}"
 
 
-def validate_state(view: View) -> None:
-    """Check all invariants between rows, indexes, counters and digest. Raises AssertionError with the violation."""
+def validate_state(view: View, *, data_keys: bool = True) -> None:
+    """Check all invariants between rows, indexes, counters and digest. Raises AssertionError with the violation.
+
+    Without `data_keys`, that index is not checked.
+    """
     head = read_head(view)
-    images, tombstones = _check_images(view)
+    images, tombstones = _check_images(view, data_keys and not head.is_first_release)
     _check_counters(view, head, images, tombstones)
     _check_projects(view, images)
     _check_changes(view, head)
@@ -97,7 +101,7 @@ def _keys(view: View, prefix: bytes) -> set[bytes]:
     return {key for key, _ in view.scan(prefix, prefix_end(prefix))}
 
 
-def _check_images(view: View) -> tuple[list[Image], list[Tombstone]]:
+def _check_images(view: View, data_keys: bool) -> tuple[list[Image], list[Tombstone]]:
     images: list[Image] = [image for _, image in rows(view, IMAGES)]
     tombstones: list[Tombstone] = [tombstone for _, tombstone in rows(view, TOMBSTONES)]
     for prefix, table in ((IMAGES, images), (TOMBSTONES, tombstones)):
@@ -107,7 +111,8 @@ def _check_images(view: View) -> tuple[list[Image], list[Tombstone]]:
     uuids = {uuid_key(row["uuid"]): u64(row["number"]) for row in (*images, *tombstones)}
     assert uuids == dict(view.scan(UUIDS, prefix_end(UUIDS))), "the UUID index does not match images and tombstones"
     listing = {key for image in images for key in index_keys(image)}
-    assert listing == _keys(view, LISTING), "the listing indexes do not match the images"
+    wrong = [key for key in listing ^ _keys(view, LISTING) if data_keys or not key.startswith(DATA_KEYS.prefix)]
+    assert not wrong, "the listing indexes do not match the images"
     for image in images:
         versions = image["attribute_versions"].values()
         assert all(1 < version <= image["version"] for version in versions), f"attribute versions of {image['number']}"

@@ -35,7 +35,7 @@ class Identity:
 
     `peers` are the voters with which the generation began, without observers. `previous_peers`: see
     `raftreg.raft.voter_set`. A peer that `joined` later isn't among `peers`; `incarnation`: see
-    `raftreg.raft.membership`.
+    `raftreg.raft.membership`. `initial_level` is the feature level with which a new cluster begins.
     """
 
     format: int
@@ -49,6 +49,7 @@ class Identity:
     previous_peers: tuple[str, ...] = ()
     joined: bool = False
     incarnation: int = 1
+    initial_level: int = 1
 
 
 def initialise(
@@ -64,6 +65,7 @@ def initialise(
     previous_peers: Iterable[str] = (),
     joined: bool = False,
     incarnation: int = 1,
+    initial_level: int = 1,
 ) -> Identity:
     """Create an empty store. With `recovering` the peer does not vote or stand for election until it has caught up.
 
@@ -81,6 +83,7 @@ def initialise(
         tuple(sorted(previous_peers)),
         joined,
         incarnation,
+        initial_level,
     )
     if observer and peer in identity.peers:
         raise StoreError(f"{peer!r} is one of the cluster's voters; an observer needs a name of its own")

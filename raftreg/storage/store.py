@@ -163,6 +163,13 @@ class Store:
         self._garbage_generations: list[int] = self._get_packed(_GARBAGE, [])
         self._page_size = int(self.txn.stat(self._meta)["psize"])
         self._check_generation()
+        if not self._read_only:
+            self.upgrade()
+            if (reason := self.damage()) is not None:
+                raise self.damaged(f"this peer stopped for good because {reason}")
+
+    def upgrade(self) -> None:
+        """For a subclass that knows the rows: called when the store is opened for writing, even if it is marked."""
 
     def _open_db(self, name: bytes) -> Any:
         # With the open transaction: without one, py-lmdb would wait for the writer lock that we hold.
@@ -204,12 +211,9 @@ class Store:
         return (epoch, generation) == (identity.epoch, identity.membership_generation)
 
     def _check_meta(self) -> None:
-        """Verify every row of `meta`. Raises DamagedRecord, StoreError."""
+        """Verify every row of `meta`. Raises DamagedRecord."""
         for key, value in self.txn.cursor(db=self._meta):
             unseal(bytes(key), bytes(value))
-        reason = self.damage()
-        if reason is not None and not self._read_only:
-            raise self.damaged(f"this peer stopped for good because {reason}")
 
     def check_log(self, entries: list[LogEntry], applied: Callable[[View], int]) -> None:
         """Verify that log, hard state, commit index and state are consistent. Raises StoreError.
@@ -354,6 +358,9 @@ class Store:
         self._put_packed(_DAMAGE, reason)
         self.want_commit()
 
+    def clear_damage(self) -> None:
+        self.txn.delete(_DAMAGE, db=self._meta)
+
     # -- log ------------------------------------------------------------------------------------------------------
 
     def load_log(self) -> list[LogEntry]:
@@ -389,6 +396,12 @@ class Store:
                 key, value = cursor.item()
                 yield log_entry(bytes(key), value)
                 found = cursor.next()
+
+    def log_back_from(self, index: int) -> Iterator[LogEntry]:
+        """The entry at `index` and those before it, the newest first."""
+        while index > 0 and (value := self.txn.get(log_key(index), db=self._log)) is not None:
+            yield log_entry(log_key(index), value)
+            index -= 1
 
     def put_log(self, index: int, term: int, command: bytes) -> None:
         if not self.txn.put(log_key(index), log_record(index, term, command), db=self._log, append=True):

@@ -1,0 +1,53 @@
+"""Proposes the commands of the API at the right feature level, in a cluster that is new or still has its first one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+
+from raftreg import errors
+from raftreg.peer.peer import Peer
+from raftreg.state import first_release, tables
+from raftreg.state.schema import Command, Result
+
+_LOOK_S = 0.05
+
+
+class LevelProposer:
+    """Every empty state has level 1, since a new peer may get the log from its beginning. So the first leader raises
+    the level to that of `raftreg init`, before any other command."""
+
+    def __init__(self, peer: Peer) -> None:
+        self._peer = peer
+        self._initial = min(peer.store.identity.initial_level, tables.FEATURE_LEVEL)
+
+    async def run(self) -> None:
+        """A task that ends when the initial level is in force."""
+        while self._head().level < self._initial:
+            if self._peer.raft.is_leader:
+                with suppress(errors.RegistryError):
+                    await self.propose([])
+            await asyncio.sleep(_LOOK_S)
+
+    async def propose(
+        self, commands: Sequence[Command], *, deadline_s: float = 10.0, patience: float | None = None
+    ) -> list[Result]:
+        """As `Proposer.propose`."""
+        head, propose = self._head(), self._peer.proposer.propose
+        if head.level < self._initial:
+            levels = range(head.level + 1, self._initial + 1)
+            raises: list[Command] = [{"op": "raise_level", "actor": {}, "level": level} for level in levels]
+            await propose(raises, deadline_s=deadline_s, patience=patience)
+        elif head.is_first_release or (head.format == 1 and self._has_voter_of_first_release()):
+            commands = list(map(first_release.plain, commands))
+        return await propose(commands, deadline_s=deadline_s, patience=patience) if commands else []
+
+    def _head(self) -> tables.Head:
+        return tables.read_head(self._peer.store.view())
+
+    def _has_voter_of_first_release(self) -> bool:
+        voters = self._peer.raft.status.voters
+        return any(
+            level == 1 < tables.FEATURE_LEVEL and name in voters for name, level in self._peer.links.levels().items()
+        )

@@ -1,0 +1,118 @@
+"""States of release 32406e3, whose feature level 1 is not that of later releases.
+
+That release has no index of data keys, and takes its rows for damage. It also applies the same entry to other rows: it
+scopes idempotency keys and follows the clock in another way, checks less of locations, and refuses every actor with a
+`certificate`. Peers that disagree on this lose acknowledged writes. So a state that it wrote keeps its rules
+(`Head.is_first_release`) until the level is raised. Meanwhile its peers can stay in the cluster, or return.
+
+The log shows which rules hold: later releases name the certificate in each command of the API, and 32406e3 in none.
+The head records them for the entries that show nothing. Both earlier releases drop that record when they write the
+head, so `adopt` runs again after a downgrade.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from itertools import islice
+from typing import Any
+
+from raftreg.state import tables
+from raftreg.state.tables import DATA_KEYS, IMAGES, Head, Rules, View, prefix_end
+from raftreg.state.values import Invalid
+
+IDEMPOTENCY_RETENTION_US = 24 * 3600 * 1_000_000
+IDEMPOTENCY_SCOPE = ("user", "project", "gateway")
+
+_LATER_ACTOR_FIELDS = ("certificate", "peer")
+# Peers propose these themselves, without a certificate.
+_OPS_OF_PEERS = ("set_zone_lease", "compact_changes", "raise_level", "begin_epoch")
+_DATA_ZONES = next(index for index in tables.INDEXES if index.scope == "data_zone")
+_PLAN = tables.IndexPlan.of([DATA_KEYS])
+_STEP_ROWS = 10_000
+
+
+def plain(command: Any) -> Any:
+    """Return a command of the API as 32406e3 proposes it."""
+    changed = dict(command)
+    if actor := command.get("actor"):
+        changed["actor"] = {name: value for name, value in actor.items() if name not in _LATER_ACTOR_FIELDS}
+    if "operations" in command:
+        changed["operations"] = list(map(plain, command["operations"]))
+    return changed
+
+
+def validate(command: Any) -> None:
+    """Raise Invalid for a valid command that 32406e3 refuses."""
+    for inner in (command, *command.get("operations", ())):
+        if any("placed_by" in one for one in (*inner.get("locations", ()), *inner.get("add_locations", ()))):
+            raise Invalid(
+                "a location has the unknown field 'placed_by'; known are zone, store, key, size, md5, sha512, status"
+            )
+
+
+def rules_of(commands: Iterable[Any]) -> Rules:
+    """Return the rules of the leader that proposed an entry with these commands, which may not be valid."""
+    found = Rules.UNKNOWN
+    for command in commands:
+        if type(command) is dict and type(command.get("actor")) is dict:
+            if "certificate" in command["actor"]:
+                return Rules.LATER
+            if command.get("op") not in _OPS_OF_PEERS:
+                found = Rules.FIRST
+    return found
+
+
+def follow(view: View, head: Head, commands: list[Any]) -> None:
+    """Take the rules that the next entry shows: a state without image data doesn't show them itself."""
+    if head.format > 1 or head.rules is Rules.UNKNOWN:
+        return
+    shown = rules_of(commands)
+    if shown is Rules.LATER and head.is_first_release:
+        _index_all(view)
+        head.rules = shown
+    elif shown is Rules.FIRST and not _has_rows(view, DATA_KEYS):
+        head.rules = shown
+
+
+def adopt(view: View, logged: Rules = Rules.UNKNOWN, *, quickly: bool = False) -> None:
+    """Record the rules of a state, and make its index of data keys fit them.
+
+    `logged` is what its last entries show. With `quickly`, an index that has enough rows counts as complete.
+    """
+    head = tables.read_head(view)
+    if head.rules is Rules.UNKNOWN:
+        lacks_index = _has_rows(view, _DATA_ZONES) and not _has_rows(view, DATA_KEYS)
+        is_first = lacks_index if logged is Rules.UNKNOWN else logged is Rules.FIRST
+        head.rules = Rules.FIRST if is_first and head.format == 1 else Rules.LATER
+        tables.write_head(view, head)
+    if quickly and head.keeps_data_keys and _count(view, DATA_KEYS) >= _count(view, _DATA_ZONES):
+        return
+    while rows := list(islice(view.scan(DATA_KEYS.prefix, prefix_end(DATA_KEYS.prefix)), _STEP_ROWS)):
+        for key, _ in rows:
+            view.delete(key)
+    if head.keeps_data_keys:
+        _index_all(view)
+
+
+def index_data_keys(view: View, position: bytes, rows_max: int) -> bytes | None:
+    """Add some images to the index, from a position on (empty at first). Returns the next one, or None at the end."""
+    rows = list(islice(view.scan(position or IMAGES, prefix_end(IMAGES)), rows_max))
+    for _, packed in rows:
+        with suppress(ValueError, TypeError, LookupError, AttributeError, OverflowError):  # the scrub reports damage
+            view.put_keys(tables.index_keys(tables.unpack(packed), _PLAN))
+    return rows[-1][0] + b"\x00" if len(rows) == rows_max else None
+
+
+def _index_all(view: View) -> None:
+    position: bytes | None = b""
+    while position is not None:
+        position = index_data_keys(view, position, _STEP_ROWS)
+
+
+def _has_rows(view: View, index: tables.Index) -> bool:
+    return next(view.scan(index.prefix, prefix_end(index.prefix)), None) is not None
+
+
+def _count(view: View, index: tables.Index) -> int:
+    return view.count(index.prefix, prefix_end(index.prefix))

@@ -1,0 +1,64 @@
+"""The store of a registry peer, which takes over what an earlier release wrote (`raftreg.state.first_release`).
+
+That is one transaction: after a crash it begins again.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from contextlib import suppress
+
+from raftreg.state import first_release
+from raftreg.state.scrub import Pass
+from raftreg.state.tables import DamagedHead, Rules, UnknownLevel, read_head, unpack
+from raftreg.storage.store import Store
+
+logger = logging.getLogger(__name__)
+
+# What the scrubs of 32406e3 and 922449c say of each other's index of data keys.
+_OF_THE_INDEX = re.compile(r"a scrub found that row (I:\w+: \d+ rows of its listing indexes are missing|L:13)")
+_STEP_ROWS, _STEP_BYTES = 10_000, 8 << 20
+
+
+def may_be_wrongly_marked(store: Store) -> bool:
+    """Whether an earlier release has marked the store as damaged for what may be the format of the other one."""
+    return _OF_THE_INDEX.match(store.damage() or "") is not None
+
+
+class UpgradedStore(Store):
+    """For the peer itself, and for commands that write to its store."""
+
+    def upgrade(self) -> None:
+        try:
+            head = read_head(self.view())
+        except (DamagedHead, UnknownLevel):
+            return  # every reader of the state reports it
+        is_marked = may_be_wrongly_marked(self)
+        if head.rules is not Rules.UNKNOWN and not is_marked:
+            return
+        first_release.adopt(self.view(), self._logged_rules(head.applied))
+        if is_marked and self._is_sound():
+            logger.warning("%s was marked as damaged by mistake: all of its rows are sound", self.path)
+            self.clear_damage()
+        if self.damage() is None and head.applied:
+            self.commit()
+
+    def flip_generation(self) -> None:
+        super().flip_generation()
+        if read_head(self.view()).rules is Rules.UNKNOWN:
+            first_release.adopt(self.view(), quickly=True)  # a running peer must not stand still for long
+
+    def _logged_rules(self, applied: int) -> Rules:
+        for entry in self.log_back_from(applied):
+            with suppress(ValueError, TypeError):  # an entry without commands
+                _, _, commands = unpack(entry.command[1:])
+                if (shown := first_release.rules_of(commands)) is not Rules.UNKNOWN:
+                    return shown
+        return Rules.UNKNOWN
+
+    def _is_sound(self) -> bool:
+        scrub = Pass()
+        while not (scrub.step(self.view(), _STEP_ROWS, _STEP_BYTES) or scrub.findings):
+            pass
+        return not scrub.findings

@@ -8,6 +8,7 @@ from pathlib import Path
 from raftreg.cli.connection import DONE, Commands, add_command
 from raftreg.offline import init
 from raftreg.offline.init import Plan, PlannedPeer
+from raftreg.state.tables import FEATURE_LEVEL
 
 _EXAMPLES = """\
   raftreg init /srv/registry
@@ -22,7 +23,7 @@ def add(commands: Commands) -> None:
         "init",
         "create a new cluster: certificate authority, certificates, configurations and empty stores",
         _init,
-        description="Without --peer it has a single peer on loopback.",
+        description="Without --peer it has a single peer on loopback. If it is repeated, it changes nothing.",
         examples=_EXAMPLES,
         connected=False,
     )
@@ -31,6 +32,10 @@ def add(commands: Commands) -> None:
     parser.add_argument("--observer", action="append", default=[], metavar="NAME=API_HOST:PORT")
     parser.add_argument("--gateway", action="append", default=[], metavar="NAME=ZONE", help="create its certificate")
     parser.add_argument("--client", action="append", default=[], metavar="NAME", help="create its certificate")
+    parser.add_argument(
+        "--level", type=int, choices=range(1, FEATURE_LEVEL + 1), default=FEATURE_LEVEL, metavar="LEVEL",
+        help=f"the feature level, if earlier releases must take part; default: {FEATURE_LEVEL}, the newest",
+    )  # fmt: skip
     parser.add_argument("--offline", action="store_true", help="don't check that the addresses are unused")
 
 
@@ -39,7 +44,11 @@ def _init(arguments: argparse.Namespace) -> int:
     peers = peers or [PlannedPeer(init.DEFAULT_PEER, init.DEFAULT_RAFT, init.DEFAULT_API)]
     gateways = init.parse_gateways(arguments.gateway)
     observers = [init.parse_observer(text) for text in arguments.observer]
-    plan = Plan(peers, gateways, arguments.client, observers)
+    plan = Plan(peers, gateways, arguments.client, observers, arguments.level)
+    init.check_plan(plan)
+    if (existing := init.made_before(arguments.directory, plan)) is not None:
+        print(f"cluster {existing} is in {arguments.directory} already; nothing was changed")
+        return DONE
     cluster_id = init.initialise(arguments.directory, plan, offline=arguments.offline)
     print(f"created cluster {cluster_id} in {arguments.directory}, with {', '.join(peer.name for peer in peers)}")
     for peer in peers:

@@ -1,7 +1,7 @@
 """`raftreg init`: creates the data directories of a new cluster.
 
 A cluster is initialised once. Everything is made in a hidden directory, whose parts are moved into place at the end.
-Running the command again completes an interrupted move.
+Running the command again completes an interrupted move, and changes nothing after a complete one.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from raftreg.client.client import Client
 from raftreg.config import FILE_NAME, PeerConfig, TlsFiles
 from raftreg.storage.directories import is_vacant, move_into_place
 from raftreg.storage.durable import built, sync_directory
+from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import initialise as initialise_store
 from raftreg.storage.identity import read_identity
 
@@ -31,6 +32,7 @@ DEFAULT_RAFT, DEFAULT_API = "127.0.0.1:9590", "127.0.0.1:9591"
 
 _RESERVED = frozenset({GATEWAYS, CLIENTS})
 _REVOKED = "revoked"
+_RECORD = ".initialised"  # the plan's hash and the cluster ID: the directories of peers may move to their machines
 _PROBE_S = 0.5
 _ASK_S = 5.0
 
@@ -58,12 +60,18 @@ class PlannedObserver:
 
 @dataclass(frozen=True)
 class Plan:
-    """What `initialise` creates. `gateways` maps names to zones."""
+    """What `initialise` creates. `gateways` maps names to zones. `level` is the cluster's first feature level."""
 
     peers: Sequence[PlannedPeer]
     gateways: dict[str, str] = field(default_factory=dict)
     clients: Sequence[str] = ()
     observers: Sequence[PlannedObserver] = ()
+    level: int = field(default=1, repr=False)
+
+    @property
+    def hash(self) -> str:
+        """Without the level, whose default in `raftreg init` rises with releases."""
+        return hashlib.sha256(repr(self).encode()).hexdigest()[:16]
 
 
 @dataclass(frozen=True)
@@ -135,7 +143,7 @@ def initialise(directory: Path, plan: Plan, *, offline: bool = False) -> str:
     """
     check_plan(plan)
     # What this plan needs, complete, but not in place yet.
-    complete = directory / f".init-{hashlib.sha256(repr(plan).encode()).hexdigest()[:16]}"
+    complete = directory / f".init-{plan.hash}"
     if not complete.exists():
         _refuse_existing(directory, plan)
         if not offline:
@@ -148,6 +156,28 @@ def initialise(directory: Path, plan: Plan, *, offline: bool = False) -> str:
     sync_directory(directory)
     complete.rmdir()
     return read_identity(directory / plan.peers[0].name).cluster_id
+
+
+def made_before(directory: Path, plan: Plan) -> str | None:
+    """The ID of the cluster that `initialise` has completed in `directory` from the same plan."""
+    if (directory / f".init-{plan.hash}").exists() or not (directory / "ca.pem").exists():
+        return None
+    with contextlib.suppress(OSError, ValueError):
+        planned, cluster_id = (directory / _RECORD).read_text(encoding="ascii").split()
+        if planned == plan.hash:
+            return cluster_id
+    # An earlier release left no record, or the arguments have another order.
+    voters = {peer.name: peer.raft for peer in plan.peers}
+    listeners = {one.name: one.api for one in plan.peers} | {one.name: one.api for one in plan.observers}
+    with contextlib.suppress(config.ConfigError, StoreError, OSError):
+        found = [config.load(directory / name) for name in listeners]
+        authority = certificates.load_authority(directory)
+        if all((one.raft_peers, one.api_listen) == (voters, listeners.get(one.name)) for one in found) and all(
+            certificates.was_issued(authority, subject, directory / place / "tls" / "cert.pem")
+            for place, subject in _subjects(plan.gateways, plan.clients).items()
+        ):
+            return read_identity(found[0].data_dir).cluster_id
+    return None
 
 
 def _addresses(peers: Sequence[PlannedPeer]) -> list[str]:
@@ -190,7 +220,8 @@ def _refuse_existing(directory: Path, plan: Plan) -> None:
     for name in ("ca.pem", "ca.key", GATEWAYS, CLIENTS, *made):
         if not is_vacant(directory / name, FILE_NAME):
             raise InitError(
-                f"{directory / name} exists already. A cluster is initialised once: `raftreg serve` starts it again; "
+                f"{directory / name} exists already, and doesn't fit these arguments. A cluster is initialised "
+                "once: `raftreg peer` and `raftreg certificate add` change it; "
                 "for a new cluster choose another directory, or move this one away."
             )
 
@@ -227,9 +258,16 @@ async def answering(addresses: Iterable[str]) -> list[str]:
 def _make(directory: Path, plan: Plan, cluster_id: str) -> None:
     authority = certificates.create_authority(cluster_id)
     certificates.save_authority(authority, directory)
+    (directory / _RECORD).write_text(f"{plan.hash} {cluster_id}\n", encoding="ascii")
     for peer in plan.peers:
         settings = make_directory(directory / peer.name, peer, plan.peers, authority)
-        initialise_store(settings.data_dir, cluster_id=cluster_id, peer=peer.name, peers=settings.cluster_peers)
+        initialise_store(
+            settings.data_dir,
+            cluster_id=cluster_id,
+            peer=peer.name,
+            peers=settings.cluster_peers,
+            initial_level=plan.level,
+        )
     raft_peers = {peer.name: peer.raft for peer in plan.peers}
     api_peers = {peer.name: f"https://{peer.api}" for peer in plan.peers}
     for observer in plan.observers:

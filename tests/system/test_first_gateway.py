@@ -16,6 +16,8 @@ from pathlib import Path
 import pytest
 
 from raftreg.cli.main import main as raftreg
+from raftreg.state.tables import FEATURE_LEVEL
+from tests.harness.registry import free_ports
 from tests.harness.serving_peers import wait_until_ready
 from tests.raftreg.cli.test_main import peer_arguments, serving
 from zonegw.cli import init
@@ -68,7 +70,32 @@ def test_a_token_is_all_that_a_gateway_needs(token: str, file: Path) -> None:
     assert (config.gateway, config.zone, config.advertise) == ("g", "z", "https://127.0.0.1:0")
     assert {stat.S_IMODE(made.stat().st_mode) for made in file.parent.rglob("*")} == {0o600, 0o700}
     assert "is valid" in said(zonegw, "config", "check")
-    assert "exists already" in said(zonegw, "init", "--join", token, status=2)
+
+
+def test_init_is_repeated_with_the_same_token_or_a_new_one(registry: Path, token: str, file: Path) -> None:
+    said(zonegw, "init", "--join", token)
+    before = {made: made.read_bytes() for made in file.parent.rglob("*.*")}
+    fresh = said(raftreg, "gateway", "add", "g", "--zone", "z", "--config", registry).split()[-1]
+    for given in (token, fresh):
+        assert json.loads(said(zonegw, "init", "--join", given, "--json"))["changed"] is False
+    assert "other values of data_dir" in said(zonegw, "init", "--join", token, "--data-dir", file.parent, status=2)
+    assert "exists already" in said(zonegw, "init", "--join", token[:-40], status=2)
+    assert {made: made.read_bytes() for made in file.parent.rglob("*.*")} == before
+
+
+def test_init_sets_every_port(token: str, file: Path) -> None:
+    ports = dict(zip(("", "interzone-", "monitoring-", "group-raft-", "group-api-"), free_ports(5), strict=True))
+    options = [f"--{name}listen=127.0.0.1:{port}" for name, port in ports.items()]
+    assert "needs both" in said(zonegw, "init", "--join", token, *options[:-1], status=2)
+    said(zonegw, "init", "--join", token, "--interzone-port", 443, *options)
+    made = load(file)
+    found = (made.listen, made.interzone_listen, made.monitoring_listen, made.group.raft_listen, made.group.api_listen)
+    assert ([port for _, port in found], made.advertise) == ([*ports.values()], "https://127.0.0.1:443")
+
+
+def test_a_new_cluster_has_the_newest_feature_level(registry: Path) -> None:
+    said(raftreg, "id", "allocate", "--config", registry)
+    assert json.loads(said(raftreg, "level", "show", "--config", registry, "--json"))["in_force"] == FEATURE_LEVEL
 
 
 def test_an_interrupted_init_is_repeated_and_no_other_key_is_replaced(registry: Path, token: str, file: Path) -> None:

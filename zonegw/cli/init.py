@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import getpass
+import hashlib
 import os
 import socket
 import sys
@@ -12,11 +13,11 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from raftreg.config_check import bind_error
-from raftreg.settings import is_loopback, split_address
+from raftreg.settings import find, is_loopback, read_toml, split_address
 from raftreg.settings_text import commented
 from zonegw.cli import config as check
 from zonegw.cli.connection import PACKAGED_CONFIG, Commands, add_verb, show
-from zonegw.config.gateway import Config
+from zonegw.config.gateway import Config, load
 from zonegw.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -24,6 +25,11 @@ if TYPE_CHECKING:
 
 IMAGES_PORT, INTERZONE_PORT = 9292, 9293
 _TOKENS, _PASSWORD = "tokens.json", "keystone-password"
+_RECORD = ".initialised"  # a hash of the token and the options, since the token ends after an hour
+_OPTIONS = (
+    "address", "listen", "data_dir", "keystone", "keystone_user", "keystone_project", "interzone_port",
+    "interzone_listen", "monitoring_listen", "group_raft_listen", "group_api_listen",
+)  # fmt: skip
 _TLS = {"ca": "tls/ca.pem", "cert": "tls/cert.pem", "key": "tls/key.pem"}
 
 
@@ -31,21 +37,32 @@ def add(commands: Commands) -> None:
     init = add_verb(
         commands, "init", "set up a new gateway with the token of `raftreg gateway add`", _init,
         description="Set up a new gateway: fetch its certificate from the registry, and write it beside a commented "
-        f"configuration, by default {PACKAGED_CONFIG}. The files belong to the owner of that directory.",
+        f"configuration, by default {PACKAGED_CONFIG}. The files belong to the owner of that directory. With the "
+        "same arguments again, it changes nothing.",
     )  # fmt: skip
     init.add_argument(
         "--join", metavar="TOKEN", required=True, help="- reads it from standard input, so that `ps` doesn't show it"
     )
     init.add_argument(
         "--address", metavar="HOST", type=_host,
-        help=f"at which other zones reach this machine, on port {INTERZONE_PORT}; default: the address from which it "
-        "reaches the registry",
+        help="at which other zones reach this machine; default: the address from which it reaches the registry",
     )  # fmt: skip
     init.add_argument(
         "--listen", metavar="HOST:PORT", type=_listen,
         help=f"of the Images API; default: port {IMAGES_PORT} of --address. With a loopback address, a proxy on this "
         "machine is trusted",
     )  # fmt: skip
+    init.add_argument(
+        "--interzone-port", metavar="PORT", type=_port,
+        help=f"at which other zones reach --address; default: that of --interzone-listen, or {INTERZONE_PORT}",
+    )  # fmt: skip
+    for flag, text in (
+        ("--interzone-listen", "for other zones, if it is not --address with --interzone-port, as behind NAT"),
+        ("--monitoring-listen", "for metrics and health checks without a token; default: none"),
+        ("--group-raft-listen", "for the log of a group of gateways; default: the gateway is in no group"),
+        ("--group-api-listen", "for requests and image data within that group"),
+    ):
+        init.add_argument(flag, metavar="HOST:PORT", type=_listen, help=text)
     init.add_argument(
         "--data-dir", metavar="DIR", type=Path, help="default: /var/lib/zonegw, or `data` beside another configuration"
     )
@@ -64,6 +81,12 @@ def _host(text: str) -> str:
     except ValueError:
         raise argparse.ArgumentTypeError(f"{text!r} must be a host name or an IP address, without a port") from None
     return host
+
+
+def _port(text: str) -> int:
+    if not (text.isascii() and text.isdecimal() and 0 < int(text) <= 65_535):
+        raise argparse.ArgumentTypeError(f"{text!r} must be a port from 1 to 65535")
+    return int(text)
 
 
 def _listen(text: str) -> tuple[str, int]:
@@ -87,12 +110,23 @@ def _init(arguments: argparse.Namespace) -> int:
     from zonegw.sync.invitation import fetch_invitation
 
     file = Path(arguments.config or PACKAGED_CONFIG).absolute()
-    if file.exists():
-        raise ConfigError(f"{file} exists already: edit it, or move it and tls away for a new gateway")
-    invitation = fetch_invitation(
-        sys.stdin.readline().strip() if arguments.join == "-" else arguments.join, file.parent
-    )
+    if (arguments.group_raft_listen is None) != (arguments.group_api_listen is None):
+        raise ConfigError("a gateway of a group needs both --group-raft-listen and --group-api-listen")
+    token = sys.stdin.readline().strip() if arguments.join == "-" else arguments.join
+    given = [f"{name}={value}" for name in _OPTIONS if (value := getattr(arguments, name)) is not None]
+    record = hashlib.sha256(ascii([file.name, token, *given]).encode()).hexdigest().encode()
+    if file.exists() and _holds(file.parent / _RECORD, record):
+        return _unchanged(arguments, file)
+    try:
+        invitation = fetch_invitation(token, file.parent)
+    except RuntimeError as error:
+        if file.exists():
+            raise _exists(file, f"and can't be compared ({error})") from None
+        raise
     values = _values(arguments, invitation, file.parent)
+    if file.exists():
+        _require_same(file, values, invitation)
+        return _unchanged(arguments, file)
     files = {_TLS["ca"]: invitation.ca, _TLS["cert"]: invitation.cert, _TLS["key"]: invitation.key}
     for name, content in files.items():
         if (file.parent / name).exists() and (file.parent / name).read_bytes() != content:
@@ -103,20 +137,51 @@ def _init(arguments: argparse.Namespace) -> int:
         files[_PASSWORD] = _password(arguments.keystone_user).encode()
     title = f"The gateway {invitation.gateway}. `zonegw config check` finds mistakes in this file."
     # The configuration comes last: without it, the command can be repeated.
-    _write(file.parent, files | {file.name: commented(Config, values, title).encode()})
+    _write(file.parent, files | {_RECORD: record, file.name: commented(Config, values, title).encode()})
     try:
         check.require_valid(file)
     except ConfigError as error:
         raise ConfigError(*error.problems, f"wrote {file}: correct it, then run `zonegw config check`") from None
     start = "systemctl enable --now zonegw" if file == PACKAGED_CONFIG else f"zonegw serve --config {file}"
+    first = "run `zonegw group init` or `zonegw join`, then " if "group" in values else ""
     said = (
         f"wrote {file} for gateway {invitation.gateway} of zone {invitation.zone}\n"
         f"  Images API:   http://{values['images']['listen']}\n"
         f"  other zones:  {values['interzone']['advertise']}\n"
         f"  data:         {file.parent / values['data_dir']}\n"
-        f"start it with: {start}"
+        f"{first}start it with: {start}"
     )
-    return show(arguments, {"config": str(file), "gateway": invitation.gateway, "zone": invitation.zone}, said)
+    document = {"config": str(file), "gateway": invitation.gateway, "zone": invitation.zone, "changed": True}
+    return show(arguments, document, said)
+
+
+def _holds(file: Path, content: bytes) -> bool:
+    return file.exists() and file.read_bytes() == content
+
+
+def _exists(file: Path, detail: str) -> ConfigError:
+    return ConfigError(f"{file} exists already, {detail}: edit it, or move it and tls away for a new gateway")
+
+
+def _require_same(file: Path, values: dict[str, Any], invitation: GatewayInvitation) -> None:
+    """Raise ConfigError unless the file says what the command would write. The voters may have changed since."""
+    found = read_toml(file)
+    tables = {name: table for name, table in values.items() if isinstance(table, dict) and name != "registry"}
+    keys = ["zone", "gateway", "data_dir", *(f"{name}.{key}" for name, table in tables.items() for key in table)]
+    keys.remove("images.stale_reads")  # no option sets it, and earlier releases didn't write it
+    if other := [key for key in keys if find(found, key) != find(values, key)]:
+        raise _exists(file, f"with other values of {', '.join(other)}")
+    if not _holds(file.parent / _TLS["ca"], invitation.ca):
+        raise _exists(file, "for another cluster")
+
+
+def _unchanged(arguments: argparse.Namespace, file: Path) -> int:
+    check.require_valid(file)
+    chosen = load(file)
+    said = f"{file} is that of gateway {chosen.gateway} of zone {chosen.zone} already; nothing was changed"
+    return show(
+        arguments, {"config": str(file), "gateway": chosen.gateway, "zone": chosen.zone, "changed": False}, said
+    )
 
 
 def _values(arguments: argparse.Namespace, invitation: GatewayInvitation, directory: Path) -> dict[str, Any]:
@@ -125,6 +190,7 @@ def _values(arguments: argparse.Namespace, invitation: GatewayInvitation, direct
     if bind_error((address, 0)) is not None:
         local = "::" if ":" in address else "0.0.0.0"
         print(f"zonegw: {address} is no address of this machine, so the gateway listens on all", file=sys.stderr)
+    between = arguments.interzone_listen or (local, arguments.interzone_port or INTERZONE_PORT)
     values: dict[str, Any] = {
         "zone": invitation.zone,
         "gateway": invitation.gateway,
@@ -132,13 +198,18 @@ def _values(arguments: argparse.Namespace, invitation: GatewayInvitation, direct
         "images": {"listen": _joined(*(arguments.listen or (local, IMAGES_PORT)))},
         "registry": {"endpoints": invitation.endpoints},
         "interzone": {
-            "listen": _joined(local, INTERZONE_PORT),
-            "advertise": f"https://{_joined(address, INTERZONE_PORT)}",
+            "listen": _joined(*between),
+            "advertise": f"https://{_joined(address, arguments.interzone_port or between[1])}",
         },
         "tls": _TLS,
         "auth": {"methods": ["tokens"], "tokens_file": _TOKENS},
     }
     values["images"]["stale_reads"] = True
+    if arguments.monitoring_listen:
+        values["monitoring"] = {"listen": _joined(*arguments.monitoring_listen)}
+    if arguments.group_raft_listen:
+        raft, api = _joined(*arguments.group_raft_listen), _joined(*arguments.group_api_listen)
+        values["group"] = {"directory": "group", "raft_listen": raft, "api_listen": api}
     if arguments.listen and is_loopback(arguments.listen[0]):
         values["images"]["trusted_proxies"] = ["127.0.0.0/8", "::1/128"]
     if arguments.keystone:

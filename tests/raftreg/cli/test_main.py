@@ -113,9 +113,13 @@ def test_a_cluster_is_initialised_once(directory: Path) -> None:
     raftreg(*arguments)
     before = sorted(directory.rglob("*"))
     identity = (directory / "b" / "store" / "data.mdb").read_bytes()
-    assert "exists already" in raftreg(*arguments, status=1)
+    assert "exists already" in raftreg(*arguments, "--client", "more", status=1)
+    record = (directory / ".initialised").rename(directory.parent / "record")  # earlier releases left none
+    assert "nothing was changed" in raftreg(*arguments)
+    record.rename(directory / ".initialised")
     shutil.rmtree(directory / "a")
-    assert "exists already" in raftreg(*arguments, status=1)
+    assert "nothing was changed" in raftreg(*arguments)
+    assert not (directory / "a").exists()
     assert (directory / "b" / "store" / "data.mdb").read_bytes() == identity
     assert [path for path in before if "a" not in path.relative_to(directory).parts[0:1]] == [
         path for path in sorted(directory.rglob("*")) if "a" not in path.relative_to(directory).parts[0:1]

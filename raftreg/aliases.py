@@ -1,10 +1,12 @@
 """What earlier releases of `raftreg` offered under other names. It works, with a warning that names the new form.
 
-Every import of the package loads this module, so it imports nothing of it.
+Every import of the package loads this module, so it imports very little.
 """
 
 from collections.abc import Mapping
 from typing import Any
+
+from raftreg.mistakes import warn
 
 _MOVED_AFTER_32406E3 = {
     "api": "api.app", "api_changes": "api.changes", "api_context": "api.context", "api_deletions": "api.deletions",
@@ -55,13 +57,24 @@ RETIRED_KEYS = {
 """Keys of raftreg.toml that are accepted and ignored, with what to do instead."""
 
 
+METRICS = ("raftreg_digest_mismatches", "raftreg_scrub_passes")
+"""Gauges that have become counters, whose names end in `_total`."""
+
+
+def complete_status(status: dict[str, Any]) -> dict[str, Any]:
+    """Add to the status of a peer what that of 32406e3 lacks. Its voters never change while it runs."""
+    if (voters := status.get("voters")) is not None and "founders" not in voters:
+        voters |= {"founders": voters["names"], "learners": [], "incarnations": dict.fromkeys(voters["names"], 1)}
+        status["clock"] = {"ahead_s": None, "error_s": None, "voters": {}}
+    return status
+
+
 class Settings:
-    """A decoded configuration file of any release. The methods bring `document` into today's form, and add a sentence
-    to `warnings` for each change. Keys have the form `table.name`."""
+    """A decoded configuration file of any release. The methods bring `document` into today's form, and warn
+    of each change. Keys have the form `table.name`."""
 
     def __init__(self, document: Mapping[str, Any]) -> None:
         self.document = {key: dict(value) if isinstance(value, dict) else value for key, value in document.items()}
-        self.warnings: list[str] = []
 
     def table(self, name: str) -> dict[str, Any]:
         """An empty one if the file has no such table."""
@@ -72,7 +85,7 @@ class Settings:
         for key, advice in keys.items():
             table, name = key.split(".")
             if self.table(table).pop(name, None) is not None:
-                self.warnings.append(f"{key} has no effect: {advice}")
+                warn(f"{key} has no effect: {advice}")
 
     def rename(self, keys: Mapping[str, str]) -> None:
         """Each key has a new name in the same table, which wins if both are there."""
@@ -80,7 +93,7 @@ class Settings:
             table, name = key.split(".")
             if name in (values := self.table(table)):
                 values.setdefault(new, values.pop(name))
-                self.warnings.append(f"{key} is deprecated: use {table}.{new}")
+                warn(f"{key} is deprecated: use {table}.{new}")
 
     def cap(self, keys: Mapping[str, int]) -> None:
         """An earlier release accepted higher values of these keys, which the registry did not honour."""
@@ -89,7 +102,7 @@ class Settings:
             value = self.table(table).get(name)
             if isinstance(value, int | float) and most < value < float("inf"):
                 self.table(table)[name] = most
-                self.warnings.append(f"{key} counts as {most}, not {value}: the registry supports no more")
+                warn(f"{key} counts as {most}, not {value}: the registry supports no more")
 
 
 def settings(document: Mapping[str, Any]) -> Settings:

@@ -1,6 +1,6 @@
 """What earlier releases of `zonegw` offered under other names. It works, with a warning that names the new form.
 
-Every import of the package loads this module, so it imports nothing of it.
+Every import of the package loads this module, so it imports very little.
 """
 
 import re
@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from raftreg.aliases import NO_EFFECT, Settings
+from raftreg.mistakes import warn
 
 _MOVED_AFTER_32406E3 = {
     "auth": "identity.authenticator identity.static_tokens", "bandwidth": "cache.bandwidth",
@@ -69,6 +70,9 @@ _CAPPED_KEYS = {
     "limits.properties_max": 128, "limits.metadata_max_bytes": 65_536,
 }  # fmt: skip
 
+METRICS = ("zonegw_reoffered", "zonegw_reoffers_missing", "zonegw_sessions_lost")
+"""Gauges that have become counters, whose names end in `_total`."""
+
 # The policy of 32406e3 had some actions and words of its own.
 RETIRED_ACTIONS = {
     "policy.stage_image": "policy.modify_image decides who may stage data",
@@ -100,13 +104,14 @@ def settings(document: Mapping[str, Any]) -> Settings:
     for action, rule in policy.items():
         if action != "file" and isinstance(rule, str) and (translated := _translated(action, rule)):
             policy[action] = translated
-            found.warnings.append(f'policy.{action} has deprecated words: write "{translated}"')
+            warn(f'policy.{action} has deprecated words: write "{translated}"')
     rows = document.get("property_protections")
-    for row in rows if isinstance(rows, list) else ():
+    for number, row in enumerate(rows if isinstance(rows, list) else (), 1):
         if isinstance(row, dict) and isinstance(pattern := row.get("pattern"), str) and not _is_anchored(pattern):
-            found.warnings.append(
-                f"property_protections: '{pattern}' matches anywhere in a name, as in Glance; in release 32406e3 it "
-                f"matched whole names only. Write '^({pattern})$' for whole names, or '.*({pattern}).*' for any part"
+            warn(
+                f"property_protections[{number}].pattern '{pattern}' matches anywhere in a name, as in Glance; in "
+                f"release 32406e3 it matched whole names only. Write '^({pattern})$' for whole names, or "
+                f"'.*({pattern}).*' for any part"
             )
     return found
 

@@ -5,10 +5,11 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from prometheus_client import Counter, Histogram, generate_latest
+from prometheus_client import Counter, Histogram
 from prometheus_client.metrics_core import Metric
 
-from raftreg.listeners.metrics import AtScrape, RequestMetrics, process_registry, reading, readings
+from raftreg.listeners.metrics import AtScrape, RequestMetrics, process_registry, reading, readings, rendered
+from zonegw import aliases
 
 _GAUGES = {
     "online": "1 in the state online",
@@ -83,7 +84,7 @@ class PeerMetrics:
     def render(self, values: Mapping[str, Any]) -> bytes:
         """The metrics in Prometheus' text format. `values` are the gauges by name; one that is missing is left out."""
         self._values = values
-        return generate_latest(self.registry)
+        return rendered(self.registry, aliases.METRICS)
 
     def _gauges(self) -> Iterator[Metric]:
         values = self._values

@@ -9,11 +9,12 @@ import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
-from prometheus_client import Counter, Histogram, generate_latest
+from prometheus_client import Counter, Histogram
 from prometheus_client.metrics_core import Metric
 
+from raftreg import aliases
 from raftreg.backup.run import REASONS
-from raftreg.listeners.metrics import AtScrape, RequestMetrics, process_registry, reading, readings
+from raftreg.listeners.metrics import AtScrape, RequestMetrics, process_registry, reading, readings, rendered
 from raftreg.peer.census import Zones
 from raftreg.protocol import wire
 
@@ -59,7 +60,7 @@ class PeerMetrics:
 
     def render(self) -> bytes:
         """Return the metrics in the Prometheus text format."""
-        return generate_latest(self.registry)
+        return rendered(self.registry, aliases.METRICS)
 
 
 def named(*rows: tuple[str, str, float | None]) -> Iterator[Metric]:

@@ -103,7 +103,7 @@ def _grow(
     made = voter_change.carry_out(change)
     stored = [one for each in (change, *elsewhere) for one in each.stored]
     empty = [one for each in (change, *elsewhere) for one in each.empty]
-    for line in peer.report(dataclasses.replace(change, stored=stored, empty=empty), made):
+    for line in peer.report(dataclasses.replace(change, stored=stored, empty=empty), made, is_recovery=True):
         print(line)
 
 

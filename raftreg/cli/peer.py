@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import shlex
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from raftreg.cli.connection import (
     DONE,
     FAILED,
     Commands,
+    WrongUsage,
     add_command,
     add_noun,
     ask,
@@ -50,6 +52,10 @@ def add(commands: Commands) -> None:
     )
     listing.add_argument("--offline", action="store_true", help="read the directories at --config instead")
     voters.add_verbs(verbs)
+    replacing = verbs.choices["replace"]
+    replacing.add_argument("--peer", action=_FormerReplace, default=[], help=argparse.SUPPRESS)
+    replacing.add_argument("--after", action=_FormerReplace, help=argparse.SUPPRESS)
+    replacing.add_argument("--offline", action=_FormerReplace, nargs=0, default=False, help=argparse.SUPPRESS)
     change = add_command(
         verbs,
         "rewrite",
@@ -67,6 +73,24 @@ def add(commands: Commands) -> None:
         "--after", metavar="SET", help="the former voter set, as printed by the command on the first machine"
     )
     change.add_argument("--offline", action="store_true", help="don't check that all peers are stopped")
+
+
+class _FormerReplace(argparse.Action):
+    """An option of `peer rewrite`, which release 32406e3 called `peer replace`. It selects that command."""
+
+    def __call__(self, parser: argparse.ArgumentParser, found: Any, value: Any, _flag: str | None = None) -> None:
+        setattr(found, self.dest, {"peer": [*found.peer, value], "after": value, "offline": True}[self.dest])
+        found.run = _former_replace
+        for action in parser._actions:
+            action.required = False
+
+
+def _former_replace(arguments: argparse.Namespace) -> int:
+    if arguments.name or arguments.raft or arguments.api:
+        raise WrongUsage("--peer, --after and --offline belong to `raftreg peer rewrite`, not to replacing OLD by NEW")
+    print("raftreg: `peer replace` with --peer is deprecated: use `raftreg peer rewrite`", file=sys.stderr)
+    arguments.directory = arguments.old and Path(arguments.old)
+    return _rewrite(arguments)
 
 
 # -- list ---------------------------------------------------------------------------------------------------------
@@ -181,7 +205,7 @@ def _rewrite(arguments: argparse.Namespace) -> int:
     return DONE
 
 
-def report(change: Change, made: list[str]) -> list[str]:
+def report(change: Change, made: list[str], *, is_recovery: bool = False) -> list[str]:
     """Return what was done, and what to run on other machines."""
     if change.origin is None:
         lines = [f"the voters are still {', '.join(change.names)}; their addresses were changed in {change.directory}"]
@@ -193,6 +217,8 @@ def report(change: Change, made: list[str]) -> list[str]:
     lines += [f"  {name} is new: move {change.directory / name} to its machine" for name in made]
     lines += [f"  {name} was removed: never start it again" for name in change.removed]
     rest = [name for name in change.names if name not in here]
+    if is_recovery:
+        return lines + _after_recovery(change, rest)
     lines += [
         f"  on the machine of {name}: {_command(change, f'DIR-OF-{name}')}" for name in rest if name in change.kept
     ]
@@ -207,6 +233,18 @@ def report(change: Change, made: list[str]) -> list[str]:
         lines.append(f"  on the machine with ca.key, to create {', '.join(new)}: {_command(change, 'CLUSTER-DIR')}")
     lines.append("  when all peers are done, start them with: raftreg serve DIR")
     return lines
+
+
+def _after_recovery(change: Change, others: list[str]) -> list[str]:
+    """The other voters of a new epoch usually have their directories, and each can start as soon as it is done."""
+    lines = ["  start each peer as soon as it is done: systemctl start raftreg@NAME, or raftreg serve DIR"]
+    for name in others:
+        command = _command(change, f"DIR-OF-{name}")
+        lines.append(f"  on the machine of {name}, move its old store away, then: {command} --offline")
+    if others:
+        creating = f"on the machine with ca.key, to create {', '.join(others)}: {_command(change, 'CLUSTER-DIR')}"
+        lines.append(f"  only if their directories are lost, first of all {creating}")
+    return [*lines, "  at last: raftreg verify --config DIR"]
 
 
 def _command(change: Change, directory: str) -> str:

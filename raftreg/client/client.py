@@ -26,12 +26,13 @@ from urllib.parse import quote
 
 import msgspec
 
-from raftreg import certificates, errors
+from raftreg import aliases, certificates, errors
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.feed import FeedRequests
 from raftreg.client.requests import Attempt, Document, new_key, query_of
 from raftreg.config import TlsFiles
 from raftreg.credentials.revocations import Revocation
+from raftreg.moved import deprecated
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import FeedFilter
 from raftreg.protocol.zone_report import ZoneReport
@@ -187,6 +188,11 @@ class Client(FeedRequests):
         answer = await self.request("POST", "images/fates", body={"images": list(images)}, safe=True)
         statuses: list[DeletionStatus] = answer["fates"]
         return statuses
+
+    async def fates(self, images: Sequence[Mapping[str, Any]]) -> list[DeletionStatus]:
+        """The former name of `deletion_statuses`."""
+        deprecated("Client.fates", "Client.deletion_statuses")
+        return await self.deletion_statuses(images)
 
     async def images_with_data(self, keys: Sequence[str]) -> list[DataOwner | None]:
         """Return for each data key the image that has data under it."""
@@ -437,13 +443,14 @@ class Client(FeedRequests):
 
     async def status(self) -> Document:
         """Return what one peer knows about the cluster and itself."""
-        return await self.request("GET", "status")
+        return aliases.complete_status(await self.request("GET", "status"))
 
     async def peer_status(
         self, deadline_s: float = 2.0, *, also: Sequence[str] = ()
     ) -> dict[str, Document | errors.RegistryError]:
         """Return the status of every endpoint by URL, or its error. `also` are further URLs to ask."""
-        return await self.each("GET", "status", deadline_s=deadline_s, also=also)
+        answers = await self.each("GET", "status", deadline_s=deadline_s, also=also)
+        return {url: aliases.complete_status(one) if isinstance(one, dict) else one for url, one in answers.items()}
 
     async def each(
         self,

@@ -11,7 +11,7 @@ from collections import Counter as Tally
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import accumulate
 
-from prometheus_client import CollectorRegistry, Gauge, Info, ProcessCollector, disable_created_metrics
+from prometheus_client import CollectorRegistry, Gauge, Info, ProcessCollector, disable_created_metrics, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
@@ -57,6 +57,14 @@ class AtScrape(Collector):
 
     def collect(self) -> Iterable[Metric]:
         return self._read()
+
+
+def rendered(registry: CollectorRegistry, former_gauges: Collection[str]) -> bytes:
+    """The text format. Counters that were gauges in an earlier release also have their names of then."""
+    found = list(registry.collect())
+    counters = [one for one in found if one.name in former_gauges]
+    found += [reading(one.name, f"Deprecated: use {one.name}_total.", one.samples[0].value) for one in counters]
+    return generate_latest(AtScrape(lambda: found))
 
 
 class RequestMetrics(Collector):

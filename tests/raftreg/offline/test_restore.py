@@ -108,6 +108,14 @@ def test_voters_elsewhere_are_named_with_what_to_run_there(directory: Path, file
     more = peer_arguments("bc")
     said = restore(file, disk, "--peer", f"a={own.raft_listen},{own.api_listen}", *more, "--yes")
     assert "on the machine with ca.key, to create b, c: raftreg peer rewrite CLUSTER-DIR" in said
+    for name in "bc":  # as in the guide
+        own_disk = (directory / name).rename(directory.parent / name)
+        shutil.rmtree(own_disk / "store", ignore_errors=True)
+        (line,) = (line for line in said.splitlines() if f"on the machine of {name}" in line)
+        assert line.endswith("--offline")
+        command = line.partition("raftreg ")[2].replace(f"DIR-OF-{name}", shlex.quote(str(own_disk)))
+        restore(*shlex.split(command), verb=())
+        assert stored(own_disk).identity.epoch == stored(disk).identity.epoch
 
 
 def test_the_loss_is_said_with_numbers_and_nothing_is_done_without_consent(

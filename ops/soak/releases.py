@@ -17,7 +17,7 @@ from ops.package import release
 from ops.package.release import BuildError, Skipped, run
 
 # Stands for the previous release until there is a tag.
-FIRST_UPGRADABLE = "40f8017"
+PREVIOUS = "922449c"
 ZONE, GATEWAY = "fra", "fra-1"
 # Only keys that every release has known: a new release must read the files of the previous one.
 _GATEWAY_CONFIG = """\
@@ -64,7 +64,7 @@ def earlier(directory: Path, wanted: str | None) -> Release:
     """
     if wanted and wanted.endswith(".whl"):
         return Release(Path(wanted).name, release.install(Path(wanted).resolve(), setup.LOCKS, directory / "env"))
-    name, source = wanted or _newest_tag() or FIRST_UPGRADABLE, directory / "source"
+    name, source = wanted or _newest_tag() or PREVIOUS, directory / "source"
     source.mkdir(parents=True)
     try:
         run("git", "archive", "--output", directory / "source.tar", name)

@@ -1,1 +1,1 @@
-"""What each release has written to disk, kept for all releases after it; see `tests.formats.make`."""
+"""What each release has written to disk, kept for all releases after it; see `tests.formats.freeze`."""

@@ -1,21 +1,13 @@
-"""Makes the fixtures of this release: `python -m tests.formats.make`, from the root of the repository.
+"""Writes stores with every kind of row. `tests.formats.freeze` runs the copy of this module that a release has.
 
-They go to tests/fixtures/RELEASE and replace what is there. Until a release is out, its format may still change, and
-its fixtures are made anew; afterwards they stay as they are. 0.1.0-level-N is from before the next feature level. A
-directory holds
-
-    peer.tar.xz       store of a stopped peer with every kind of row; its log has every kind of entry, from the first on
-    registry.backup   a backup of that peer
-    gateway.tar.xz    store of a stopped gateway with rows in every table
-    expected.json     what must be found in them: level, index, digest, counts, ops of the log, images, pending writes
+peer.tar.xz       store of a stopped peer with every kind of row; its log has every kind of entry, from the first on
+registry.backup   a backup of that peer
+gateway.tar.xz    store of a stopped gateway with rows in every table
+expected.json     what must be found in them: level, index, digest, counts, ops of the log, images, pending writes
 """
 
 from __future__ import annotations
 
-import asyncio
-import importlib.metadata
-import json
-import shutil
 import tarfile
 import tempfile
 import time
@@ -295,22 +287,3 @@ async def make(kept: Path, directory: Path) -> dict[str, Any]:
     with Backup(kept / "registry.backup") as saved:
         expected["backup"] = {"revision": saved.label.revision, "log_last": saved.label.log_last}
     return expected
-
-
-def release() -> Path:
-    """Where the fixtures of this release are."""
-    return HERE / importlib.metadata.version("raftreg")
-
-
-def main() -> None:
-    kept = release()
-    shutil.rmtree(kept, ignore_errors=True)
-    kept.mkdir()
-    with tempfile.TemporaryDirectory() as directory:
-        expected = asyncio.run(make(kept, Path(directory)))
-    (kept / "expected.json").write_text(json.dumps(expected, indent=1, sort_keys=True) + "\n")
-    print(f"{kept}: {sum(file.stat().st_size for file in kept.iterdir())} bytes")
-
-
-if __name__ == "__main__":
-    main()

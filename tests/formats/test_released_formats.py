@@ -1,6 +1,6 @@
 """What releases have written to disk is read by this one: stores of peers and gateways, logs, backups.
 
-The fixtures and how to make them: `tests.formats.make`. A refusal's wording is among what a digest covers, so a log
+The fixtures and their origin: `tests.formats.freeze`. A refusal's wording is among what a digest covers, so a log
 that is replayed to another digest may just have been refused in other words: these are part of the format too.
 """
 
@@ -8,33 +8,33 @@ from __future__ import annotations
 
 import json
 import shutil
+import tomllib
 from pathlib import Path
 from typing import Any
 
 import lmdb
 import pytest
 
+from chaos.checkout import ROOT
 from raftreg.backup import create as backup
 from raftreg.config import load
 from raftreg.offline import check as offline_check
 from raftreg.offline import init as cluster_init
 from raftreg.offline import recovery
-from raftreg.state import commands, machine, queries, tables
+from raftreg.state import commands, first_release, machine, queries, tables
 from raftreg.state.tables import read_head
 from raftreg.storage.store import Store
 from raftreg.stored_peer import Configured
-from tests.formats import make
+from tests.formats import freeze, make
 from tests.harness.gateway import running
 from tests.harness.registry import registry
 from tests.harness.state_life import a_state
 from zonegw.database.store import TABLES
 
 RELEASES = sorted(file.parent for file in make.HERE.glob("*/expected.json"))
-BYTES_MAX = 200_000
 # Fixtures hold staged data, which a gateway would delete a week after they were made.
 HOURS_OF_A_CENTURY = 100 * 365 * 24
-# The indexes among them this release makes itself where they are not there. Quarantine has rows after a fault only, the
-# tokens are a cache.
+# Indexes, caches, and tables that have rows after a fault only.
 UNUSED_TABLES = {"folded", "parked_images", "renumbered", "quarantine", "tokens", "tokens_due", "garbage_copies"}
 
 
@@ -78,6 +78,8 @@ def test_the_log_is_replayed_to_the_digest_that_was_written_down(release: Path, 
     entries = make.entries(store)
     store.close()
     with a_state(tmp_path) as view:
+        if not release.name.startswith("0.1.0"):  # as a new peer does; those are from between the two releases
+            first_release.adopt(view)
         for index, (payload, _) in enumerate(entries, 2):
             if index <= wanted["applied"]:
                 machine.apply(view, index, payload)
@@ -128,23 +130,31 @@ async def test_a_gateway_goes_on_from_its_store(release: Path, tmp_path: Path) -
 # -- the fixtures themselves --------------------------------------------------------------------------------------
 
 
-def test_the_fixtures_of_this_release_are_small_and_have_every_kind_of_row_and_entry(tmp_path: Path) -> None:
-    """When this fails because a table, an index or a command is new: python -m tests.formats.make."""
-    release = make.release()
-    assert release in RELEASES, "python -m tests.formats.make"
-    assert sum(file.stat().st_size for file in make.HERE.rglob("*") if file.suffix != ".py") < BYTES_MAX
-    wanted = expected(release)["peer"]
+def test_no_fixture_has_changed() -> None:
+    """If a change breaks a fixture, write a migration. New tables and fields need no fixture before their release."""
+    found = [line for release in RELEASES for line in freeze.sums(release)]
+    assert sorted(found) == sorted(freeze.SUMS.read_text().splitlines(keepends=True))
+
+
+def test_the_version_is_not_that_of_an_earlier_release(release: Path) -> None:
+    label, _ = backup.verify(release / "registry.backup")
+    assert tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"] != label.release
+
+
+@pytest.mark.slow
+async def test_the_fixtures_of_the_next_release_will_have_every_kind_of_row_and_entry(tmp_path: Path) -> None:
+    """When this fails because a table, an index or a command of the registry is new, add it to `make.fill`."""
+    wanted = (await make.make(tmp_path, tmp_path))["peer"]
     prefixes = {bytes((code,)).hex() for code in tables.DIGESTED} | {
         prefix.hex() for prefix in (tables.HEAD, tables.UUIDS, tables.KEYS_BY_AGE)
     }
     rare = {tables.MIGRATION.hex(), tables.CLOCK_JUMPS.hex()}  # during a migration, and after a jump of the clock
     assert set(wanted["rows"]) == (prefixes - rare) | {index.prefix.hex() for index in tables.INDEXES}
     assert set(wanted["ops"]) == commands.OPS
-    make.unpack_store(release / "gateway.tar.xz", tmp_path / "store")
-    assert tables_with_rows(tmp_path / "store") == set(TABLES) - UNUSED_TABLES
+    make.unpack_store(tmp_path / "gateway.tar.xz", tmp_path / "store")
+    assert set(TABLES) - tables_with_rows(tmp_path / "store") <= UNUSED_TABLES, "add a row in `make.make_gateway`"
 
 
 def tables_with_rows(directory: Path) -> set[str]:
     with lmdb.open(str(directory), max_dbs=len(TABLES), readonly=True) as env, env.begin() as txn:
-        there = set(TABLES) - UNUSED_TABLES
-        return {name for name in there if txn.stat(env.open_db(name.encode(), txn, create=False))["entries"]}
+        return {name for name in TABLES if txn.stat(env.open_db(name.encode(), txn, create=False))["entries"]}

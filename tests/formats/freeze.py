@@ -1,0 +1,128 @@
+"""Adds the fixtures of a new release: `python -m tests.formats.freeze COMMIT`, from the root of the repository.
+
+The commit's own code writes them, to tests/formats/COMMIT. They never change afterwards: SHA256SUMS guards them. Beside
+the files of `tests.formats.make`, a directory holds
+
+    site.tar.xz    a stopped peer and gateway with configurations, certificates, a token and the image files of IMAGES
+    group.tar.xz   a group that the release has made of the gateway of 32406e3; a second gateway has joined and left
+    surface.json   commands, flags, configuration keys, routes, metrics and Python names
+
+32406e3 has no groups, and its keys were read from its source. Its histories.msgpack.xz has random entries of
+`chaos.fuzz.apply`, each with the digest that this release reached. 0.1.0 and 0.1.0-level-N came with 922449c, and were
+written between the two releases.
+"""
+
+import asyncio
+import hashlib
+import json
+import os
+import subprocess
+import sys
+import tarfile
+import tempfile
+from pathlib import Path
+
+from tests.formats import surface
+from tests.formats.site import site, source_of
+
+HERE = Path(__file__).parent
+FIRST = HERE / "32406e3"
+SUMS = HERE / "SHA256SUMS"
+IMAGES = ("kept", "undeleted", "trashed", "pending")
+
+# These two run with the release's own test harness.
+_STORES = """
+import asyncio, json, pathlib, sys
+from tests.formats.make import make
+print(json.dumps(asyncio.run(make(*map(pathlib.Path, sys.argv[1:]))), indent=1, sort_keys=True))
+"""
+_GROUP = """
+import asyncio, pathlib, sys
+from tests.harness.group import group
+async def main():
+    async with group(pathlib.Path(sys.argv[1]), "ab") as zone:
+        await zone["b"].create_active(b"the data of grouped", name="grouped")
+        async with zone["a"].ask("GET", "/metrics", user="root") as answer:
+            print(await answer.text())
+        await zone.command("a", "peer", "remove", "b")
+        zone.running.pop("b")
+asyncio.run(main())
+"""
+
+
+def pack(directory, archive):
+    def without_scratch(entry):
+        return None if entry.name.endswith(("lock.mdb", "ballast")) else entry
+
+    with tarfile.open(archive, "w:xz") as tar:
+        tar.add(directory, ".", filter=without_scratch)
+
+
+def unpack(archive, directory):
+    with tarfile.open(archive) as tar:
+        tar.extractall(directory, filter="data")
+    return directory
+
+
+def run(source, *arguments):
+    environment = os.environ | {"PYTHONPATH": str(source)}
+    return subprocess.check_output([sys.executable, "-P", *arguments], cwd=source, env=environment, text=True)
+
+
+async def write_site(source, work, kept):
+    """Returns the names of the metrics."""
+    async with site(work / "site", source) as made:
+        _, undeleted, trashed = [await made.upload(name) for name in IMAGES[:-1]]
+        await made.drained()
+        for image in (undeleted, trashed):
+            await made.ask("fra", "DELETE", image["self"])
+        await made.drained()
+        made.run("zonegw", "data", "undelete", undeleted["id"])
+        await made.drained()
+        metrics = surface.metrics("".join([await made.ask(name, "GET", "/metrics") for name in made.processes]))
+        made.stop("a")
+        await made.upload(IMAGES[-1])
+        made.stop("fra")
+        (made.directory / "token").write_text(made.token)
+    pack(made.directory, kept / "site.tar.xz")
+    return metrics
+
+
+def write_group(source, work, kept):
+    """Returns the names of the metrics."""
+    (work / "group/a").mkdir(parents=True)
+    (unpack(FIRST / "site.tar.xz", work / "first") / "fra/data").rename(work / "group/a/data")
+    metrics = surface.metrics(run(source, "-c", _GROUP, work / "group"))
+    pack(work / "group/a", kept / "group.tar.xz")
+    return metrics
+
+
+def write_surface(offered, kept):
+    """One line for each name."""
+    for part in ("commands", "names"):
+        offered[part] = {name: " ".join(words) for name, words in offered[part].items()}
+    (kept / "surface.json").write_text(json.dumps(offered, indent=0, sort_keys=True) + "\n")
+
+
+def sums(kept):
+    return [
+        f"{hashlib.sha256(one.read_bytes()).hexdigest()}  {kept.name}/{one.name}\n" for one in sorted(kept.iterdir())
+    ]
+
+
+def main(commit):
+    if (HERE / commit).exists():
+        sys.exit(f"{HERE / commit} exists: the fixtures of a release are never made again")
+    with tempfile.TemporaryDirectory() as directory, tempfile.TemporaryDirectory(dir=HERE) as unfinished:
+        work, kept = Path(directory), Path(unfinished, commit)
+        source = source_of(commit, work / "source") or sys.exit(f"{commit} is no commit of this repository")
+        kept.mkdir()
+        (kept / "expected.json").write_text(run(source, "-c", _STORES, kept, work))
+        metrics = asyncio.run(write_site(source, work, kept)) | write_group(source, work, kept)
+        write_surface(json.loads(run(source, surface.__file__)) | {"metrics": sorted(metrics)}, kept)
+        with SUMS.open("a") as file:
+            file.writelines(sums(kept.rename(HERE / commit)))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,90 @@
+"""Configurations, certificates, tokens, image files and groups of each release work with this one."""
+
+import shutil
+import ssl
+from contextlib import closing, suppress
+
+import lmdb
+import pytest
+
+from raftreg import certificates, config
+from tests.formats.freeze import FIRST, HERE, unpack
+from tests.formats.site import data_of
+from tests.harness.gateway import running, until
+from tests.harness.group import group
+from zonegw.config import gateway
+from zonegw.config.limits import Limits
+from zonegw.database import adoption
+from zonegw.database.catalogue import Catalogue
+from zonegw.database.local_store import LocalStore
+from zonegw.identity.static_tokens import TokenFile
+
+SHOWN = ("kept", "undeleted", "pending")
+# OpenSSL's X509_V_FLAG_NO_CHECK_TIME: the fixtures outlive their certificates.
+ANY_TIME = 0x200000
+
+
+def each(name):
+    return pytest.mark.parametrize("archive", sorted(HERE.glob(f"*/{name}.tar.xz")), ids=lambda file: file.parent.name)
+
+
+async def downloads(zone):
+    return {image["name"]: await zone.data(image) for image in await zone.all_pages("")}
+
+
+@each("site")
+def test_configurations_tokens_and_certificates_are_accepted(archive, tmp_path):
+    unpack(archive, tmp_path)
+    peer, fra = config.load(tmp_path / "registry/a"), gateway.load(tmp_path / "fra/zonegw.toml")
+    assert TokenFile(fra.auth.tokens_file).find((tmp_path / "token").read_text()).user == "root"
+    authority = certificates.load_authority(tmp_path / "registry")
+    for files in (fra.tls, certificates.issue(authority, certificates.Subject("fra-1", "client"), tmp_path / "new")):
+        serving, asking = certificates.server_context(peer.tls), certificates.api_client_context(files)
+        for context in (serving, asking):
+            context.verify_flags |= ANY_TIME
+        up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+        server, client = serving.wrap_bio(up, down, server_side=True), asking.wrap_bio(down, up)
+        for side in (client, server) * 3:
+            with suppress(ssl.SSLWantReadError):
+                side.do_handshake()
+        assert (("commonName", "fra-1"),) in server.getpeercert()["subject"]
+
+
+@each("site")
+async def test_a_gateway_serves_its_image_files(archive, tmp_path):
+    (unpack(archive, tmp_path) / "fra/data").rename(tmp_path / "data")
+    async with running(tmp_path) as zone:
+        assert await downloads(zone) == {name: data_of(name) for name in SHOWN}
+
+
+@each("group")
+async def test_a_group_goes_on_and_gives_all_files_their_second_copy(archive, tmp_path, monkeypatch):
+    monkeypatch.setattr(adoption, "STEP_ROWS", 2)
+    own = unpack(archive, tmp_path / "a") / "group"
+    authority = certificates.create_authority("valid today")
+    certificates.issue(authority, certificates.Subject("a", "peer"), tmp_path / "tls")
+    shutil.copytree(tmp_path / "tls", own, dirs_exist_ok=True)
+    (own / "ca.key").write_bytes(certificates.key_pem(authority.key))
+    async with group(tmp_path, "") as zone:
+        rules = zone.configure("a").group
+        await zone.start("a")
+        await zone.leader()
+        raft, api = (f"{host}:{port}" for host, port in (rules.raft_listen, rules.api_listen))
+        await zone.command("a", "peer", "move", "a", "--raft", raft, "--api", api)
+        await zone.add("c")
+        files = [data_of(name) for name in (*SHOWN, "trashed", "grouped")]
+        await until(lambda: all(zone.holders(data) == ["a", "c"] for data in files), "two copies of each file")
+        assert await downloads(zone["c"]) == {name: data_of(name) for name in (*SHOWN, "grouped")}
+
+
+def test_data_that_the_first_release_stored_after_a_downgrade_get_their_owners_too(tmp_path):
+    directory, adopted = unpack(FIRST / "site.tar.xz", tmp_path) / "fra/data/store", []
+    for _ in range(3):
+        with closing(LocalStore(directory, Limits(), sync=False)) as store, store.transaction() as txn:
+            adoption.step(txn, Catalogue(), "fra")
+            adopted.append({key: txn.row("owners", key)["uuid"] for key, _ in txn.scan("owners")})
+        with lmdb.open(str(directory), max_dbs=2) as env, env.begin(write=True) as txn:
+            for table in (b"owners", b"undeleted"):
+                txn.drop(env.open_db(table, txn), delete=False)
+    assert len(adopted[0]) == 4
+    assert adopted == [adopted[0]] * 3

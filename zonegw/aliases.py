@@ -52,6 +52,21 @@ MOVED = {
     "group.copies:CACHED_PATH": "group.peer_caches:CACHED_PATH",
     "group.copies:PeerCaches": "group.peer_caches:PeerCaches",
     "group.wording": "group.replica",
+    "data.deletions": "blobs.deletions",
+    "data.garbage_removal": "blobs.collector",
+    "data.garbage_removal:GarbageRemoval": "blobs.collector:Collector",
+    "data.mounts": "blobs.mounts",
+    "data.orphans": "blobs.audit",
+    "data.orphans:Orphans": "blobs.audit:Audit",
+    "data.placement": "blobs.ingest",
+    "data.reclaim": "blobs.ledger.reclaim",
+    "data.trash": "blobs.ledger.trash",
+    "database.garbage": "blobs.ledger.garbage",
+    "database.owners": "blobs.ledger.owners",
+    "images.staged_data": "blobs.ledger.staged",
+    "imports.staging": "data.upload_steps",
+    "stores.filesystem": "stores.file_writer",
+    "stores.own": "blobs.stores blobs.data",
 }
 """Modules and Python names; `raftreg.moved` has the forms of an entry."""
 

@@ -13,23 +13,33 @@ from uuid import UUID, uuid4
 
 from raftreg.age_clock import age_now
 from zonegw.background import Background, Run
+from zonegw.blobs.audit import Audit
+from zonegw.blobs.checks import Checks
+from zonegw.blobs.collector import Collector
+from zonegw.blobs.deletions import Deletions
+from zonegw.blobs.held import HeldData
+from zonegw.blobs.ingest import Ingest
+from zonegw.blobs.leases import Leases
+from zonegw.blobs.ledger import Ledger
+from zonegw.blobs.ledger.arrivals import Arrivals
+from zonegw.blobs.ledger.garbage import Garbage
+from zonegw.blobs.ledger.reclaim import Reclaim
+from zonegw.blobs.ledger.staged import StagedData
+from zonegw.blobs.ledger.trash import Trash
+from zonegw.blobs.reader import Reader
+from zonegw.blobs.scrub import Scrub
+from zonegw.blobs.steps import Result, Step, Steps
 from zonegw.cache.management import CacheManagement
 from zonegw.cache.prefetch import Prefetch
 from zonegw.config.gateway import Config
-from zonegw.data.deletions import Deletions
-from zonegw.data.garbage_removal import GarbageRemoval
 from zonegw.data.image_data import ImageData
 from zonegw.data.lifecycle import DataLifecycle
 from zonegw.data.lost_data import LostData
-from zonegw.data.orphans import Orphans
-from zonegw.data.placement import Placement
-from zonegw.data.reclaim import Reclaim
 from zonegw.data.store_names import StoreNames
-from zonegw.data.trash import Trash
 from zonegw.data.undelete import Undelete
+from zonegw.data.upload_steps import UploadSteps
 from zonegw.database import adoption, usage
 from zonegw.database.catalogue import POSITION_ROW, Catalogue
-from zonegw.database.garbage import Garbage
 from zonegw.database.id_pool import IdPool
 from zonegw.database.quarantine import Quarantine, skipped
 from zonegw.database.running_clock import RunningClock
@@ -39,9 +49,13 @@ from zonegw.errors import GatewayError
 from zonegw.identity.unified_limits import UnifiedLimits
 from zonegw.images.activity import Activity
 from zonegw.images.images import Images
+from zonegw.images.import_jobs import ImportJobs
 from zonegw.images.metadefs import Metadefs
 from zonegw.images.quotas import Quotas
 from zonegw.imports.imports import Imports
+from zonegw.imports.job_steps import JobSteps
+from zonegw.imports.runner import Runner
+from zonegw.imports.web_download import WebDownload
 from zonegw.interzone.remote_uploads import RemoteUploads
 from zonegw.machine import Machine, wall_clock_us
 from zonegw.status import Status
@@ -102,21 +116,34 @@ class Core:
         self.cache, self.cached = machine.cache, machine.cached
         self.zones = Zones(self.store, uplink, limits, config.gateway)
         self.stores = StoreNames(self.own_stores, self.zones.with_endpoints, self.interzone, limits)
-        self.placement = Placement(
-            self.store, self.own_stores, self.interzone, self.stores.target, self.garbage, self.quarantine, limits
-        )  # fmt: skip
         self.prefetch = Prefetch(self.store, self.catalogue, self.cache, self.cached, config)
 
-        # What happens to image data when their metadata change.
-        self.activity = Activity(self.quarantine, self.garbage, limits)
+        # The ledger, and the ways in and out.
         self.trash = Trash(RunningClock(self.store, clock=clock), config.deletion)
+        self.ledger = ledger = Ledger(
+            Arrivals(zone, self.garbage, self.quarantine), StagedData(self.quarantine, self.garbage, limits),
+            self.trash, self.garbage,
+        )  # fmt: skip
+        jobs, ask = ImportJobs(self.quarantine, limits), machine.ask or self._take
+        self.activity = Activity(self.store, ledger, jobs)
+        self.leases = Leases(self.store, ledger.arrivals, jobs, machine.transfers.name)
+        self.ingest = Ingest(machine.transfers, ask, lambda: self.leases.holders(self.store.committed()))
+        self.checks = Checks(self.store, self.catalogue, self.own_stores, self.cache, machine.findings, ask)
+        self.reader = Reader(self.store, self.own_stores, self.cache, self.checks)
+        self.scrub = Scrub(self.store, machine.store, self.own_stores, self.checks, ask, config.scrub, now_us)
+
+        # What happens to image data when their metadata change.
         self.deletions = Deletions(
             self.store, self.catalogue, self.garbage, self.trash, uplink, self.quarantine, zone, limits,
             lambda: self.feed.current,
         )  # fmt: skip
-        self.garbage_removal = GarbageRemoval(
+        self.collector = Collector(
             self.store, self.garbage, self.own_stores, self.interzone, uplink, self.deletions, self.quarantine, limits
         )
+        self.held = HeldData(
+            self.store, self.catalogue, self.queue, ledger, self.deletions, self.own_stores, uplink, ask,
+            config.deletion,
+        )  # fmt: skip
         reclaim = Reclaim(zone, self.catalogue, self.garbage, self.activity.staged)
         lifecycle = DataLifecycle(
             zone, self.garbage, self.deletions, reclaim, self.activity, self.cache, self.prefetch
@@ -155,33 +182,40 @@ class Core:
             self.store, self.catalogue, uplink, self.feed.reached, self.images.turns, config.policy, limits
         )  # fmt: skip
         self.image_data = ImageData(
-            self.images, self.activity, self.own_stores, self.cache, self.placement, self.stores, limits,
-            config.inspection,
-        )  # fmt: skip
+            self.images, self.own_stores, self.ingest, self.reader, self.cache, self.stores, config.inspection
+        )
+        web = WebDownload(config.imports.web, limits)
         self.imports = Imports(
-            self.images, self.activity, self.image_data, self.own_stores, self.placement, self.stores,
-            self.garbage, config.imports, limits,
-        )  # fmt: skip
+            self.images, self.activity, self.image_data, self.ingest, self.stores, web, config.imports, limits
+        )
+        self.runner = Runner(self.store, self.images, jobs, self.ingest, self.reader, self.image_data, web, limits)
         self.remote_uploads = RemoteUploads(
-            self.store, self.catalogue, self.own_stores, self.placement, self.garbage, self.quarantine, limits, uplink,
+            self.store, self.catalogue, self.own_stores, self.ingest, ledger, self.quarantine, limits, uplink,
             config.deletion,
         )  # fmt: skip
+        self.steps = Steps(
+            self.store, zone, self.leases, self.checks, self.scrub, self.held, self.imports, self.remote_uploads,
+            UploadSteps(self.store, self.images, quotas, ledger, self.leases, self.stores),
+            JobSteps(self.store, self.images, quotas, ledger, jobs, self.stores),
+        )  # fmt: skip
         self.undelete = Undelete(self.images, self.trash, self.deletions, self.own_stores, self.garbage)
-        self.orphans = Orphans(self.store, self.catalogue, self.own_stores.files(), self.garbage, limits)
+        self.orphans = Audit(self.store, self.catalogue, self.own_stores.listing(), self.garbage, limits)
         self.lost_data = LostData(
             self.images, self.own_stores, machine.mounts, self.interzone, self.zones, limits, lambda: self.feed.current
         )
         self.status = Status(
             config, self.store, self.queue, self.ids, self.catalogue, self.feed, uplink, self.sessions,
             self.drainer, self.own_stores, self.cache, machine.authenticator, self.quarantine, self.background,
-            self.lost_data, self.unified_limits, machine.holder, self.revocations,
+            self.lost_data, self.unified_limits, machine.holder, self.revocations, self.scrub, self.collector,
+            self.held,
         )  # fmt: skip
 
         if self.store.is_writable:
             self._begin()
-        else:
-            for key, _ in self.store.read().scan("uploads"):
-                self.row_changed("uploads", key)
+
+    async def _take(self, step: Step[Result], /) -> Result:
+        """A single gateway is its own leader."""
+        return await self.steps.take(step)
 
     def _begin(self) -> None:
         if not self.queue.is_parked_indexed(self.store.read()):
@@ -205,7 +239,7 @@ class Core:
             lost = self.ids.seal(txn, "store identity changed")
             logger.error("this store is a copy, or the rest of a group: %d IDs sealed, which others may issue", lost)
         self.queue.index_parked(txn)
-        self.placement.recover(txn)
+        self.leases.recover(txn)
         usage.begin(txn, self.catalogue.all(txn))
         adoption.step(txn, self.catalogue, self.config.zone)
 
@@ -224,6 +258,12 @@ class Core:
         """The gateway's background tasks by name; none of them ever returns. Heartbeats report the `status`."""
         writer = self.store.writer
         tasks: dict[str, Run] = {"data stores": self.own_stores.watch, "prefetch": partial(writer, self.prefetch.run)}
+        tasks |= {
+            "lease": self.ingest.run,
+            "imports": self.runner.run,
+            "scrub": self.scrub.run,
+            "room": self.held.watch,
+        }
         if self.keystone_tokens is not None:
             tasks["keystone"] = self.keystone_tokens.keystone.keep_logged_in
         if self.revocations is not None and (holder := self.machine.holder) is not None:
@@ -240,9 +280,12 @@ class Core:
             "drainer": self.drainer.run,
             "zones": partial(self.zones.run, lambda: self.feed.current),
             "remote uploads": self.remote_uploads.run,
-            "garbage": self.garbage_removal.remove,
-            "far garbage": self.garbage_removal.withdraw,
-            "imports": self.imports.run,
+            "garbage": self.collector.remove,
+            "far garbage": self.collector.withdraw,
+            "staged data": self.imports.sweep,
+            "leases": self.leases.run,
+            "receipts": self.leases.drop_receipts,
+            "held data": self.held.run,
             "deletions": self.deletions.run,
             "retries": self.retries.run,
             "lost data": self.lost_data.run,

@@ -5,6 +5,7 @@ GatewayError
  +- BodyTooLarge, QuotaExceeded 413 · UnsupportedMediaType 415 · RangeUnsatisfiable 416
  +- Unavailable 503 (Retry-After) +- Degraded: needs the registry, which can't be reached
  |                                +- NotLeader, NoQuorum: the group of gateways has another leader, or none
+ |                                +- LeaseLost: the group has given up an upload of this gateway
  |                                +- DiskDamaged: other gateways of the group have a row that is damaged here
  |                                +- ZoneRetired: this zone has ended
  |                                +- DataUnavailable: a store or another zone can't be reached
@@ -141,6 +142,15 @@ class NoQuorum(Unavailable):
     """This gateway has found no leader of its group in time."""
 
     code = "no_quorum"
+
+
+class LeaseLost(Unavailable):
+    """The leader has taken an upload or import from this gateway, because it was silent for too long."""
+
+    code = "lease_lost"
+
+    def __init__(self) -> None:
+        super().__init__("the upload was discarded, because its gateway was cut off from the others; send it again")
 
 
 class DiskDamaged(Unavailable):

@@ -71,7 +71,7 @@ class Listeners:
         )  # fmt: skip
 
     def interzone_routes(self, core: Core) -> Routes:
-        return InterzoneHandlers(core.own_stores, core.cache, core.remote_uploads, self._config.limits).routes()
+        return InterzoneHandlers(core.own_stores, core.reader, core.remote_uploads, self._config.limits).routes()
 
     def operator_routes(self, core: Core) -> Routes:
         wake = [core.garbage.listed.set, core.garbage.far_listed.set, core.deletions.ask, core.drainer.wake]
@@ -80,7 +80,7 @@ class Listeners:
             QueueHandlers(core.store, core.queue, core.ids, core.retries),
             SalvageHandlers(core.store, core.catalogue, core.queue, core.own_stores, self._config.limits),
             CacheHandlers(core.images, core.cache, core.cached, core.cache_management),
-            DataHandlers(core.images, core.orphans, core.trash, core.undelete),
+            DataHandlers(core.images, core.orphans, core.trash, core.undelete, core.held, core.scrub),
         ]  # fmt: skip
         return [route for noun in nouns for route in noun.routes()]
 

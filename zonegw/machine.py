@@ -8,12 +8,16 @@ import time
 from collections.abc import Callable
 
 from raftreg.credentials.holder import Holder
+from zonegw.blobs.checks import Findings
+from zonegw.blobs.ingest import Holder as Transfers
+from zonegw.blobs.mounts import Mounts
+from zonegw.blobs.steps import Ask
+from zonegw.blobs.stores import Origins, OwnStores
 from zonegw.cache.bandwidth import Bandwidth
 from zonegw.cache.cached_images import CachedImages
 from zonegw.cache.data_cache import DataCache
 from zonegw.cache.fetch import Siblings
 from zonegw.config.gateway import Config, WitnessConfig
-from zonegw.data.mounts import Mounts
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.local_store import LocalStore
 from zonegw.database.quarantine import Quarantine
@@ -23,7 +27,6 @@ from zonegw.identity.authenticator import Authenticator, KeystoneTokens
 from zonegw.identity.seen_tokens import Seen, SeenTokens
 from zonegw.interzone.client import InterzoneClient
 from zonegw.metrics import GatewayMetrics
-from zonegw.stores.own import Origins, OwnStores
 from zonegw.sync.zones import known_zones
 
 # In the table `meta` of a machine's own store: the zone's database is that of a group.
@@ -51,7 +54,7 @@ class Machine:
     """The defaults are those of a single gateway, whose own `store` is also the zone's database.
 
     A group gives a view of its `zone_rows`, data stores that keep copies, its `seen` tokens, and where to look for data
-    of other zones before those are asked (`siblings`).
+    of other zones before those are asked (`siblings`); also the gateway's `name` in it, and how to `ask` its leader.
     """
 
     def __init__(
@@ -59,6 +62,7 @@ class Machine:
         clock: Callable[[], float] = time.monotonic, zone_rows: Callable[[], Txn] | None = None,
         own_stores: OwnStores | None = None, seen: Seen | None = None,
         siblings: Siblings | None = None,
+        name: str = "", ask: Ask | None = None,
     ) -> None:  # fmt: skip
         limits, rows, catalogue = config.limits, zone_rows or store.committed, Catalogue(now_us=now_us)
         self.store = store
@@ -75,6 +79,9 @@ class Machine:
         self.own_stores = own_stores or OwnStores(config)
         self.mounts = Mounts(store, self.own_stores.files(), limits)
         self.interzone = InterzoneClient(lambda zone: known_zones(rows()).get(zone, []), self.holder, limits)
+        self.ask = ask
+        self.transfers = Transfers(name, self.own_stores, self.interzone, limits)
+        self.findings = Findings(config.scrub.bytes_per_s)
         self.cached = CachedImages(
             store, lambda uuid: catalogue.get(rows(), uuid), Quarantine(store, limits, now_us), now_us
         )

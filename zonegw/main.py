@@ -61,11 +61,20 @@ class Gateway(Core):
     # Stop, in the reverse order: requests under way get a grace period, then the background tasks end.
 
     async def __aexit__(self, *exc: object) -> None:
+        await self._let_uploads_end()
         await self.listeners.stop()
+        await self.machine.transfers.stop_imports()
         self.connections.close()
         await self.background.stop()
         await self.uplink.close()
         await self.machine.close()
+
+    async def _let_uploads_end(self) -> None:
+        """A listener that shuts down reads no more, so it stays open for them."""
+        clock, places = asyncio.get_running_loop().time, self.machine.transfers.places
+        end = clock() + self.config.limits.shutdown_grace_s
+        while places.running and not self.failed.done() and clock() < end:  # noqa: ASYNC110 - once in a process
+            await asyncio.sleep(0.05)
 
     def _fail(self, error: BaseException | None) -> None:
         """The metadata store or memory failed: stop the process."""

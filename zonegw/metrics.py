@@ -39,6 +39,12 @@ _GAUGES = {
     "unseen_images": "Images with data here that a resync did not find and whose deletion is not confirmed",
     "deletions_to_confirm": "Deletions that are still to be confirmed to the registry",
     "deleted_images_kept": "Deleted images in the trash",
+    "deleted_data_held_bytes": "Data of deleted images that a cut-off zone keeps until it reaches the registry",
+    "data_removals_refused": "Pieces of garbage that their data store has failed to delete",
+    "data_damaged": "Damaged copies of image data that are withheld and not replaced yet",
+    "data_damage_found": "Damaged copies of image data that this process has found",
+    "data_checked_bytes": "Bytes of image data that this process has compared with their sha512",
+    "data_scrub_age_seconds": "Time since the end of the last scrub of image data; NaN before the first",
     # Only in a group.
     "group_leads": "1 while this gateway leads its group",
     "group_has_leader": "1 while this peer knows a leader of its group",

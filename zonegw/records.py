@@ -508,15 +508,20 @@ FeedMessage = ImageChange | MetadefChange | OtherChange | ImageGone | FeedHeartb
 
 # Image data. A row without "store" was written before stores had names.
 
+# Of a data key: well below what LMDB and the registry accept.
+KEY_MAX_BYTES = 170
+
 
 UploadRow = TypedDict(
     "UploadRow",
     {
         "uuid": str, "store": NotRequired[str], "zone": NotRequired[str], "from": NotRequired[str],
-        "since_us": NotRequired[int],
+        "since_us": NotRequired[int], "holder": NotRequired[str], "project": NotRequired[str | None],
+        "is_staged": NotRequired[bool],
     },
 )  # fmt: skip
-"""Data that are being written: to a store of this zone, maybe by the gateway of the zone `from`, or to another zone."""
+"""Data that are being written: to a store of this zone, maybe by the gateway of the zone `from`, or to another zone.
+`holder` is the process that writes them, `project` the owner of their image."""
 
 
 class OwnerRow(TypedDict):

@@ -10,6 +10,10 @@ from typing import Any
 from raftreg.credentials.holder import Holder
 from raftreg.listeners.monitoring import Check, failing_if
 from zonegw.background import Background
+from zonegw.blobs.collector import Collector
+from zonegw.blobs.held import HeldData
+from zonegw.blobs.scrub import Scrub
+from zonegw.blobs.stores import OwnStores
 from zonegw.cache.data_cache import DataCache
 from zonegw.config.gateway import Config
 from zonegw.data.lost_data import LostData
@@ -22,7 +26,6 @@ from zonegw.database.write_queue import WriteQueue
 from zonegw.errors import BadRequest, GatewayError, Unavailable
 from zonegw.identity.authenticator import Authenticator
 from zonegw.identity.unified_limits import UnifiedLimits
-from zonegw.stores.own import OwnStores
 from zonegw.sync.drainer import Drainer
 from zonegw.sync.feed_consumer import FeedConsumer
 from zonegw.sync.revocations import Revocations
@@ -55,6 +58,9 @@ class Status:
     unified_limits: UnifiedLimits
     holder: Holder | None
     revocations: Revocations | None
+    scrub: Scrub
+    collector: Collector
+    held: HeldData
     started: float = field(default_factory=time.monotonic)
 
     # State.
@@ -128,7 +134,8 @@ class Status:
             "staged_images": read.count("staged"),
             "deposits": read.count("deposits"), "far_garbage": read.count("far_garbage"),
             "unseen_images": read.count("unseen"), "deletions_to_confirm": read.count("confirmations"),
-            "deleted_images_kept": read.count("graves"),
+            "deleted_images_kept": read.count("graves"), "deleted_data_held_bytes": self.held.size,
+            "data_removals_refused": self.collector.refused, **self.scrub.document(),
             "uptime_s": time.monotonic() - self.started,
             "errors": {
                 name: error
@@ -141,6 +148,8 @@ class Status:
                     ("revocations", self.revocations and self.revocations.problem),
                     ("data", self.lost_data.problem), ("disk", self.store.hanging()),
                     ("metadata room", self.store.problem()), ("data room", self.stores.local.problem()),
+                    ("damage", self.scrub.problem), ("removal", self.collector.problem),
+                    ("held data", self.held.problem),
                     ("quarantine", self.quarantine.problem(read)), *self.background.failures().items(),
                 )
                 if error
@@ -159,6 +168,7 @@ class Status:
         return document | {
             "online": document["state"] == ONLINE, "staleness_seconds": document["staleness_s"],
             "state": {state: state == document["state"] for state in (ONLINE, CATCHING_UP, DEGRADED, zone_end.RETIRED)},
+            "data_scrub_age_seconds": document["data_scrub_age_s"],
             "error": dict.fromkeys(document["errors"], 1),
             "queue_oldest_seconds": document["queue_oldest_s"] or 0, "runway_seconds": document["runway_s"],
             "feed_revision": position[1] if position else 0, "queue_depth_limit": limits.queue_depth_max,

@@ -29,6 +29,7 @@ from raftreg.state import idempotency, machine, sessions
 from raftreg.state.context import Context, outcome
 from raftreg.state.queries import get_image
 from raftreg.storage.store import Store
+from zonegw.blobs.ledger.arrivals import Arrivals
 from zonegw.group import state
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
@@ -112,6 +113,7 @@ RULES: dict[str, Callable[[], Patches]] = {
     # With --groups.
     "groups-acknowledge-commits": lambda: [(ReplicatedStore, "durable", _durable_at_once)],
     "group-reads-catch-up": lambda: [(Replica, "caught_up", _no_barrier)],
+    "uploads-leave-receipts": lambda: [(Arrivals, "receipt", lambda _self, _txn, _key: None)],
     "group-leaders-apply-their-log": _leaders_begin_at_once,
     "recovered-groups-give-up-numbers": lambda: [(ReplicatedStore, "was_copied", lambda *_: False)],
     "group-refusals-are-confirmed": lambda: [(Roles, "_confirm", _no_barrier)],

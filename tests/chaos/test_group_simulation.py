@@ -36,7 +36,9 @@ def test_the_verdict_counts_what_happened_and_a_violation_names_its_command(
     monkeypatch.setattr(simulation, "run_all", lambda jobs, *_: ((job, bench.run(job)) for job in jobs))
     assert simulation.main(["--groups", "--seeds", "2"]) == 0
     verdict = capsys.readouterr().out.splitlines()[-1]
-    assert re.fullmatch(r"sim: 2 schedules, .* [1-9]\d* elections, \d+ transfers, \d+ wipes, .*: PASS", verdict)
+    assert re.fullmatch(
+        r"sim: 2 schedules, .* [1-9]\d* elections, .*\d+ transfers, [1-9]\d* uploads, .*wipes, .*: PASS", verdict
+    )
     simulation.main(["--groups", "--without", "groups-acknowledge-commits"])
     assert re.search(r"to repeat it: make sim SEEDS=1 BASE=\d+ GROUPS=1", capsys.readouterr().out)
 
@@ -49,6 +51,7 @@ def test_the_verdict_counts_what_happened_and_a_violation_names_its_command(
         ("group-reads-catch-up", (), "acknowledged or shown"),
         ("group-refusals-are-confirmed", ("pause", "partition"), "acknowledged or shown"),
         ("group-leaders-apply-their-log", ("kill", "partition"), "rows at index|lost a session"),
+        ("uploads-leave-receipts", (), "was refused; its image has"),
         ("recovered-groups-give-up-numbers", ("recover", "kill", "partition"), "it was shown for"),
     ],
 )

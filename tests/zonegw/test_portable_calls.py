@@ -12,7 +12,7 @@ from raftreg import mapped_file
 from raftreg.storage import snapshot_file
 from tests.harness.restoring import restorable, zone_of
 from zonegw.operators import socket as control
-from zonegw.stores import filesystem
+from zonegw.stores import file_writer
 
 
 @pytest.fixture(autouse=True)
@@ -32,7 +32,7 @@ def as_on_macos(monkeypatch, tmp_path):
 
 
 async def test_an_image_is_stored_served_and_backed_up(tmp_path, monkeypatch):
-    monkeypatch.setattr(filesystem, "SYNC_BYTES", 1)
+    monkeypatch.setattr(file_writer, "SYNC_BYTES", 1)
     monkeypatch.setattr(snapshot_file, "_UNSYNCED_BYTES_MAX", 1)
     data = b"image" * 300_000
     async with restorable(tmp_path) as registry, zone_of(registry, tmp_path / ("long" * 30)) as zone:

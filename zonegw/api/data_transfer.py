@@ -2,20 +2,26 @@
 
 import binascii
 from base64 import b64decode
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 
 from aiohttp import web
 
 from raftreg.listeners.pace import incoming
 from zonegw.api.context import identity
+from zonegw.blobs.data import Data
 from zonegw.config.limits import Limits
-from zonegw.data.file_response import send_file, send_stream
-from zonegw.data.image_data import Source
-from zonegw.errors import BadRequest
+from zonegw.data.data_response import send_data
+from zonegw.errors import BadRequest, DataUnavailable
 from zonegw.fair_queue import FairQueue
+from zonegw.records import Image
+from zonegw.stores.disk import DiskHangs
 
 # Header that chooses the store for an upload.
 STORE_HEADER = "X-Image-Meta-Store"
+# Several pieces of each upload are on their way to disks and other gateways, and there are hundreds of uploads.
+PIECE_BYTES = 256 << 10
+_FIRST_PIECE = web.RequestKey("first_piece", bytes)
 
 
 class Downloads:
@@ -25,21 +31,40 @@ class Downloads:
         self._limits = limits
         self._places = FairQueue(limits.downloads_max, "downloads (limits.downloads_max)")
 
-    async def send(self, request: web.Request, source: Source, headers: dict[str, str]) -> web.StreamResponse:
-        """Answer with the data of `source`. Raises Unavailable while too many downloads wait."""
+    async def send(
+        self, request: web.Request, find: Callable[[], Awaitable[tuple[Image, Data] | None]],
+        headers_of: Callable[[Image], dict[str, str]],
+    ) -> web.StreamResponse | None:  # fmt: skip
+        """Answer with the data, which are looked for once a place is free; None if there are none. Raises Unavailable
+        while too many downloads wait."""
         async with self._places.place(identity(request).project):
-            if source.file is not None:
-                return await send_file(request, source.file, headers, self._limits)
-            if source.fetch is None:
-                raise AssertionError("a source has a file or a fetch")
-            return await send_stream(request, source.fetch.size, headers, source.fetch.read, self._limits)
+            for is_last in (False, True):
+                if (found := await find()) is None:
+                    break
+                image, data = found
+                try:
+                    return await send_data(request, data, self._limits, headers_of(image))
+                except DataUnavailable as error:  # the file may just have been evicted, or set aside
+                    if is_last or data.file is None or isinstance(error, DiskHangs):
+                        raise
+        return None
+
+
+async def has_data(request: web.Request, limits: Limits) -> bool:
+    """Whether the body has a byte. glanceclient sends an empty one if it has no data. Raises what `received` does."""
+    if _FIRST_PIECE not in request:
+        request[_FIRST_PIECE] = await anext(received(request, limits), b"") if request.body_exists else b""
+    return bool(request[_FIRST_PIECE])
 
 
 async def received(request: web.Request, limits: Limits) -> AsyncIterator[bytes]:
     """The body in pieces. Raises BadRequest if the client sends too slowly."""
     idle_s, rate = limits.upload_idle_max_s, limits.transfer_bytes_per_s_min
+    request.content.set_read_chunk_size(limits.read_buffer_bytes)  # it is small while the upload waits
+    if first := request.get(_FIRST_PIECE):
+        yield first
     try:
-        async for piece in incoming(request.content.readany, idle_s, rate):
+        async for piece in incoming(partial(request.content.read, PIECE_BYTES), idle_s, rate):
             yield piece
     except TimeoutError:
         raise BadRequest(
@@ -62,7 +87,7 @@ def announced_md5(request: web.Request) -> str | None:
     """md5 of the data according to the client, in hexadecimal. The header has it in base64, as HTTP specifies, or in
     hexadecimal, as Glance does."""
     text = request.headers.get("Content-MD5")
-    if text is None:
+    if not text:
         return None
     try:
         digest = bytes.fromhex(text) if len(text) == 32 else b64decode(text, validate=True)

@@ -5,7 +5,9 @@ An image without a number does not exist here. The UUID is shown as a property t
 
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
+from functools import partial, wraps
 from typing import Any
+from uuid import uuid4
 
 import orjson
 from aiohttp import web
@@ -13,13 +15,15 @@ from aiohttp.typedefs import Handler
 
 from zonegw.api import v1_headers, v1_query
 from zonegw.api.context import OCTETS, caller, content_type, identity, images_response, json_body, json_response
-from zonegw.api.data_transfer import Downloads, received
+from zonegw.api.data_transfer import Downloads, has_data, received
 from zonegw.api.v1_headers import Meta
+from zonegw.blobs.steps import Body, in_steps
 from zonegw.config.limits import Limits
 from zonegw.data.image_data import ImageData
 from zonegw.data.store_names import StoreNames
+from zonegw.data.upload_steps import NewImage, Upload
 from zonegw.database.id_pool import NUMBER_MAX
-from zonegw.errors import BadRequest, Conflict, NotFound
+from zonegw.errors import BadRequest, Conflict, NotFound, OutcomeUnknown
 from zonegw.images.images import Images
 from zonegw.images.members import Members
 from zonegw.images.pages import read_full_page
@@ -63,6 +67,7 @@ class ImagesV1:
         ]
 
     def _counted(self, handler: Handler) -> Handler:
+        @wraps(handler)
         async def counted(request: web.Request) -> web.StreamResponse:
             self.metrics.count_v1(request.headers.get("User-Agent", ""), self.limits.v1_user_agents_max)
             return await handler(request)
@@ -91,12 +96,12 @@ class ImagesV1:
 
     async def download(self, request: web.Request) -> web.StreamResponse:
         image = await self._image(request)
-        source = await self.data.source(identity(request), image["uuid"])
-        if source is None:
+        source = partial(self.data.source, identity(request), image["uuid"])
+        if (response := await self.downloads.send(request, source, _data_headers)) is None:
             raise NotFound(f"Image {image['number']} has no data yet: its status is {image['status']}")
-        headers = v1_headers.to_headers(image) | _place(image) | {"Content-Type": OCTETS}
-        return await self.downloads.send(request, source, headers)
+        return response
 
+    @in_steps(Body.DATA_OR_NONE)
     async def create(self, request: web.Request) -> web.StreamResponse:
         meta = self._meta(request)
         attributes, properties = v1_headers.new_image(meta)
@@ -104,24 +109,30 @@ class ImagesV1:
         if body is None:
             image = await self.images.create(caller(request), None, attributes, properties, [], numbered=True)
         else:
-            size = _announced_size(request, meta)
-            given = (body, size, meta.checksum, meta.store)
-            image = await self.data.create(caller(request), attributes, properties, *given)
+            size, new = _announced_size(request, meta), NewImage(attributes, properties)
+            upload = Upload(caller(request), str(uuid4()), size, meta.checksum, meta.store, new=new)
+            image = await self._uploaded(upload, body)
         return _answer(image, status=201)
 
+    @in_steps(Body.DATA_OR_NONE)
     async def update(self, request: web.Request) -> web.StreamResponse:
         image = await self._image(request)
         meta = self._meta(request)
         purge = request.headers.get("x-glance-registry-purge-props", "true").lower() in v1_headers.TRUE_WORDS
         changes = v1_headers.changes(meta, image, purge=purge)
         body = await self._body(request)
-        if body is not None and image["status"] != "queued":
+        if body is not None and image["status"] not in ("queued", "saving"):
             raise Conflict("Cannot upload to an unqueued image")
         if body is None:
             return _answer(await self.images.update(caller(request), image["uuid"], changes))
         size = _announced_size(request, meta)
-        image = await self.data.upload(caller(request), image["uuid"], body, size, meta.checksum, meta.store, changes)
-        return _answer(self.images.show_written(identity(request), image))
+        upload = Upload(caller(request), image["uuid"], size, meta.checksum, meta.store, changes)
+        return _answer(await self._uploaded(upload, body))
+
+    async def _uploaded(self, upload: Upload, body: AsyncIterator[bytes]) -> Image:
+        if (image := await self.data.upload(upload, body)) is None:
+            raise OutcomeUnknown("the image got these data, and was deleted before this answer")
+        return image
 
     async def delete(self, request: web.Request) -> web.StreamResponse:
         await self.images.delete(caller(request), (await self._image(request))["uuid"])
@@ -141,16 +152,12 @@ class ImagesV1:
         return meta
 
     async def _body(self, request: web.Request) -> AsyncIterator[bytes] | None:
-        """The image data of the request, or None. glanceclient sends an empty body if it has no data."""
-        if not request.body_exists:
-            return None
-        pieces = received(request, self.limits)
-        first = await anext(pieces, b"")
-        if not first:
+        """The image data of the request, or None."""
+        if not await has_data(request, self.limits):
             return None
         if content_type(request) != OCTETS:
             raise BadRequest(f"send image data as {OCTETS}, not {content_type(request)}")
-        return _prepended(first, pieces)
+        return received(request, self.limits)
 
     # Members.
 
@@ -190,18 +197,16 @@ def _place(image: Image) -> dict[str, str]:
     return headers | {"ETag": image["checksum"]} if image["checksum"] else headers
 
 
+def _data_headers(image: Image) -> dict[str, str]:
+    return v1_headers.to_headers(image) | _place(image) | {"Content-Type": OCTETS}
+
+
 def _answer(image: Image, *, status: int = 200) -> web.Response:
     return json_response({"image": v1_headers.document(image)}, status=status, headers=_place(image))
 
 
 def _announced_size(request: web.Request, meta: Meta) -> int | None:
     return request.content_length if meta.size is None else meta.size
-
-
-async def _prepended(first: bytes, pieces: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    yield first
-    async for piece in pieces:
-        yield piece
 
 
 def _memberships(body: Any) -> dict[str, bool]:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from urllib.parse import urlencode
 
 import orjson
@@ -21,8 +22,10 @@ from zonegw.api.context import (
 from zonegw.api.data_transfer import STORE_HEADER, Downloads, announced_md5, announced_size, received
 from zonegw.api.schema import present
 from zonegw.api.v2_patch import parse_create, parse_patch
+from zonegw.blobs.steps import Body, in_steps
 from zonegw.config.limits import Limits
 from zonegw.data.image_data import ImageData
+from zonegw.data.upload_steps import Upload
 from zonegw.database.decoded import text_of
 from zonegw.errors import UnsupportedMediaType
 from zonegw.images.images import Images
@@ -115,23 +118,24 @@ class ImagesV2:
 
     # Data.
 
+    @in_steps(Body.DATA)
     async def upload(self, request: web.Request) -> web.Response:
         if content_type(request) != OCTETS:
             raise UnsupportedMediaType(f"send image data as {OCTETS}, not {content_type(request)}")
         body, store = received(request, self.limits), request.headers.get(STORE_HEADER)
         uuid, size = request.match_info["id"], announced_size(request)
-        await self.data.upload(caller(request), uuid, body, size, announced_md5(request), store)
+        await self.data.upload(Upload(caller(request), uuid.lower(), size, announced_md5(request), store), body)
         return web.Response(status=204)
 
     async def download(self, request: web.Request) -> web.StreamResponse:
         preferred = [name.strip() for name in request.query.get("prefer", "").split(",") if name.strip()]
-        source = await self.data.source(identity(request), request.match_info["id"], preferred)
-        if source is None:
-            return web.Response(status=204)
-        headers = {"Content-Type": OCTETS}
-        if source.image["checksum"]:
-            headers["Content-MD5"] = source.image["checksum"]
-        return await self.downloads.send(request, source, headers)
+        source = partial(self.data.source, identity(request), request.match_info["id"], preferred)
+        response = await self.downloads.send(request, source, _data_headers)
+        return web.Response(status=204) if response is None else response
+
+
+def _data_headers(image: Image) -> dict[str, str]:
+    return {"Content-Type": OCTETS} | ({"Content-MD5": image["checksum"]} if image["checksum"] else {})
 
 
 def _without_locations(image: Image, plain_in: str | None) -> bytes:

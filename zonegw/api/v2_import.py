@@ -8,10 +8,12 @@ from aiohttp import web
 
 from zonegw.api.context import OCTETS, caller, content_type, identity, json_body, json_response
 from zonegw.api.data_transfer import STORE_HEADER, announced_md5, announced_size, received
+from zonegw.blobs.steps import Body, in_steps
 from zonegw.config.imports import GLANCE_DIRECT, LOCATION, WEB_DOWNLOAD
 from zonegw.config.limits import Limits
 from zonegw.data.image_data import ImageData
 from zonegw.data.store_names import StoreNames
+from zonegw.data.upload_steps import Upload
 from zonegw.errors import BadRequest, NotFound, UnsupportedMediaType
 from zonegw.images.images import Images
 from zonegw.imports.imports import Imports, Wanted
@@ -50,6 +52,7 @@ class ImportV2:
 
     # Import.
 
+    @in_steps(Body.DATA)
     async def stage(self, request: web.Request) -> web.Response:
         if GLANCE_DIRECT not in self.imports.methods:
             raise NotFound(f"'{GLANCE_DIRECT}' method is not available at this site.")
@@ -57,14 +60,16 @@ class ImportV2:
             raise UnsupportedMediaType(f"send image data as {OCTETS}, not {content_type(request)}")
         body, size = received(request, self.limits), announced_size(request)
         uuid, md5 = request.match_info["id"], announced_md5(request)
-        await self.imports.staging.stage(caller(request), uuid, body, size, md5)
+        await self.data.upload(Upload(caller(request), uuid.lower(), size, md5, is_staged=True), body)
         return web.Response(status=204)
 
+    @in_steps(Body.JSON)
     async def start(self, request: web.Request) -> web.Response:
         wanted = parse_import(await json_body(request, self.limits), request.headers.get(STORE_HEADER))
         await self.imports.start(caller(request), request.match_info["id"], wanted)
         return web.Response(status=202)
 
+    @in_steps(Body.JSON)
     async def add_location(self, request: web.Request) -> web.Response:
         """Give the image the data at a URL, as a copy: no store refers to data that it doesn't own."""
         wanted = parse_location(await json_body(request, self.limits))

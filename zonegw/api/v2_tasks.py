@@ -61,7 +61,7 @@ class TasksV2:
         self.imports.check_new(caller(request), checked, wanted)
         image = await self.images.create(caller(request), uuid, attributes, properties, tags)
         try:
-            await self.imports.start(caller(request), image["uuid"], wanted)
+            await self.imports.start(caller(request), image["uuid"], wanted, within_write=True)
         except GatewayError:
             await self.images.delete(caller(request), image["uuid"])
             raise

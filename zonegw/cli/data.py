@@ -11,18 +11,22 @@ from zonegw.cli.connection import Commands, add_noun, add_verb, ask, moment, sho
 
 _EXAMPLES = """\
   zonegw data verify
+  zonegw data scrub
   zonegw data orphan list --older-than 48
   zonegw data orphan delete 0123456789abcdef0123456789abcdef
   zonegw data orphan delete --all --older-than 720
   zonegw data deleted list                                        what [deletion] keeps
   zonegw data deleted purge 0b1c2d3e-0000-4000-8000-00000000000a
+  zonegw data deleted release                                     make room while the zone is cut off
   zonegw data undelete 0b1c2d3e-0000-4000-8000-00000000000a
 """
+_RISK = "an image that another zone has protected meanwhile comes back without its data"
 
 
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "data", "image data in the stores of this zone", _EXAMPLES)
     verify.add(verbs)
+    add_verb(verbs, "scrub", "begin the search for damaged data now; they are replaced by good copies", _scrub)
     _add_orphan(verbs)
     _add_deleted(verbs)
     undelete = add_verb(verbs, "undelete", "create a new image from a deleted one whose data are kept", _undelete)
@@ -41,10 +45,12 @@ def _add_orphan(verbs: Commands) -> None:
 
 
 def _add_deleted(verbs: Commands) -> None:
-    text = "deleted images whose data are kept until [deletion] delay_h has passed"
+    text = "deleted images whose data are kept: for [deletion] delay_h, or until the registry can be reached"
     deleted = verbs.add_parser("deleted", help=text, description=text).add_subparsers(required=True, metavar="VERB")
     add_verb(deleted, "list", "list them, those first whose data are removed first", _list_deleted)
     add_verb(deleted, "purge", "remove the data now", _purge).add_argument("image", metavar="IMAGE", help="UUID")
+    release = add_verb(deleted, "release", "remove the data that wait for the registry, where that is safe", _release)
+    release.add_argument("--yes", action="store_true", help=f"also last copies: {_RISK}")
 
 
 def _list_orphans(arguments: argparse.Namespace) -> int:
@@ -80,7 +86,24 @@ def _list_deleted(arguments: argparse.Namespace) -> int:
     for row in document["images"]:
         size, left = decimal(row["size"] or 0), f"{row['left_s'] / 3600:.1f} h"
         table.add_row(row["image"], row["name"] or "", row["owner"] or "", size, moment(row["deleted_us"]), left)
+    for row in document.get("held", ()):
+        table.add_row(row["image"], row["name"] or "", row["owner"] or "", decimal(row["size"]), "", "the registry")
     return show(arguments, document, table)
+
+
+def _release(arguments: argparse.Namespace) -> int:
+    document = ask(arguments, "POST", "/data/deleted/release", confirmed=arguments.yes)
+    released, held = (
+        f"{len(rows)} images, {decimal(sum(row['size'] for row in rows))}"
+        for rows in (document["released"], document["held"])
+    )
+    rest = [f"kept: {held}. These are last copies. --yes releases them too, but {_RISK}"] if document["held"] else []
+    return show(arguments, document, f"released: {released}", *rest)
+
+
+def _scrub(arguments: argparse.Namespace) -> int:
+    text = "the scrub of this gateway and of shared stores has begun; `zonegw status` shows damage that is not repaired"
+    return show(arguments, ask(arguments, "POST", "/data/scrub"), text)
 
 
 def _undelete(arguments: argparse.Namespace) -> int:

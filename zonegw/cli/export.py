@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from zonegw.cli.connection import Commands, add_verb, ask, download, show
-from zonegw.stores.filesystem import fsync_directory
+from zonegw.stores.file_writer import fsync_directory
 
 _DESCRIPTION = """\
 Save what only this gateway has: images with pending or parked writes, and images without a copy in another zone.

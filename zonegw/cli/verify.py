@@ -10,11 +10,11 @@ from zonegw.cli.connection import Commands, add_verb, ask, download, show
 from zonegw.cli.export import documents, verified
 
 _DESCRIPTION = """\
-Read the image data of this zone and compare them with their sha512. Downloads are sent without that check.
+Read the image data of this zone at full speed, and compare them with their sha512.
 
 Nothing changes in the gateway, which must be running. In a group, run it at each gateway. The exit status is 1 if data
-are damaged or missing. Remove a damaged file: the gateway then fetches the data again if another gateway or zone has
-them, and otherwise `raftreg image lost` lists the image.
+are damaged or missing. `zonegw data scrub` then replaces them if another gateway or zone has a good copy, and otherwise
+`raftreg image lost` lists the image.
 """
 
 

@@ -17,3 +17,6 @@ class DeletionRules:
     """The same for images that neither an operator nor a gateway of this zone or of the image's home zone has deleted,
     and for those of which a resync shows only that they were deleted, not by whom: a stolen certificate or a wrong
     registry can't destroy data before somebody notices."""
+    release_unconfirmed: bool = False
+    """Whether a cut-off zone that is short of room removes the data of all deleted images. If another zone has
+    protected one of them meanwhile, that image comes back without its data."""

@@ -41,6 +41,7 @@ from zonegw.config.inspection import InspectionRules
 from zonegw.config.keystone import KeystoneAuth
 from zonegw.config.limits import Limits
 from zonegw.config.quotas import QuotaRules
+from zonegw.config.scrub import ScrubRules
 from zonegw.config.stores import Stores
 from zonegw.config.tenants import query_bytes
 
@@ -175,6 +176,8 @@ class Config:
     """Web pages that may use the Images API from a browser."""
     deletion: DeletionRules = field(default_factory=DeletionRules)
     """What happens to the data of deleted images."""
+    scrub: ScrubRules = field(default_factory=ScrubRules)
+    """The search for damaged image data."""
     inspection: InspectionRules = field(default_factory=InspectionRules)
     """Which uploaded data are accepted."""
     quotas: QuotaRules = field(default_factory=QuotaRules)

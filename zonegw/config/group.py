@@ -53,7 +53,7 @@ class GroupRules:
     unready_s: AmountOrZero = 3
     """How long a stopping gateway serves after its health check has begun to fail. The balancer must notice that."""
     drain_max_s: Amount = 30
-    """How long a leadership transfer or a stop waits for uploads and downloads under way."""
+    """How long a stopping gateway waits for its uploads, downloads and imports."""
     leader_wait_s: Amount = 3
     """How long a request waits for a leader. An election takes about half a second."""
     answer_max_s: Amount = 300

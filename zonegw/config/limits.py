@@ -219,7 +219,7 @@ class Limits(ListenerLimits):
     v1_user_agents_max: Count = 32
     """Client programs with a metric of their own in the Images API v1. The others are counted together."""
     shutdown_grace_s: Amount = 5
-    """How long a stopping gateway waits for requests under way."""
+    """How long a stopping gateway waits for requests under way. A single one first waits as long for uploads."""
 
     # Image data.
     data_chunk_bytes: Count = MIB
@@ -337,7 +337,7 @@ class Limits(ListenerLimits):
     # Imports.
     imports_running_max: Count = 8
     """Imports at once. Each can fill a disk or a link, and one project gets four."""
-    imports_pending_max: Count = 256
+    imports_pending_max: Count = 4096
     """Imports that wait, in the order in which they were requested."""
     import_starts_max: Count = 3
     """Starts of one import. One that ends the process each time is then given up."""
@@ -347,7 +347,7 @@ class Limits(ListenerLimits):
     """How long the result of an import is kept."""
     import_results_max: Count = 1000
     """Results that are kept."""
-    staged_images_max: Count = 1000
+    staged_images_max: Count = 4096
     """Images with staged data that wait for their import."""
     staged_keep_h: Amount = 7 * 24
     """How long staged data are kept; as long as acked writes."""

@@ -1,180 +1,80 @@
 """Use cases on image data: upload, download, removal of one of several copies.
 
-An image becomes active only after its data are durable in their store (`placement`).
+An image becomes active only after its data are durable in their store (`zonegw.blobs.ingest`).
 """
 
-from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import contextmanager, suppress
-from dataclasses import dataclass
-from pathlib import Path
-from typing import Any
-from uuid import uuid4
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, cast
 
 from zonegw.access.identity import Identity
-from zonegw.cache.data_cache import DataCache, Fetch
+from zonegw.blobs import keys
+from zonegw.blobs.data import Data
+from zonegw.blobs.ingest import Ingest
+from zonegw.blobs.ledger import owners
+from zonegw.blobs.reader import Reader
+from zonegw.blobs.stores import OwnStores
+from zonegw.cache.data_cache import DataCache
 from zonegw.config.inspection import InspectionRules
-from zonegw.config.limits import Limits
 from zonegw.data.inspection import Inspection
-from zonegw.data.placement import Placement, data_attributes
-from zonegw.data.store_names import StoreNames, store_name
-from zonegw.database import owners
-from zonegw.database.store import Txn
-from zonegw.errors import BadRequest, Conflict, DataUnavailable, Forbidden, GatewayError, NotFound, Unavailable
-from zonegw.images.activity import SAVING, Activity
+from zonegw.data.store_names import StoreNames, named, store_name
+from zonegw.data.upload_steps import BeginUpload, FinishUpload, Upload
+from zonegw.errors import BadRequest, DataUnavailable, Forbidden, GatewayError, NotFound
 from zonegw.images.images import Changes, Images, Request
-from zonegw.records import Access, Attributes, Image, Location, StoredLocation
-from zonegw.stores.disk import File
+from zonegw.records import Image, Location
 from zonegw.stores.interface import is_key
-from zonegw.stores.own import OwnStores, RemoteData
-
-
-@dataclass(frozen=True, slots=True)
-class Source:
-    """Where to read an image's data: a complete file, or a stream. A stream comes from a running fetch, or from a store
-    without files."""
-
-    image: Image
-    file: File | None = None
-    fetch: Fetch | RemoteData | None = None
 
 
 class ImageData:
     """Data use cases of one gateway."""
 
     def __init__(
-        self, images: Images, activity: Activity, own: OwnStores, cache: DataCache, placement: Placement,
-        stores: StoreNames, limits: Limits, inspection: InspectionRules,
+        self, images: Images, own: OwnStores, ingest: Ingest, reader: Reader, cache: DataCache, stores: StoreNames,
+        inspection: InspectionRules,
     ) -> None:  # fmt: skip
         self._inspection = inspection
         self._images = images
         self._own = own
+        self._ingest = ingest
+        self._reader = reader
         self._cache = cache
-        self._placement = placement
         self._stores = stores
-        self._limits = limits
-        self._activity = activity
 
-    async def upload(
-        self, request: Request, uuid: str, body: AsyncIterator[bytes], size: int | None, md5: str | None = None,
-        store: str | None = None, changes: Changes | None = None,
-    ) -> Image:  # fmt: skip
-        """Write `body` to the store and make the image active; returns it as written. `size` and `md5` are what the
-        client announced. `changes` of the image are made with that, and not at all if the upload fails."""
-        uuid = uuid.lower()
-        image = self._images.writable(self._images.store.read(), request.who, uuid, "upload_image")
-        if changes:
-            image = self._images.check_update(request.who, image, changes)
-        self._check_uploadable(image)
-        chosen = self._stores.choose(store)
-        inspection = self.inspection(image)
-        body = self._room(image["owner"], inspection.of(body), size)
-        with self._marked(uuid, image["owner"]):
-            placed = await self._placement.place(uuid, chosen, body, size, md5, project=image["owner"])
-            with self._placement.discarded_on_failure([placed["key"]]):
-                image, position = self._activate(request, image, placed, inspection, changes)
-        await self._images.settle(image, position, request)
-        return image
+    async def upload(self, upload: Upload, body: AsyncIterator[bytes]) -> Image | None:
+        """Write `body` to a store, when a place is free, and make the image active or its data staged. Returns what
+        `FinishUpload` does."""
+        async with self._ingest.arrival() as arrival:
+            image = (await arrival.begin(BeginUpload(arrival.ticket, upload))).image
+            async with self._ingest.holder.places.place(image["owner"]):
+                inspection = None if upload.is_staged else self.inspection(image)
+                body = inspection.of(body) if inspection else body
+                placed = await arrival.write(body, f"project {image['owner']}", upload.size, upload.md5)
+            virtual_size = inspection.virtual_size(placed["size"]) if inspection else None
+            finish = FinishUpload(arrival.ticket, upload, image, placed, virtual_size)
+            return cast("Image | None", await arrival.finish(finish))
 
-    async def create(
-        self, request: Request, attributes: dict[str, Any], properties: dict[str, str], body: AsyncIterator[bytes],
-        size: int | None, md5: str | None = None, store: str | None = None,
-    ) -> Image:  # fmt: skip
-        """Create an image with a number and with data, as `upload` takes them. The image appears after its data are
-        durable, and not at all if the upload fails."""
-        images, uuid = self._images, str(uuid4())
-        checked = images.check_create(request.who, attributes, properties, [])
-        self._check_formats(checked)
-        owner = checked["owner"]
-        access: Access = {"owner": owner, "visibility": checked["visibility"], "members": {}}
-        images.policy.require("upload_image", request.who, access)
-        images.check_numbers(images.store.read())
-        chosen = self._stores.choose(store)
-        inspection = self.inspection(checked)
-        images.quotas.check_create(images.store.read(), owner)
-        body = self._room(owner, inspection.of(body), size)
-        with self._marked(uuid, owner):
-            placed = await self._placement.place(uuid, chosen, body, size, md5, project=owner)
-            with self._placement.discarded_on_failure([placed["key"]]):
-                image, position = self._create_active(request, uuid, checked, properties, placed, inspection)
-        await images.settle(image, position, request)
-        return images.show_written(request.who, image)
+    async def adopt(self, request: Request, uuid: str, store: str, name: str, *, is_borrowed: bool) -> None:
+        """Make the image active with an object that is in a store of this zone already, uninspected. Its sha512 comes
+        later. The caller must be entitled to the object. Unless it is borrowed, it is deleted with the image, so it
+        must have the image's UUID as its name. A failure leaves it alone."""
+        key, chosen = keys.adopted(name, is_borrowed=is_borrowed), self._own.chosen(store)
+        if not is_borrowed and name != uuid:
+            raise BadRequest(f"the data of image {uuid} must have that UUID as their name, not {name}")
+        if not self._own.is_shared(store) or (size := await chosen.size(name)) is None:
+            raise BadRequest(f"store {store} has no object {name} that all gateways of zone {self._own.zone} can read")
+        upload = Upload(request, uuid, size, store=named(self._own.zone, store))
+        placed = Location(zone=self._own.zone, store=store, key=key, size=size, md5=None, sha512=None, status="active")
+        async with self._ingest.arrival(key) as arrival:
+            image = (await arrival.begin(BeginUpload(arrival.ticket, upload))).image
+            virtual_size = self.inspection(image).virtual_size(size)
+            await arrival.finish(FinishUpload(arrival.ticket, upload, image, placed, virtual_size))
 
-    def _room(self, owner: str | None, body: AsyncIterator[bytes], size: int | None) -> AsyncIterator[bytes]:
-        """The body, limited to the rest of the owner's quota. Raises QuotaExceeded."""
-        read = self._images.store.read()
-        self._images.quotas.check_size(read, owner, size or 0)
-        return self._images.quotas.sized(read, owner, body)
-
-    @contextmanager
-    def _marked(self, uuid: str, owner: str | None) -> Iterator[None]:
-        """The image has the status `saving` during the block. Raises Unavailable, QuotaExceeded."""
-        if not self._activity.receiving_share(owner, SAVING, self._limits.uploads_max):
-            raise Unavailable("too many uploads at once (limits.uploads_max)")
-        self._images.quotas.check_uploading(self._images.store.read(), owner)
-        with self._activity.receiving(uuid, owner, SAVING):
-            yield
-
-    @staticmethod
-    def _check_formats(image: Attributes) -> None:
-        if image["disk_format"] is None or image["container_format"] is None:
-            raise BadRequest("Properties disk_format, container_format must be set prior to saving data.")
-
-    def _check_uploadable(self, image: Image, *, status: str = "queued") -> None:
-        self._check_formats(image)
-        if image["status"] != status:
-            raise Conflict(f"Image status transition from {image['status']} to saving is not allowed")
-
-    def inspection(self, image: Attributes) -> Inspection:
+    def inspection(self, image: Mapping[str, Any]) -> Inspection:
         """Inspects data for this image."""
         return Inspection(self._inspection, image)
 
-    def _activate(
-        self, request: Request, before: Image, placed: StoredLocation, inspection: Inspection, changes: Changes | None
-    ) -> tuple[Image, int]:
-        """Give the data to the image, in one transaction with the pending writes that change it and make it active."""
-        uuid = before["uuid"]
-        with self._images.store.transaction(grows=bool(changes)) as txn:
-            self._images.check_same(before, self._images.writable(txn, request.who, uuid, "upload_image"))
-            if changes:
-                image = self._images.writable(txn, request.who, uuid, "modify_image")
-                self._images.append_update(txn, request, image, changes)
-            image = self._images.writable(txn, request.who, uuid, "upload_image")
-            self._check_uploadable(image, status="saving")  # another gateway's upload may have been first
-            inspection.check_same(image)
-            position = self._append_data(txn, request, image, placed, inspection)
-            self._activity.activated(txn, uuid)
-            return self._images.written(txn, image), position
-
-    def _create_active(
-        self,
-        request: Request,
-        uuid: str,
-        attributes: Attributes,
-        properties: dict[str, str],
-        placed: StoredLocation,
-        inspection: Inspection,
-    ) -> tuple[Image, int]:
-        with self._images.store.transaction(grows=True) as txn:
-            image = self._images.append_create(txn, request, uuid, attributes, properties, [], numbered=True)
-            position = self._append_data(txn, request, image, placed, inspection)
-            return self._images.written(txn, image), position
-
-    def _append_data(
-        self, txn: Txn, request: Request, image: Image, placed: StoredLocation, inspection: Inspection
-    ) -> int:
-        self._images.quotas.check_size(txn, image["owner"], placed["size"])
-        self._placement.owned(txn, [placed["key"]])
-        return self._images.append_update(
-            txn,
-            request,
-            image,
-            Changes(data_attributes(placed, inspection.virtual_size(placed["size"]), inspection.formats)),
-            add_locations=[placed],
-            conditional=False,
-        )
-
-    async def source(self, who: Identity, uuid: str, preferred: Sequence[str] = ()) -> Source | None:
-        """Where to read the image's data; None if it has none yet. `preferred` stores are tried first, but none of
+    async def source(self, who: Identity, uuid: str, preferred: Sequence[str] = ()) -> tuple[Image, Data] | None:
+        """The image and its data; None if it has none yet. `preferred` stores are tried first, but none of
         another zone before those of this one. Raises BadRequest for an unknown store, Unavailable."""
         image = self._images.show(who, uuid)
         self._images.policy.require("download_image", who, image)
@@ -186,53 +86,16 @@ class ImageData:
             chosen = [self._stores.choose(store) for store in preferred]
             order = sorted(image["locations"], key=lambda at: (*chosen, store_name(at)).index(store_name(at)))
             image = image | {"locations": order}
-        return await self.open(image) if image["locations"] else None
+        return (image, await self._reader.open(image)) if image["locations"] else None
 
     @staticmethod
     def _check_active(who: Identity, image: Image) -> None:
         if image["status"] == "deactivated" and not who.is_admin:
             raise Forbidden("The requested image has been deactivated. Image data download is forbidden.")
 
-    async def open(self, image: Image) -> Source:
-        """Where to read the data of an image: in this zone if possible, else through the cache. Raises Unavailable."""
-        problem: Unavailable | None = None
-        for location in self._in_this_zone(image):
-            try:
-                found = await self._find(location)
-            except Unavailable as error:
-                problem = error
-                continue
-            if found is not None:
-                return self._source(image, found)
-        if not image["locations"]:
-            raise NotFound("the image has no data")
-        try:
-            return self._source(image, await self._cache.open(image["uuid"], image["locations"]))
-        except Unavailable as error:
-            zone = self._images.zone
-            if problem is None and all(location["zone"] == zone for location in image["locations"]):
-                message = f"the image's data are lost: zone {zone} no longer has them, and no other zone has a copy"
-                raise DataUnavailable(message, cause=error) from None
-            raise problem or error from None
-
-    def _in_this_zone(self, image: Image) -> list[Location]:
-        """The image's locations in this zone whose data are really the image's."""
-        read = self._images.store.committed()
-        here = [location for location in image["locations"] if location["zone"] == self._own.zone]
-        return [location for location in here if owners.owns(read, image, location)]
-
-    def _source(self, image: Image, found: Path | File | Fetch | RemoteData) -> Source:
-        if isinstance(found, Path):
-            found = File(found, self._cache.disk)
-        return Source(image, file=found) if isinstance(found, File) else Source(image, fetch=found)
-
-    async def _find(self, location: Location) -> File | RemoteData | None:
-        store, key, size = location["store"], location["key"], location["size"]
-        return await self._own.find_in(store, key, size) if is_key(key) else None
-
     async def _is_here(self, location: Location) -> bool:
         try:
-            return await self._find(location) is not None
+            return await self._reader.find(location) is not None
         except (OSError, GatewayError):
             return False
 
@@ -241,27 +104,27 @@ class ImageData:
         Raises Forbidden for the last copy."""
         images = self._images
         image = images.writable(images.store.read(), request.who, uuid, "delete_image_location")
-        others = [location for location in self._in_this_zone(image) if store_name(location) != store]
+        others = [location for location in self._reader.in_this_zone(image) if store_name(location) != store]
         lost = [location["key"] for location in others if not await self._is_here(location)]
         with images.store.transaction() as txn:
             image = images.writable(txn, request.who, uuid, "delete_image_location")
-            keys = [location["key"] for location in image["locations"] if store_name(location) == store]
-            if not keys:
+            removed = [location["key"] for location in image["locations"] if store_name(location) == store]
+            if not removed:
                 raise NotFound(f"Image {uuid} has no data in store {store!r:.80}")
-            others = [location for location in image["locations"] if location["key"] not in keys]
+            others = [location for location in image["locations"] if location["key"] not in removed]
             if not any(location["status"] == "active" and location["key"] not in lost for location in others):
                 raise Forbidden(f"Store {store} holds the only copy of image {uuid}: delete the image instead")
-            position = images.append_update(txn, request, image, Changes(), remove_locations=keys, conditional=False)
+            position = images.append_update(txn, request, image, Changes(), remove_locations=removed, conditional=False)
         await images.settle(image, position, request)
 
     def by_reference(self, image: Image) -> list[dict[str, Any]]:
         """The locations of the data, for services that read them directly: URLs of files if they are in this zone."""
-        here = self._in_this_zone(image)
+        here = self._reader.in_this_zone(image)
         shown = [location for location in image["locations"] if location["zone"] != self._own.zone or location in here]
         return [{"url": self._url(location), "metadata": {"store": store_name(location)}} for location in shown]
 
-    async def at(self, who: Identity, url: str) -> Source:
-        """Where to read the data at one of the URLs of `by_reference`, in this zone. Raises Forbidden for clients that
+    async def at(self, who: Identity, url: str) -> Data:
+        """The data at one of the URLs of `by_reference`, in this zone. Raises Forbidden for clients that
         may not see such URLs, and BadRequest if no image that `who` sees has its data there."""
         key, read = url.rpartition("/")[2], self._images.store.read()
         uuid = owners.owner(read, key) if is_key(key) else None
@@ -270,17 +133,17 @@ class ImageData:
                 image = self._images.find(read, who, uuid)
                 self._images.policy.require("fetch_image_location", who, image)
                 self._check_active(who, image)
-                if any(self._url(location) == url for location in self._in_this_zone(image)):
-                    return await self.open(image)
+                if any(self._url(location) == url for location in self._reader.in_this_zone(image)):
+                    return await self._reader.open(image)
         zone = self._own.zone
         raise BadRequest(
             f"no data store of zone {zone} has data at {url!r:.200}, and none refers to data elsewhere: upload them"
         )
 
     def _url(self, location: Location) -> str:
-        own = location["zone"] == self._own.zone and is_key(location["key"])
-        if own and (path := self._own.file(location["store"], location["key"])):
-            return path.absolute().as_uri()
+        own = location["zone"] == self._own.zone and keys.is_valid(location["key"])
+        if own and (url := self._own.url(location["store"], location["key"])):
+            return url
         return f"zonegw://{location['zone']}/{location['store']}/{location['key']}"
 
     def cached(self) -> dict[str, Any]:

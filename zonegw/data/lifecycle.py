@@ -6,12 +6,12 @@ remove data that an image still owns. Removal itself happens after the commit, i
 
 from functools import partial
 
+from zonegw.blobs.deletions import Deletions
+from zonegw.blobs.ledger import owners
+from zonegw.blobs.ledger.garbage import Garbage
+from zonegw.blobs.ledger.reclaim import Reclaim
 from zonegw.cache.data_cache import DataCache
 from zonegw.cache.prefetch import Prefetch
-from zonegw.data.deletions import Deletions
-from zonegw.data.reclaim import Reclaim
-from zonegw.database import owners
-from zonegw.database.garbage import Garbage
 from zonegw.database.store import Txn
 from zonegw.images.activity import Activity
 from zonegw.records import Actor, Image, Location

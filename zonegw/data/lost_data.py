@@ -1,4 +1,4 @@
-"""Lost data: images whose data this zone should have and has not, after a disk was replaced for example.
+"""Lost data: images whose data this zone lacks, after a disk was replaced or the scrub has found damage.
 
 The registry is told by the status of the location: `pending` while the data are missing. Such images are in the list of
 lost ones (`raftreg image lost`) unless another zone has a copy. The data are then fetched back, under their key, from a
@@ -19,16 +19,20 @@ from typing import Literal, Protocol
 
 from raftreg.backoff import Backoff
 from zonegw.access.identity import Identity
+from zonegw.blobs import scrub
+from zonegw.blobs.checks import verified
+from zonegw.blobs.keys import is_borrowed, is_valid, name_of
+from zonegw.blobs.ledger import owners
+from zonegw.blobs.mounts import Mounts
+from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
-from zonegw.data.mounts import Mounts
-from zonegw.database import listing, owners
+from zonegw.database import listing
 from zonegw.database.quarantine import skipped
 from zonegw.errors import DataUnavailable, GatewayError
 from zonegw.images.images import Changes, Images, Request
-from zonegw.records import Location
+from zonegw.records import Image, Location
 from zonegw.stores.filesystem import FilesystemStore
-from zonegw.stores.interface import DataStore, Digests, is_key
-from zonegw.stores.own import OwnStores
+from zonegw.stores.interface import DataStore
 
 logger = logging.getLogger(__name__)
 
@@ -97,19 +101,20 @@ class LostData:
                 await asyncio.sleep(limits.retry_delay_max_s)
                 continue
             self._was_current = self._was_current or self._is_current()
+            rechecks = self._own.rechecks
             await self.check()
             if not self._lost[FILES]:
                 backoff.reset()
             is_over = not self._lost[FILES] and not self._untold[FILES] and not self._silent
-            await self._pause(limits.lost_data_check_s if is_over else backoff.next_s())
+            await self._pause(limits.lost_data_check_s if is_over else backoff.next_s(), rechecks)
 
-    async def _pause(self, seconds: float) -> None:
+    async def _pause(self, seconds: float, rechecks: int) -> None:
         """Wait. A file system that gets mounted ends the pause, and so does the first contact with the registry, which
         may know data as missing that are here: another process had this gateway's name, or a wrong directory."""
         end = asyncio.get_running_loop().time() + seconds
         while (left_s := end - asyncio.get_running_loop().time()) > 0:
-            await asyncio.sleep(min(left_s, self._limits.lost_data_retry_s))
-            if self._is_current() and not self._was_current:
+            await asyncio.sleep(min(left_s, self._limits.lost_data_retry_s, scrub.LOOK_S))
+            if self._own.rechecks != rechecks or (self._is_current() and not self._was_current):
                 return
             if self._mounts.unmounted is not None:
                 self._silent |= await self._mounts.identify()
@@ -131,7 +136,15 @@ class LostData:
         self._silent = await self._mounts.identify()
         if len(self._zones.endpoints(self._own.zone)) > 1:
             return  # what is missing here may be in files of the zone's other gateway
-        await self._settle(FILES, *await self._compare())
+        lost, found = await self._compare()
+        await self._settle(FILES, lost + self._withheld(), found)
+
+    def _withheld(self) -> list[Copy]:
+        """Damaged objects that are still in their stores."""
+        read = self._images.store.read()
+        images = {key: owners.owner(read, key) for key in owners.damaged(read)}
+        found = ((key, self._images.catalogue.registered(read, uuid)) for key, uuid in images.items() if uuid)
+        return [(image["uuid"], at) for key, image in found if image for at in image["locations"] if at["key"] == key]
 
     async def check_remote(self) -> None:
         """Compare catalogue and stores without files."""
@@ -208,7 +221,7 @@ class LostData:
         if name not in stores:
             return None
         try:
-            size = await stores[name].size(location["key"])
+            size = await stores[name].size(name_of(location["key"]))
         except GatewayError as error:
             logger.warning("data store %s can't be asked for its data now: %s", name, error)
             del stores[name]
@@ -225,12 +238,13 @@ class LostData:
             with skipped(f"image {uuid}"):
                 image = catalogue.registered(read, uuid)
                 checked = [at for at in (image["locations"] if image else ()) if self._is_in(stores, at)]
+                checked = [at for at in checked if not owners.is_damaged(read, at["key"])]
                 rows[-1][2].extend(at for at in checked if image and owners.owns(read, image, at))
         return rows
 
     def _is_in(self, stores: Collection[str], location: Location) -> bool:
         is_own = location["zone"] == self._own.zone and location["store"] in stores
-        return is_own and location["status"] != "deleted" and is_key(location["key"])
+        return is_own and location["status"] != "deleted" and is_valid(location["key"])
 
     # Registry.
 
@@ -272,39 +286,50 @@ class LostData:
     async def _fetch(self, uuid: str, location: Location) -> bool:
         """Fetch lost data from a copy, or from the cache of any zone; returns whether they are here again."""
         image = self._images.catalogue.get(self._images.store.read(), uuid)
-        store, sha512, size = self._own.get(location["store"]), location["sha512"], location["size"]
-        if image is None or sha512 is None or size is None:
+        store, key, size = self._own.get(location["store"]), location["key"], location["size"]
+        sha512 = location["sha512"] or owners.measured(self._images.store.read(), key)
+        if image is None or sha512 is None or size is None or is_borrowed(key):
             return False
+        is_damaged = owners.is_damaged(self._images.store.read(), key)
         try:
-            if await self._own.find_in(store.name, location["key"], size) is not None:  # they have come back since
+            if not is_damaged and await self._own.find_in(store.name, key, size) is not None:  # back since
                 return True
         except DataUnavailable as error:
             logger.warning("lost data of image %s can't be put back now: %s", uuid, error)
             return False
-        copies = [(at["zone"], at["key"]) for at in image["locations"] if at["status"] == "active"]
-        cached = [(zone, location["key"]) for zone in self._zones.with_endpoints()]
-        for zone, key in [*copies, *cached]:
-            if zone is None or zone == self._own.zone or not is_key(key):
-                continue
+        for source in self._sources(image, location):
             try:
-                body = self._verified(zone, key, size, sha512)
-                await self._own.write(store, location["key"], body, size, "lost data")
+                if is_damaged:  # a write that fails would take the damaged object along, which may be all that is left
+                    async for _ in self._verified(source, size, sha512):
+                        pass
+                await self._own.write(store, key, self._verified(source, size, sha512), size, "lost data")
             except GatewayError as error:
-                logger.info("lost data of image %s are not in zone %s: %s", uuid, zone, error)
+                logger.info("lost data of image %s are not in zone %s: %s", uuid, source["zone"], error)
                 continue
-            logger.warning("the lost data of image %s are back, from zone %s", uuid, zone)
+            logger.warning("the lost data of image %s are back, from zone %s", uuid, source["zone"])
+            with self._images.store.transaction() as txn:
+                owners.note_checked(txn, key, sha512, is_damaged=False)
             return await self._is_still_wanted(uuid, location, store)
         return False
 
-    async def _verified(self, zone: str, key: str, size: int, sha512: str) -> AsyncIterator[bytes]:
-        digests = Digests()
-        async with aclosing(self._others.read(zone, key, 0)) as body, aclosing(digests.passing(body)) as pieces:
-            async for piece in pieces:
-                if digests.size > size:
-                    raise DataUnavailable(f"zone {zone} sent more bytes than the image has")
+    def _sources(self, image: Image, lost: Location) -> list[Location]:
+        """The image's other copies, those of this zone first; then what each zone may have cached."""
+        others = (at for at in image["locations"] if at["key"] != lost["key"] and is_valid(at["key"]))
+        copies = [at for at in others if at["zone"] is not None and at["status"] == "active"]
+        zones = (zone for zone in self._zones.with_endpoints() if zone != self._own.zone)
+        cached: list[Location] = [{**lost, "zone": zone} for zone in zones]
+        return sorted(copies, key=lambda at: at["zone"] != self._own.zone) + cached
+
+    async def _verified(self, source: Location, size: int, sha512: str) -> AsyncIterator[bytes]:
+        if (zone := str(source["zone"])) != self._own.zone:
+            body = self._others.read(zone, source["key"], 0)
+        elif (found := await self._own.find_in(source["store"], source["key"], size)) is not None:
+            body = found.whole(self._limits.data_chunk_bytes)
+        else:
+            raise DataUnavailable(f"store {source['store']} lacks them too")
+        async with aclosing(body):
+            async for piece in verified(body, size, sha512, f"zone {zone}"):
                 yield piece
-        if digests.stored(key, "").sha512 != sha512:
-            raise DataUnavailable(f"zone {zone} sent other data than the image has")
 
     async def _is_still_wanted(self, uuid: str, location: Location, store: DataStore) -> bool:
         """The image may have been deleted meanwhile."""

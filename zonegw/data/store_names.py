@@ -5,11 +5,11 @@ import time
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, DataUnavailable
 from zonegw.records import Location
 from zonegw.stores.interface import DEFAULT_STORE, DataStore, Target
-from zonegw.stores.own import OwnStores
 
 
 class OtherZones(Protocol):
@@ -33,6 +33,7 @@ class StoreNames:
         self._own_names = {named(own.zone, store): store for store in own.offered}
         # Takes data if the client chose no store.
         self.default = named(own.zone, own.default)
+        self.staging: Target = own.zone, own.local.name
 
     def names(self) -> list[str]:
         """This zone's stores, the default one first, then those of other zones. The store with the zone's own name
@@ -49,7 +50,7 @@ class StoreNames:
 
     def choose(self, name: str | None) -> str:
         """Check the store that a client chose; None means the default one. Raises BadRequest for an unknown store."""
-        if name is None or name in self._own_names:
+        if not name or name in self._own_names:
             return name or self.default
         if name == self._own.zone:
             return self.default

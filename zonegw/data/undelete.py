@@ -8,16 +8,16 @@ from typing import Any, Final, cast
 from uuid import uuid4
 
 from zonegw.access.identity import Identity
-from zonegw.data.deletions import Deletions
-from zonegw.data.trash import Trash
-from zonegw.database import owners
-from zonegw.database.garbage import Garbage
+from zonegw.blobs.deletions import Deletions
+from zonegw.blobs.ledger import owners
+from zonegw.blobs.ledger.garbage import Garbage
+from zonegw.blobs.ledger.trash import Trash
+from zonegw.blobs.stores import OwnStores
 from zonegw.database.store import Txn
 from zonegw.errors import Conflict, Degraded, NotFound
 from zonegw.images.attributes import DEFAULTS, check_attributes
 from zonegw.images.images import Changes, Images, Request
 from zonegw.records import Attributes, Image, Location, MemberChange, TrashRow
-from zonegw.stores.own import OwnStores
 
 PROPERTY = "undeleted_from"
 _OF_THE_DATA: Final = ("size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value")

@@ -10,12 +10,10 @@ from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import Any
 
-from zonegw.database import owners
 from zonegw.database.catalogue import Catalogue, key_of
-from zonegw.database.garbage import KEY_MAX_BYTES
 from zonegw.database.quarantine import skipped
 from zonegw.database.store import Store, Txn, unpack, uuid_text
-from zonegw.records import OwnerRow
+from zonegw.records import KEY_MAX_BYTES, OwnerRow
 
 UNDELETED = "undeleted"
 """A table that 32406e3 creates at each start: by data key, the image that an undelete has given the data to."""
@@ -87,8 +85,8 @@ def _adopt(txn: Txn, zone: str, uuid: str, locations: Iterable[Mapping[str, Any]
     for location in locations:
         key = location["key"].encode()
         is_here = location["zone"] == zone and 0 < len(key) <= KEY_MAX_BYTES
-        if is_here and all(txn.get(table, key) is None for table in (owners.TABLE, "garbage", "uploads")):
-            txn.put_row(owners.TABLE, key, OwnerRow(uuid=uuid, sha512=location["sha512"]))
+        if is_here and all(txn.get(table, key) is None for table in ("owners", "garbage", "uploads")):
+            txn.put_row("owners", key, OwnerRow(uuid=uuid, sha512=location["sha512"]))
 
 
 def begin_again(txn: Txn) -> None:
@@ -100,9 +98,9 @@ def begin_again(txn: Txn) -> None:
     for key, packed in list(txn.scan(UNDELETED)):
         with skipped(f"a row of {UNDELETED}"):
             heir = unpack(packed)["uuid"]
-            last: OwnerRow | None = txn.row(owners.TABLE, key)
+            last: OwnerRow | None = txn.row("owners", key)
             had = [*last.get("before", ()), last["uuid"]] if last else []
             if all(txn.get(table, key_of(heir)) is None for table in ("catalogue", "overlay", "graves", "unseen")):
                 txn.delete(UNDELETED, key)
             elif heir not in had and txn.get("garbage", key) is None:
-                txn.put_row(owners.TABLE, key, OwnerRow(uuid=heir, sha512=last["sha512"] if last else None, before=had))
+                txn.put_row("owners", key, OwnerRow(uuid=heir, sha512=last["sha512"] if last else None, before=had))

@@ -6,6 +6,7 @@ can fetch that invitation and nothing else.
 
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Mapping
+from functools import partial
 
 import msgspec
 import orjson
@@ -18,13 +19,16 @@ from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.pace import incoming
 from raftreg.listeners.request_log import given_id, logged, note
+from zonegw.api.data_transfer import PIECE_BYTES
+from zonegw.blobs.checks import Copy
 from zonegw.config.limits import Limits
-from zonegw.data.file_response import send_file
+from zonegw.data.data_response import send_data
 from zonegw.errors import Conflict, DataUnavailable, Forbidden, GatewayError, NotFound
 from zonegw.group import tokens
 from zonegw.group.control import JOINS_PATH
 from zonegw.group.copies import COPIES_PATH, SIZE_HEADER, ReplicatedStores
-from zonegw.group.peers import SETTINGS_PATH
+from zonegw.group.leader import STEPS_PATH
+from zonegw.group.peers import SETTINGS_PATH, TAKES_STEPS
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
 from zonegw.group.routing import misdirected
@@ -35,7 +39,6 @@ TOKENS_PATH = "/tokens"
 _KEY = "{key:[0-9a-f]{32}}"
 # Deleted keys that are remembered. A copy that a stopped process had not written yet may come after its delete.
 _DELETED_MAX = 4096
-_OCTETS = {"Content-Type": "application/octet-stream"}
 
 
 def build_group_app(
@@ -56,7 +59,7 @@ def build_group_app(
             await answers.send(request, response)
         return response
 
-    log = logged("group", reads=(TOKENS_PATH, COPIES_PATH + "/{store}"))
+    log = logged("group", reads=(TOKENS_PATH, STEPS_PATH + "/{kind}", COPIES_PATH + "/{store}"))
     app = web.Application(middlewares=[log, answer], client_max_size=limits.json_body_max_bytes)
     app.add_routes(routes)
     for prefix, part in forwarded.items():
@@ -104,7 +107,7 @@ class PeerHandlers:
         return web.Response(body=orjson.dumps(self._status.document()))
 
     async def settings(self, request: web.Request) -> web.Response:
-        return web.Response(body=orjson.dumps(self._status.settings()))
+        return web.Response(body=orjson.dumps(self._status.settings() | {TAKES_STEPS: "1"}))
 
     async def join(self, request: web.Request) -> web.Response:
         return web.Response(body=self._invitation(request.match_info["join"], request.headers.get(HEADER_CLAIM)))
@@ -133,9 +136,10 @@ class PeerHandlers:
 
     async def read(self, request: web.Request) -> web.StreamResponse:
         store, key = self._store(request), request.match_info["key"]
-        if await store.size(key) is None:
+        data = await self._stores.find_here(store.name, key)
+        if data is None or not await self._roles.current.core.checks.admits(Copy(store.name, key), data):
             raise NotFound("there is no such copy here")
-        return await send_file(request, store.file(key), _OCTETS, self._limits)
+        return await send_data(request, data, self._limits)
 
     async def write(self, request: web.Request) -> web.Response:
         """The answer has the sha512 of the data, which are synced."""
@@ -151,16 +155,16 @@ class PeerHandlers:
         return web.Response(status=201, text=stored.sha512)
 
     async def _received(self, request: web.Request) -> AsyncIterator[bytes]:
-        """The leader may itself wait for a slow client, and keeps that one to its pace."""
+        """The sender may itself wait for a slow client, and keeps that one to its pace."""
         idle_s = 2 * (self._limits.upload_idle_max_s + self._limits.fetch_idle_max_s)
         try:
-            async for piece in incoming(request.content.readany, idle_s, 1):
+            async for piece in incoming(partial(request.content.read, PIECE_BYTES), idle_s, 1):
                 yield piece
         except TimeoutError:
             raise DataUnavailable("the data came too slowly; nothing was kept") from None
 
     async def break_off_copies(self, _app: web.Application) -> None:
-        """A listener that shuts down reads no more. The leader must notice at once, to ask another gateway."""
+        """A listener that shuts down reads no more. The sender must notice at once, to ask another gateway."""
         for request in self._arriving.values():
             if request.transport is not None and not request.content.is_eof():
                 request.transport.abort()

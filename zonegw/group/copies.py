@@ -1,6 +1,6 @@
 """Copies: each file of a filesystem store is on the disks of several gateways.
 
-The leader writes an upload to its own disk and, while it arrives, to other gateways. No row says who has a copy: a
+A gateway writes an upload to its own disk and, while it arrives, to other gateways. No row says who has a copy: a
 gateway that lacks a file asks the others. So an empty disk or a new gateway needs no bookkeeping, only `repair`.
 """
 
@@ -10,18 +10,21 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from dataclasses import dataclass
 from hashlib import blake2b
-from pathlib import Path
 
 import msgspec
 
+from raftreg.backoff import Backoff
+from raftreg.raft.clock import now
+from zonegw.api.data_transfer import PIECE_BYTES
+from zonegw.blobs.data import Data
+from zonegw.blobs.keys import name_of
+from zonegw.blobs.stores import OwnStores
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
 from zonegw.errors import DataUnavailable, GatewayError, GatewaysAway, NotFound, StorageFull
 from zonegw.group.peers import PeerAway, Peers
-from zonegw.stores.disk import File
 from zonegw.stores.filesystem import FilesystemStore
-from zonegw.stores.interface import DataStore, Stored
-from zonegw.stores.own import OwnStores, RemoteData
+from zonegw.stores.interface import DataStore, Stored, is_key
 
 logger = logging.getLogger(__name__)
 
@@ -29,7 +32,9 @@ COPIES_PATH = "/copies"
 # The size of the data, if it is known before they arrive.
 SIZE_HEADER = "X-Zonegw-Size"
 # Pieces of an upload that wait for another gateway. Each is what one read of the socket brought.
-_PIECES_AHEAD_MAX = 8
+_PIECES_AHEAD_MAX = 2
+# How long a complete upload waits for gateways to take its copies: links break when one of them stands still.
+_COPIES_WAIT_S = 60.0
 _LATE_ANSWER_MAX_S = 2.0
 
 Sizes = list[int | None]
@@ -42,8 +47,6 @@ class ReplicatedStores(OwnStores):
         super().__init__(config)
         self._rules, self._limits, self._peers = rules, config.limits, peers
         self.replicated = {store.name: store for store in self.files() if not store.is_shared}
-        # Uploads that were acknowledged with fewer copies than wanted.
-        self.short_writes = 0
 
     @property
     def copies(self) -> int:
@@ -55,9 +58,15 @@ class ReplicatedStores(OwnStores):
         """How many gateways must have a new file."""
         return min(self.copies, self._rules.copies_min or self.copies)
 
-    def file(self, store: str, key: str) -> Path | None:
+    def is_shared(self, name: str) -> bool:
+        return name not in self.replicated
+
+    def url(self, store: str, key: str) -> str | None:
         """None for a file that only some gateways have: a client can't know which."""
-        return None if store in self.replicated else super().file(store, key)
+        return None if store in self.replicated else super().url(store, key)
+
+    def _has_copies(self, store: str, key: str) -> bool:
+        return store in self.replicated and is_key(key)
 
     # Writing.
 
@@ -66,31 +75,47 @@ class ReplicatedStores(OwnStores):
     ) -> Stored:
         """Return when `copies` gateways have synced the data, or all that can, which must be `copies_min`. After a
         failure the caller has the key deleted."""
-        if store.name not in self.replicated:
+        if not self._has_copies(store.name, key):
             return await super().write(store, key, body, size, caller)
-        wanted, needed, others = self.copies, self.copies_needed, spread(key, self._peers.linked())
-        if 1 + len(others) < needed:
-            raise _too_few(needed, f"only {1 + len(others)} gateways are connected")
-        branches = [_Branch(self, name, store.name, key, size) for name in others[: wanted - 1]]
+        others = spread(key, await self._enough_linked())
+        branches = [_Branch(self, name, store.name, key, size) for name in others[: self.copies - 1]]
         try:
             stored = await store.write(key, self._branched(body, branches), size)
             problems = {branch.name: await branch.problem(stored) for branch in branches}
         finally:
             for branch in branches:
                 branch.end()
-        have = 1 + sum(problem is None for problem in problems.values())
-        # The gateways that were not tried come first; then the others again, since a link may have broken briefly.
-        for name in sorted(spread(key, self._peers.linked()), key=problems.__contains__):
-            if have < wanted and problems.get(name, True):
-                problems[name] = await self._send_file(name, stored)
-                have += problems[name] is None
-        if have < needed:
-            found = [problem for problem in problems.values() if problem is not None]
-            if all(isinstance(problem, StorageFull) for problem in found):
-                raise found[0]
-            raise _too_few(needed, "; ".join(map(str, found)))
-        self.short_writes += have < wanted
+        await self._complete(stored, problems)
         return stored
+
+    async def _enough_linked(self) -> list[str]:
+        """The gateways that can take a copy. Raises GatewaysAway if too few connect within `leader_wait_s`."""
+        end = now() + self._rules.leader_wait_s
+        while 1 + len(linked := self._peers.linked()) < self.copies_needed:
+            if now() > end:
+                raise _too_few(self.copies_needed, f"only {1 + len(linked)} gateways are connected")
+            await asyncio.sleep(self._limits.retry_delay_min_s)
+        return linked
+
+    async def _complete(self, stored: Stored, problems: dict[str, GatewayError | None]) -> None:
+        """Send the finished file to further gateways. `problems` has None for those that have it."""
+        have = 1 + sum(problem is None for problem in problems.values())
+        backoff, end = Backoff(self._limits.retry_delay_min_s, self._limits.retry_delay_max_s), now() + _COPIES_WAIT_S
+        while True:
+            # The gateways that were not tried come first; then the others again, since a link may have broken briefly.
+            for name in sorted(spread(stored.key, self._peers.linked()), key=problems.__contains__):
+                if have < self.copies and problems.get(name, True):
+                    problems[name] = await self._send_file(name, stored)
+                    have += problems[name] is None
+            if have >= self.copies_needed:
+                self.shortfalls += have < self.copies
+                return
+            found = [problem for problem in problems.values() if problem is not None]
+            if found and all(isinstance(problem, StorageFull) for problem in found):
+                raise found[0]
+            if now() > end:
+                raise _too_few(self.copies_needed, "; ".join(map(str, found)))
+            await asyncio.sleep(backoff.next_s())
 
     async def _branched(self, body: AsyncIterator[bytes], branches: list["_Branch"]) -> AsyncIterator[bytes]:
         async for piece in body:
@@ -102,7 +127,7 @@ class ReplicatedStores(OwnStores):
 
     async def _send_file(self, name: str, stored: Stored) -> GatewayError | None:
         try:
-            async with aclosing(self.replicated[stored.store].read(stored.key, 0, stored.size)) as pieces:
+            async with aclosing(self.replicated[stored.store].file(stored.key).read(0, None, PIECE_BYTES)) as pieces:
                 return _mismatch(name, await self.send(name, stored.store, stored.key, pieces, stored.size), stored)
         except GatewayError as error:
             return error
@@ -123,16 +148,11 @@ class ReplicatedStores(OwnStores):
 
     # Reading.
 
-    async def find_in(self, name: str, key: str, size: int | None = None) -> File | RemoteData | None:
-        """The file here, or else the data at a gateway that has them. None only if no gateway has them."""
-        if name not in self.replicated:
-            return await super().find_in(name, key, size)
+    async def find_elsewhere(self, name: str, key: str, size: int | None = None) -> Data | None:
+        """The data at another gateway. None only if no other one has them."""
+        if not self._has_copies(name, key):
+            return None
         problem: DataUnavailable | None = None
-        try:
-            if (found := await super().find_in(name, key, size)) is not None:
-                return found
-        except DataUnavailable as error:
-            problem = error
         linked = self._peers.linked()
         asked = [asyncio.ensure_future(self._holder(gateway, name, key, size)) for gateway in linked]
         try:
@@ -148,19 +168,19 @@ class ReplicatedStores(OwnStores):
             raise problem or _may_be_elsewhere()
         return None
 
-    async def _holder(self, gateway: str, store: str, key: str, size: int | None) -> RemoteData | None:
+    async def _holder(self, gateway: str, store: str, key: str, size: int | None) -> Data | None:
         (there,) = await self.sizes_at(gateway, store, [key], self._limits.fetch_idle_max_s)
         if there is None or size not in (None, there):
             return None
-        return RemoteData(_AtPeers(self._peers, f"{COPIES_PATH}/{store}", gateway), key, there)
+        return Data.in_store(_AtPeers(self._peers, f"{COPIES_PATH}/{store}", gateway), key, there)
 
     async def sizes(self, store: FilesystemStore, keys: list[str]) -> Sizes:
         """Of the largest copy. Raises DataUnavailable if a gateway that may have one can't tell."""
-        found = await store.sizes(keys)
+        found = await super().sizes(store, keys)
         for gateway in self._peers.others() if store.name in self.replicated else ():
             if gateway not in self._peers.linked():
                 raise _may_be_elsewhere()
-            there = await self.sizes_at(gateway, store.name, keys)
+            there = await self.sizes_at(gateway, store.name, list(map(name_of, keys)))
             pairs = zip(found, there, strict=True)
             found = [max((size for size in pair if size is not None), default=None) for pair in pairs]
         return found
@@ -189,7 +209,7 @@ class ReplicatedStores(OwnStores):
     # Deleting.
 
     async def delete(self, name: str, key: str) -> list[str]:
-        if name not in self.replicated:
+        if not self._has_copies(name, key):
             return await super().delete(name, key)
         asked = [self._peers.name, *self._peers.linked()]
         done = await asyncio.gather(*(self.delete_at(gateway, name, key) for gateway in asked))
@@ -305,7 +325,7 @@ class _AtPeers:
             raise problem
 
 
-def _let_end(asked: list[asyncio.Task[RemoteData | None]]) -> None:
+def _let_end(asked: list[asyncio.Task[Data | None]]) -> None:
     """Give requests whose answers are no longer needed a moment to end. A cancelled one costs its TLS connection."""
     for task in asked:
         task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())

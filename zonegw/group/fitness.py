@@ -18,13 +18,13 @@ from aiohttp import web
 
 from raftreg.logs import STATE_CHANGE
 from raftreg.raft.clock import now
+from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
 from zonegw.errors import GatewayError, RegistryAway, RegistryRefused
 from zonegw.group.peers import PeerAway, Peers
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
 from zonegw.stores.filesystem import FilesystemStore
-from zonegw.stores.own import OwnStores
 
 logger = logging.getLogger(__name__)
 

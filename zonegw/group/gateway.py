@@ -15,6 +15,7 @@ from raftreg.listeners.monitoring import probe_routes, serve_monitoring
 from zonegw.api.app import build_forwarded_images_app
 from zonegw.api.monitoring import metrics_response
 from zonegw.background import Background, Run
+from zonegw.blobs.steps import Result, Step
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.config.group import GroupRules
 from zonegw.core import Core
@@ -25,6 +26,7 @@ from zonegw.group.control import GroupHandlers
 from zonegw.group.copies import ReplicatedStores
 from zonegw.group.directory import PeerDirectory
 from zonegw.group.fitness import Fitness
+from zonegw.group.leader import Leader
 from zonegw.group.offline import check_names, check_unfinished
 from zonegw.group.peer_caches import CacheHandlers, PeerCaches
 from zonegw.group.peers import FIELD_MAX_BYTES, FIELDS_MAX, Peers
@@ -72,6 +74,7 @@ class GroupGateway:
         self.machine = Machine(
             config, store, zone_rows=lambda: replica.rows, own_stores=self.stores, seen=self._tokens,
             siblings=PeerCaches(self.peers, limits),
+            name=replica.name, ask=self._ask,
         )  # fmt: skip
         self.machine.metrics.registry.register(CertificateMetrics("zonegw", self.machine.holder, replica.holder))
         self.repair = Repair(self.stores, self.peers, rules)
@@ -83,6 +86,7 @@ class GroupGateway:
         self.status = GroupStatus(config, replica, self.roles, self.peers, reports, self.repair)
         self.fitness = Fitness(replica, self.roles, self.peers, self.stores, limits)
         self._router = Router(config, rules, replica, self.roles, self.peers)
+        self._leader = Leader(self._router, self.roles)
         self._control = GroupHandlers(replica, self.roles, self.status, self.repair)
         self.listeners = Listeners(config, self.machine, self.connections)
 
@@ -95,6 +99,9 @@ class GroupGateway:
         if not core.store.is_writable:
             return core.tasks()
         return core.tasks(self.status.document) | {"repair": partial(self.repair.run, core.store)}
+
+    async def _ask(self, step: Step[Result], /) -> Result:
+        return await self._leader.ask(step)
 
     def _fail(self, error: BaseException | None) -> None:
         _fail(self.failed, error)
@@ -123,6 +130,7 @@ class GroupGateway:
             invitation=self._control.invitation,
         )  # fmt: skip
         routes = handlers.routes() + self.fitness.routes() + CacheHandlers(self.machine.cache, limits).routes()
+        routes += self._leader.routes()
         app = build_group_app(routes, forwarded, self.replica, limits, self.connections, listeners.answers)
         app.on_shutdown.append(handlers.break_off_copies)
         assert self._rules.api_listen is not None
@@ -159,6 +167,7 @@ class GroupGateway:
     async def __aexit__(self, *exc: object) -> None:
         if not self.failed.done():
             await self._drain()
+        await self.machine.transfers.stop_imports()
         await self.listeners.stop()
         await self._background.stop()
         await self.roles.stop()
@@ -176,6 +185,7 @@ class GroupGateway:
             await asyncio.gather(asyncio.sleep(self._rules.unready_s), self._hand_over())
         with suppress(TimeoutError):
             async with asyncio.timeout(self._rules.drain_max_s):
+                await self.machine.transfers.imports_ended()
                 await self._router.idle()
         await self._hand_over()  # it may have been elected meanwhile
 

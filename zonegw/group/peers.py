@@ -30,6 +30,8 @@ from zonegw.group.replica import Replica
 from zonegw.remote_answers import whole_body
 
 SETTINGS_PATH = "/settings"
+# Among the settings of a release that keeps uploads where they arrive (`zonegw.group.leader`).
+TAKES_STEPS = "steps"
 # Between two probes; shorter while a gateway has not answered one.
 _PROBE_EVERY_S, _PROBE_AGAIN_S = 2.0, 0.1
 # A link that breaks on a busy machine is back within this time.
@@ -162,6 +164,8 @@ class Peers:
         # Of linked gateways: their last answer to `probe`, or why there is none.
         self._settings: dict[str, dict[str, str]] = {}
         self._unreachable: dict[str, str] = {}
+        # By gateway, as of its last answer: it outlasts a broken link.
+        self.takes_steps: dict[str, bool] = {}
         replica.on_period(self._check)
         replica.require_of_gateways(self._settings.__contains__)
 
@@ -202,6 +206,7 @@ class Peers:
             self._unreachable[name] = away.cause
         else:
             self._settings[name] = orjson.loads(answer.body)
+            self.takes_steps[name] = TAKES_STEPS in self._settings[name]
             self._unreachable.pop(name, None)
 
     def problems(self, settings: Mapping[str, str]) -> list[str]:

@@ -8,23 +8,25 @@ one has been away for `repair_after_s`, and every `lost_data_check_s`. Copies ar
 import asyncio
 import logging
 from collections.abc import AsyncIterator
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import dataclass
 from itertools import islice, product
 
 from raftreg.backoff import Backoff
 from raftreg.raft.clock import now
+from zonegw.blobs.checks import verified
+from zonegw.blobs.ledger import owners
+from zonegw.blobs.ledger.garbage import COPIES_TABLE, Garbage, copy_of
 from zonegw.cache.bandwidth import Bandwidth
 from zonegw.config.group import GroupRules
-from zonegw.database import adoption, owners
+from zonegw.database import adoption
 from zonegw.database.catalogue import Catalogue
-from zonegw.database.garbage import COPIES_TABLE, copy_of
 from zonegw.database.quarantine import skipped
 from zonegw.database.store import Store, unpack
 from zonegw.errors import DataUnavailable, GatewayError
 from zonegw.group.copies import ReplicatedStores, spread
 from zonegw.group.peers import Peers
-from zonegw.stores.interface import Digests, is_key
+from zonegw.stores.interface import is_key
 
 logger = logging.getLogger(__name__)
 
@@ -84,7 +86,7 @@ class Repair:
         return self._problem and f"image data may have too few copies: {self._problem}"
 
     def _situation(self) -> object:
-        return self._peers.others(), self._peers.linked(), self._stores.short_writes
+        return self._peers.others(), self._peers.linked(), self._stores.rechecks
 
     async def run(self, store: Store) -> None:
         """Never returns."""
@@ -93,15 +95,12 @@ class Repair:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._look())
                 group.create_task(self._delete_left(store))
-                for shared in (files for files in self._stores.files() if files.is_shared):
-                    with suppress(DataUnavailable, OSError):  # its quota counts what earlier leaders wrote
-                        await shared.measure()
                 await self._compare_when_due(store)
         finally:
             self._seen = None
 
     async def _look(self) -> None:
-        """Make a comparison due when the gateways are others than before, or an upload has got too few copies."""
+        """Make a comparison due when the gateways are others than before, or one of them has missed a copy."""
         while True:
             if self._seen != self._situation():
                 self._seen, self._due_at, self._missing = self._situation(), 0.0, None
@@ -243,16 +242,10 @@ class Repair:
         return False
 
     async def _checked(self, source: str, file: _File) -> AsyncIterator[bytes]:
-        digests = Digests()
-        async with (
-            aclosing(self._stores.read_at(source, file.store, file.key, file.size)) as body,
-            aclosing(digests.passing(body)) as pieces,
-        ):
-            async for piece in pieces:
+        async with aclosing(self._stores.read_at(source, file.store, file.key, file.size)) as body:
+            async for piece in verified(body, file.size, file.sha512, f"data {file.key}: {source}"):
                 await self._bandwidth.take(len(piece), urgent=lambda: True)
                 yield piece
-        if digests.size != file.size or file.sha512 not in (None, digests.stored(file.key, file.store).sha512):
-            raise DataUnavailable(f"the copy of data {file.key} at {source} is damaged")
 
     async def _delete_left(self, store: Store) -> None:
         """Delete the copies that gateways kept because they were away; forget those of removed ones."""
@@ -266,7 +259,7 @@ class Repair:
                 is_removed = not is_here and gateway not in self._peers.others()
                 if is_removed or (is_here and await self._stores.delete_at(gateway, name, key)):
                     with store.transaction() as txn:
-                        txn.delete(COPIES_TABLE, row[0])
+                        Garbage.copy_removed(txn, row[0])
                     await store.pause()
                 else:
                     after = gateway.encode() + b"\x01"  # its other copies wait too

@@ -161,7 +161,7 @@ class Roles:
         return Role(core, store, leads, replica.raft.term, replica.raft.snapshots.installed)
 
     def _end(self, role: Role) -> None:
-        """Reads under way go on. Writes end: the next leader takes their data for garbage."""
+        """Reads, uploads and imports under way go on. Writes end."""
         role.store.end()
         role.core.background.cancel()
         for write in role.writes:
@@ -200,7 +200,7 @@ class Roles:
         return self.current.store.is_writable and is_long not in self._held
 
     async def write(self, work: Callable[[Core], Awaitable[T]], *, is_long: bool = False) -> T:
-        """Run a use case that may write; one that `is_long` waits for image data or for the registry. Raises NotLeader
+        """Run a use case that may write; one that `is_long` waits for the registry. Raises NotLeader
         unless this gateway `takes` it, OutcomeUnknown if it loses leadership meanwhile, and what `work` raises."""
         if not self.takes(is_long=is_long):
             raise NotLeader("this gateway does not lead its zone now; try again")

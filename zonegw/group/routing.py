@@ -2,7 +2,8 @@
 
 A read is answered where it arrives, once that gateway has applied everything that was acknowledged before. A write runs
 at the leader: a follower identifies the client, and forwards the request with that identity. It is sent a second time
-only if the first gateway has surely not begun it.
+only if the first gateway has surely not begun it. Uploads and imports stay where they arrive, and ask the leader in
+steps (`leader`); only a leader of release 922449c gets them forwarded.
 """
 
 import asyncio
@@ -20,9 +21,11 @@ from aiohttp.typedefs import Handler
 from raftreg.listeners.request_log import CURRENT_ID, note, request_id
 from raftreg.raft.clock import now
 from zonegw.access.identity import Identity
+from zonegw.api import data_transfer
 from zonegw.api.app import message_in
 from zonegw.api.context import BASE_URL, IDENTITY, WAIT_S, Links, whole_body
 from zonegw.api.data_transfer import received
+from zonegw.blobs.steps import Body, declared_body
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
 from zonegw.core import Core
@@ -54,8 +57,13 @@ class Kind(Enum):
     LOCAL = auto()  # about this machine
     READ = auto()
     WRITE = auto()  # also reads of what only the leader has in memory
-    UPLOAD = auto()  # a write whose body may be image data
+    UPLOAD = auto()  # a write in steps whose body is image data
+    UPLOAD_OR_WRITE = auto()  # an ordinary write if its body is empty
+    IMPORT = auto()  # a write in steps without image data
     CONTROL = auto()  # at the leader, and about the group itself
+
+
+_IN_STEPS = {Body.DATA: Kind.UPLOAD, Body.DATA_OR_NONE: Kind.UPLOAD_OR_WRITE, Body.JSON: Kind.IMPORT}
 
 
 class _Origin(msgspec.Struct, array_like=True):
@@ -76,7 +84,7 @@ class Surface:
     `prefix`."""
 
     def __init__(self, prefix: str, routes_of: Callable[[Core], Routes], kind_of: Callable[[str, str], Kind]) -> None:
-        self.prefix, self.kind_of = prefix, kind_of
+        self.prefix, self._kind_of = prefix, kind_of
         self._routes_of = routes_of
         self._core: Core | None = None
         self._routes: Routes = []
@@ -85,6 +93,10 @@ class Surface:
         if core is not self._core:
             self._core, self._routes = core, self._routes_of(core)
         return self._routes
+
+    def kind_of(self, route: web.RouteDef) -> Kind:
+        body = declared_body(route.handler)
+        return self._kind_of(route.method, route.path) if body is None else _IN_STEPS[body]
 
     async def handle(self, core: Core, place: int, request: web.Request) -> web.StreamResponse:
         handler: Handler = self.routes(core)[place].handler
@@ -109,13 +121,7 @@ class Router:
 
         def serving(place: int, kind: Kind) -> Handler:
             async def serve(request: web.Request) -> web.StreamResponse:
-                self._running += 1
-                try:
-                    response = await self._serve(surface, place, kind, request)
-                finally:
-                    self._running -= 1
-                    if not self._running:
-                        self._idle.set()
+                response = await self._counted(self._serve(surface, place, kind, request))
                 if self._is_stopping and not response.prepared:  # else it has promised to keep the connection
                     response.force_close()
                 return response
@@ -141,13 +147,22 @@ class Router:
 
     def _classified(self, surface: Surface) -> list[tuple[int, web.RouteDef, Kind]]:
         routes = enumerate(surface.routes(self._roles.current.core))
-        return [(place, route, surface.kind_of(route.method, route.path)) for place, route in routes]
+        return [(place, route, surface.kind_of(route)) for place, route in routes]
 
     # Stopping.
 
     def close_connections(self) -> None:
         """From now on each answer ends its connection, so that clients connect elsewhere."""
         self._is_stopping = True
+
+    async def _counted(self, serving: Awaitable[T]) -> T:
+        self._running += 1
+        try:
+            return await serving
+        finally:
+            self._running -= 1
+            if not self._running:
+                self._idle.set()
 
     async def idle(self) -> None:
         """Wait until no request is under way."""
@@ -162,15 +177,33 @@ class Router:
             return await self._reads.serve(request, lambda core: surface.handle(core, place, request))
         if kind is Kind.LOCAL:
             return await surface.handle(self._roles.current.core, place, request)
+        kind = await self._by_body(kind, request)
+        if kind in (Kind.UPLOAD, Kind.IMPORT) and self._replica.lacks_majority:
+            await self._replica.caught_up()  # refused as soon as any other write
+        if kind in (Kind.UPLOAD, Kind.IMPORT) and all(map(self._peers.takes_steps.get, self._peers.linked())):
+            return await self._run(surface, place, kind, request)
         has_data = kind is Kind.UPLOAD and request.body_exists
         if not has_data:
             await self._read_body(request)  # so that no slow client holds up a leadership transfer
         here = partial(self._run, surface, place, kind, request)
-        there = partial(self._forward, surface.prefix, request, has_data)
+
+        async def there(leader: str) -> web.StreamResponse:
+            if kind in (Kind.UPLOAD, Kind.IMPORT) and self._peers.takes_steps.get(leader):
+                return await here()
+            return await self._forward(surface.prefix, request, has_data, leader)
+
         if kind is Kind.CONTROL:
             with suppress(NotLeader):  # safe to repeat: a leader that is to be removed has transferred leadership
                 return await self.at_leader(here, there)
-        return await self.at_leader(here, there, is_long=_is_long(kind, request))
+        return await self.at_leader(here, there, is_long=WAIT_S in request)
+
+    async def _by_body(self, kind: Kind, request: web.Request) -> Kind:
+        if kind is not Kind.UPLOAD_OR_WRITE:
+            return kind
+        if not await data_transfer.has_data(request, self._limits):
+            return Kind.WRITE
+        await self._replica.caught_up()  # the handler reads the image first
+        return Kind.UPLOAD
 
     async def _read_body(self, request: web.Request) -> None:
         if request.body_exists:
@@ -231,25 +264,23 @@ class Router:
     # At the leader.
 
     async def _run(self, surface: Surface, place: int, kind: Kind, request: web.Request) -> web.StreamResponse:
-        if kind is Kind.CONTROL:
+        if kind is not Kind.WRITE:
             return await surface.handle(self._roles.current.core, place, request)
-        return await self._roles.write(
-            lambda core: surface.handle(core, place, request), is_long=_is_long(kind, request)
-        )
+        return await self._roles.write(lambda core: surface.handle(core, place, request), is_long=WAIT_S in request)
 
     async def _serve_forwarded(
         self, surface: Surface, place: int, kind: Kind, request: web.Request
     ) -> web.StreamResponse:
         _adopt(request)
-        has_data = kind is Kind.UPLOAD and request.body_exists
+        has_data = kind in (Kind.UPLOAD, Kind.UPLOAD_OR_WRITE) and request.body_exists
         if not has_data:
             await self._read_body(request)
-        if not await self._takes_forwarded(is_long=_is_long(kind, request)):
+        if not await self._takes_forwarded(is_long=WAIT_S in request):
             return misdirected(request)
         if has_data and request.transport is not None:
             request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         try:
-            return await self._run(surface, place, kind, request)
+            return await self._counted(self._run(surface, place, await self._by_body(kind, request), request))
         except NotLeader:
             if kind is not Kind.CONTROL:  # those are safe to repeat
                 raise
@@ -260,10 +291,6 @@ class Router:
         while self._roles.holds and not self._roles.takes(is_long=is_long):
             await self._roles.changed(self._rules.leader_wait_s)
         return self._roles.takes(is_long=is_long)
-
-
-def _is_long(kind: Kind, request: web.Request) -> bool:
-    return WAIT_S in request or (kind is Kind.UPLOAD and request.body_exists)
 
 
 def misdirected(request: web.Request) -> web.Response:
@@ -303,28 +330,23 @@ def _adopt(request: web.Request) -> None:
         request[CALLER] = origin.zone
 
 
-# The kinds of routes.
-
-_UPLOADS = frozenset({
-    ("PUT", "/v2/images/{id}/file"), ("PUT", "/v2/images/{id}/stage"), ("POST", "/v1/images"),
-})  # fmt: skip
+# The kinds of the routes whose handlers don't work `in_steps`.
 
 
 def kind_in_images_api(method: str, path: str) -> Kind:
     """Each gateway has a cache of its own, as in Glance. Only the leader knows the limits in Keystone."""
     if path.startswith("/v2/cache") or (method in ("GET", "HEAD") and path != "/v2/info/usage"):
         return Kind.READ
-    is_v1_update = method == "PUT" and path.startswith("/v1/") and "/members" not in path
-    return Kind.UPLOAD if is_v1_update or (method, path) in _UPLOADS else Kind.WRITE
+    return Kind.WRITE
 
 
 def kind_for_zones(method: str, _path: str) -> Kind:
-    return {"GET": Kind.LOCAL, "PUT": Kind.UPLOAD}.get(method, Kind.WRITE)
+    return Kind.LOCAL if method == "GET" else Kind.WRITE
 
 
 def kind_for_operators(method: str, path: str) -> Kind:
     if path.startswith("/group"):
         return Kind.LOCAL if method == "GET" else Kind.CONTROL
-    if path.startswith("/cache"):
+    if path.startswith(("/cache", "/data/scrub")):
         return Kind.LOCAL
     return Kind.READ if path.startswith(("/data/orphans", "/salvage")) else Kind.WRITE

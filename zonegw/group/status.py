@@ -25,7 +25,7 @@ _ASK_EVERY_S = 0.5
 _VALID_S = 3.0
 # Of the leader's status document, and of its errors: what is about the zone, and not in the database.
 _OF_ZONE = ("feed_resyncs", "images_lacking_data", "runway_s", "id_rate_per_s", "ids_low", "copies_missing")
-_ERRORS_OF_ZONE = ("uplink", "drain", "feed", "ids", "unified limits", "copies")
+_ERRORS_OF_ZONE = ("uplink", "drain", "feed", "ids", "unified limits", "copies", "removal", "held data")
 
 
 def checks_of_peer(replica: Replica) -> dict[str, Check]:
@@ -184,6 +184,7 @@ class GroupStatus:
         if not role.leads and report is not None:
             document |= {name: report[name] for name in _OF_ZONE}
             document["heartbeat_unanswered_s"] = report.get("heartbeat_unanswered_s", 0.0)  # an older leader has none
+            document |= {name: report.get(name, 0) for name in ("deleted_data_held_bytes", "data_removals_refused")}
             group["peers"] = report["group"]["peers"]
         return document | {"errors": {name: error for name, error in errors.items() if error}}
 

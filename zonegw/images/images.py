@@ -15,13 +15,14 @@ from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
 from zonegw.access.policy import Policy
 from zonegw.access.property_protection import PropertyProtections
+from zonegw.blobs.ledger import owners
 from zonegw.config.limits import Limits
-from zonegw.database import overlay, owners
+from zonegw.database import overlay
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.id_pool import IdPool
 from zonegw.database.store import Store, Txn
 from zonegw.database.write_queue import WriteQueue
-from zonegw.errors import BodyTooLarge, Conflict, Degraded, Forbidden, NotFound, Unavailable
+from zonegw.errors import BodyTooLarge, Conflict, Degraded, Forbidden, NotFound, OutcomeUnknown, Unavailable
 from zonegw.images.activity import Activity
 from zonegw.images.attributes import DEFAULTS, check_attributes, metadata_bytes
 from zonegw.images.quotas import Quotas
@@ -141,7 +142,7 @@ class Images:
     def find(self, txn: Txn, who: Identity, uuid: str) -> Image:
         """The image with all of its properties, for a use case of `who`. Raises NotFound, and Unavailable as long as
         this zone knows no images."""
-        return self._activity.present(self._visible(txn, who, uuid))
+        return self._activity.present(txn, self._visible(txn, who, uuid))
 
     def find_committed(self, who: Identity, uuid: str) -> Image:
         """The same as clients see it, for a use case that only reads."""
@@ -488,6 +489,17 @@ class Images:
         if wait_s is not None or image["home_zone"] != self.zone:
             await self._registry.verdict(position, self.limits.registry_wait_max_s if wait_s is None else wait_s)
             await self.store.durable()
+
+    async def settle_again(self, image: Image, position: int, keys: list[str], request: Request | None = None) -> None:
+        """The same for a repeated step, whose write adds locations with these `keys`. An earlier leader may have had
+        the registry's refusal, and dropped the write."""
+        await self.settle(image, position, request)
+        now = self.catalogue.get(self.store.read(), image["uuid"])
+        is_decided = image["home_zone"] != self.zone or (request is not None and request.wait_s is not None)
+        if is_decided and (now is None or not {at["key"] for at in now["locations"]}.issuperset(keys)):
+            raise OutcomeUnknown(
+                "the image lacks these data: the registry has refused them, or they were deleted since"
+            )
 
     def _actor(self, request: Request) -> Actor:
         return request.who.actor(self.zone, self.gateway, request.request_id)

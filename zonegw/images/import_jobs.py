@@ -3,6 +3,7 @@
 After a restart the gateway continues the jobs that are `pending` or `processing`.
 """
 
+import asyncio
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
@@ -10,6 +11,7 @@ from uuid import UUID
 
 import msgspec
 
+from zonegw.access.identity import Identity
 from zonegw.config.limits import Limits
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Txn
@@ -47,6 +49,18 @@ class Job:
     starts: int = 0
     # Digest that the client announced.
     sha512: str | None = None
+    # All that the policy may ask about the client; earlier releases kept user, project and roles only.
+    identity: Identity | None = None
+    # The process that runs the job, and the number of its last step.
+    holder: str = ""
+    steps: int = 0
+    # Of the last write that gave data to the image: its position in the queue, and the keys.
+    position: int = 0
+    registered: list[str] = field(default_factory=list)
+
+    @property
+    def who(self) -> Identity:
+        return self.identity or Identity(self.user, self.project, frozenset(self.roles))
 
     @property
     def done(self) -> bool:
@@ -64,8 +78,22 @@ class ImportJobs:
         self._cancelled: set[str] = set()
         self._committed: dict[str, Job] = {}
         self._latest_committed: dict[str, Job] = {}
+        # Set when a change is committed.
+        self.changed = asyncio.Event()
         for job in found:
             self._show(replace(job))
+
+    def get(self, job_id: str) -> Job | None:
+        return self._jobs.get(job_id)
+
+    def holders(self) -> set[str]:
+        return {job.holder for job in self.unfinished()}
+
+    def pass_on(self, txn: Txn, holder: str, heir: str) -> None:
+        """Another process runs the jobs of this holder from now on."""
+        for job in self.unfinished():
+            if job.holder == holder:
+                self.save(txn, job, holder=heir)
 
     def latest(self, uuid: str) -> Job | None:
         """The newest job of an image."""
@@ -99,7 +127,7 @@ class ImportJobs:
     def save(self, txn: Txn, job: Job, **changes: Any) -> None:
         """Change a job and write its row. If there is no room for the row, the job stays as it was."""
         row = {name: getattr(job, name) for name in Job.__slots__} | changes
-        txn.put_row("imports", UUID(job.id).bytes, row)
+        txn.put_row("imports", UUID(job.id).bytes, row | {"identity": msgspec.to_builtins(job.identity)})
         for name, value in changes.items():
             setattr(job, name, value)
         self._jobs[job.id] = self._latest[job.uuid] = job
@@ -123,6 +151,7 @@ class ImportJobs:
         if self._committed.get(job.id) in (None, self._latest_committed.get(job.uuid)):
             self._latest_committed[job.uuid] = job
         self._committed[job.id] = job
+        self.changed.set()
 
     def _hide(self, job: Job) -> None:
         shown = self._committed.pop(job.id, None)

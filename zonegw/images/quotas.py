@@ -4,11 +4,11 @@ A quota is checked when a request begins, so that it fails early, and again in t
 that concurrent uploads can't exceed it together.
 """
 
-from collections.abc import AsyncIterator
 from functools import partial
 from typing import Protocol
 
 from raftreg.listeners.shares import has_share
+from zonegw.blobs.ingest import Allowance
 from zonegw.config.quotas import COUNT, NAMES, SIZE, STAGE, UNBOUNDED, UPLOADING
 from zonegw.database import usage
 from zonegw.database.catalogue import Catalogue
@@ -58,18 +58,15 @@ class Quotas:
 
     def has_staging_share(self, txn: Txn, project: str | None, total: int) -> bool:
         """Whether a project has a share left of `total` places for images with staged data."""
-        waiting = self._activity.staging()
+        waiting = self._activity.staging(txn)
         if 2 * len(waiting) < total:  # then every project has one, and no owner needs to be looked up
             return True
         return has_share(sum(self._owner(txn, uuid) == project for uuid in waiting), len(waiting), total)
 
-    def sized(self, txn: Txn, project: str | None, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-        """The body of an upload. It raises QuotaExceeded once it is larger than what the project may still store."""
-        return self._bounded(txn, project, SIZE, body)
-
-    def staging(self, txn: Txn, project: str | None, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-        """The body of staged data. It raises QuotaExceeded once it is larger than what the project may still stage."""
-        return self._bounded(txn, project, STAGE, body)
+    def allowance(self, txn: Txn, project: str | None, name: str) -> Allowance | None:
+        """How many bytes the project may still store or stage; None without a quota."""
+        room = self._room(txn, project, name)
+        return None if room is None else Allowance(room, self._exceeded(project, name).message)
 
     def _check(self, txn: Txn, project: str | None, name: str, more: int) -> None:
         if project is not None and self._store.is_scarce and usage.has_most(txn, project):
@@ -94,19 +91,6 @@ class Quotas:
             "are no longer needed, or ask the operator for a higher quota"
         )
 
-    def _bounded(self, txn: Txn, project: str | None, name: str, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-        room = self._room(txn, project, name)
-        return body if room is None else self._within(room, project, name, body)
-
-    async def _within(
-        self, room: int, project: str | None, name: str, body: AsyncIterator[bytes]
-    ) -> AsyncIterator[bytes]:
-        async for piece in body:
-            room -= len(piece)
-            if room < 0:
-                raise self._exceeded(project, name)
-            yield piece
-
     def _used(self, txn: Txn, project: str, name: str, *, committed: bool = False) -> int:
         activity = self._activity
         if name in (SIZE, COUNT):
@@ -115,11 +99,11 @@ class Quotas:
         if name == STAGE:
             sizes = activity.staged.committed_sizes() if committed else activity.staged.sizes()
             return sum(size for uuid, size in sizes.items() if self._owner(txn, uuid) == project)
-        incomplete = activity.incomplete_committed() if committed else activity.incomplete()
+        incomplete = activity.incomplete_committed() if committed else activity.incomplete(txn)
         return sum(self._owner(txn, uuid) == project for uuid in incomplete)
 
     def _owner(self, txn: Txn, uuid: str) -> str | None:
-        if (transfer := self._activity.transfer(uuid)) is not None:
+        if (transfer := self._activity.transfer(uuid, txn)) is not None:
             return transfer.project
         image = self._catalogue.get(txn, uuid)
         return None if image is None else image["owner"]

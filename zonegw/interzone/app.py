@@ -16,18 +16,19 @@ from raftreg.listeners.connections import Connections
 from raftreg.listeners.pace import incoming
 from raftreg.listeners.request_log import given_id, logged, note
 from raftreg.listeners.shares import Shares
-from zonegw.cache.data_cache import DataCache
+from zonegw.blobs import keys
+from zonegw.blobs.reader import Reader
+from zonegw.blobs.steps import Body, in_steps
+from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
-from zonegw.data.file_response import send_file, send_stream
+from zonegw.data.data_response import send_data
 from zonegw.database import zone_end
 from zonegw.database.store import Txn
-from zonegw.errors import DataUnavailable, Forbidden, GatewayError, Unavailable, ZoneRetired
+from zonegw.errors import DataUnavailable, Forbidden, GatewayError, ZoneRetired
 from zonegw.fair_queue import FairQueue
 from zonegw.interzone import tls
 from zonegw.interzone.remote_uploads import RemoteUploads
-from zonegw.stores.disk import File
 from zonegw.stores.interface import is_key
-from zonegw.stores.own import OwnStores
 
 DATA_PATH = "/zonegw/v1/data"
 READY_PATH = "/zonegw/v1/ready"
@@ -100,9 +101,9 @@ async def _refusing(request: web.Request, handler: Handler) -> web.StreamRespons
 class InterzoneHandlers:
     """What other zones can ask for."""
 
-    def __init__(self, own: OwnStores, cache: DataCache, uploads: RemoteUploads, limits: Limits) -> None:
+    def __init__(self, own: OwnStores, reader: Reader, uploads: RemoteUploads, limits: Limits) -> None:
         self._own = own
-        self._cache = cache
+        self._reader = reader
         self._uploads = uploads
         self._limits = limits
         self._streams = Shares(limits.interzone_streams_max)
@@ -121,26 +122,20 @@ class InterzoneHandlers:
         return web.Response(body=orjson.dumps(body), content_type="application/json")
 
     async def read(self, request: web.Request) -> web.StreamResponse:
-        key = _key(request)
-        try:
-            found = await self._own.find(key) or await self._cache.find(key)
-        except Unavailable:
-            if (found := await self._cache.find(key)) is None:
-                raise
+        key = request.match_info["key"]
+        found = await self._reader.for_zone(key) if keys.is_valid(key) else None
         if found is None:
             raise web.HTTPNotFound(text="no such data here")
         with self._stream(request):
-            headers = {"Content-Type": "application/octet-stream"}
-            if isinstance(found, File):
-                return await send_file(request, found, headers, self._limits)
-            return await send_stream(request, found.size, headers, found.read, self._limits)
+            return await send_data(request, found, self._limits)
 
+    @in_steps(Body.DATA)
     async def put(self, request: web.Request) -> web.Response:
         async with self._puts.place(request[CALLER]):
             uuid = request.headers.get(IMAGE_HEADER, "")
             body, store = self._received(request), request.headers.get(STORE_HEADER)
             stored = await self._uploads.accept(request[CALLER], uuid, _key(request), body, store)
-        found = {"size": stored.size, "md5": stored.md5, "sha512": stored.sha512, "store": stored.store}
+        found = {name: stored[name] for name in ("size", "md5", "sha512", "store")}
         return web.Response(status=201, body=orjson.dumps(found), content_type="application/json")
 
     async def withdraw(self, request: web.Request) -> web.Response:

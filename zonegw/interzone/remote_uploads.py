@@ -14,15 +14,17 @@ from collections import Counter, OrderedDict
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from itertools import islice
-from typing import Any, Protocol
+from typing import Any, ClassVar, Protocol
 from uuid import UUID
 
+from zonegw.blobs.ingest import Allowance, Grant, Ingest
+from zonegw.blobs.ledger import Ledger, deposits, owners
+from zonegw.blobs.ledger.arrivals import Ticket
+from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
+from zonegw.blobs.stores import OwnStores
 from zonegw.config.deletion import DeletionRules
 from zonegw.config.limits import Limits
-from zonegw.data.placement import Placement, location
-from zonegw.database import owners
 from zonegw.database.catalogue import Catalogue
-from zonegw.database.garbage import Garbage
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store, Txn, unpack
 from zonegw.errors import (
@@ -36,16 +38,14 @@ from zonegw.errors import (
     RegistryRefused,
     StorageFull,
 )
-from zonegw.records import DataOwner
-from zonegw.stores.interface import DEFAULT_STORE, DataStore, Stored, is_key
-from zonegw.stores.own import OwnStores
+from zonegw.records import DataOwner, StoredLocation, UploadRow
+from zonegw.stores.interface import DEFAULT_STORE, is_key
 
 logger = logging.getLogger(__name__)
 
+_FULL = "too much data of your zone here belong to no image yet: try again when they are registered"
 _ADD_UP_S = 1.0
 _HOUR_US = 3_600_000_000
-# The tables that know a key of any of the zone's stores, even while its data are missing.
-_KEYS_IN_USE = ("uploads", "deposits", owners.TABLE, "garbage")
 
 
 class Registry(Protocol):
@@ -54,12 +54,27 @@ class Registry(Protocol):
     async def images_with_data(self, keys: list[str]) -> dict[str, DataOwner]: ...
 
 
+class BeginDeposit(Step[Grant]):
+    ticket: Ticket
+    zone: str
+    uuid: str
+    store: str
+
+
+class FinishDeposit(Step[None]):
+    patience_s: ClassVar[float] = FINISH_PATIENCE_S
+    changes_image: ClassVar[bool] = True
+
+    ticket: Ticket
+    placed: StoredLocation
+
+
 class RemoteUploads:
     """`deposits` by key: {"uuid", "from": zone, "store", "since_us", "size"}. Those of images that this zone doesn't
     see also have the image's "number", and "gone_us", when the registry first said that it is deleted."""
 
     def __init__(
-        self, store: Store, catalogue: Catalogue, own: OwnStores, placement: Placement, garbage: Garbage,
+        self, store: Store, catalogue: Catalogue, own: OwnStores, ingest: Ingest, ledger: Ledger,
         quarantine: Quarantine, limits: Limits, registry: Registry, rules: DeletionRules,
     ) -> None:  # fmt: skip
         self._registry = registry
@@ -67,8 +82,8 @@ class RemoteUploads:
         self._store = store
         self._catalogue = catalogue
         self._own = own
-        self._placement = placement
-        self._garbage = garbage
+        self._ingest = ingest
+        self._arrivals, self._garbage = ledger.arrivals, ledger.garbage
         self._quarantine = quarantine
         self._limits = limits
         self._withdrawn: OrderedDict[str, None] = OrderedDict()
@@ -79,36 +94,59 @@ class RemoteUploads:
         self._added_up_at = float("-inf")
         self._next = b""
 
+    def handlers(self) -> Handlers:
+        return {BeginDeposit: self._begin, FinishDeposit: self._finish}
+
     async def accept(
         self, zone: str, uuid: str, key: str, body: AsyncIterator[bytes], store: str | None = None
-    ) -> Stored:
+    ) -> StoredLocation:
         """Store `body` durably under `key` for image `uuid`, in the store with that name or the default one. A failure
         leaves nothing behind. Raises StorageFull if the zone has too much here that no image owns."""
         if not _is_uuid(uuid):
             raise BadRequest("the request does not name the image that the data are of")
         into = self._own.chosen(store)
+        if await into.size(key) is not None:
+            raise Conflict("there are data under this key already")
+        arrived: Counter[str] = Counter()
+        async with self._ingest.arrival(key) as arrival:
+            room = (await arrival.begin(BeginDeposit(arrival.ticket, zone, uuid, into.name))).allowance
+            assert room is not None
+            try:
+                placed = await arrival.write(self._bounded(zone, body, room.size, arrived), f"zone {zone}")
+                await arrival.finish(FinishDeposit(arrival.ticket, placed))
+            finally:
+                self._arriving -= arrived
+        return placed
+
+    async def _begin(self, step: BeginDeposit) -> Grant:
+        zone, target = step.zone, (self._own.zone, step.store)
         self._add_up()
         if self._room(zone) <= 0 or self._uploads[zone] >= self._limits.remote_uploads_max:
             raise self._full(zone)
-        row = {"uuid": uuid, "from": zone, "store": into.name, "since_us": self._catalogue.now_us()}
-        await self._record(key, into, row)
-        arrived: Counter[str] = Counter()
-        try:
-            with self._placement.discarded_on_failure([key]):
-                stored = await self._own.write(into, key, self._bounded(zone, body, arrived), None, f"zone {zone}")
-                with self._store.transaction() as txn:  # also of withdrawn data: they are here for a while
-                    owners.record(txn, uuid, [location(self._own.zone, stored)])
-                with self._store.transaction() as txn:
-                    if key in self._withdrawn:
-                        raise Conflict("the sender has withdrawn these data")
-                    txn.delete("uploads", key.encode())
-                    txn.put_row("deposits", key.encode(), row | {"size": stored.size})
-                self._unowned[zone] += stored.size
-                self._uploads[zone] += 1
-        finally:
-            self._arriving -= arrived
-        await self._store.durable()
-        return stored
+        self.settle()
+        row: UploadRow = {"uuid": step.uuid, "from": zone, "since_us": self._catalogue.now_us()}
+        with self._store.transaction(grows=True) as txn:
+            self._arrivals.take_back(txn, step.ticket)
+            self._arrivals.begin(txn, step.ticket, target, row)
+        return Grant(target, {"uuid": step.uuid}, Allowance(self._room(zone), _FULL))
+
+    async def _finish(self, step: FinishDeposit) -> None:
+        key, size = step.ticket.key, step.placed["size"]
+        if self._arrivals.receipt(self._store.read(), key) is None:
+            with self._store.transaction() as txn:
+                row = self._arrivals.finish(txn, step.ticket)
+                owners.record(txn, row["uuid"], [step.placed])  # also of withdrawn data: they are here for a while
+                has_room = size <= self._room(row["from"])  # other gateways may have used it
+                if has_room and key not in self._withdrawn:
+                    deposits.hold(txn, key, row, size)
+                    self._unowned[row["from"]] += size
+                    self._uploads[row["from"]] += 1
+                else:
+                    self._garbage.add(txn, key, row["store"])
+            if not has_room:
+                raise self._full(row["from"])
+        if owners.owner(self._store.read(), key) is None:
+            raise Conflict("the sender has withdrawn these data")
 
     def _add_up(self) -> None:
         """Find out what no image owns. That takes tens of milliseconds for thousands of uploads."""
@@ -126,28 +164,21 @@ class RemoteUploads:
 
     def _room(self, zone: str) -> int:
         """How many bytes the zone may still put here."""
-        return self._limits.remote_uploads_max_bytes - self._unowned[zone] - self._arriving[zone]
+        return self._limits.remote_uploads_max_bytes - self._unowned[zone]
 
-    async def _bounded(self, zone: str, body: AsyncIterator[bytes], arrived: Counter[str]) -> AsyncIterator[bytes]:
+    async def _bounded(
+        self, zone: str, body: AsyncIterator[bytes], room: int, arrived: Counter[str]
+    ) -> AsyncIterator[bytes]:
         async for piece in body:
             for count in (arrived, self._arriving):
                 count[zone] += len(piece)
-            if self._room(zone) < 0:
+            if self._arriving[zone] > room:
                 raise self._full(zone)
             yield piece
 
     def _full(self, zone: str) -> StorageFull:
         logger.warning("zone %s has too much data here that no image owns: limits.remote_uploads_max_bytes", zone)
-        return StorageFull("too much data of your zone here belong to no image yet: try again when they are registered")
-
-    async def _record(self, key: str, into: DataStore, row: dict[str, Any]) -> None:
-        self.settle()
-        there = await into.size(key) is not None
-        with self._store.transaction(grows=True) as txn:
-            if there or any(txn.get(table, key.encode()) is not None for table in _KEYS_IN_USE):
-                raise Conflict("there are data under this key already")
-            txn.put_row("uploads", key.encode(), row)
-        await self._store.durable()
+        return StorageFull(_FULL)
 
     async def run(self) -> None:
         """Ask the registry now and then which of the data have an image; never returns."""
@@ -180,8 +211,8 @@ class RemoteUploads:
             return  # the sender has not registered them yet
         if changed["gone_us"] is not None and self._catalogue.now_us() - changed["gone_us"] >= self._keep_us:
             self._garbage.add(txn, key, row.get("store", DEFAULT_STORE), row["number"], [key], row["from"])
-        elif changed != row:
-            txn.put_row("deposits", key.encode(), changed)
+        else:
+            deposits.note_image(txn, key, changed["number"], changed["gone_us"])
 
     def withdraw(self, zone: str, key: str) -> None:
         """The sender withdraws its data. Raises NotFound, Forbidden, and Conflict once an image owns them."""
@@ -217,7 +248,7 @@ class RemoteUploads:
         for key in keys:
             with self._quarantine.row("deposits", key), self._store.transaction() as txn:
                 if self._owned(txn, txn.row("deposits", key), key.decode()):
-                    txn.delete("deposits", key)
+                    deposits.settle(txn, key.decode())
 
     def _owned(self, txn: Txn, deposit: dict[str, Any], key: str) -> bool:
         image = self._catalogue.get(txn, deposit["uuid"])

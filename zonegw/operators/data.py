@@ -1,11 +1,13 @@
-"""Operator socket: orphans, and data of deleted images that are still kept."""
+"""Operator socket: orphans, the scrub, and data of deleted images that are still kept."""
 
 from typing import Any
 
 from aiohttp import web
 
-from zonegw.data.orphans import Orphan, Orphans
-from zonegw.data.trash import Trash
+from zonegw.blobs.audit import Audit, Orphan
+from zonegw.blobs.held import Held, HeldData
+from zonegw.blobs.ledger.trash import Trash
+from zonegw.blobs.scrub import Scrub
 from zonegw.data.undelete import Undelete
 from zonegw.errors import BadRequest, NotFound
 from zonegw.images.images import Images
@@ -14,13 +16,17 @@ from zonegw.records import TrashRow
 
 
 class DataHandlers:
-    """Handlers of /data/orphans and /data/deleted."""
+    """Handlers of /data."""
 
-    def __init__(self, images: Images, orphans: Orphans, trash: Trash, undelete: Undelete) -> None:
+    def __init__(
+        self, images: Images, orphans: Audit, trash: Trash, undelete: Undelete, held: HeldData, scrub: Scrub
+    ) -> None:
         self._images = images
         self._orphans = orphans
         self._trash = trash
         self._undelete = undelete
+        self._held = held
+        self._scrub = scrub
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -29,6 +35,8 @@ class DataHandlers:
             web.get("/data/deleted", self.deleted),
             web.post("/data/deleted/{image}/undelete", self.undelete),
             web.post("/data/deleted/{image}/purge", self.purge),
+            web.post("/data/deleted/release", self.release),
+            web.post("/data/scrub", self.scrub),
         ]
 
     async def orphans(self, request: web.Request) -> web.Response:
@@ -50,8 +58,20 @@ class DataHandlers:
 
     async def deleted(self, request: web.Request) -> web.Response:
         """Those first whose bytes go first."""
+        _, held = await self._held.release(lambda _held: False)
         trashed = self._trash.all(self._images.store.read())
-        return json_response({"images": [self._row(image) for image in trashed]})
+        return json_response({"images": [self._row(image) for image in trashed], "held": list(map(_held, held))})
+
+    async def release(self, request: web.Request) -> web.Response:
+        """Body: {"confirmed": true} also releases last copies."""
+        confirmed = (await json_object(request)).get("confirmed") is True
+        released, held = await self._held.release(lambda held: confirmed or held.is_safe)
+        await self._images.store.durable()
+        return json_response({"released": list(map(_held, released)), "held": list(map(_held, held))})
+
+    async def scrub(self, request: web.Request) -> web.Response:
+        await self._scrub.begin()
+        return json_response(self._scrub.document())
 
     async def undelete(self, request: web.Request) -> web.Response:
         deleted = _uuid(request)
@@ -65,6 +85,11 @@ class DataHandlers:
         image = trashed["image"]
         named = {"image": image["uuid"], **{name: image[name] for name in ("number", "name", "owner", "size")}}
         return {**named, "deleted_us": trashed["since_us"], "left_s": self._trash.left_s(trashed)}
+
+
+def _held(held: Held) -> dict[str, Any]:
+    named = {"image": held.image["uuid"], "name": held.image["name"], "owner": held.image["owner"]}
+    return {**named, "size": held.size, "safe": held.is_safe}
 
 
 def _orphan(orphan: Orphan) -> dict[str, Any]:

@@ -13,8 +13,8 @@ from itertools import islice
 from typing import Any
 from uuid import uuid4
 
-from zonegw.database import owners
-from zonegw.database.garbage import Garbage
+from zonegw.blobs.ledger import owners
+from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.database.store import Txn
 from zonegw.database.write_queue import PendingWrite
 from zonegw.errors import Conflict, NotFound

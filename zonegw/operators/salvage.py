@@ -7,18 +7,18 @@ from uuid import UUID
 
 from aiohttp import web
 
+from zonegw.blobs.keys import is_valid
+from zonegw.blobs.ledger import owners
+from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
-from zonegw.data.file_response import send_file, send_stream
-from zonegw.database import owners, zone_end
+from zonegw.data.data_response import send_data
+from zonegw.database import zone_end
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.store import Store, Txn
 from zonegw.database.write_queue import WriteQueue
 from zonegw.errors import BadRequest, NotFound
 from zonegw.operators.app import json_response
 from zonegw.records import Image, Location, PendingWriteRow
-from zonegw.stores.disk import File
-from zonegw.stores.interface import is_key
-from zonegw.stores.own import OwnStores
 
 # The keys of these tables begin with an image's UUID.
 _BY_IMAGE = ("catalogue", "overlay", "parked_images")
@@ -87,18 +87,15 @@ class SalvageHandlers:
 
     def _is_here(self, read: Txn, uuid: str, location: Location) -> bool:
         key = location["key"]
-        return location["zone"] == self._own.zone and is_key(key) and owners.owner(read, key) in (None, uuid)
+        return location["zone"] == self._own.zone and is_valid(key) and owners.owner(read, key) in (None, uuid)
 
     async def data(self, request: web.Request) -> web.StreamResponse:
         """The data of one of the `copies`."""
         store, key = request.match_info["store"], request.match_info["key"]
-        found = await self._own.find_in(store, key) if is_key(key) else None
+        found = await self._own.find_in(store, key) if is_valid(key) else None
         if found is None:
             raise NotFound(f"data store {store} has no data under the key {key:.60}")
-        headers = {"Content-Type": "application/octet-stream"}
-        if isinstance(found, File):
-            return await send_file(request, found, headers, self._limits)
-        return await send_stream(request, found.size, headers, found.read, self._limits)
+        return await send_data(request, found, self._limits)
 
 
 def _added(writes: list[PendingWriteRow]) -> list[Location]:

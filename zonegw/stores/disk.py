@@ -27,6 +27,8 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 # A thread without work ends after this time. Starting one takes a tenth of a millisecond.
 _IDLE_S = 2.0
+# For all uploads of a store. Writes go to the page cache; syncs that wait together share a commit of the file system.
+_WRITE_THREADS, _SYNC_THREADS = 4, 16
 
 
 class DiskHangs(DataUnavailable):
@@ -122,6 +124,7 @@ class Disk:
         self._name = name
         self._running: set[Call[Any]] = set()
         self.shared = Lane(limits.file_threads_max, self._running)
+        self.writes, self.syncs = Lane(_WRITE_THREADS, self._running), Lane(_SYNC_THREADS, self._running)
 
     def lane(self) -> Lane:
         """A further thread, for calls that must keep their order or must not wait for others."""

@@ -1,4 +1,4 @@
-"""Data store on a file system: one file per key.
+"""Data store on a file system: one file per object, with holes for zeros.
 
 Data are written to a temporary file in `incoming`, fsynced, and renamed to their key; then the directory is fsynced. So
 a key is readable only when its data are complete and durable. What a crash leaves in `incoming` is removed at start,
@@ -8,33 +8,34 @@ the file system itself (`disk`).
 
 import asyncio
 import errno
-import hashlib
 import logging
-import os
+import re
+import shutil
 import threading
-from collections import deque
+import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
+from stat import S_ISREG
 from typing import Any
 
 from zonegw.config.limits import Limits
 from zonegw.database.store import free_bytes
 from zonegw.errors import DataUnavailable, StorageFull
-from zonegw.stores.disk import Call, Disk, DiskHangs, File
-from zonegw.stores.interface import DEFAULT_STORE, Stored, is_key
+from zonegw.stores.disk import Disk, DiskHangs, File
+from zonegw.stores.file_writer import FileWriter, fsync_directory
+from zonegw.stores.interface import DEFAULT_STORE, NAME_PATTERN, Stored, is_key
 
 logger = logging.getLogger(__name__)
 
-# Pieces per batch; a call of writev takes at most 1024.
+# Pieces per batch.
 PIECES_MAX = 256
-# Bytes written before they are synced in the background. So the final fsync of a large upload is short, and the syncs
-# of others, which wait for it, are not delayed by seconds.
-SYNC_BYTES = 32 * 1024 * 1024
-# The digests of a smaller upload take less time than starting their threads.
-_DIGESTED_HERE_MAX_BYTES = 64 * 1024
+# What the uploads of a store have on its way to the disk together, unless each is down to one piece.
+_PENDING_MAX_BYTES = 32 << 20
+# Other gateways change a shared directory too. Adding up its files takes at most this part of the time.
+_MEASURING_SHARE = 0.002
+_is_name = re.compile(NAME_PATTERN).fullmatch
 
 
 class FilesystemStore:
@@ -68,13 +69,20 @@ class FilesystemStore:
             leftover.unlink()
         self.used_bytes = self._measured("??")
         self.free_bytes = free_bytes(directory)
+        self._disk_bytes = shutil.disk_usage(directory).total
+        # The size of the last upload that found no room.
+        self._refused_bytes = 0
+        # The keys of the files that are set aside, as of the last look.
+        self._aside = directory / "damaged"
+        self.damaged: set[str] = set()
+        self._look_aside()
 
     def on_lack(self, make_room: Callable[[int, int], None]) -> None:
         """`make_room(device, size)` frees so many bytes on the file system of this store, if it can."""
         self._make_room = make_room
 
     def _measured(self, directories: str) -> int:
-        return sum(file.stat().st_size for file in self.directory.glob(f"{directories}/*") if file.is_file())
+        return sum(size for _, size, _ in self._files_in(directories))
 
     def _measure_free(self) -> None:
         self.free_bytes = free_bytes(self.directory)
@@ -91,20 +99,46 @@ class FilesystemStore:
 
     async def measure(self) -> None:
         """Add up the files again, after others have written here. Raises DiskHangs, OSError."""
-        parts = (partial(self._measured, f"{number:02x}") for number in range(256))
+        parts = (partial(self._measured, name) for name in (*await self.disk.call(self._directories), "incoming"))
         self.used_bytes = sum([await self.disk.call(part, max_s=self._limits.file_sync_max_s) for part in parts])
 
     async def watch(self) -> None:
         """Measure the free space for `problem`; never returns."""
+        measure_at = 0.0
         while True:
             await asyncio.sleep(self._limits.store_probe_keep_s)
             with suppress(OSError, DiskHangs):
                 await self.disk.call(self._measure_free, lane=self._probes)
+                await self.disk.call(self._look_aside, lane=self._probes)
+                if self.is_shared and (began := time.monotonic()) > measure_at:
+                    await self.measure()
+                    measure_at = began + (time.monotonic() - began) / _MEASURING_SHARE
 
     def path(self, key: str) -> Path:
-        if not is_key(key):
+        """Objects that other services have named are in the directory itself, where Glance keeps them."""
+        if not _is_name(key):
             raise ValueError(f"{key!r} is not a data key")
-        return self.directory / key[:2] / key
+        return self.directory / key[:2] / key if is_key(key) else self.directory / key
+
+    def url(self, name: str) -> str:
+        return self.path(name).absolute().as_uri()
+
+    async def names(self) -> AsyncGenerator[tuple[str, int, float]]:
+        """Of the files that gateways have written. Raises DiskHangs."""
+        for directory in await self.disk.call(self._directories):
+            for found in await self.disk.call(partial(self._files_in, directory), max_s=self._limits.file_sync_max_s):
+                yield found
+
+    def _directories(self) -> list[str]:
+        return sorted(path.name for path in self.directory.glob("??") if path.is_dir())
+
+    def _files_in(self, directories: str) -> list[tuple[str, int, float]]:
+        found = []
+        for file in self.directory.glob(f"{directories}/*"):
+            with suppress(FileNotFoundError):
+                stat = file.stat()
+                found += [(file.name, stat.st_size, stat.st_mtime)] if S_ISREG(stat.st_mode) else []
+        return found
 
     def exists(self, key: str) -> bool:
         return self.path(key).is_file()
@@ -147,18 +181,20 @@ class FilesystemStore:
         if key in self._writing:  # in a group: a new leader repeats a copy that the old one has begun
             raise DataUnavailable(f"data store {self.name} is still busy with an earlier attempt to write these data")
         self._writing.add(key)
-        writer = _Writer(self._incoming / key, self.path(key), self.disk, self._measure_free)
+        writer = FileWriter(self._incoming / key, self.path(key), self.disk, self._measure_free)
         taken = 0
         try:
             with self._translated():
                 await writer.open()
-            async for batch in batches(body, self._chunk_bytes):
+            async for batch in batches(body, lambda: min(self._chunk_bytes, self._share_bytes() // 2)):
                 held = sum(map(len, batch))
                 await self._check_room(held)
                 taken += held
                 self._count(held)
                 with self._translated():
-                    await writer.take(batch)
+                    await writer.take(
+                        batch, max(1, min(self._limits.data_batches_max, self._share_bytes() // (held + 1)))
+                    )
             with self._translated():
                 await writer.finish()
         except BaseException as error:
@@ -167,9 +203,15 @@ class FilesystemStore:
             raise
         finally:
             self._writing.remove(key)
+        if key in self.damaged:
+            with suppress(OSError, DiskHangs):
+                await self.disk.call(partial(self._remove_aside, key), max_s=self._limits.file_sync_max_s)
         return Stored(key, taken, writer.md5.hexdigest(), writer.sha512.hexdigest(), self.name)
 
-    async def _discard(self, key: str, writer: "_Writer", reason: BaseException) -> None:
+    def _share_bytes(self) -> int:
+        return _PENDING_MAX_BYTES // len(self._writing)
+
+    async def _discard(self, key: str, writer: FileWriter, reason: BaseException) -> None:
         """Remove what a failed write has left. If the disk hangs, that happens when it is back."""
         self._discarding.add(key)
         removal = writer.discard(then=partial(self._discarding.discard, key))
@@ -203,6 +245,7 @@ class FilesystemStore:
                     await self.disk.call(self._measure_free)
         if (lack := self._lack(size)) is not None:
             logger.warning("an upload to data store %s is refused: %s", self.name, lack)
+            self._refused_bytes = size
             raise StorageFull(lack)
 
     def _lack(self, size: int) -> str | None:
@@ -216,6 +259,42 @@ class FilesystemStore:
         """Why uploads are refused, as of the last measurement."""
         return self._lack(0)
 
+    def lacks_room(self) -> bool:
+        """Whether uploads will soon be refused, or one was since the last call."""
+        part, refused, self._refused_bytes = self._limits.scarce_part, self._refused_bytes, 0
+        is_low = self.free_bytes < self._disk_reserve_bytes + part * self._disk_bytes
+        return is_low or refused > 0 or self.used_bytes > (1 - part) * self.max_bytes
+
+    # Damaged files wait in the directory `damaged` until their key is written again, or deleted.
+
+    async def set_aside(self, key: str) -> None:
+        """Raises OSError, DiskHangs."""
+        await self.disk.call(partial(self._move, self.path(key), self._aside / key, -1))
+
+    async def put_back(self, key: str) -> None:
+        await self.disk.call(partial(self._move, self._aside / key, self.path(key), 1))
+
+    async def aside(self, key: str) -> tuple[File, int]:
+        """A file that was set aside, and its size."""
+        return File(self._aside / key, self.disk), (await self.disk.call((self._aside / key).stat)).st_size
+
+    def _move(self, source: Path, target: Path, sign: int) -> None:
+        target.parent.mkdir(exist_ok=True)
+        fsync_directory(self.directory)
+        with suppress(FileNotFoundError):  # deleted, or moved by another gateway
+            self._count(sign * source.rename(target).stat().st_size)
+        fsync_directory(target.parent)
+        self._look_aside()
+
+    def _look_aside(self) -> None:
+        """One whose key has a file again was replaced, by another gateway or by an operator."""
+        aside = (file.name for file in self._aside.glob("*") if is_key(file.name))
+        self.damaged = {key for key in aside if key in self._writing or not self.exists(key)}
+
+    def _remove_aside(self, key: str) -> None:
+        (self._aside / key).unlink(missing_ok=True)
+        self.damaged = self.damaged - {key}
+
     async def delete(self, key: str) -> None:
         """Delete the data; it is no error if there are none. Raises DataUnavailable while the disk is absent or
         hangs."""
@@ -227,7 +306,8 @@ class FilesystemStore:
 
     def _remove(self, key: str) -> None:
         """Counts in its thread, because the caller may have given up."""
-        path, is_counted = self.path(key), key not in self._discarding
+        path, is_counted = self.path(key), is_key(key) and key not in self._discarding
+        self._remove_aside(key)
         if self.is_shared:
             (self._incoming / key).unlink(missing_ok=True)
         try:
@@ -250,153 +330,18 @@ class FilesystemStore:
         return {"data_dir": str(self.directory), "used_bytes": self.used_bytes}
 
     async def close(self) -> None:
-        self.disk.shared.end()
-        self._probes.end()
+        for lane in (self.disk.shared, self.disk.writes, self.disk.syncs, self._probes):
+            lane.end()
 
 
-class _Writer:
-    """A temporary file and the digests of its content.
-
-    The file and each digest have a thread of their own, because computing a digest takes as long as writing. At most
-    `data_batches_max` batches wait for them. A fourth thread syncs what is written while more arrives. The file is
-    opened, written and closed by one thread, so that no pending write can hit a reused descriptor.
-    """
-
-    def __init__(self, path: Path, target: Path, disk: Disk, after_write: Callable[[], None]) -> None:
-        self._path = path
-        self._target = target
-        self._disk = disk
-        self._after_write = after_write
-        self._handle = -1
-        # The name that the file has now.
-        self._made: Path | None = None
-        self.md5 = hashlib.md5(usedforsecurity=False)
-        self.sha512 = hashlib.sha512()
-        self._writes, self._syncs = disk.lane(), disk.lane()
-        self._digests = [(ThreadPoolExecutor(1, "image data"), digest) for digest in (self.md5, self.sha512)]
-        self._under_way: deque[tuple[Call[None], asyncio.Future[Any]]] = deque()
-        self._syncing: Call[None] | None = None
-        self._unsynced_bytes = 0
-
-    async def open(self) -> None:
-        await self._disk.call(self._open, lane=self._writes)
-
-    def _open(self) -> None:
-        self._handle = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        self._made = self._path
-
-    async def take(self, batch: list[bytes]) -> None:
-        """Write and digest a batch in the background; wait if `data_batches_max` are pending. Raises errors of earlier
-        batches."""
-        disk, loop = self._disk, asyncio.get_running_loop()
-        if len(self._under_way) >= disk.limits.data_batches_max:
-            await self._oldest()
-        written = disk.start(partial(self._write, batch), lane=self._writes)
-        size, digested = sum(map(len, batch)), []
-        for thread, digest in self._digests:
-            if size <= _DIGESTED_HERE_MAX_BYTES and not self._under_way:
-                _digest(digest, batch)
-            else:
-                digested.append(loop.run_in_executor(thread, _digest, digest, batch))
-        self._under_way.append((written, asyncio.gather(*digested, return_exceptions=True)))
-        self._unsynced_bytes += size
-        if self._unsynced_bytes >= SYNC_BYTES and (self._syncing is None or self._syncing.done()):
-            await self._synced()
-            sync = partial(getattr(os, "fdatasync", os.fsync), self._handle)  # macOS has only fsync
-            self._syncing = disk.start(sync, lane=self._syncs, max_s=disk.limits.file_sync_max_s)
-            self._unsynced_bytes = 0
-
-    async def _oldest(self) -> None:
-        written, digested = self._under_way.popleft()
-        errors = await digested
-        await self._disk.result(written)
-        for error in filter(None, errors):
-            raise error
-
-    async def _synced(self) -> None:
-        """Wait for the last background sync. Raises its error, which the kernel reports only once."""
-        if self._syncing is not None:
-            await self._disk.result(self._syncing)
-
-    async def finish(self) -> None:
-        """Make the data durable, then rename the file, then make the name durable."""
-        while self._under_way:
-            await self._oldest()
-        await self._synced()
-        await self._disk.call(self._publish, lane=self._writes, max_s=self._disk.limits.file_sync_max_s)
-        self._end()
-
-    def _write(self, batch: list[bytes]) -> None:
-        written = os.writev(self._handle, batch)
-        rest = memoryview(b"".join(batch))[written:] if written < sum(map(len, batch)) else memoryview(b"")
-        while rest:
-            rest = rest[os.write(self._handle, rest) :]
-        self._after_write()
-
-    def _publish(self) -> None:
-        os.fsync(self._handle)
-        self._close()
-        self._target.parent.mkdir(exist_ok=True)
-        self._path.rename(self._target)
-        self._made = self._target
-        fsync_directory(self._target.parent)
-        # Always, because the upload that made the directory may not have synced it; syncing a clean one is cheap.
-        fsync_directory(self._target.parent.parent)
-
-    def discard(self, then: Callable[[], None]) -> Call[None]:
-        """Delete the file after the calls that are running, and call `then` in that thread."""
-        for written, _ in self._under_way:
-            written.cancel()
-        removal = self._writes.start(partial(self._remove, then), self._disk.limits.file_sync_max_s)
-        self._end()
-        return removal
-
-    def _remove(self, then: Callable[[], None]) -> None:
-        """Never delete what was under the key before."""
-        if self._syncing is not None and not self._syncing.cancel():
-            wait([self._syncing])
-        with suppress(OSError):  # an error of writing, reported late
-            self._close()
-        try:
-            if self._made is not None:
-                self._made.unlink(missing_ok=True)
-        except OSError as error:
-            logger.error("%s is left of a failed upload and can't be removed: %s", self._made, error)
-        then()
-
-    def _close(self) -> None:
-        handle, self._handle = self._handle, -1
-        if handle >= 0:
-            os.close(handle)
-
-    def _end(self) -> None:
-        self._writes.end()
-        self._syncs.end()
-        for thread, _ in self._digests:
-            thread.shutdown(wait=False)
-
-
-def _digest(digest: "hashlib._Hash", batch: list[bytes]) -> None:
-    for piece in batch:
-        digest.update(piece)
-
-
-def fsync_directory(path: Path) -> None:
-    handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)
-
-
-async def batches(body: AsyncIterator[bytes], size: int) -> AsyncIterator[list[bytes]]:
-    """Batches of pieces of about `size` bytes, without copying: few calls of worker threads, bounded memory."""
+async def batches(body: AsyncIterator[bytes], size: Callable[[], int]) -> AsyncIterator[list[bytes]]:
+    """Batches of pieces of about `size()` bytes, without copying: few calls of worker threads, bounded memory."""
     held: list[bytes] = []
     total = 0
     async for piece in body:
         held.append(piece)
         total += len(piece)
-        if total >= size or len(held) >= PIECES_MAX:
+        if total >= size() or len(held) >= PIECES_MAX:
             yield held
             held, total = [], 0
     if held:

@@ -1,14 +1,16 @@
-"""The interface of data stores: image data under random keys, each written once and as a whole."""
+"""The interface of data stores: named objects, each written as a whole. Further protocols are their capabilities."""
 
-import asyncio
-import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, Protocol, runtime_checkable
 from uuid import uuid4
 
+from zonegw.stores.hashing import Digest, digested
+
 KEY_CHARS = frozenset("0123456789abcdef")
+# The names of objects: keys, and those that other services have given.
+NAME_PATTERN = r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}"
 # Zone and name of a store; None is the zone's default store.
 Target = tuple[str, str | None]
 # The store of a zone without [[stores]], and of data from releases without store names.
@@ -66,6 +68,31 @@ class DataStore(Protocol):
     async def close(self) -> None: ...
 
 
+@runtime_checkable
+class Listing(Protocol):
+    """A store that the audit can read."""
+
+    name: str
+
+    def names(self) -> AsyncGenerator[tuple[str, int, float]]:
+        """Name, size and Unix time of the last change of each complete object."""
+        ...
+
+
+@runtime_checkable
+class Addressed(Protocol):
+    """A store whose objects other services can read without a gateway."""
+
+    def url(self, name: str) -> str: ...
+
+
+@runtime_checkable
+class Buffering(Protocol):
+    """A store that holds large parts of an upload until they are sent (`part_memory`)."""
+
+    holds_parts: bool
+
+
 def mint_key() -> str:
     """A new random key; it is never reused and reveals nothing about the image."""
     return uuid4().hex
@@ -92,18 +119,19 @@ class Digests:
 
     def __init__(self) -> None:
         self.size = 0
-        self._md5 = hashlib.md5(usedforsecurity=False)
-        self._sha512 = hashlib.sha512()
+        self._md5 = Digest("md5")
+        self._sha512 = Digest("sha512")
 
     async def passing(self, body: AsyncIterator[bytes]) -> AsyncGenerator[bytes]:
-        """The body, while its digests are computed in a worker thread, because large pieces would block the loop."""
+        """The body, while its digests are computed in worker threads, because large pieces would block the loop."""
         async for piece in body:
-            await asyncio.to_thread(self.add, piece)
+            self.size += len(piece)
+            await digested(self._sha512.add([piece]), self._md5.add([piece]))
             yield piece
 
     def add(self, piece: bytes) -> None:
-        self._md5.update(piece)
-        self._sha512.update(piece)
+        self._md5.update([piece])
+        self._sha512.update([piece])
         self.size += len(piece)
 
     @property

@@ -43,6 +43,7 @@ class S3Store:
     """Objects named by their keys."""
 
     kind = "s3"
+    holds_parts = True
 
     def __init__(self, config: S3Config, limits: Limits) -> None:
         self.name = config.name

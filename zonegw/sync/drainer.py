@@ -139,6 +139,9 @@ class Drainer:
             raise _refusal(row["reason"])
         if self._queue.get(read, position) is None:
             return None
+        if (first := self._verdicts.get(position)) is not None:  # a gateway of the group has repeated its step
+            await asyncio.wait([first])
+            return await self.verdict(position, wait_s) if first.cancelled() else first.result()
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._verdicts[position] = future
         self._wake.set()

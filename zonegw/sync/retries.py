@@ -17,8 +17,9 @@ from itertools import chain, islice
 from typing import Any, TypedDict
 from uuid import UUID
 
+from zonegw.blobs.ledger import owners
 from zonegw.config.limits import Limits
-from zonegw.database import overlay, owners
+from zonegw.database import overlay
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.quarantine import Quarantine, concerns_record
 from zonegw.database.store import Store, Txn, u64, unpack

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from raftreg.storage.store import committed_state
 from raftreg.storage.view import View
-from zonegw.database import owners
+from zonegw.blobs.ledger import owners
 from zonegw.database.store import unpack
 from zonegw.group.directory import replica_directory
 from zonegw.group.state import CHECKSUM_BYTES, CODES

@@ -143,7 +143,7 @@ class History:
         before it was sent never gets there."""
         versions: dict[str, list[Any]] = {uuid: [] for uuid in self._images}
         for change in queries.changes_since(view, 0, queries.revision(view), 1 << 40):
-            if change["kind"] == "image":
+            if change["kind"] == "image" and change["uuid"] in versions:  # the others are those of `uploads`
                 self._claim("the registry", change["uuid"], change["number"])
                 versions[change["uuid"]].append(change.get("image"))
         for uuid, found in versions.items() if self.is_exact else ():

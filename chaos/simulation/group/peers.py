@@ -1,6 +1,6 @@
 """The machines of a simulated zone: the product's `Replica`, and at a gateway also its `Machine` and `Roles`.
 
-Of a leader's background tasks, uplink, drainer and changefeed run. The others work on image data.
+Of a leader's background tasks, uplink, drainer, changefeed and leases run. The others work on files.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ import msgspec
 from chaos.simulation.checker import Violation
 from chaos.simulation.clients import Caller
 from chaos.simulation.gateways import LIMITS, new_uuid
+from chaos.simulation.group import uploads
 from chaos.simulation.group.uplink import FollowingClient
 from chaos.simulation.network import Connections
 from chaos.simulation.patches import Patches
@@ -33,12 +34,15 @@ from raftreg.raft import clock
 from raftreg.raft.node import RaftNode
 from raftreg.storage.view import View
 from zonegw.background import Background, Run
+from zonegw.blobs import ingest, leases
+from zonegw.blobs.steps import Result, Step
 from zonegw.config.gateway import Auth, Config
 from zonegw.config.group import GroupRules, GroupTiming
+from zonegw.config.inspection import InspectionRules
 from zonegw.core import Core
 from zonegw.database import store
 from zonegw.errors import ConfigError, NotLeader, OutcomeUnknown
-from zonegw.group import offline, state
+from zonegw.group import leader, offline, state
 from zonegw.group.directory import PeerDirectory, PeerRecord, replica_directory
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
@@ -57,7 +61,7 @@ TIMING = GroupTiming(
 GATEWAY_LIMITS = replace(
     LIMITS, heartbeat_interval_s=2.0, retry_delay_max_s=1.0, retired_look_s=60, disk_ballast_bytes=4096
 )
-TASKS = ("uplink", "drainer", "feed")
+TASKS = ("uplink", "drainer", "feed", "lease", "leases")
 
 Applied = Callable[[str, int, state.Changes | None, View], None]
 
@@ -79,6 +83,8 @@ def patches(world: World) -> Patches:
         (sessions, "time", SimpleNamespace(**{**vars(time), "time_ns": lambda: world.wall_us() * 1000})),
         (offline, "secrets", SimpleNamespace(**{**vars(secrets), "token_hex": lambda _bytes: "simulated"})),
         (offline, "answering", none_answers),
+        (ingest, "mint_key", lambda: new_uuid().hex),
+        (leases, "LEASE_RENEWALS", uploads.LEASE_RENEWALS),
         (Background, "_note", failed),
     ]
 
@@ -88,7 +94,7 @@ def _shared_config() -> Config:
     """Made once, because it parses the policy."""
     return Config(
         zone="zone", gateway="gateway", data_dir=Path(), listen=("127.0.0.1", 0), endpoints=("http://registry:1",),
-        auth=Auth(("none",)), limits=GATEWAY_LIMITS,
+        auth=Auth(("none",)), limits=GATEWAY_LIMITS, inspection=InspectionRules(off=("raw",)),
     )  # fmt: skip
 
 
@@ -120,6 +126,7 @@ class GroupPeer(Caller):
         self._machine: Machine | None = None
         self.commit_fails: Literal["", "before", "after"] = ""  # it has reached the disk
         self.disk_is_full = False
+        self.written: dict[bytes, str] = {}
         self.lacks_data = False  # its disk was wiped, and the others have not filled it yet
         self._ended: str | None = None
         self._is_removed = False
@@ -167,7 +174,8 @@ class GroupPeer(Caller):
         if not self.is_witness:
             self._machine = Machine(
                 config, open_store(config, sync=False), now_us=self.now_us, clock=self.clock,
-                zone_rows=lambda: replica.rows,
+                zone_rows=lambda: replica.rows, own_stores=uploads.NotedStores(config, self.written), name=self.name,
+                ask=self._ask_leader,
             )  # fmt: skip
             self.roles = Roles(
                 config, rules, replica, self._machine, new_uplink=self._new_uplink, tasks=_tasks_of,
@@ -175,6 +183,9 @@ class GroupPeer(Caller):
             )  # fmt: skip
             self.roles.start()
         self.loop.create_task(replica.start())
+
+    async def _ask_leader(self, step: Step[Result], /) -> Result:
+        return await leader.until_decided(step, partial(uploads.attempt, self, step))
 
     def _new_uplink(self) -> Uplink:
         return Uplink(self.config, FollowingClient(self, self.config), was_up=self.world.random.random() < 0.5)

@@ -21,6 +21,7 @@ from chaos.simulation.group.faults import FAULTS
 from chaos.simulation.group.operator import Operator
 from chaos.simulation.group.peers import GATEWAY_LIMITS, GroupPeer, patches
 from chaos.simulation.group.rows import RowChecker
+from chaos.simulation.group.uploads import StepCall, Uploads
 from chaos.simulation.patches import Patches, replaced
 from chaos.simulation.processes import Process, Shape, Templates
 from chaos.simulation.rpc import Call
@@ -60,6 +61,8 @@ CHUNKS = (0, 1, *[1000] * 10)
 # A create then has several parts, which travel in different messages.
 SMALL_PART_BYTES, SMALL_BATCH_BYTES = 1200, 1500
 AFTER_FAULTS_WRITES = 3
+# The shares of steps and their answers that get lost, and that arrive again later.
+STEP_LOST_RATE, STEP_LATE_RATE = 0.1, 0.1
 # Without any fault, in seconds of the world.
 PROGRESS_MAX_S = 60.0
 # The only voter needs no ticks but those of its requests.
@@ -106,7 +109,7 @@ class GroupSchedule:
         self.world = world = World(directory, seed, templates, tls)
         self.random = world.random
         self.mix = Mix.drawn(self.random, kinds)
-        self.outcome = Outcome(seed, counts=Counter(elections=0, transfers=0, wipes=0))
+        self.outcome = Outcome(seed, counts=Counter(elections=0, transfers=0, wipes=0, uploads=0))
         self._patches = contextlib.ExitStack()
         self._patches.enter_context(replaced(patches(world)))
         limits = Limits(map_size_bytes=1 << 28, db_soft_limit_bytes=1 << 26, feed_chunk_rows=16)
@@ -119,6 +122,7 @@ class GroupSchedule:
         ]
         world.processes.update({peer.name: peer for peer in self.peers})
         self.clients = Clients(world, self.peers)
+        self.uploads = Uploads(world, self.peers, self.outcome.counts)
         self.operator = Operator(world, self.peers)
         self.delays_requests_until = 0.0
         self._round: list[Process] = []
@@ -187,6 +191,7 @@ class GroupSchedule:
         self._is_faulty = True
         self._request()
         for _ in range(FAULTS_PER_SCHEDULE):
+            self.uploads.begin()
             self._request_at_once()
             for _ in range(self.random.randrange(FAULT_AFTER_EVENTS_MAX)):
                 self._step()
@@ -289,7 +294,10 @@ class GroupSchedule:
         if self._is_faulty and self.world.now < self.delays_requests_until and call.receiver is self.registry:
             self.later(2 * self.duration_s(), call.arrive_again)
         self.world.note(str(call))
-        call.move()
+        draw = self.random.random() if self._is_faulty and isinstance(call, StepCall) else 1.0
+        if draw < STEP_LOST_RATE + STEP_LATE_RATE:
+            self.later(self.duration_s(), call.arrive_again)
+        return call.lose() if draw < STEP_LOST_RATE else call.move()
 
     def _request(self) -> None:
         if self._is_faulty:
@@ -389,7 +397,7 @@ class GroupSchedule:
         return next((peer.roles.current.core for peer in self.members() if peer.roles and peer.leads), None)
 
     def _has_converged(self) -> bool:
-        """All peers have applied the whole log, the queue is sent, and the catalogue has all that the registry has."""
+        """All peers have applied the whole log, uploads have ended, the queue is sent, and the catalogue is current."""
         core, members = self._leading_core(), self.members()
         if core is None or self.operator.plan or not all(peer.alive and not peer.lacks_data for peer in members):
             return False
@@ -397,6 +405,10 @@ class GroupSchedule:
         if len({index for raft in rafts for index in (raft.applied, raft.journal.last_index)}) != 1:
             return False
         rows = core.store.committed()
+        if rows.count("uploads") or any(
+            peer.roles.current.core.ingest.holder.arrivals for peer in members if peer.roles
+        ):
+            return False
         is_sent = core.queue.depth(rows) == core.queue.depth(core.store.read()) == 0
         return is_sent and core.catalogue.position(rows) == (1, queries.revision(self.registry.state()))
 
@@ -431,6 +443,7 @@ class GroupSchedule:
             raise Violation(f"the zone has lost a session: {[session['fenced'] for session in sessions]}")
         core = self._leading_core()
         assert core is not None
+        self.uploads.check(core.store.committed(), view)
         for table in ("parked", "quarantine"):
             for key, value in core.store.read().scan(table):
                 raise Violation(f"the table {table} has a row: {core.store.read().decode(table, key, value)}")

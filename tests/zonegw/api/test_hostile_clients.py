@@ -13,6 +13,7 @@ from aiohttp import web
 
 from tests.harness.gateway import FORMATS, OCTETS, PATCH_TYPE, Zone, running, seed_block, until
 from tests.harness.registry import Registry
+from tests.harness.uploads import HeldUpload
 from zonegw.access.identity import Identity
 from zonegw.api import v2
 from zonegw.api.context import images_response
@@ -125,12 +126,11 @@ async def test_downloads_wait_beside_other_requests_up_to_a_share_of_the_connect
 
 async def test_one_project_can_not_take_all_places_for_uploads(tmp_path: Path) -> None:
     async with running(tmp_path, uploads_max=2) as zone:
-        images = [await zone.create(**FORMATS) for _ in range(2)]
-        held = asyncio.create_task(zone.status("PUT", f"{images[0]['self']}/file", data=dripping(), headers=OCTETS))
-        await until(lambda: zone.gateway.activity.transfer(images[0]["id"]) is not None, "the upload to begin")
-        assert await zone.status("PUT", f"{images[1]['self']}/file", data=b"x", headers=OCTETS) == 503
+        first, second = [await HeldUpload.begun(zone, b"data") for _ in range(2)]
+        waiting = asyncio.ensure_future(second.finish())
         await zone.create_active(b"x", user="bob")
-        held.cancel()
+        assert (waiting.done(), zone.gateway.machine.transfers.places.waiting) == (False, 1)
+        assert (await first.finish(), await waiting) == (204, 204)
 
 
 async def test_one_project_can_not_take_all_places_for_staged_data(tmp_path: Path) -> None:

@@ -11,11 +11,11 @@ import pytest
 from raftreg.client.client import Client
 from tests.harness.gateway import Zone, running, until
 from tests.harness.registry import Registry
-from tests.zonegw.stores.test_contract import pieces
+from tests.harness.uploads import written
 from tests.zonegw.sync.test_drainer import hold
 from zonegw.errors import DataUnavailable
 from zonegw.records import Location
-from zonegw.stores import filesystem
+from zonegw.stores import file_writer
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import mint_key
 
@@ -28,7 +28,7 @@ def location(zone: Zone, image: dict[str, Any]) -> Location:
 async def test_data_are_removed_only_after_their_delete_is_durable(zone: Zone, monkeypatch: pytest.MonkeyPatch) -> None:
     """A delete arrives while the removal waits for the commit of an earlier one, and is itself not committed yet."""
     gateway, store = zone.gateway, zone.gateway.store
-    made = [await gateway.placement.place(str(uuid4()), "fra", pieces(b"x")) for _ in range(2)]
+    made = [await written(zone, b"x") for _ in range(2)]
     late, early = sorted(made, key=lambda row: str(row["key"]))
 
     def discard(row: Location) -> None:
@@ -107,7 +107,7 @@ async def test_the_path_of_new_data_is_durable_even_if_another_upload_made_the_d
     key = mint_key()
     store.path(key).parent.mkdir()
     synced: list[Path] = []
-    monkeypatch.setattr(filesystem, "fsync_directory", synced.append)
+    monkeypatch.setattr(file_writer, "fsync_directory", synced.append)
 
     async def body() -> AsyncIterator[bytes]:
         yield b"x"

@@ -13,7 +13,7 @@ from raftreg.client.client import Client
 from tests.harness import registry
 from tests.harness.gateway import FORMATS, Zone, running, until
 from tests.harness.registry import Registry
-from zonegw.data.mounts import IDENTITY_FILE
+from zonegw.blobs.mounts import IDENTITY_FILE
 
 BLOB = os.urandom(70_000)
 PROMPT = {"lost_data_retry_s": 0.1, "lost_data_check_s": 0.1, "retry_delay_max_s": 0.1}

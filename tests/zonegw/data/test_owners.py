@@ -13,7 +13,7 @@ from tests.harness.gateway import FORMATS, Zone, running, until
 from tests.harness.registry import Registry
 from tests.zonegw.imports.test_imports import files, imported, method, no_bytes
 from tests.zonegw.sync.test_drainer import hold
-from zonegw.database import owners
+from zonegw.blobs.ledger import owners
 from zonegw.stores.interface import mint_key
 
 

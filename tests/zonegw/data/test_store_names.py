@@ -13,6 +13,7 @@ from raftreg.client.client import Client
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
 from tests.harness.parked import places, retry
 from tests.harness.registry import Registry
+from tests.harness.uploads import written
 from tests.zonegw.imports.test_imports import (
     BLOB,
     files,
@@ -104,16 +105,12 @@ async def test_an_interrupted_upload_leaves_nothing_in_the_other_zone(fra: Zone,
 async def test_remote_uploads_that_a_crash_left_unregistered_are_withdrawn(cluster: Registry, tmp_path: Path) -> None:
     """The crash happens between the other zone's response and the transaction that gives the data to an image."""
 
-    async def body() -> AsyncIterator[bytes]:
-        yield BLOB
-
     async with running(tmp_path / "ams", registry=cluster, zone="ams") as ams:
         await ams.drained()
         async with running(tmp_path / "fra", registry=cluster) as fra:
             await fra.drained()
             await fra.gateway.zones.refresh()
-            image = await fra.create(name="n", **FORMATS)
-            placed = await fra.gateway.placement.place(image["id"], "ams", body())
+            placed = await written(fra, BLOB, "ams")
             assert ams.gateway.own_stores.local.exists(placed["key"])
         async with running(tmp_path / "fra", registry=cluster):
             await no_bytes(ams)

@@ -5,7 +5,8 @@ from typing import Any
 
 import orjson
 
-from tests.harness.gateway import Zone, running
+from tests.harness.gateway import FORMATS, Zone, running, until
+from tests.harness.uploads import HeldUpload
 from zonegw.database.decoded import DecodedImages, text_of
 
 PROTECTED = """
@@ -72,12 +73,14 @@ async def test_each_client_gets_its_own_view_whoever_has_read_the_image_before(t
 
 
 async def test_clients_see_each_change_of_an_image_that_they_have_read(zone: Zone) -> None:
-    image = await zone.create(name="before")
+    image = await zone.create(name="before", **FORMATS)
     assert (await shown(zone, image))["name"] == "before"
     assert await zone.rename(image, "after") == 200
     assert (await shown(zone, image))["name"] == "after"
-    with zone.gateway.activity.receiving(image["id"], "demo", "saving"):  # in no row
-        assert (await shown(zone, image))["status"] == "saving"
+    held = await HeldUpload.begun(zone, b"data", image=image)  # in no row of the image
+    assert (await shown(zone, image))["status"] == "saving"
+    held.sending.cancel()
+    await until(lambda: not zone.gateway.activity.incomplete_committed(), "the upload to end")
     assert (await shown(zone, image))["status"] == "queued"
     assert await zone.status("DELETE", image["self"]) == 204
     assert await zone.status("GET", image["self"]) == 404

@@ -12,7 +12,7 @@ import pytest
 from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, until
 from tests.harness.group import Group, group
 from tests.zonegw.group.test_any_gateway import DIRECT, status_becomes
-from zonegw.database.garbage import COPIES_TABLE
+from zonegw.blobs.ledger.garbage import COPIES_TABLE
 from zonegw.group.copies import COPIES_PATH
 
 DATA = random.Random(2).randbytes(2_000_000)
@@ -98,10 +98,10 @@ async def test_gateways_without_room_refuse_the_upload_and_keep_nothing(three: G
     for name in "bc":
         three.gateway(name).stores.local.max_bytes = 10
     image = await three["a"].create(**FORMATS)
-    assert await three["b"].status("PUT", f"{image['self']}/file", data=DATA, headers=OCTETS) == 507
-    await until(lambda: not three.holders(DATA), "the leader's copy to go")
+    assert await three["a"].status("PUT", f"{image['self']}/file", data=DATA, headers=OCTETS) == 507
+    await until(lambda: not three.holders(DATA), "the first copy to go")
     three.gateway("c").stores.local.max_bytes = 1 << 30
-    await three["b"].upload(image, DATA)
+    await three["a"].upload(image, DATA)
     assert three.holders(DATA) == ["a", "c"]
 
 
@@ -144,13 +144,14 @@ async def test_a_damaged_copy_is_not_spread_and_a_short_one_is_replaced(three: G
     leader = three.gateway("a")
     # A comparison ends early when the leader notices a gateway that has come, as it does in a group's first second.
     async with asyncio.timeout(WAIT_S):
-        while True:
-            assert not await leader.repair.compare(leader.roles.current.store)
-            await three.gateway("b").status.refresh()
-            status = await three["b"].get("/zonegw/v1/status")
-            if status["copies_missing"] == 1 and "is damaged" in status["errors"].get("copies", ""):
-                break
-    assert (len(three.holders(rotten.upper())), cut.read_bytes()) == (1, short)
+        while len(three.holders(short)) < 2:
+            await leader.repair.compare(leader.roles.current.store)
+    holder = one.relative_to(three.directory).parts[0]
+    await three.command(holder, "data", "scrub")
+    await until(three.gateway(holder).roles.current.core.scrub.damaged, "the scrub")
+    await leader.repair.compare(leader.roles.current.store)
+    assert "are damaged" in (await three[holder].get("/zonegw/v1/status"))["errors"]["damage"]
+    assert three.holders(rotten.upper()) == []
 
 
 async def test_a_gateway_that_was_away_during_a_delete_removes_its_copy_later(tmp_path: Path) -> None:

@@ -12,8 +12,8 @@ from raftreg.offline import init as cluster_init
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
 from tests.harness.registry import registry
 from tests.harness.web_source import INTERNAL, web_source
+from zonegw.blobs.mounts import IDENTITY_FILE
 from zonegw.config.limits import MIB
-from zonegw.data.mounts import IDENTITY_FILE
 
 BLOB = os.urandom(2 * MIB + 11)
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +11,7 @@ from tests.zonegw.imports.test_imports import BLOB, files, imported, job_is_over
 from zonegw.database.store import Txn
 from zonegw.errors import Conflict, StorageFull
 from zonegw.images.import_jobs import Job
+from zonegw.imports.runner import Import
 
 QUICK: dict[str, Any] = {"retry_delay_max_s": 0.05, "retry_delay_min_s": 0.01, "task_restart_min_s": 0.01}
 
@@ -48,33 +47,17 @@ async def test_an_import_whose_result_has_no_room_gets_it_later_and_others_go_on
         assert len(source.asked) == 1, "the other import was not interrupted"
 
 
-async def test_imports_that_a_failure_of_their_task_interrupted_are_run_again(tmp_path: Path) -> None:
-    async with web_source(BLOB) as source, running(tmp_path, more=source.allowed(), **QUICK) as zone:
-        image = await zone.create(name="n", **FORMATS)
-        assert await start(zone, image, method("web-download", uri=source.url("/held"))) == 202
-        await source.half_sent.wait()
-        with failing_once(zone):
-            other = await staged(zone, BLOB)
-            assert await start(zone, other, method("glance-direct")) == 202
-            await until(lambda: len(source.asked) == 2, "the interrupted import to begin again")
-        source.released.set()
-        for one in (image, other):
-            await until(lambda one=one: job_is_over(zone, one), "the import to end")  # type: ignore[misc]
-            assert await zone.data(one) == BLOB
-
-
-@contextlib.contextmanager
-def failing_once(zone: Zone) -> Iterator[None]:
-    """The next job ends with an error that is not its own."""
-    imports = zone.gateway.imports
-    do = imports._do
-
-    async def fail(job: Job) -> None:
-        imports._do = do  # type: ignore[method-assign]
+async def test_an_import_that_a_failure_of_its_task_interrupted_is_run_again(tmp_path, monkeypatch):
+    async def fail_once(_import):
+        monkeypatch.undo()
         raise OSError("the disk failed")
 
-    imports._do = fail  # type: ignore[method-assign]
-    yield
+    async with running(tmp_path, **QUICK) as zone:
+        image = await staged(zone, BLOB)
+        monkeypatch.setattr(Import, "_problem", fail_once)
+        assert (await imported(zone, image, method("glance-direct")))["status"] == "active"
+        assert Import._problem is not fail_once
+        assert await zone.data(image) == BLOB
 
 
 async def test_planned_restarts_do_not_count_as_failed_starts_of_an_import(tmp_path: Path) -> None:
@@ -90,30 +73,30 @@ async def test_planned_restarts_do_not_count_as_failed_starts_of_an_import(tmp_p
             assert await zone.data(image) == BLOB
 
 
-async def test_a_copy_without_room_for_its_row_is_never_given_to_the_image(tmp_path: Path) -> None:
+async def test_a_copy_without_room_for_its_row_is_never_given_to_the_image(tmp_path, monkeypatch):
     async with running(tmp_path, **QUICK) as zone:
         image = await staged(zone, BLOB)
-        place = zone.gateway.imports._place
+        place = Import._place
 
-        async def without_room(job: Job, store: str) -> None:
+        async def without_room(job: Import, store: str) -> None:
             FullStore(zone, image, "processing", times=1)
             await place(job, store)
 
-        zone.gateway.imports._place = without_room  # type: ignore[method-assign]
+        monkeypatch.setattr(Import, "_place", without_room)
         body = method("glance-direct") | {"all_stores_must_succeed": False}
         shown = await imported(zone, image, body)
         assert (shown["status"], shown["os_glance_failed_import"]) == ("queued", "fra")
         await until(lambda: not files(zone), "the data to go")
 
 
-async def test_data_of_a_failed_import_are_removed_though_its_result_had_no_room_at_first(tmp_path: Path) -> None:
+async def test_data_of_a_failed_import_are_removed_though_its_result_had_no_room_at_first(tmp_path, monkeypatch):
     async with running(tmp_path, **QUICK) as zone:
         image = await staged(zone, BLOB)
 
-        async def fail(job: Job, store: str) -> None:
+        async def fail(job: Import, store: str) -> None:
             raise Conflict("it can't be placed")
 
-        zone.gateway.imports._place = fail  # type: ignore[method-assign]
+        monkeypatch.setattr(Import, "_place", fail)
         FullStore(zone, image, "failure", times=2)
         assert (await imported(zone, image, method("glance-direct")))["status"] == "queued"
         await until(lambda: not files(zone), "the data to go")

@@ -12,6 +12,7 @@ from tests.harness.registry import Registry
 from tests.zonegw.cache.test_cache import ams_of
 from tests.zonegw.imports.test_imports import files, imported, method, stage
 from zonegw.errors import Conflict
+from zonegw.imports.runner import Import
 
 
 async def staged_there_and_uploaded_here(here: Zone, there: Zone) -> dict[str, Any]:
@@ -51,14 +52,14 @@ async def test_an_import_of_data_that_are_no_longer_wanted_names_the_stores_that
     image = await fra.create(name="n", **FORMATS)
     await ams.seen(image, status="queued")
     assert await stage(ams, image, b"staged") == 204
-    register = ams.gateway.imports._register
+    register = Import._register
 
     async def late(job: Any) -> None:
         assert await fra.status("PUT", f"{image['self']}/file", data=b"uploaded", headers=OCTETS) == 204
         await ams.seen(image, status="active")
         await register(job)
 
-    monkeypatch.setattr(ams.gateway.imports, "_register", late)
+    monkeypatch.setattr(Import, "_register", late)
     shown = await imported(ams, image, method("glance-direct"))
     assert (shown["status"], shown["stores"], shown["os_glance_failed_import"]) == ("active", "fra", "ams")
     await until(lambda: not files(ams), "the staged data to go")

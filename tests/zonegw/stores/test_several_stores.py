@@ -8,7 +8,7 @@ from typing import Any
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
 from tests.harness.registry import Registry
 from tests.zonegw.imports.test_imports import BLOB, imported, method, staged
-from zonegw.data.mounts import IDENTITY_FILE
+from zonegw.blobs.mounts import IDENTITY_FILE
 
 
 def entry(name: str, *, default: bool = False) -> str:
@@ -91,6 +91,8 @@ async def test_a_client_chooses_the_store_that_a_download_tries_first(tmp_path: 
     async with running(tmp_path, more=entry("default") + entry("fast", default=True)) as zone:
         image = await staged(zone, BLOB)
         await imported(zone, image, method("glance-direct") | {"all_stores": True})
+        for preferred in ("fra", "fra.fast"):  # they are checked before their first download only
+            assert await zone.data(image, params={"prefer": preferred}) == BLOB
         for store in ("default", "fast"):
             [path] = files(tmp_path / store)
             path.write_bytes(store[:1].encode() * len(BLOB))  # shows where the data come from

@@ -10,18 +10,17 @@ import logging
 from collections.abc import Awaitable, Callable
 from itertools import islice
 from typing import Protocol
-from uuid import UUID
 
+from zonegw.blobs.keys import is_valid
+from zonegw.blobs.ledger import fates, owners
+from zonegw.blobs.ledger.garbage import Garbage
+from zonegw.blobs.ledger.trash import Trash
 from zonegw.config.limits import Limits
-from zonegw.data.trash import Trash
-from zonegw.database import owners
 from zonegw.database.catalogue import Catalogue
-from zonegw.database.garbage import Garbage
 from zonegw.database.quarantine import Quarantine, concerns_record
-from zonegw.database.store import Store, Txn, u64
+from zonegw.database.store import Store, Txn
 from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.records import DeletionStatus, GarbageRow, Image, ImageReference, Location, TrashRow, UnseenRow
-from zonegw.stores.interface import is_key
 
 logger = logging.getLogger(__name__)
 
@@ -68,7 +67,7 @@ class Deletions:
         call for the same image changes nothing."""
         here = [location for location in image["locations"] if location["zone"] == self._zone]
         # An operator can register locations with any key. No store has data under others than data keys.
-        own = [location for location in here if is_key(location["key"]) and owners.owns(txn, image, location)]
+        own = [location for location in here if is_valid(location["key"]) and owners.owns(txn, image, location)]
         if here and not own:  # they are of an image that was made of this one, or this one never had them
             logger.info("image %s was deleted; the data that it named here are not its own", image["uuid"])
             self.confirm(txn, image["number"])
@@ -97,8 +96,7 @@ class Deletions:
     def image_missing(self, txn: Txn, image: Image) -> None:
         """A resync did not find the image: keep its data until the registry reports its deletion status."""
         if any(location["zone"] == self._zone for location in image["locations"]):
-            row: UnseenRow = {"image": image, "since_us": self._now_us(), "fate": None}
-            txn.put_row("unseen", UUID(image["uuid"]).bytes, row)
+            fates.note_unseen(txn, {"image": image, "since_us": self._now_us(), "fate": None})
 
     def data_removed(self, txn: Txn, key: str, row: GarbageRow) -> None:
         """Garbage was removed; `row` is its row in `garbage`."""
@@ -110,7 +108,7 @@ class Deletions:
         """Confirm to the registry that this zone holds no data of a deleted image. Without a number the registry has no
         tombstone yet; when it comes, it leads here again."""
         if number is not None:
-            txn.put("confirmations", u64(number), b"")
+            fates.owe_confirmation(txn, number)
             txn.after_commit(self._wake.set)
 
     # Background.
@@ -210,9 +208,9 @@ class Deletions:
             logger.warning("the registry does not know image %s: its data are kept (zonegw data orphan list)", uuid)
         # A live image that is missing in the catalogue does not belong to the configured tenants.
         if status == "deleted" or (status == "live" and self._catalogue.get(txn, uuid) is not None):
-            txn.delete("unseen", key)
+            fates.forget_unseen(txn, uuid)
         elif row["fate"] != status:
-            txn.put_row("unseen", key, row | {"fate": status})
+            fates.note_unseen(txn, row | {"fate": status})
 
     async def _confirm_all(self) -> None:
         while keys := self._keys("confirmations"):
@@ -223,4 +221,4 @@ class Deletions:
         await self._registry.confirm_deletions([int.from_bytes(key, "big") for key in keys])
         with self._store.transaction() as txn:
             for key in keys:
-                txn.delete("confirmations", key)
+                fates.confirmed(txn, key)

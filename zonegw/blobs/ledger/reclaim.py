@@ -3,18 +3,18 @@
 Another zone may have put them here. Or an operator has put back an older copy of the database: some data that it lists
 as staged or deleted belong to an image by now. So until the catalogue has caught up with the registry, every image that
 arrives gets its data back. What has no owner any more is removed only if the registry agrees
-(`zonegw.data.garbage_removal`).
+(`zonegw.blobs.collector`).
 """
 
 from typing import cast
 
-from zonegw.database import owners
+from zonegw.blobs.keys import is_valid
+from zonegw.blobs.ledger import owners
+from zonegw.blobs.ledger.garbage import Garbage
+from zonegw.blobs.ledger.staged import StagedData
 from zonegw.database.catalogue import Catalogue
-from zonegw.database.garbage import Garbage
 from zonegw.database.store import Txn
-from zonegw.images.staged_data import StagedData
 from zonegw.records import Image, Location
-from zonegw.stores.interface import is_key
 
 
 class Reclaim:
@@ -30,7 +30,7 @@ class Reclaim:
         """The registry has sent this image, which is in the catalogue now."""
         image = self._catalogue.registered(txn, uuid)
         for location in image["locations"] if image is not None else ():
-            if location["zone"] != self._zone or not is_key(location["key"]):
+            if location["zone"] != self._zone or not is_valid(location["key"]):
                 continue
             if "placed_by" in location:
                 self._deposited(txn, cast("Image", image), location)

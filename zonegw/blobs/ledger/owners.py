@@ -11,12 +11,15 @@ says never replaces it: another zone could put false data here, and register the
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from zonegw.blobs import keys
 from zonegw.database.store import Txn
 from zonegw.records import GarbageRow, Image, Location, OwnerRow
 
 TABLE = "owners"
 # Images that are remembered of those that had the same data, one after the other.
 _BEFORE_MAX = 16
+# Damaged objects have rows of the table `meta` between these keys.
+_DAMAGED, _DAMAGED_END = b"damaged.", b"damaged/"
 
 
 def record(txn: Txn, uuid: str, locations: Iterable[Location]) -> None:
@@ -26,6 +29,7 @@ def record(txn: Txn, uuid: str, locations: Iterable[Location]) -> None:
         row: OwnerRow = {"uuid": uuid, "sha512": location["sha512"]}
         last: OwnerRow | None = txn.row(TABLE, key)
         if last is not None:
+            row["sha512"] = row["sha512"] or last["sha512"]
             row["before"] = [one for one in (*last.get("before", ()), last["uuid"]) if one != uuid][-_BEFORE_MAX:]
         txn.put_row(TABLE, key, row)
 
@@ -39,6 +43,36 @@ def restore(txn: Txn, uuid: str, key: str) -> None:
     """The registry says that the image has the data with this key, which are listed as garbage."""
     row: OwnerRow = {"uuid": uuid, "sha512": measured(txn, key)}
     txn.put_row(TABLE, key.encode(), row)
+
+
+def forget(txn: Txn, key: str) -> None:
+    """The data have become garbage."""
+    txn.delete(TABLE, key.encode())
+    txn.delete("meta", _DAMAGED + key.encode())
+
+
+def note_checked(txn: Txn, key: str, sha512: str, *, is_damaged: bool) -> None:
+    """The data were read, and had this sha512. Intact ones that had no digest keep it."""
+    row: OwnerRow | None = txn.row(TABLE, key.encode())
+    if row is not None and is_damaged:
+        txn.put_row("meta", _DAMAGED + key.encode(), sha512)
+    elif row is not None:
+        txn.delete("meta", _DAMAGED + key.encode())
+        txn.put_row(TABLE, key.encode(), row | {"sha512": row["sha512"] or sha512})
+
+
+def is_damaged(txn: Txn, key: str) -> bool:
+    return txn.get("meta", _DAMAGED + key.encode()) is not None
+
+
+def damaged(txn: Txn) -> list[str]:
+    """The keys of the objects that are withheld in their stores."""
+    return [key.removeprefix(_DAMAGED).decode() for key, _ in txn.scan("meta", _DAMAGED, _DAMAGED_END)]
+
+
+def next_key(txn: Txn, after: str) -> str | None:
+    """The next key that has an owner."""
+    return next((key.decode() for key, _ in txn.scan(TABLE, after.encode() + b"\x00") if key.isascii()), None)
 
 
 def measured(txn: Txn, key: str) -> str | None:
@@ -85,6 +119,9 @@ def owns(txn: Txn, image: Image, location: Location) -> bool:
     key = location["key"]
     row: OwnerRow | None = txn.row(TABLE, key.encode())
     if row is not None:
-        return row["uuid"] == image["uuid"] and row["sha512"] in (None, location["sha512"])
+        is_measured_later = location["sha512"] is None and keys.is_adopted(key)
+        return row["uuid"] == image["uuid"] and (row["sha512"] in (None, location["sha512"]) or is_measured_later)
+    if "placed_by" in location and keys.is_adopted(key):  # another zone must not choose among a store's objects
+        return False
     is_arriving = txn.get("uploads", key.encode()) is not None
     return not is_arriving and measured(txn, key) in (None, location["sha512"])

@@ -1,29 +1,27 @@
-"""Orphans: files in this zone's data stores whose keys no row of the database mentions.
+"""The audit: lists each data store against the ledger, and finds orphans, which are data that belong to no image.
 
-Any row that mentions a key owns it, so a new table needs no change here. Rows move between tables during the scan,
-which reads a few at a time. The tables are therefore scanned in the order in which keys move through them, and `parked`
-twice, because a retry moves keys back.
+The ledger accounts for nearly all objects. The others are searched for in all metadata, since a zone that has lost its
+database, or set a row aside, knows some data from there only. Rows move between tables during that search, which reads
+a few at a time. The tables are therefore read in the order in which keys move through them, and `parked` twice, because
+a retry moves keys back. Objects whose names are not keys were put there by others, and are never orphans.
 """
 
 import asyncio
-import os
 import re
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
+from contextlib import aclosing
 from dataclasses import dataclass, replace
-from functools import partial
 from itertools import islice
-from uuid import UUID
 
+from zonegw.blobs.ledger import fates, owners
+from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.config.limits import Limits
-from zonegw.database import owners
 from zonegw.database.catalogue import Catalogue
-from zonegw.database.garbage import Garbage
 from zonegw.database.store import TABLES, Store, Txn, unpack
 from zonegw.errors import BadRequest, Conflict, NotFound
 from zonegw.records import Image, UnseenRow
-from zonegw.stores.filesystem import FilesystemStore
-from zonegw.stores.interface import is_key
+from zonegw.stores.interface import Listing, is_key
 
 _KEY = re.compile(rb"[0-9a-f]{32}")
 # Rows that mention no keys, or mention them without owning them.
@@ -43,7 +41,7 @@ _IN_ORDER = ("parked", "queue", "parked", "overlay", "catalogue", "unseen", "gra
 
 @dataclass(frozen=True, slots=True)
 class Orphan:
-    """A file without an owner. `image` is the last known version of an image that the registry does not know."""
+    """An object without an owner. `image` is the last known version of an image that the registry does not know."""
 
     store: str
     key: str
@@ -52,16 +50,16 @@ class Orphan:
     image: Image | None = None
 
 
-class Orphans:
+class Audit:
     """Finds and deletes orphans."""
 
     def __init__(
-        self, store: Store, catalogue: Catalogue, files: list[FilesystemStore], garbage: Garbage, limits: Limits,
+        self, store: Store, catalogue: Catalogue, stores: list[Listing], garbage: Garbage, limits: Limits,
         *, now_s: Callable[[], float] = time.time,
     ) -> None:  # fmt: skip
         self._store = store
         self._catalogue = catalogue
-        self._files = files
+        self._stores = stores
         self._garbage = garbage
         self._limits = limits
         self._now_s = now_s
@@ -70,14 +68,17 @@ class Orphans:
         """At most `orphans_list_max` orphans, and whether there may be more. Raises BadRequest, Conflict."""
         found: list[Orphan] = []
         candidates: dict[str, Orphan] = {}
-        for directory in range(256):
-            candidates |= await self._listed(f"{directory:02x}", self._age_s(older_than_h))
-            if len(candidates) >= self._limits.orphans_scan_max or directory == 255:
-                found += await self._without_owner(candidates)
-                candidates = {}
-            if len(found) > self._limits.orphans_list_max:
-                return found[: self._limits.orphans_list_max], True
-        return found, False
+        most = self._limits.orphans_list_max
+        async with aclosing(self._unaccounted(self._age_s(older_than_h))) as listed:
+            async for orphan in listed:
+                candidates[orphan.key] = orphan
+                if len(candidates) >= self._limits.orphans_scan_max:
+                    found += await self._without_owner(candidates)
+                    candidates = {}
+                if len(found) > most:
+                    break
+        found += await self._without_owner(candidates)
+        return found[:most], len(found) > most
 
     async def delete(self, keys: list[str] | None, older_than_h: float | None = None) -> list[Orphan]:
         """Delete the orphans with these keys, or all that are older. If one key is no orphan, nothing is deleted and
@@ -90,16 +91,13 @@ class Orphans:
         with self._store.transaction() as txn:
             for orphan in orphans:
                 if orphan.image is not None:
-                    txn.delete("unseen", UUID(orphan.image["uuid"]).bytes)
+                    fates.forget_unseen(txn, orphan.image["uuid"])
                 self._garbage.add_orphan(txn, orphan.key, orphan.store)
         await self._store.durable()
         return orphans
 
     async def _named(self, keys: list[str], age_s: float) -> list[Orphan]:
-        candidates: dict[str, Orphan] = {}
-        for directory in sorted({key[:2] for key in keys if is_key(key)}):
-            listed = await self._listed(directory, age_s)
-            candidates |= {key: orphan for key, orphan in listed.items() if key in keys}
+        candidates = {orphan.key: orphan async for orphan in self._unaccounted(age_s) if orphan.key in keys}
         orphans = await self._without_owner(candidates)
         if missing := set(keys) - {orphan.key for orphan in orphans}:
             raise NotFound(
@@ -113,22 +111,17 @@ class Orphans:
             raise BadRequest(f"orphans are at least {least:g} hours old (limits.orphan_age_min_h)")
         return (older_than_h or least) * 3600
 
-    async def _listed(self, directory: str, age_s: float) -> dict[str, Orphan]:
-        """Old files of one directory of each store. Raises DataUnavailable."""
-        found: list[Orphan] = []
-        for store in self._files:
-            found += await store.disk.call(
-                partial(self._listed_in, store, directory), max_s=self._limits.file_sync_max_s
-            )
-        return {orphan.key: orphan for orphan in found if orphan.age_s >= age_s}
-
-    def _listed_in(self, store: FilesystemStore, directory: str) -> list[Orphan]:
-        path, now = store.directory / directory, self._now_s()
-        if not path.is_dir():
-            return []
-        with os.scandir(path) as entries:
-            files = [(entry.name, entry.stat()) for entry in entries if is_key(entry.name)]
-        return [Orphan(store.name, name, stat.st_size, now - stat.st_mtime) for name, stat in files]
+    async def _unaccounted(self, age_s: float) -> AsyncGenerator[Orphan]:
+        """Old objects for which the ledger has no live image. Raises DataUnavailable."""
+        seen = 0
+        for store in self._stores:
+            async with aclosing(store.names()) as objects:
+                async for name, size, modified_s in objects:
+                    orphan = Orphan(store.name, name, size, self._now_s() - modified_s)
+                    if is_key(name) and orphan.age_s >= age_s and not self._has_image(self._store.read(), name):
+                        yield orphan
+                    if (seen := seen + 1) % self._limits.list_chunk_rows == 0:
+                        await asyncio.sleep(0)
 
     async def _without_owner(self, candidates: dict[str, Orphan]) -> list[Orphan]:
         if not candidates:

@@ -7,9 +7,9 @@ from functools import partial
 from typing import cast
 from uuid import UUID
 
+from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.config.limits import Limits
 from zonegw.database.catalogue import key_of
-from zonegw.database.garbage import Garbage
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Txn
 from zonegw.records import StagedRow, StoredLocation

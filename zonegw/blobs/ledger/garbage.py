@@ -1,6 +1,6 @@
 """Garbage: image data that no image owns, listed for removal in the transaction that took away their owner.
 
-A crash after that transaction leaks nothing: the list is durable, and `zonegw.data.garbage_removal` works through it.
+A crash after that transaction leaks nothing: the list is durable, and `zonegw.blobs.collector` works through it.
 The registry is asked first whether an image has the data, since this database may be an older copy, and the registry
 may have been restored. Without the link, only data are removed of which the registry can't know.
 """
@@ -8,12 +8,10 @@ may have been restored. Without the link, only data are removed of which the reg
 import asyncio
 from collections.abc import Callable, Iterable
 
-from zonegw.database import owners
+from zonegw.blobs.ledger import owners
 from zonegw.database.store import Txn
-from zonegw.records import GarbageRow, Location
+from zonegw.records import KEY_MAX_BYTES, GarbageRow, Location
 
-# Twice the length of a data key, and well below what LMDB accepts.
-KEY_MAX_BYTES = 64
 # Copies at gateways of a group that were away when the data were deleted. The key of a row says all (`copy_of`).
 COPIES_TABLE = "garbage_copies"
 
@@ -53,9 +51,6 @@ class Garbage:
         """Whether the registry can't know of the data. That is certain only for what this process has written."""
         return key in self._unsent
 
-    def forget(self, key: str) -> None:
-        self._unsent.discard(key)
-
     def discard(self, txn: Txn, locations: Iterable[Location]) -> None:
         """List the data of these locations. The registry's own locations, whose zone is None, hold no data, nor do
         those with other keys than gateways create."""
@@ -83,7 +78,7 @@ class Garbage:
             row["number"], row["keys"] = number, keys
         txn.put_row("garbage", key.encode(), row)
         txn.delete("deposits", key.encode())
-        txn.delete(owners.TABLE, key.encode())
+        owners.forget(txn, key)
         txn.after_commit(self.listed.set)
 
     def add_orphan(self, txn: Txn, key: str, store: str) -> None:
@@ -92,10 +87,26 @@ class Garbage:
         txn.put_row("garbage", key.encode(), txn.row("garbage", key.encode()) | {"is_orphan": True})
 
     @staticmethod
+    def keep(txn: Txn, table: str, key: str, uuid: str) -> None:
+        """The registry says that this image has the data, so they are no garbage."""
+        if table == "garbage":
+            owners.restore(txn, uuid, key)
+        txn.delete(table, key.encode())
+
+    def removed(self, txn: Txn, table: str, key: str) -> None:
+        """The data are deleted from their store."""
+        txn.delete(table, key.encode())
+        self._unsent.discard(key)
+
+    @staticmethod
     def add_copies(txn: Txn, key: str, store: str, gateways: Iterable[str]) -> None:
         """List the copies of deleted data that these gateways may have."""
         for gateway in gateways:
             txn.put(COPIES_TABLE, f"{gateway}\x00{store}\x00{key}".encode(), b"")
+
+    @staticmethod
+    def copy_removed(txn: Txn, row_key: bytes) -> None:
+        txn.delete(COPIES_TABLE, row_key)
 
     def add_far(self, txn: Txn, key: str, zone: str) -> None:
         """List data of another zone, which will be asked to remove them unless one of its images owns them."""

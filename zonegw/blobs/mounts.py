@@ -13,7 +13,8 @@ from uuid import uuid4
 from zonegw.config.limits import Limits
 from zonegw.database.store import Store
 from zonegw.stores.disk import DiskHangs
-from zonegw.stores.filesystem import FilesystemStore, fsync_directory
+from zonegw.stores.file_writer import fsync_directory
+from zonegw.stores.filesystem import FilesystemStore
 
 logger = logging.getLogger(__name__)
 

@@ -8,43 +8,26 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
-from dataclasses import dataclass
-from pathlib import Path
 from typing import Protocol
 
+from zonegw.blobs import keys
+from zonegw.blobs.data import Data
 from zonegw.config.gateway import Config
 from zonegw.config.stores import STAGING, FilesystemConfig
-from zonegw.errors import BadRequest, DataUnavailable, NotFound, Unavailable
-from zonegw.stores.disk import File
+from zonegw.errors import BadRequest, DataUnavailable, NotFound
 from zonegw.stores.filesystem import FilesystemStore
-from zonegw.stores.interface import DEFAULT_STORE, DataStore, Stored
+from zonegw.stores.interface import DEFAULT_STORE, Addressed, Buffering, DataStore, Listing, Stored
 from zonegw.stores.opening import opened
 from zonegw.stores.part_memory import PartMemory
-from zonegw.stores.s3 import S3Store
 
 logger = logging.getLogger(__name__)
 
 
-class Readable(Protocol):
-    """The part of a `DataStore` that reads."""
-
-    def read(self, key: str, start: int, end: int) -> AsyncGenerator[bytes]: ...
-
-
-@dataclass(frozen=True, slots=True)
-class RemoteData:
-    """Data that are in no file of this machine."""
-
-    store: Readable
-    key: str
-    size: int
-
-    def read(self, start: int, end: int, chunk_bytes: int) -> AsyncGenerator[bytes]:
-        return self.store.read(self.key, start, end)
-
-
 class OwnStores:
-    """`local` has the files for staged data; `offered` are the names of stores that accept new data."""
+    """`local` has the files for staged data; `offered` are the names of stores that accept new data.
+
+    Methods take keys, and give the stores names (`keys`). Borrowed data are never changed.
+    """
 
     def __init__(self, config: Config) -> None:
         self.zone = config.zone
@@ -56,6 +39,8 @@ class OwnStores:
         # Files first: they answer without a round trip.
         self._stores: dict[str, DataStore] = {self.local.name: self.local, **made}
         self._part_memory = PartMemory(config.limits)
+        # Missing copies that this gateway has yet to report to the leader; and the reports that it has got.
+        self.shortfalls = self.rechecks = 0
         self.shared: dict[str, list[DataStore]] = {}
         for entry in config.stores:
             if entry.zone is not None:
@@ -87,6 +72,24 @@ class OwnStores:
         """The stores without files."""
         return [store for store in self._stores.values() if not isinstance(store, FilesystemStore)]
 
+    def listing(self) -> list[Listing]:
+        return [store for store in self._stores.values() if isinstance(store, Listing)]
+
+    def by_speed(self) -> list[str]:
+        """The names of all stores: files first, unless their file system hangs."""
+        hanging = {store.name for store in self.files() if store.disk.problem}
+        return sorted(self._stores, key=lambda name: name in hanging)
+
+    def is_shared(self, name: str) -> bool:
+        """Whether all gateways of the zone see the same objects in this store."""
+        return True
+
+    def lacks_room(self) -> bool:
+        return any(store.lacks_room() for store in self.files())
+
+    async def reaches(self, name: str) -> bool:
+        return name in self._stores and await self._stores[name].reachable()
+
     def chosen(self, name: str | None) -> DataStore:
         """The store for new data; None means the default one. Raises BadRequest for a store that accepts none."""
         if name is not None and name not in self.offered:
@@ -96,52 +99,70 @@ class OwnStores:
     async def write(
         self, store: DataStore, key: str, body: AsyncIterator[bytes], size: int | None, caller: str
     ) -> Stored:
-        """Write to one of these stores. Only S3 holds large parts in memory: they count towards the share of `caller`,
-        a project or a zone. Raises what `DataStore.write` does."""
-        if not isinstance(store, S3Store):
-            return await store.write(key, body, size)
+        """Write to one of these stores. Parts that it holds count towards the share of `caller`, a
+        project or a zone. Raises what `DataStore.write` does."""
+        if keys.is_borrowed(key):
+            raise DataUnavailable(f"data {key} belong to another service, and are never written")
+        if not isinstance(store, Buffering):
+            return await store.write(keys.name_of(key), body, size)
         async with self._part_memory.reserved(caller, body, size) as fitting:
-            return await store.write(key, fitting, size)
+            return await store.write(keys.name_of(key), fitting, size)
 
     async def delete(self, name: str, key: str) -> list[str]:
         """Delete data from the store with this name; it is no error if there are none. Returns the gateways of a group
         that may still have a copy. Raises DataUnavailable."""
-        await self.get(name).delete(key)
+        if not keys.is_borrowed(key):
+            await self.get(name).delete(keys.name_of(key))
         return []
 
-    async def sizes(self, store: FilesystemStore, keys: list[str]) -> list[int | None]:
+    async def sizes(self, store: FilesystemStore, wanted: list[str]) -> list[int | None]:
         """The size of the data under each key; None where there are none. Raises DataUnavailable."""
-        return await store.sizes(keys)
+        return await store.sizes([keys.name_of(key) for key in wanted])
 
-    def file(self, store: str, key: str) -> Path | None:
-        """The file with the data, if the store has files."""
-        found = self._stores.get(store)
-        return None if found is None else found.path(key)
+    def url(self, store: str, key: str) -> str | None:
+        """Where other services can read the data without a gateway."""
+        found: object = self._stores.get(store)
+        return found.url(keys.name_of(key)) if isinstance(found, Addressed) else None
 
-    async def find(self, key: str) -> File | RemoteData | None:
-        """The data, from the first store that has them. Raises Unavailable if a store that may have them is down."""
-        problem: Unavailable | None = None
-        hanging = {store.name for store in self.files() if store.disk.problem}
-        for name in sorted(self._stores, key=lambda name: name in hanging):
-            try:
-                if (found := await self.find_in(name, key)) is not None:
-                    return found
-            except Unavailable as error:
-                problem = error
-        if problem is not None:
-            raise problem
-        return None
+    async def find_in(self, name: str, key: str, size: int | None = None) -> Data | None:
+        """The data in this store; None only if no gateway has them. Raises DataUnavailable."""
+        try:
+            here = await self.find_here(name, key, size)
+        except DataUnavailable:
+            if (found := await self.find_elsewhere(name, key, size)) is None:
+                raise
+            return found
+        return here or await self.find_elsewhere(name, key, size)
 
-    async def find_in(self, name: str, key: str, size: int | None = None) -> File | RemoteData | None:
-        """The data in this store. Data of another `size` than expected are damaged and treated as missing, because a
-        client could take them for complete."""
-        store = self.get(name)
-        there = await store.size(key)
+    async def find_here(self, name: str, key: str, size: int | None = None) -> Data | None:
+        """The data as this gateway has them. Data of another `size` than expected are damaged and treated as missing,
+        because a client could take them for complete."""
+        store, named = self.get(name), keys.name_of(key)
+        there = await store.size(named)
         if there is None or size not in (None, there):
             if there is not None:
                 logger.error("data %s in store %s are damaged: %d of %s bytes are left", key, name, there, size)
             return None
-        return store.file(key) if isinstance(store, FilesystemStore) else RemoteData(store, key, there)
+        if isinstance(store, FilesystemStore):
+            return Data.in_file(store.file(named), there)
+        return Data.in_store(store, named, there)
+
+    async def find_elsewhere(self, name: str, key: str, size: int | None = None) -> Data | None:
+        """A copy at another gateway of the group."""
+        return None
+
+    async def set_aside(self, name: str, key: str) -> bool:
+        """Take a damaged file out of its store. False for other objects: they stay where they are. Raises
+        DataUnavailable."""
+        store = self.get(name)
+        if not isinstance(store, FilesystemStore) or keys.is_adopted(key):
+            return False
+        try:
+            await store.set_aside(key)
+        except OSError as error:  # the next check finds it again
+            logger.error("the damaged data %s in store %s can't be set aside: %s", key, name, error)
+        self.shortfalls += 1
+        return True
 
     async def watch(self) -> None:
         """Measure the free space of the stores that have files; never returns."""

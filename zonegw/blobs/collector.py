@@ -1,31 +1,34 @@
-"""Garbage removal: deletes the image data that are listed as garbage, in this zone and in others.
+"""The collector: deletes the image data that are listed as garbage, in this zone and in others.
 
 The registry is asked right before whether an image has the data: then they stay. A row is deleted after its data, so
 that a crash repeats a removal and never forgets one. A store or zone that does not answer is asked again after
-`far_garbage_retry_s`.
+`far_garbage_retry_s`. Data that a store refuses to delete wait by themselves, ever longer, and hold up no others.
 """
 
 import asyncio
 import logging
 from collections import Counter
 from collections.abc import AsyncIterator
+from dataclasses import dataclass
 from typing import Protocol
 
+from zonegw.blobs.deletions import Deletions
+from zonegw.blobs.keys import is_valid
+from zonegw.blobs.ledger.garbage import Garbage
+from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
-from zonegw.data.deletions import Deletions
-from zonegw.database import owners, zone_end
-from zonegw.database.garbage import Garbage
+from zonegw.database import zone_end
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store
 from zonegw.errors import DataUnavailable, GatewayError, RegistryAway, RegistryRefused
 from zonegw.records import DataOwner, GarbageRow
-from zonegw.stores.interface import DEFAULT_STORE, is_key
-from zonegw.stores.own import OwnStores
+from zonegw.stores.interface import DEFAULT_STORE
 
 logger = logging.getLogger(__name__)
 
 _REGISTRY = "the registry"  # among the stores and zones that are asked again later
 _FAILURES_MAX = 3  # then the store or zone counts as away; one alone may be due to the data
+_RETRY_MAX_S = 3600
 
 
 class OtherZones(Protocol):
@@ -43,7 +46,16 @@ class Registry(Protocol):
     async def images_with_data(self, keys: list[str]) -> dict[str, DataOwner]: ...
 
 
-class GarbageRemoval:
+@dataclass(frozen=True, slots=True)
+class _Refused:
+    """Data whose removal has failed `count` times."""
+
+    count: int
+    retry_at: float
+    problem: str
+
+
+class Collector:
     """Two background tasks, `remove` and `withdraw`."""
 
     def __init__(
@@ -58,6 +70,17 @@ class GarbageRemoval:
         self._deletions = deletions
         self._quarantine = quarantine
         self._limits = limits
+        self._refused: dict[str, dict[str, _Refused]] = {"garbage": {}, "far_garbage": {}}
+
+    @property
+    def refused(self) -> int:
+        """How many pieces of data this zone's stores have failed to delete."""
+        return len(self._refused["garbage"])
+
+    @property
+    def problem(self) -> str | None:
+        first = next(iter(self._refused["garbage"].values()), None)
+        return None if first is None else f"{self.refused} pieces of data can't be deleted, such as {first.problem}"
 
     async def remove(self) -> None:
         """Remove data of this zone; never returns."""
@@ -67,7 +90,7 @@ class GarbageRemoval:
             async for key in self._removable("garbage", away):
                 with self._quarantine.row("garbage", key):
                     await self._remove(key.decode(), away)
-            await self._wait(self._garbage.listed, away)
+            await self._wait(self._garbage.listed, away, "garbage")
 
     async def withdraw(self) -> None:
         """Have other zones remove data that this zone put there; never returns."""
@@ -77,19 +100,23 @@ class GarbageRemoval:
             async for key in self._removable("far_garbage", away):
                 with self._quarantine.row("far_garbage", key):
                     await self._withdraw(key.decode(), away)
-            await self._wait(self._garbage.far_listed, away)
+            await self._wait(self._garbage.far_listed, away, "far_garbage")
 
-    async def _wait(self, listed: asyncio.Event, away: Counter[str]) -> None:
+    async def _wait(self, listed: asyncio.Event, away: Counter[str], table: str) -> None:
         retry_s = self._limits.retry_delay_max_s if set(away) == {_REGISTRY} else self._limits.far_garbage_retry_s
         try:
-            async with asyncio.timeout(retry_s if away else None):
+            async with asyncio.timeout(retry_s if away or self._refused[table] else None):
                 await listed.wait()
         except TimeoutError:
             return
 
     async def _removable(self, table: str, away: Counter[str]) -> AsyncIterator[bytes]:
         """The keys in a table whose data no image has."""
-        keys = [key for key, _ in self._store.read().scan(table)]
+        listed = {key.decode(errors="replace"): key for key, _ in self._store.read().scan(table)}
+        refused = self._refused[table] = {key: one for key, one in self._refused[table].items() if key in listed}
+        now = asyncio.get_running_loop().time()
+        keys = [key for text, key in listed.items() if text not in refused]
+        keys += [listed[text] for text, one in refused.items() if one.retry_at <= now]
         # A crash could take back a row that is not committed yet, and with it the reason to delete the data.
         await self._store.durable()
         for at in range(0, len(keys), self._limits.deletions_batch_max):
@@ -101,7 +128,7 @@ class GarbageRemoval:
         if _REGISTRY in away:
             await self._store.pause()
             return unsent
-        asked = [key.decode() for key in keys if key not in unsent and is_key(key.decode(errors="replace"))]
+        asked = [key.decode() for key in keys if key not in unsent and is_valid(key.decode(errors="replace"))]
         found: dict[str, DataOwner] = {}
         if asked:
             try:
@@ -127,9 +154,10 @@ class GarbageRemoval:
                 return False
             if table == "far_garbage" and (image["zone"], image["placed_by"]) != (row["zone"], self._own.zone):
                 return False
-            if table == "garbage":
-                owners.restore(txn, image["uuid"], key)
-            txn.delete(table, key.encode())
+            if table == "garbage" and image["zone"] != self._own.zone:  # two zones use one container
+                self._garbage.removed(txn, table, key)
+            else:
+                self._garbage.keep(txn, table, key, image["uuid"])
             if table == "garbage" and row.get("number") != image["number"]:
                 self._deletions.data_removed(txn, key, row)  # the deleted image has them no more
         logger.warning("data %s stay: the registry says that image %s has them", key, image["uuid"])
@@ -137,8 +165,15 @@ class GarbageRemoval:
 
     def _has(self, image: DataOwner, row: GarbageRow) -> bool:
         """Whether the image has the data of this zone that the row lists."""
-        is_ours = image["placed_by"] is None or row.get("is_orphan") or image["placed_by"] == row.get("placed_by")
-        return image["zone"] == self._own.zone and bool(is_ours)
+        is_ours = image["zone"] == self._own.zone and image["placed_by"] in (None, row.get("placed_by"))
+        return is_ours or row.get("is_orphan", False)
+
+    def _put_off(self, table: str, key: str, problem: str) -> None:
+        """The next pass tries once more. Data that failed last come last."""
+        last = self._refused[table].pop(key, None)
+        count = last.count if last else 0
+        delay_s = min(_RETRY_MAX_S, self._limits.far_garbage_retry_s * count**2)
+        self._refused[table][key] = _Refused(count + 1, asyncio.get_running_loop().time() + delay_s, problem)
 
     async def _remove(self, key: str, away: Counter[str]) -> None:
         row: GarbageRow = self._store.read().row("garbage", key.encode())
@@ -146,21 +181,23 @@ class GarbageRemoval:
         if away[name] >= _FAILURES_MAX:
             return
         left_at: list[str] = []
+        slow_at = asyncio.get_running_loop().time() + self._limits.store_probe_max_s
         try:
-            if is_key(key):
+            if is_valid(key):
                 left_at = await self._own.delete(name, key)
             else:  # such a row must not stop the gateway
                 logger.error("%r is listed as garbage but is not a data key: no store holds data under it", key)
         except (OSError, GatewayError) as error:
             logger.error("data %s can't be removed from store %s now, will retry: %s", key, name, error)
-            away[name] += 1
+            self._put_off("garbage", key, f"{key} in store {name}: {error}")
+            away[name] += asyncio.get_running_loop().time() > slow_at or not await self._own.reaches(name)
             return
         with self._store.transaction() as txn:
             row = txn.row("garbage", key.encode()) or row
-            txn.delete("garbage", key.encode())
+            self._garbage.removed(txn, "garbage", key)
             self._garbage.add_copies(txn, key, name, left_at)
             self._deletions.data_removed(txn, key, row)
-        self._garbage.forget(key)
+        self._refused["garbage"].pop(key, None)
 
     async def _withdraw(self, key: str, away: Counter[str]) -> None:
         zone = self._store.read().row("far_garbage", key.encode())["zone"]
@@ -171,8 +208,8 @@ class GarbageRemoval:
                 await self._others.withdraw(zone, key)
         except DataUnavailable as error:
             logger.warning("data %s can't be removed from zone %s now, will retry: %s", key, zone, error)
+            self._put_off("far_garbage", key, str(error))
             away[zone] += 1
             return
         with self._store.transaction() as txn:
-            txn.delete("far_garbage", key.encode())
-        self._garbage.forget(key)
+            self._garbage.removed(txn, "far_garbage", key)

@@ -1,0 +1,183 @@
+"""Uploads at any gateway, with the product's steps and leases. Steps and their answers get lost, or come again late.
+
+The bytes are not simulated: a store only notes the keys. No collector runs, so all garbage stays listed for the checks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, cast
+
+from chaos.simulation.checker import Violation
+from chaos.simulation.gateways import REQUEST, new_uuid
+from chaos.simulation.rpc import Call
+from raftreg.errors import Unreachable
+from raftreg.state import queries
+from raftreg.state.tables import View
+from zonegw.blobs.ledger import owners
+from zonegw.blobs.steps import Step
+from zonegw.blobs.stores import OwnStores
+from zonegw.config.gateway import Config
+from zonegw.data.upload_steps import NewImage, Upload
+from zonegw.database.store import Txn
+from zonegw.errors import GatewayError, LeaseLost, NoQuorum, OutcomeUnknown
+from zonegw.group import leader
+from zonegw.stores.interface import DataStore, Digests, Stored
+
+if TYPE_CHECKING:
+    from chaos.simulation.group.peers import GroupPeer
+    from chaos.simulation.processes import Process
+    from chaos.simulation.world import World
+
+# So short that partitions and pauses end some leases.
+LEASE_RENEWALS = 2
+ATTEMPT_S = 3.0
+DURATIONS_S = (0.0, 0.0, 0.5, 2.0, 5.0)
+_FORMATS = {"disk_format": "raw", "container_format": "bare"}
+
+
+class StepCall(Call):
+    """A step on its way to a gateway."""
+
+    def __init__(self, client: GroupPeer, server: GroupPeer, step: Step[Any]) -> None:
+        super().__init__(client, cast("Any", server), type(step).__name__, {})
+        self._gateway, self._step = server, step
+
+    @property
+    def receiver(self) -> Process:
+        """The sender, if it learns next that the connection is broken."""
+        return super().receiver if self._gateway.alive else self.client
+
+    def arrive_again(self) -> None:
+        if self._gateway.roles is not None:
+            self._gateway.spawn(self._decided())
+
+    async def _decided(self) -> leader.Verdict | GatewayError:
+        assert self._gateway.roles is not None
+        try:
+            return await leader.decide(self._gateway.roles, self._step)
+        except GatewayError as error:
+            return error
+
+    async def _serve(self) -> None:
+        self._result, self.ready = await self._decided(), True
+
+
+async def attempt(peer: GroupPeer, step: Step[Any]) -> leader.Verdict:
+    """As `zonegw.group.leader.Leader` asks, without HTTP."""
+    assert peer.roles is not None
+    if peer.roles.takes(is_long=False):
+        return await leader.decide(peer.roles, step)
+    server = cast("GroupPeer | None", peer.world.processes.get(peer.running.raft.leader or ""))
+    if server is None or server is peer or server.roles is None:
+        raise NoQuorum("no leader")
+    peer.world.calls.append(call := StepCall(peer, server, step))
+    try:
+        async with asyncio.timeout(ATTEMPT_S):
+            return cast("leader.Verdict", await call.answered)
+    except (Unreachable, TimeoutError):
+        raise OutcomeUnknown("no answer") from None
+
+
+class NotedStores(OwnStores):
+    """Adds the key of each complete upload to `written`, by its data."""
+
+    def __init__(self, config: Config, written: dict[bytes, str]) -> None:
+        super().__init__(config)
+        self._written = written
+
+    async def write(
+        self, store: DataStore, key: str, body: AsyncIterator[bytes], size: int | None, caller: str
+    ) -> Stored:
+        digests, data = Digests(), b"".join([piece async for piece in body])
+        digests.add(data)
+        self._written[data] = key
+        return digests.stored(key, store.name)
+
+
+@dataclass(slots=True)
+class _Sent:
+    """`is_taken` is None without a definite answer."""
+
+    gateway: GroupPeer
+    upload: Upload
+    data: bytes
+    is_taken: bool | None = None
+
+
+class Uploads:
+    """Begins uploads, and checks them at the end. Some create their image; others compete for one."""
+
+    def __init__(self, world: World, peers: list[GroupPeer], counts: Counter[str]) -> None:
+        self._world, self._peers, self._counts = world, peers, counts
+        self._sent: list[_Sent] = []
+        self._queued: str | None = None
+
+    def begin(self) -> None:
+        chance = self._world.random
+        if not (gateways := [peer for peer in self._peers if peer.roles is not None]):
+            return
+        gateway = chance.choice(gateways)
+        if self._queued is not None:
+            upload = Upload(REQUEST, self._queued, is_staged=chance.random() < 0.3)
+            self._queued = chance.choice((self._queued, None))
+        else:
+            upload = Upload(REQUEST, str(new_uuid()), new=NewImage(_FORMATS, {}))
+            for peer in gateways:
+                if peer.leads:
+                    peer.spawn(self._create(peer, str(new_uuid())))
+        self._sent.append(sent := _Sent(gateway, upload, b"u%d" % len(self._sent)))
+        self._world.note(f"{sent.data.decode()} begins at {gateway.name}: upload to {upload.uuid}")
+        gateway.spawn(self._upload(sent, chance.choice(DURATIONS_S)))
+
+    async def _create(self, peer: GroupPeer, uuid: str) -> None:
+        assert peer.roles is not None
+        with suppress(GatewayError):
+            await peer.roles.write(lambda core: core.images.create(REQUEST, uuid, _FORMATS, {}, []))
+            self._queued = uuid
+
+    async def _upload(self, sent: _Sent, duration_s: float) -> None:
+        peer, terms = sent.gateway, list[int]()
+
+        async def body() -> AsyncIterator[bytes]:
+            terms.append(peer.running.raft.term)
+            await asyncio.sleep(duration_s)
+            yield sent.data
+
+        assert peer.roles is not None
+        try:
+            await peer.roles.current.core.image_data.upload(sent.upload, body())
+        except GatewayError as error:
+            self._world.note(f"{peer.name} fails {sent.data.decode()}: {error.message}")
+            sent.is_taken = False if error.definite else None
+            self._counts["lost leases"] += isinstance(error, LeaseLost)
+            if terms and not error.definite:
+                raise Violation(f"{sent.data.decode()} has no outcome, although its gateway lives") from error
+        else:
+            self._world.note(f"{peer.name} acknowledges {sent.data.decode()}")
+            sent.is_taken = True
+            self._counts["uploads"] += 1
+            self._counts["uploads across terms"] += terms != [peer.running.raft.term]
+
+    def check(self, rows: Txn, registry: View) -> None:
+        """An acknowledged upload is its image's only one, and was applied once; a refused one is not its image's. All
+        data are either an image's or garbage."""
+        for sent in self._sent:
+            name, uuid, key = sent.data.decode(), sent.upload.uuid, sent.gateway.written.get(sent.data)
+            if key is None:
+                continue
+            image: Any = queries.get_image(registry, {"uuid": uuid}) or {"locations": [], "version": 0}
+            staged = rows.row("staged", bytes.fromhex(uuid.replace("-", "")))
+            has = [at["key"] for at in (*image["locations"], *filter(None, [staged]))]
+            if len(has) > 1 or image["version"] > 2:
+                raise Violation(f"image {uuid} has the data {has} in version {image['version']}")
+            if sent.is_taken not in (None, key in has):
+                raise Violation(f"{name} was {'acknowledged' if sent.is_taken else 'refused'}; its image has {has}")
+            if (key in has) == (rows.get("garbage", key.encode()) is not None):
+                raise Violation(f"the data of {name} are both its image's and garbage, or neither")
+            if (owners.owner(rows, key) == uuid) != (key in has and staged is None):
+                raise Violation(f"the ledger has the wrong owner for the data of {name}")

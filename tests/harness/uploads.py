@@ -1,0 +1,53 @@
+"""Uploads that stop where a test wants them to."""
+
+import asyncio
+
+from tests.harness.gateway import FORMATS, OCTETS, WAIT_S
+from zonegw.access.identity import Identity
+from zonegw.blobs.ingest import Arrival
+from zonegw.data.upload_steps import BeginUpload, Upload
+from zonegw.images.images import Request
+from zonegw.stores.interface import mint_key
+
+ALICE = Request(Identity("alice", "demo", frozenset({"member", "reader"})))
+
+
+async def once(data):
+    yield data
+
+
+async def written(zone, data, store=None):
+    """The location of data that a single gateway has written for a new image, and is about to give to it."""
+    image, ingest = await zone.create(**FORMATS), zone.gateway.ingest
+    key = mint_key()
+    arrival = ingest.holder.arrivals[key] = Arrival(key, ingest.holder, ingest.ask)
+    await arrival.begin(BeginUpload(arrival.ticket, Upload(ALICE, image["id"], store=store)))
+    return await arrival.write(once(data), "test")
+
+
+class HeldUpload:
+    """A client that has sent the first half of its data."""
+
+    def __init__(self, zone, image, data, verb="file"):
+        self.zone, self.image, self.data, self._go_on = zone, image, data, asyncio.Event()
+        path = f"{image['self']}/{verb}"
+        self.sending = asyncio.ensure_future(zone.status("PUT", path, data=self._body(), headers=OCTETS))
+
+    @classmethod
+    async def begun(cls, zone, data, verb="file", image=None):
+        held = cls(zone, image or await zone.create(**FORMATS), data, verb)
+        async with asyncio.timeout(WAIT_S):
+            while (await zone.get(held.image["self"]))["status"] == "queued":
+                assert not held.sending.done(), held.sending.result()
+                await asyncio.sleep(0.01)
+        return held
+
+    async def _body(self):
+        yield self.data[: len(self.data) // 2]
+        await self._go_on.wait()
+        yield self.data[len(self.data) // 2 :]
+
+    async def finish(self):
+        """Send the rest; returns the status of the answer."""
+        self._go_on.set()
+        return await self.sending

@@ -1,0 +1,33 @@
+"""Image data that can be read, wherever they are."""
+
+from collections.abc import AsyncGenerator, Callable
+from dataclasses import dataclass
+from typing import Protocol
+
+from zonegw.stores.disk import File
+
+
+class Readable(Protocol):
+    """The part of a `DataStore` that reads."""
+
+    def read(self, key: str, start: int, end: int) -> AsyncGenerator[bytes]: ...
+
+
+@dataclass(frozen=True, slots=True)
+class Data:
+    """`read(start, end, chunk_bytes)` gives a range. A `file` of this machine can be sent without copying."""
+
+    size: int
+    read: Callable[[int, int, int], AsyncGenerator[bytes]]
+    file: File | None = None
+
+    @classmethod
+    def in_file(cls, file: File, size: int) -> "Data":
+        return cls(size, file.read, file)
+
+    @classmethod
+    def in_store(cls, store: Readable, name: str, size: int) -> "Data":
+        return cls(size, lambda start, end, _chunk_bytes: store.read(name, start, end))
+
+    def whole(self, chunk_bytes: int) -> AsyncGenerator[bytes]:
+        return self.read(0, self.size, chunk_bytes)

@@ -1,0 +1,209 @@
+"""Ingest: the one way by which image data get into a data store, of this zone or of another one.
+
+    async with ingest.arrival() as arrival:
+        await arrival.begin(a step that records the key)
+        placed = await arrival.write(...)
+        await arrival.finish(a step that gives the data an owner)
+
+Between the two steps no leader is needed. Data of a block that fails become garbage.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from typing import Any, Protocol
+
+import msgspec
+
+from zonegw.blobs import leases
+from zonegw.blobs.ledger.arrivals import Ticket, gateway_of
+from zonegw.blobs.steps import Ask, Result, Step
+from zonegw.blobs.stores import OwnStores
+from zonegw.config.limits import Limits
+from zonegw.errors import BadRequest, BodyTooLarge, Conflict, GatewayError, LeaseLost, QuotaExceeded
+from zonegw.fair_queue import FairQueue
+from zonegw.records import Location, StoredLocation
+from zonegw.stores.interface import Stored, Target, gather, mint_key
+
+# Disk format and container format.
+Formats = tuple[str | None, str | None]
+
+
+class OtherZones(Protocol):
+    """The data stores of other zones."""
+
+    async def write(
+        self, zone: str, key: str, uuid: str, body: AsyncIterator[bytes], store: str | None = None
+    ) -> Stored: ...
+
+
+class Allowance(msgspec.Struct):
+    """What is left of a quota, and the message for data that exceed it."""
+
+    size: int
+    refusal: str
+
+
+class Grant(msgspec.Struct):
+    """The leader's answer to a begin: where the data go, and what it knows of their image."""
+
+    target: Target
+    image: dict[str, Any]
+    allowance: Allowance | None = None
+
+
+class Holder:
+    """What one process is writing. It lasts through all roles of its gateway; a single gateway has no name."""
+
+    def __init__(self, gateway: str, own: OwnStores, others: OtherZones, limits: Limits) -> None:
+        self.name = f"{gateway}/{mint_key()[:12]}"
+        self.own, self.others, self.limits = own, others, limits
+        self.places = FairQueue(limits.uploads_max, "uploads (limits.uploads_max)")
+        self.arrivals: dict[str, Arrival] = {}
+        # What the next renewal gives up.
+        self.abandoned: dict[str, Target | None] = {}
+        # By job.
+        self.imports: dict[str, asyncio.Task[None]] = {}
+        self.import_places = FairQueue(limits.imports_running_max, "imports (limits.imports_running_max)")
+        self.is_stopping = False
+
+    async def imports_ended(self) -> None:
+        while self.imports:
+            await asyncio.wait(self.imports.values())
+
+    async def stop_imports(self) -> None:
+        """They begin again at the leader, or after the next start."""
+        self.is_stopping = True
+        for task in self.imports.values():
+            task.cancel()
+        await asyncio.gather(*self.imports.values(), return_exceptions=True)
+
+
+class Arrival:
+    """One piece of data on its way in."""
+
+    def __init__(self, key: str, holder: Holder, ask: Ask) -> None:
+        self.ticket = Ticket(key, holder.name)
+        self._holder, self._ask = holder, ask
+        self.grant: Grant | None = None
+        self.is_lost = self.may_be_owned = False
+
+    async def begin(self, step: Step[Grant]) -> Grant:
+        self.grant = await self._ask(step)
+        return self.grant
+
+    async def write(
+        self, body: AsyncIterator[bytes], caller: str, size: int | None = None, md5: str | None = None
+    ) -> StoredLocation:
+        """Make `body` durable. `size` and `md5` are what the client announced. Buffers count towards the share of
+        `caller`. Raises BadRequest, BodyTooLarge, QuotaExceeded, LeaseLost, and errors of the store and of `body`."""
+        assert self.grant is not None
+        holder, key, (zone, store) = self._holder, self.ticket.key, self.grant.target
+        check_size(size or 0, holder.limits)
+        body = self._admitted(body, self.grant.allowance)
+        if zone == holder.own.zone:
+            stored = await holder.own.write(holder.own.get(store or holder.own.default), key, body, size, caller)
+        else:
+            pieces = gather(body, holder.limits.data_chunk_bytes)
+            stored = await holder.others.write(zone, key, self.grant.image["uuid"], pieces, store)
+        _check_announced(stored, size, md5)
+        return location(zone, stored)
+
+    async def _admitted(self, body: AsyncIterator[bytes], allowance: Allowance | None) -> AsyncIterator[bytes]:
+        total = 0
+        async for piece in body:
+            total += len(piece)
+            check_size(total, self._holder.limits)
+            if allowance is not None and total > allowance.size:
+                raise QuotaExceeded(allowance.refusal)
+            if self.is_lost:
+                raise LeaseLost
+            yield piece
+
+    async def finish(self, step: Step[Result]) -> Result:
+        self.may_be_owned = True
+        try:
+            return await self._ask(step)
+        except LeaseLost:
+            self.may_be_owned = False
+            raise
+
+
+class Ingest:
+    """`holders()` are the processes that hold something, as far as this gateway has seen."""
+
+    def __init__(self, holder: Holder, ask: Ask, holders: Callable[[], set[str]]) -> None:
+        self.holder, self.ask, self._holders = holder, ask, holders
+
+    @asynccontextmanager
+    async def arrival(self, key: str | None = None) -> AsyncIterator[Arrival]:
+        """Data under a new key, or under one that another zone has chosen. Raises Conflict if that is being written."""
+        holder, key = self.holder, key or mint_key()
+        if key in holder.arrivals or key in holder.abandoned:
+            raise Conflict("there are data under this key already")
+        arrival = holder.arrivals[key] = Arrival(key, holder, self.ask)
+        try:
+            yield arrival
+        except BaseException as error:
+            if arrival.grant is not None:
+                holder.abandoned[key] = None if arrival.may_be_owned else arrival.grant.target
+                if isinstance(error, Exception):  # the image is queued again when its client learns of the failure
+                    await self.renew()
+            raise
+        finally:
+            del holder.arrivals[key]
+
+    async def run(self) -> None:
+        """Renew the lease while this gateway holds something, or did before a restart; never returns."""
+        holder = self.holder
+        while True:
+            await asyncio.sleep(leases.RENEW_S)
+            if holder.arrivals or holder.abandoned or gateway_of(holder.name) in map(gateway_of, self._holders()):
+                await self.renew()
+
+    async def renew(self) -> None:
+        """Compare with the leader what this process holds, if there is a leader."""
+        holder = self.holder
+        begun = [arrival for arrival in holder.arrivals.values() if arrival.grant is not None]
+        step = leases.Renew(holder.name, dict(holder.abandoned))
+        with suppress(GatewayError):
+            answer: list[str] = await self.ask(step)
+            held = dict.fromkeys(answer)
+            for key in step.abandoned:
+                holder.abandoned.pop(key, None)
+            for arrival in begun:
+                arrival.is_lost |= arrival.ticket.key not in held
+            for key in held:
+                if key not in holder.arrivals:  # the answer to its begin was lost
+                    holder.abandoned.setdefault(key, None)
+
+
+def location(zone: str, stored: Stored) -> StoredLocation:
+    """The location of placed data, as the registry stores it."""
+    return {
+        "zone": zone, "store": stored.store, "key": stored.key, "size": stored.size, "md5": stored.md5,
+        "sha512": stored.sha512, "status": "active",
+    }  # fmt: skip
+
+
+def data_attributes(placed: Location, virtual_size: int | None, formats: Formats) -> dict[str, Any]:
+    """The attributes that an image gets with its data. `formats` are those that the data were inspected for: another
+    zone may have changed the image's since, and a wrong label would make a hypervisor misread the data."""
+    return {
+        "disk_format": formats[0], "container_format": formats[1],
+        "status": "active", "size": placed["size"], "virtual_size": virtual_size, "checksum": placed["md5"],
+        "os_hash_algo": placed["sha512"] and "sha512", "os_hash_value": placed["sha512"],
+    }  # fmt: skip
+
+
+def _check_announced(stored: Stored, size: int | None, md5: str | None) -> None:
+    if size not in (None, stored.size):
+        raise BadRequest(f"Size mismatch: {size} bytes were announced, {stored.size} came; nothing was kept of them")
+    if md5 not in (None, stored.md5):
+        raise BadRequest(f"Checksum mismatch: md5 {md5} was announced, {stored.md5} came; nothing was kept of the data")
+
+
+def check_size(size: int, limits: Limits) -> None:
+    """Raises BodyTooLarge."""
+    if size > limits.image_max_bytes:
+        raise BodyTooLarge(f"an image has at most {limits.image_max_bytes} bytes here (limits.image_max_bytes)")

@@ -1,0 +1,122 @@
+"""Leases: how the leader decides that an upload or import is dead.
+
+A process has one lease for all that it holds, and renews it every second. Renewals are in the leader's memory only, and
+a new leader grants everyone a whole lease. Time counts while the leader runs, so its own pause ends no lease. Safety
+doesn't depend on time: a holder whose rows are gone can't finish.
+"""
+
+import asyncio
+import logging
+from typing import ClassVar, Protocol
+
+from zonegw.blobs.ledger.arrivals import Arrivals, Ticket, gateway_of
+from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
+from zonegw.database.store import Store, Txn
+from zonegw.stores.interface import Target
+
+logger = logging.getLogger(__name__)
+
+RENEW_S = 1.0
+# Missed renewals that end a lease: far more than a live migration of the gateway, or a change of switches, takes.
+LEASE_RENEWALS = 120
+# Fewer suffice if the gateway has restarted, or the client has come again.
+CONTESTED_RENEWALS = 3
+_RECEIPTS_KEEP_S = 2 * FINISH_PATIENCE_S
+_RECEIPTS_AT_ONCE = 256
+
+
+class Renew(Step[list[str]]):
+    """Renews the lease, after giving up the `abandoned` keys (see `Arrivals.abandon`). The result is the keys that the
+    holder still has."""
+
+    patience_s: ClassVar[float] = 0.0
+
+    holder: str
+    abandoned: dict[str, Target | None]
+
+
+class Jobs(Protocol):
+    """Imports. Unlike uploads they need no client, so another holder can go on with them."""
+
+    def holders(self) -> set[str]: ...
+
+    def pass_on(self, txn: Txn, holder: str, heir: str) -> None: ...
+
+
+class Leases:
+    """The leases of a zone, at its leader, whose process is `holder`."""
+
+    def __init__(self, store: Store, arrivals: Arrivals, jobs: Jobs, holder: str) -> None:
+        self._store, self._arrivals, self._jobs, self._holder = store, arrivals, jobs, holder
+        # By holder, the renewals that it has missed in a row; by gateway, the holder that renewed last.
+        self._missed: dict[str, int] = {}
+        self._latest: dict[str, str] = {}
+
+    def handlers(self) -> Handlers:
+        return {Renew: self._renew}
+
+    def holders(self, txn: Txn) -> set[str]:
+        """The processes that hold something."""
+        return {ticket.holder for ticket in self._arrivals.holders(txn)} | self._jobs.holders()
+
+    async def _renew(self, step: Renew) -> list[str]:
+        self._missed.pop(step.holder, None)
+        self._latest[gateway_of(step.holder)] = step.holder
+        if step.abandoned:
+            with self._store.transaction() as txn:
+                for key, written_to in step.abandoned.items():
+                    self._arrivals.abandon(txn, Ticket(key, step.holder), written_to)
+        return [ticket.key for ticket in self._arrivals.holders(self._store.read()) if ticket.holder == step.holder]
+
+    def recover(self, txn: Txn) -> None:
+        """At the start of a leader: its earlier processes are dead, and so are holders from before the group."""
+        own = gateway_of(self._holder)
+        for holder in sorted(self.holders(txn) - {self._holder}):
+            if not own or gateway_of(holder) in ("", own):
+                self._end(txn, holder)
+
+    async def contest(self, uuid: str, ticket: Ticket) -> None:
+        """A client begins an upload. If the image has one at another gateway, wait until that gateway renews its lease,
+        or else end that upload: the client may have lost its connection because the gateway died."""
+        for key, row in self._arrivals.of_image(self._store.read(), uuid).items():
+            holder = row.get("holder", "")
+            if holder in (self._holder, ticket.holder):
+                continue
+            missed = self._missed.setdefault(holder, 0)
+            for _ in range(10 * (CONTESTED_RENEWALS - missed)):
+                await asyncio.sleep(RENEW_S / 10)
+                if holder not in self._missed:
+                    return
+            with self._store.transaction() as txn:
+                if key in self._arrivals.of_image(txn, uuid):
+                    self._arrivals.expire(txn, key)
+
+    async def run(self) -> None:
+        """End the leases that are not renewed; never returns."""
+        while True:
+            await asyncio.sleep(RENEW_S)
+            others = sorted(self.holders(self._store.read()) - {self._holder})
+            self._missed = {holder: self._missed.get(holder, -1) + 1 for holder in others}
+            for holder, missed in self._missed.items():
+                has_restarted = self._latest.get(gateway_of(holder), holder) != holder
+                if not holder or missed >= (CONTESTED_RENEWALS if has_restarted else LEASE_RENEWALS):
+                    with self._store.transaction() as txn:
+                        self._end(txn, holder)
+
+    def _end(self, txn: Txn, holder: str) -> None:
+        keys = [ticket.key for ticket in self._arrivals.holders(txn) if ticket.holder == holder]
+        for key in keys:
+            self._arrivals.expire(txn, key)
+        self._jobs.pass_on(txn, holder, self._holder)
+        if keys and gateway_of(holder):
+            logger.warning("%d uploads are discarded: their process at %s is gone", len(keys), gateway_of(holder))
+
+    async def drop_receipts(self) -> None:
+        """Delete the receipts that no holder can ask for any more; never returns."""
+        while True:
+            old = self._arrivals.receipts(self._store.read())
+            await asyncio.sleep(_RECEIPTS_KEEP_S)
+            for start in range(0, len(old), _RECEIPTS_AT_ONCE):
+                with self._store.transaction() as txn:
+                    self._arrivals.drop_receipts(txn, old[start : start + _RECEIPTS_AT_ONCE])
+                await self._store.pause()

@@ -1,0 +1,106 @@
+"""The reader: finds image data in the nearest source that has them intact.
+
+The order is: this zone's stores as the locations list them, each at this gateway and then at the others of its group;
+then the cache, which fetches from other zones.
+"""
+
+from collections.abc import AsyncGenerator, Sequence
+from pathlib import Path
+from typing import Protocol
+
+from zonegw.blobs import keys
+from zonegw.blobs.checks import CACHE, Checks, Copy
+from zonegw.blobs.data import Data
+from zonegw.blobs.ledger import owners
+from zonegw.blobs.stores import OwnStores
+from zonegw.database.store import Store
+from zonegw.errors import DataUnavailable, NotFound, Unavailable
+from zonegw.records import Image, Location
+from zonegw.stores.disk import File
+
+
+class Stream(Protocol):
+    @property
+    def size(self) -> int: ...
+
+    def read(self, start: int, end: int, chunk_bytes: int) -> AsyncGenerator[bytes]: ...
+
+
+class Cache(Protocol):
+    """Data of other zones. A file is named after its key."""
+
+    async def open(self, uuid: str, locations: Sequence[Location]) -> Path | Stream: ...
+
+    async def find(self, key: str) -> File | Stream | None: ...
+
+
+class Reader:
+    """Reads the committed view only, so it works at any gateway."""
+
+    def __init__(self, store: Store, own: OwnStores, cache: Cache, checks: Checks) -> None:
+        self._store, self._own, self._cache, self._checks = store, own, cache, checks
+
+    def in_this_zone(self, image: Image) -> list[Location]:
+        """The image's locations in this zone whose data are really the image's."""
+        read = self._store.committed()
+        return [at for at in image["locations"] if at["zone"] == self._own.zone and owners.owns(read, image, at)]
+
+    async def open(self, image: Image) -> Data:
+        """The data of an image. Raises NotFound if it has none, Unavailable."""
+        problem: Unavailable | None = None
+        for location in self.in_this_zone(image):
+            try:
+                if (found := await self.find(location)) is not None:
+                    return found
+            except Unavailable as error:
+                problem = error
+        if not image["locations"]:
+            raise NotFound("the image has no data")
+        try:
+            return await self._through_cache(image)
+        except Unavailable as error:
+            zone = self._own.zone
+            if problem is None and all(location["zone"] == zone for location in image["locations"]):
+                message = f"the image's data are lost: zone {zone} no longer has them, and no other zone has a copy"
+                raise DataUnavailable(message, cause=error) from None
+            raise problem or error from None
+
+    async def find(self, location: Location) -> Data | None:
+        """The data at a location of this zone. Raises Unavailable."""
+        return await self._in_store(location["store"], location["key"], location["size"])
+
+    async def for_zone(self, key: str) -> Data | None:
+        """The data with this key, for another zone. Cached ones too: their own zone may have lost them. Raises
+        Unavailable if a store that may have them is down."""
+        problem: Unavailable | None = None
+        is_made_up = keys.is_adopted(key) and owners.owner(self._store.committed(), key) is None
+        for name in () if is_made_up else self._own.by_speed():
+            try:
+                if (found := await self._in_store(name, key, None)) is not None:
+                    return found
+            except Unavailable as error:
+                problem = error
+        if (found := await self._cached(await self._cache.find(key))) is None and problem is not None:
+            raise problem
+        return found
+
+    async def _in_store(self, name: str, key: str, size: int | None) -> Data | None:
+        if not keys.is_valid(key) or owners.is_damaged(self._store.committed(), key):
+            return None
+        found = await self._own.find_in(name, key, size)
+        if found is None or await self._checks.admits(Copy(name, key), found):
+            return found
+        return await self._own.find_elsewhere(name, key, size)
+
+    async def _through_cache(self, image: Image) -> Data:
+        for _ in range(2):  # a damaged file is fetched again
+            if found := await self._cached(await self._cache.open(image["uuid"], image["locations"])):
+                return found
+        raise DataUnavailable("the image data can't be read now; try again", cause="the cache has lost them twice")
+
+    async def _cached(self, found: Path | File | Stream | None) -> Data | None:
+        if not isinstance(found, Path | File):
+            return None if found is None else Data(found.size, found.read)
+        copy = Copy(CACHE, (found if isinstance(found, Path) else found.path).name)
+        data = await self._checks.data_of(copy)
+        return data if data is not None and await self._checks.admits(copy, data) else None

@@ -1,0 +1,206 @@
+"""The scrub: reads all image data once in `[scrub] period_h`, at a bounded rate, and has damaged copies replaced.
+
+Each gateway reads its own disks and its cache, and the leader also the stores that all share. A pass goes on where it
+was after a restart. A gateway replaces its damaged files from the others of its group. If none has the data, they are
+lost to the zone, and `zonegw.data.lost_data` fetches them from another store or zone.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import aclosing, contextmanager, suppress
+from typing import Any, TypedDict
+
+from zonegw.blobs import keys
+from zonegw.blobs.checks import CACHE, Checks, Copy, verified
+from zonegw.blobs.data import Data
+from zonegw.blobs.ledger import owners
+from zonegw.blobs.steps import Ask, Handlers, Step
+from zonegw.blobs.stores import OwnStores
+from zonegw.config.scrub import ScrubRules
+from zonegw.database.quarantine import skipped
+from zonegw.database.store import Store
+from zonegw.errors import GatewayError
+from zonegw.stores.filesystem import FilesystemStore
+
+logger = logging.getLogger(__name__)
+
+LOOK_S = 1.0
+_SAVE_US, _HOUR_US = 60_000_000, 3_600_000_000
+# What the look for one key counts as.
+_LOOK_BYTES = 64 << 10
+
+
+class Recheck(Step[None]):
+    """A gateway has found that copies are missing. With `scrub`, a pass over the shared stores begins too."""
+
+    scrub: bool = False
+
+
+class _Position(TypedDict):
+    """`after` is the last key that was checked; None between two passes."""
+
+    began_us: int
+    ended_us: int | None
+    after: str | None
+
+
+class _Pass:
+    """The passes over some `stores`, whose position is the row `name` in the table `meta` of `database`."""
+
+    def __init__(self, database: Store, name: bytes, stores: list[str]) -> None:
+        self._database, self._name, self.stores = database, name, stores
+        self.is_wanted = False
+
+    def position(self) -> _Position:
+        position: _Position | None = self._database.committed().row("meta", self._name)
+        return position or {"began_us": 0, "ended_us": None, "after": None}
+
+    async def save(self, position: _Position) -> None:
+        await self._database.ready()
+        with self._database.transaction() as txn:
+            txn.put_row("meta", self._name, position)
+        await self._database.durable()
+
+
+class Scrub:
+    """`store` is the zone's database, `local` this machine's."""
+
+    def __init__(
+        self, store: Store, local: Store, own: OwnStores, checks: Checks, ask: Ask, rules: ScrubRules,
+        now_us: Callable[[], int],
+    ) -> None:  # fmt: skip
+        self._store, self._own, self._checks, self._ask, self._now_us = store, own, checks, ask, now_us
+        self._period_us = rules.period_h * _HOUR_US
+        objects = [one.name for one in own.remote() if rules.object_stores]
+        self._disks = _Pass(local, b"scrub.disks", [one.name for one in own.files() if not one.is_shared])
+        self._shared = _Pass(store, b"scrub.shared", [one.name for one in own.files() if one.is_shared] + objects)
+
+    def handlers(self) -> Handlers:
+        return {Recheck: self._recheck}
+
+    async def _recheck(self, step: Recheck) -> None:
+        self._own.rechecks += 1
+        self._shared.is_wanted |= step.scrub
+
+    async def begin(self) -> None:
+        """Begin a pass now, or after the one under way."""
+        self._disks.is_wanted = True
+        await self._ask(Recheck(scrub=True))
+
+    # Status.
+
+    def damaged(self) -> list[str]:
+        """The keys of the damaged copies that this gateway knows, and that are not replaced yet."""
+        aside = [key for files in self._own.files() for key in sorted(files.damaged)]
+        return aside + owners.damaged(self._store.committed())
+
+    @property
+    def problem(self) -> str | None:
+        if not (damaged := self.damaged()):
+            return None
+        image = owners.owner(self._store.committed(), damaged[0])
+        return f"{len(damaged)} copies of image data are damaged and not replaced yet, among them one of image {image}"
+
+    def document(self) -> dict[str, Any]:
+        positions = [one.position() for one in (self._disks, self._shared) if one.stores or one is self._disks]
+        ended_us, findings = min(position["ended_us"] or 0 for position in positions), self._checks.findings
+        return {
+            "data_damaged": len(self.damaged()), "data_damage_found": findings.damaged,
+            "data_checked_bytes": findings.checked_bytes,
+            "data_scrub_age_s": max(0, self._now_us() - ended_us) / 1e6 if ended_us else None,
+        }  # fmt: skip
+
+    # Tasks.
+
+    async def run(self) -> None:
+        """Never returns."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._passes(self._disks))
+            if self._store.is_writable and self._shared.stores:
+                group.create_task(self._passes(self._shared))
+            group.create_task(self._check_used())
+            group.create_task(self._replace_damaged())
+
+    async def _passes(self, over: _Pass) -> None:
+        while True:
+            await asyncio.sleep(LOOK_S)
+            position = over.position()
+            if position["after"] is not None:
+                await self._go_on(over, position)
+            elif over.is_wanted or not 0 <= self._now_us() - position["began_us"] < self._period_us:
+                over.is_wanted = False
+                await self._go_on(over, position | {"began_us": self._now_us(), "after": ""})
+
+    async def _go_on(self, over: _Pass, position: _Position) -> None:
+        saved_us, after = self._now_us(), position["after"] or ""
+        while (key := owners.next_key(self._store.committed(), after)) is not None:
+            await self._checks.findings.pace(_LOOK_BYTES)
+            for store in over.stores if keys.is_valid(key) else ():
+                await self._check(Copy(store, key))
+            after = key
+            if abs(self._now_us() - saved_us) > _SAVE_US:
+                saved_us = self._now_us()
+                await over.save(position | {"after": after})
+        for key in list(self._checks.cache.files()) if over is self._disks else ():
+            await self._check(Copy(CACHE, key))
+        for files in self._own.files():
+            for key in sorted(files.damaged) if files.name in over.stores else ():
+                await self._acquit(files, key)
+        await over.save(position | {"after": None, "ended_us": self._now_us()})
+
+    async def _check(self, copy: Copy) -> None:
+        with _attempt(f"the check of data {copy.key}"):
+            if (data := await self._checks.data_of(copy)) is not None:
+                await self._checks.check(copy, data)
+
+    async def _acquit(self, files: FilesystemStore, key: str) -> None:
+        """Put back a file that reads well again: the fault was in the way to the disk."""
+        with _attempt(f"the check of data {key}"):
+            found = await self._checks.sha512(Data.in_file(*await files.aside(key)), is_paced=True)
+            if found == self._checks.expected(Copy(files.name, key)):
+                await files.put_back(key)
+                self._own.shortfalls += 1
+
+    async def _check_used(self) -> None:
+        queued = self._checks.findings.queued
+        while True:
+            await asyncio.sleep(LOOK_S)
+            while queued:
+                await self._check(copy := next(iter(queued)))
+                del queued[copy]
+
+    async def _replace_damaged(self) -> None:
+        own, clock, retry_at = self._own, asyncio.get_running_loop().time, 0.0
+        while True:
+            await asyncio.sleep(LOOK_S)
+            if not (shortfalls := own.shortfalls) and clock() < retry_at:
+                continue
+            for files in own.files():
+                for key in sorted(files.damaged):
+                    await self._replace(files, key)
+            retry_at = clock() + self._store.limits.lost_data_retry_s
+            if shortfalls:
+                with suppress(GatewayError):
+                    await self._ask(Recheck())
+                    own.shortfalls -= shortfalls
+
+    async def _replace(self, files: FilesystemStore, key: str) -> None:
+        with _attempt(f"the repair of data {key}"):
+            sha512 = self._checks.expected(Copy(files.name, key))
+            if sha512 is None or (good := await self._own.find_elsewhere(files.name, key)) is None:
+                return
+            async with aclosing(good.whole(self._store.limits.data_chunk_bytes)) as body:
+                await files.write(key, verified(body, good.size, sha512, "another gateway"), good.size)
+            logger.warning("the damaged data %s in store %s are replaced by a good copy", key, files.name)
+            if self._checks.expected(Copy(files.name, key)) is None:  # they were deleted meanwhile
+                await files.delete(key)
+
+
+@contextmanager
+def _attempt(what: str) -> Iterator[None]:
+    try:
+        with skipped(what):
+            yield
+    except (GatewayError, OSError) as error:
+        logger.warning("%s is put off: %s", what, error)

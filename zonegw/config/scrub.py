@@ -1,0 +1,19 @@
+"""[scrub] of zonegw.toml: how image data are searched for damage."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from raftreg.settings import Amount, Count
+
+
+@dataclass(frozen=True, slots=True)
+class ScrubRules:
+    """The search for damaged image data in data stores and cache."""
+
+    period_h: Amount = 30 * 24
+    """Time from the start of one pass over all data to the start of the next."""
+    bytes_per_s: Count = 32 << 20
+    """How fast each gateway reads for that. The default covers 79 TiB in 30 days."""
+    object_stores: bool = True
+    """Whether stores without files are read too. Turn it off where each byte that is read costs money."""

@@ -1,0 +1,186 @@
+"""The leader's part of an upload: it admits the data, and gives them to the image once they are durable.
+
+Rights, status and quotas are checked at the beginning, so that a refusal comes early, and again at the end.
+"""
+
+from typing import Any, ClassVar, cast
+
+import msgspec
+
+from zonegw.blobs.ingest import Allowance, Grant, check_size, data_attributes
+from zonegw.blobs.leases import Leases
+from zonegw.blobs.ledger import Ledger
+from zonegw.blobs.ledger.arrivals import Ticket
+from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
+from zonegw.config.quotas import SIZE, STAGE
+from zonegw.data.store_names import StoreNames
+from zonegw.database.store import Store, Txn
+from zonegw.errors import BadRequest, Conflict, GatewayError, Unavailable
+from zonegw.images.images import Changes, Images, Request
+from zonegw.images.quotas import Quotas
+from zonegw.records import Image, Location, StoredLocation, UploadRow
+
+# What the end of an upload must know of its beginning.
+_REMEMBERED = ("uuid", "owner", "disk_format", "container_format", "number", "created_at", "home_zone")
+
+
+class NewImage(msgspec.Struct):
+    attributes: dict[str, Any]
+    properties: dict[str, str]
+
+
+class Upload(msgspec.Struct):
+    """What a client asks for; it has announced `size` and `md5`. The `changes` are made together with the data, and not
+    at all if the upload fails. So is a `new` image. Data that are staged wait for an import."""
+
+    request: Request
+    uuid: str
+    size: int | None = None
+    md5: str | None = None
+    store: str | None = None
+    changes: Changes | None = None
+    new: NewImage | None = None
+    is_staged: bool = False
+
+
+class BeginUpload(Step[Grant]):
+    ticket: Ticket
+    upload: Upload
+
+
+class FinishUpload(Step[dict[str, Any] | None]):
+    """`before` is the image of the grant. The result is the image as its client sees it; None if the step is repeated
+    after a delete."""
+
+    patience_s: ClassVar[float] = FINISH_PATIENCE_S
+    changes_image: ClassVar[bool] = True
+
+    ticket: Ticket
+    upload: Upload
+    before: dict[str, Any]
+    placed: Location
+    virtual_size: int | None
+
+
+class UploadSteps:
+    """Takes the two steps."""
+
+    def __init__(
+        self, store: Store, images: Images, quotas: Quotas, ledger: Ledger, leases: Leases, stores: StoreNames
+    ) -> None:
+        self._store, self._images, self._quotas, self._leases, self._stores = store, images, quotas, leases, stores
+        self._arrivals, self._staged = ledger.arrivals, ledger.staged
+
+    def handlers(self) -> Handlers:
+        return {BeginUpload: self._begin, FinishUpload: self._finish}
+
+    async def _begin(self, step: BeginUpload) -> Grant:
+        upload = step.upload
+        if upload.new is None and self._writable(self._store.read(), upload)["status"] in ("saving", "uploading"):
+            await self._leases.contest(upload.uuid, step.ticket)
+        with self._store.transaction(grows=True) as txn:
+            self._arrivals.take_back(txn, step.ticket)
+            image = self._uploadable(txn, upload)
+            stores = self._stores
+            target = stores.staging if upload.is_staged else stores.target(stores.choose(upload.store))
+            allowance = self._allowance(txn, upload, image["owner"])
+            row = UploadRow(uuid=upload.uuid, project=image["owner"], is_staged=upload.is_staged)
+            self._arrivals.begin(txn, step.ticket, target, row)
+        return Grant(target, {name: image.get(name) for name in _REMEMBERED}, allowance)
+
+    def _writable(self, txn: Txn, upload: Upload) -> Image:
+        action = "modify_image" if upload.is_staged else "upload_image"
+        return self._images.writable(txn, upload.request.who, upload.uuid, action)
+
+    def _uploadable(self, txn: Txn, upload: Upload) -> Image:
+        """The image with the attributes that it will have."""
+        images, who = self._images, upload.request.who
+        if upload.new is not None:
+            checked = images.check_create(who, upload.new.attributes, upload.new.properties, [])
+            image = cast("Image", {**checked, "uuid": upload.uuid, "status": "queued", "members": {}})
+            _check_queued(image, upload)
+            images.policy.require("upload_image", who, image | {"properties": upload.new.properties})
+            images.check_numbers(txn)
+            self._quotas.check_create(txn, image["owner"])
+            return image
+        image = self._writable(txn, upload)
+        if upload.changes:
+            image = images.check_update(who, image, upload.changes)
+        _check_queued(image, upload)
+        return image
+
+    def _allowance(self, txn: Txn, upload: Upload, owner: str | None) -> Allowance | None:
+        quotas, limits, size = self._quotas, self._images.limits, upload.size or 0
+        (quotas.check_stage if upload.is_staged else quotas.check_size)(txn, owner, size)
+        if upload.is_staged and not quotas.has_staging_share(txn, owner, limits.staged_images_max):
+            raise Unavailable("too many images wait for their import (limits.staged_images_max)")
+        quotas.check_uploading(txn, owner)
+        check_size(size, limits)
+        return quotas.allowance(txn, owner, STAGE if upload.is_staged else SIZE)
+
+    async def _finish(self, step: FinishUpload) -> dict[str, Any] | None:
+        images, upload, read = self._images, step.upload, self._store.read()
+        if (position := self._arrivals.receipt(read, step.ticket.key)) is None:
+            image, position = self._give_or_discard(step)
+            if position:
+                await images.settle(image, position, upload.request)
+        elif (found := images.catalogue.get(read, upload.uuid)) is None:
+            return None
+        else:
+            image = found
+            if position:
+                await images.settle_again(image, position, [step.ticket.key], upload.request)
+        return dict(images.show_written(upload.request.who, image))
+
+    def _give_or_discard(self, step: FinishUpload) -> tuple[Image, int]:
+        """A refusal is final: a late copy of the step must not succeed after it."""
+        try:
+            with self._store.transaction(grows=bool(step.upload.changes or step.upload.new)) as txn:
+                self._arrivals.finish(txn, step.ticket)
+                image = self._recipient(txn, step)
+                position = self._stage(txn, image, step) if step.upload.is_staged else self._activate(txn, image, step)
+                return self._images.written(txn, image), position
+        except GatewayError:
+            with self._store.transaction() as txn:
+                self._arrivals.abandon(txn, step.ticket)
+            raise
+
+    def _recipient(self, txn: Txn, step: FinishUpload) -> Image:
+        """The image, created or changed as the client has asked."""
+        images, upload, request = self._images, step.upload, step.upload.request
+        if (new := upload.new) is not None:
+            checked = images.check_create(request.who, new.attributes, new.properties, [])
+            return images.append_create(txn, request, upload.uuid, checked, new.properties, [], numbered=True)
+        image = self._writable(txn, upload)
+        images.check_same(cast("Image", step.before), image)
+        if upload.changes:
+            images.append_update(txn, request, images.writable(txn, request.who, upload.uuid), upload.changes)
+            image = self._writable(txn, upload)
+        _check_queued(image, upload)  # another zone's upload may have been first
+        return image
+
+    def _stage(self, txn: Txn, image: Image, step: FinishUpload) -> int:
+        placed = cast("StoredLocation", step.placed)
+        self._quotas.check_stage(txn, image["owner"], placed["size"])
+        self._staged.put(txn, image["uuid"], placed, self._images.catalogue.now_us())
+        return 0
+
+    def _activate(self, txn: Txn, image: Image, step: FinishUpload) -> int:
+        formats = step.before["disk_format"], step.before["container_format"]
+        if (image["disk_format"], image["container_format"]) != formats:
+            raise Conflict("the image's formats were changed during the upload; nothing was kept of the data")
+        self._quotas.check_size(txn, image["owner"], step.placed["size"] or 0)
+        changes = Changes(data_attributes(step.placed, step.virtual_size, formats))
+        position = self._images.append_update(
+            txn, step.upload.request, image, changes, add_locations=[step.placed], conditional=False
+        )
+        self._arrivals.note_position(txn, step.ticket, position)
+        return position
+
+
+def _check_queued(image: Image, upload: Upload) -> None:
+    if not upload.is_staged and (image["disk_format"] is None or image["container_format"] is None):
+        raise BadRequest("Properties disk_format, container_format must be set prior to saving data.")
+    if image["status"] != "queued":
+        wanted = "uploading" if upload.is_staged else "saving"
+        raise Conflict(f"Image status transition from {image['status']} to {wanted} is not allowed")

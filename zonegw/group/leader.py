@@ -1,0 +1,137 @@
+"""Steps (`zonegw.blobs.steps`) in a group: each goes to whichever gateway leads, until one has answered."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import cache
+from typing import Any, get_args
+
+import msgspec
+from aiohttp import web
+
+from raftreg.raft.clock import now
+from zonegw import errors
+from zonegw.blobs.steps import Result, Step
+from zonegw.core import Core
+from zonegw.errors import BadRequest, GatewayError, LeaseLost, OutcomeUnknown, Unavailable
+from zonegw.group.roles import Roles
+from zonegw.group.routing import Router, misdirected
+from zonegw.group.store import leadership_lost
+
+STEPS_PATH = "/steps"
+_RETRY_S = 0.05
+# All metadata of an image twice, or the keys of all uploads of a gateway.
+_STEP_MAX_BYTES = 4 << 20
+
+
+class Refusal(msgspec.Struct):
+    """A GatewayError on its way to another gateway. `kind` is the nearest class in `zonegw.errors`."""
+
+    kind: str
+    message: str
+    cause: str
+    retry_after_s: int | None
+    definite: bool
+
+    @classmethod
+    def of(cls, error: GatewayError) -> "Refusal":
+        kind = next(kind for kind in type(error).__mro__ if kind.__module__ == errors.__name__)
+        return cls(kind.__name__, error.message, error.cause, error.retry_after_s, error.definite)
+
+    def error(self) -> GatewayError:
+        kind: type[GatewayError] = getattr(errors, self.kind, Unavailable)
+        error = kind.__new__(kind)  # some constructors compose the message
+        GatewayError.__init__(error, self.message, cause=self.cause, retry_after_s=self.retry_after_s)
+        error.definite = self.definite
+        return error
+
+
+class Verdict(msgspec.Struct):
+    """What a leader has decided, and a majority has confirmed."""
+
+    result: Any = None
+    refusal: Refusal | None = None
+
+
+async def decide(roles: Roles, step: Step[Any]) -> Verdict:
+    """Take a step at this gateway. Raises NotLeader, and OutcomeUnknown if leadership ends meanwhile."""
+
+    async def take(core: Core) -> Verdict:
+        try:
+            return Verdict(await core.steps.take(step))
+        except GatewayError as error:
+            await core.store.durable()  # fails if the error was the end of leadership
+            return Verdict(refusal=Refusal.of(error))
+
+    return await roles.write(take)
+
+
+async def until_decided(step: Step[Result], attempt: Callable[[], Awaitable[Verdict]]) -> Result:
+    """Repeat `attempt`, which raises Unavailable or OutcomeUnknown while no leader decides, for the step's patience."""
+    end, may_be_taken = now() + step.patience_s, False
+    while True:
+        try:
+            verdict = await attempt()
+            break
+        except (Unavailable, OutcomeUnknown) as error:
+            may_be_taken |= step.changes_image and not error.definite
+            if now() >= end:
+                away = Unavailable("the leading gateway of this zone has changed; try again", cause=error.cause)
+                raise (leadership_lost() if may_be_taken else error if error.definite else away) from None
+        await asyncio.sleep(_RETRY_S)
+    if verdict.refusal is None:
+        result: Result = verdict.result
+        return result
+    refusal = verdict.refusal.error()
+    if may_be_taken and isinstance(refusal, LeaseLost) and now() >= end:  # a receipt may be gone by now
+        raise leadership_lost()
+    raise refusal
+
+
+class Leader:
+    """The leader of the group, as any of its gateways reaches it."""
+
+    def __init__(self, router: Router, roles: Roles) -> None:
+        self._router, self._roles = router, roles
+
+    async def ask(self, step: Step[Result], /) -> Result:
+        """See `zonegw.blobs.steps.Ask`."""
+        return await until_decided(
+            step, lambda: self._router.at_leader(lambda: decide(self._roles, step), lambda name: self._send(step, name))
+        )
+
+    async def _send(self, step: Step[Any], leader: str) -> Verdict:
+        try:
+            body = msgspec.msgpack.encode(step)
+        except (UnicodeError, OverflowError):
+            raise BadRequest("the request has a string that is not UTF-8, or a number that is too large") from None
+        kind: type = type(step)
+        answer = await self._router.ask(leader, "POST", f"{STEPS_PATH}/{kind.__name__}", body)
+        if answer.status == web.HTTPNotFound.status_code:
+            refusal = Unavailable("this zone is being upgraded; try again", cause=f"{leader} has an earlier release")
+            return Verdict(refusal=Refusal.of(refusal))
+        if answer.status == web.HTTPInternalServerError.status_code:
+            raise GatewayError(
+                "The gateway failed to answer; its log has the reason.", cause=f"see the log of {leader}"
+            )
+        if answer.status != 200:
+            raise OutcomeUnknown("the leading gateway of this zone has not decided", cause=answer.text)
+        verdict = msgspec.msgpack.decode(answer.body, type=Verdict)
+        return verdict if verdict.refusal else Verdict(msgspec.convert(verdict.result, _result_type(kind)))
+
+    def routes(self) -> list[web.RouteDef]:
+        return [web.post(STEPS_PATH + "/{kind}", self._serve)]
+
+    async def _serve(self, request: web.Request) -> web.Response:
+        kind = self._roles.current.core.steps.kinds.get(request.match_info["kind"])
+        if kind is None:
+            raise errors.NotFound("this release has no such step")
+        step = msgspec.msgpack.decode(await request.clone(client_max_size=_STEP_MAX_BYTES).read(), type=kind)
+        if not self._roles.takes(is_long=False):
+            return misdirected(request)
+        return web.Response(body=msgspec.msgpack.encode(await decide(self._roles, step)))
+
+
+@cache
+def _result_type(kind: Any) -> Any:
+    """The argument of `Step[...]`."""
+    return get_args(kind.__orig_bases__[0])[0]

@@ -1,0 +1,253 @@
+"""The leader's part of a running import: it records the progress that the job's holder reports.
+
+The holder numbers its steps, and the job keeps the last number. So a repeated or late step changes nothing.
+"""
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import Any, ClassVar, TypeVar
+
+import msgspec
+
+from zonegw.blobs.ingest import Formats, Grant, data_attributes
+from zonegw.blobs.ledger import Ledger
+from zonegw.blobs.ledger.arrivals import Ticket
+from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
+from zonegw.config.imports import COPY_IMAGE, LOCATION
+from zonegw.config.quotas import STAGE
+from zonegw.data.store_names import StoreNames, store_name
+from zonegw.database.store import Store, Txn
+from zonegw.errors import Conflict, GatewayError, LeaseLost, NotFound, Unavailable
+from zonegw.images.images import Changes, Images, Request
+from zonegw.images.import_jobs import ImportJobs, Job
+from zonegw.images.quotas import Quotas
+from zonegw.records import Image, StoredLocation, UploadRow
+
+ACTIONS = {COPY_IMAGE: "copy_image", LOCATION: "add_image_location"}
+
+
+class Progress(msgspec.Struct):
+    """A job after a step, with its image, unless that is deleted, and its staged data."""
+
+    job: Job
+    image: dict[str, Any] | None
+    staged: StoredLocation | None
+
+
+class Turn(msgspec.Struct):
+    """Names one step of a job."""
+
+    job: str
+    holder: str
+    number: int
+
+
+class JobStep(Step[Progress]):
+    patience_s: ClassVar[float] = FINISH_PATIENCE_S
+    changes_image: ClassVar[bool] = True
+
+    turn: Turn
+
+
+class ImportBegins(JobStep):
+    pass
+
+
+class ImportStaged(JobStep):
+    placed: StoredLocation
+
+
+class ImportInspected(JobStep):
+    formats: Formats
+    virtual_size: int | None
+
+
+class ImportPlaced(JobStep):
+    """The store has the data: a copy, or the staged data themselves."""
+
+    store: str
+    placed: StoredLocation
+
+
+class ImportSkips(JobStep):
+    store: str
+    message: str
+
+
+class ImportRegisters(JobStep):
+    """Gives the placed data to the image."""
+
+
+class ImportEnds(JobStep):
+    problem: str
+
+
+class ImportPauses(JobStep):
+    """The holder is stopping. That is no failure of the import."""
+
+    has_begun: bool
+
+
+class BeginImportData(Step[Grant]):
+    """For a copy in `store`; None: for staged data."""
+
+    patience_s: ClassVar[float] = FINISH_PATIENCE_S
+
+    ticket: Ticket
+    job: str
+    store: str | None
+
+
+Kind = TypeVar("Kind", bound=JobStep)
+Fields = dict[str, Any]
+
+
+def action_of(method: str) -> str:
+    """The rule of the policy for an import method."""
+    return ACTIONS.get(method, "modify_image")
+
+
+class JobSteps:
+    """Takes the steps. Each method returns the fields of the job that change."""
+
+    def __init__(
+        self, store: Store, images: Images, quotas: Quotas, ledger: Ledger, jobs: ImportJobs, stores: StoreNames
+    ) -> None:
+        self._store, self._images, self._quotas, self._jobs, self._stores = store, images, quotas, jobs, stores
+        self._arrivals, self._staged, self._garbage = ledger.arrivals, ledger.staged, ledger.garbage
+
+    def handlers(self) -> Handlers:
+        return {
+            BeginImportData: self._begin_data,
+            ImportBegins: partial(self._once, self._begin),
+            ImportStaged: partial(self._once, self._stage),
+            ImportInspected: partial(self._once, self._inspected),
+            ImportPlaced: partial(self._once, self._place),
+            ImportSkips: partial(self._once, self._skip),
+            ImportRegisters: self._register,
+            ImportEnds: partial(self._once, self._end),
+            ImportPauses: partial(self._once, self._pause),
+        }
+
+    async def _once(self, change: Callable[[Txn, Job, Kind], Fields], step: Kind) -> Progress:
+        job = self._held(step.turn.job, step.turn.holder)
+        if job.steps < step.turn.number:
+            now = self._images.catalogue.now_us()
+            with self._store.transaction() as txn:
+                self._jobs.save(txn, job, steps=step.turn.number, updated_us=now, **change(txn, job, step))
+                if job.done:
+                    self._jobs.prune(txn, now)
+        image = self._images.catalogue.get(self._store.read(), job.uuid)
+        return Progress(replace(job), None if image is None else dict(image), self._staged.get(job.uuid))
+
+    def _held(self, job_id: str, holder: str) -> Job:
+        job = self._jobs.get(job_id)
+        if job is None or job.done or job.holder != holder:
+            raise LeaseLost
+        return job
+
+    def _request(self, job: Job) -> Request:
+        """The job changes the image in the name of the client that started it."""
+        return Request(self._images.policy.recognise(job.who), job.request_id)
+
+    def _image(self, txn: Txn, job: Job) -> Image:
+        if self._jobs.is_cancelled(job):
+            raise NotFound("the image was deleted")
+        return self._images.writable(txn, self._request(job).who, job.uuid, action_of(job.method))
+
+    async def _begin_data(self, step: BeginImportData) -> Grant:
+        job = self._held(step.job, step.ticket.holder)
+        target = self._stores.staging if step.store is None else self._stores.target(step.store)
+        with self._store.transaction(grows=True) as txn:
+            image = self._image(txn, job)
+            allowance = self._quotas.allowance(txn, image["owner"], STAGE) if step.store is None else None
+            self._arrivals.take_back(txn, step.ticket)
+            self._arrivals.begin(txn, step.ticket, target, UploadRow(uuid=job.uuid, is_staged=step.store is None))
+        return Grant(target, dict(image), allowance)
+
+    def _begin(self, _txn: Txn, job: Job, _step: ImportBegins) -> Fields:
+        if job.starts >= self._images.limits.import_starts_max:
+            raise Unavailable(f"given up: the gateway ended during each of {job.starts} starts of this import")
+        return {"starts": job.starts + 1, "status": "processing"}
+
+    def _stage(self, txn: Txn, job: Job, step: ImportStaged) -> Fields:
+        self._quotas.check_stage(txn, self._image(txn, job)["owner"], step.placed["size"])
+        self._arrivals.finish(txn, Ticket(step.placed["key"], job.holder))
+        self._staged.put(txn, job.uuid, step.placed, self._images.catalogue.now_us())
+        return {}
+
+    @staticmethod
+    def _inspected(_txn: Txn, _job: Job, step: ImportInspected) -> Fields:
+        return {"disk_format": step.formats[0], "container_format": step.formats[1], "virtual_size": step.virtual_size}
+
+    def _place(self, txn: Txn, job: Job, step: ImportPlaced) -> Fields:
+        if self._jobs.is_cancelled(job):
+            raise NotFound("the image was deleted")
+        if step.placed != self._staged.get(job.uuid):
+            self._arrivals.finish(txn, Ticket(step.placed["key"], job.holder))
+        return {"placed": [*job.placed, step.placed], "stores": _without(job.stores, step.store)}
+
+    @staticmethod
+    def _skip(_txn: Txn, job: Job, step: ImportSkips) -> Fields:
+        message = f"{step.store}: {step.message}"
+        return {"stores": _without(job.stores, step.store), "failed": [*job.failed, step.store], "message": message}
+
+    async def _register(self, step: ImportRegisters) -> Progress:
+        job = self._held(step.turn.job, step.turn.holder)
+        is_new, placed = job.steps < step.turn.number, job.placed
+        try:
+            progress = await self._once(self._append, step)
+            image = self._images.catalogue.get(self._store.read(), job.uuid)
+            if image is not None and is_new:
+                await self._images.settle(image, job.position)
+            elif image is not None:
+                await self._images.settle_again(image, job.position, job.registered)
+        except GatewayError:
+            if is_new and self._store.is_writable:
+                with self._store.transaction() as txn:
+                    self._jobs.save(txn, job, failed=[*job.failed, *map(store_name, placed)])
+            raise
+        return progress
+
+    def _append(self, txn: Txn, job: Job, _step: ImportRegisters) -> Fields:
+        image, keys, staged = self._image(txn, job), [at["key"] for at in job.placed], self._staged.get(job.uuid)
+        self._quotas.check_size(txn, image["owner"], sum(location["size"] for location in job.placed))
+        position = self._images.append_update(
+            txn, self._request(job), image, _activation(job, image), add_locations=job.placed, conditional=False
+        )
+        if staged is not None and staged["key"] in keys:
+            self._staged.take(txn, job.uuid)
+        return {"placed": [], "owned": job.owned + len(keys), "position": position, "registered": keys}
+
+    def _end(self, txn: Txn, job: Job, step: ImportEnds) -> Fields:
+        """Discard the data that did not get to the image."""
+        owned = self._images.catalogue.data_keys(txn, job.uuid)  # if an older copy of the database has the job
+        self._garbage.discard(txn, [placed for placed in job.placed if placed["key"] not in owned])
+        self._staged.discard(txn, job.uuid)
+        self._abandon(txn, job)
+        result = {"status": "failure", "message": step.problem, "failed": [*job.failed, *job.stores]}
+        return {"placed": [], "stores": [], **(result if step.problem else {"status": "success"})}
+
+    def _pause(self, txn: Txn, job: Job, step: ImportPauses) -> Fields:
+        self._abandon(txn, job)
+        return {"starts": job.starts - step.has_begun, "holder": ""}
+
+    def _abandon(self, txn: Txn, job: Job) -> None:
+        for key in self._arrivals.of_image(txn, job.uuid):
+            self._arrivals.abandon(txn, Ticket(key, job.holder))
+
+
+def _activation(job: Job, image: Image) -> Changes:
+    placed = job.placed[0]
+    if image["status"] == "importing":
+        return Changes(data_attributes(placed, job.virtual_size, (job.disk_format, job.container_format)))
+    known = image["os_hash_value"]
+    is_same = known == placed["sha512"] or (known is None and job.method == COPY_IMAGE)
+    if image["status"] not in ("active", "deactivated") or not is_same:
+        raise Conflict("the image got other data meanwhile: what was imported is dropped")
+    return Changes()
+
+
+def _without(stores: list[str], done: str) -> list[str]:
+    return [store for store in stores if store != done]

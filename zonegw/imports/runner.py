@@ -1,0 +1,243 @@
+"""Runs the imports that this gateway holds. They go on while leaders change.
+
+A job starts from complete and inspected data: staged ones, which `web-download` fetches first, or those that the image
+has. It writes them to one store after the other. The image gets all locations at the end if every store must succeed,
+else after each store.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+from typing import cast
+
+from raftreg.backoff import Backoff
+from raftreg.listeners.request_log import CURRENT_ID
+from raftreg.logs import Outcome, request_ended
+from zonegw.blobs.ingest import Ingest
+from zonegw.blobs.reader import Reader
+from zonegw.config.imports import WEB_DOWNLOAD
+from zonegw.config.limits import Limits
+from zonegw.data.image_data import ImageData
+from zonegw.data.store_names import store_name
+from zonegw.database.store import Store
+from zonegw.errors import BadRequest, DataUnavailable, GatewayError, GatewaysAway, LeaseLost, NotFound, ZoneRetired
+from zonegw.images.images import Images
+from zonegw.images.import_jobs import ImportJobs, Job
+from zonegw.imports import job_steps as steps
+from zonegw.imports.web_download import WebDownload
+from zonegw.records import Image
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Runner:
+    """The task `run` of every gateway."""
+
+    store: Store
+    images: Images
+    jobs: ImportJobs
+    ingest: Ingest
+    reader: Reader
+    data: ImageData
+    web: WebDownload
+    limits: Limits
+
+    async def run(self) -> None:
+        """Start each job that is given to this process; never returns. The jobs outlive this task."""
+        holder = self.ingest.holder
+        while True:
+            self.jobs.changed.clear()
+            for job in self.jobs.committed():
+                if job.holder == holder.name and not (job.done or job.id in holder.imports or holder.is_stopping):
+                    holder.imports[job.id] = asyncio.create_task(self.store.writer(self._run, job))
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self.limits.retry_delay_max_s):
+                    await self.jobs.changed.wait()
+
+    async def _run(self, job: Job) -> None:
+        try:
+            await Import(self, job).run()
+        except Exception:
+            logger.exception("import %s of image %s was interrupted, and begins again", job.id, job.uuid)
+        finally:
+            del self.ingest.holder.imports[job.id]
+
+
+class Import:
+    """One start of a job."""
+
+    def __init__(self, runner: Runner, job: Job) -> None:
+        self._runner, self._ingest, self._limits = runner, runner.ingest, runner.limits
+        self._progress = steps.Progress(job, None, None)
+        self._number, self._has_begun = job.steps, False
+
+    @property
+    def job(self) -> Job:
+        return self._progress.job
+
+    @property
+    def _image(self) -> Image:
+        if self._progress.image is None:
+            raise NotFound("the image was deleted")
+        return cast("Image", self._progress.image)
+
+    def _turn(self) -> steps.Turn:
+        self._number = max(self._number, self.job.steps) + 1
+        return steps.Turn(self.job.id, self._ingest.holder.name, self._number)
+
+    async def _report(self, step: steps.JobStep) -> None:
+        self._progress = await self._ingest.ask(step)
+
+    async def run(self) -> None:
+        """Carry the job out and record its result, unless it passes to another gateway."""
+        CURRENT_ID.set(self.job.request_id)
+        try:
+            async with self._ingest.holder.import_places.place(self.job.project):
+                with suppress(LeaseLost, ZoneRetired):
+                    await self._finish(await self._problem())
+        except asyncio.CancelledError:
+            with suppress(GatewayError, TimeoutError):
+                async with asyncio.timeout(self._limits.shutdown_grace_s):
+                    await self._report(steps.ImportPauses(self._turn(), self._has_begun))
+            raise
+
+    async def _problem(self) -> str:
+        """Carry the job out; returns what its client is told of a failure."""
+        message = reason = ""
+        try:
+            await self._report(steps.ImportBegins(self._turn()))
+            self._has_begun = True
+            await self._carry_out_patiently()
+        except LeaseLost:
+            raise
+        except GatewayError as error:
+            message, reason = error.message, str(error)
+        except Exception as error:
+            logger.exception("import %s of image %s failed", self.job.id, self.job.uuid)
+            message = "the gateway failed to import; its log has the reason"
+            reason = f"{type(error).__name__}: {error}"
+        _log(self.job, "failed" if message else "changed", reason=reason or None)
+        return message
+
+    async def _finish(self, problem: str) -> None:
+        while True:
+            try:
+                return await self._report(steps.ImportEnds(self._turn(), problem))
+            except (LeaseLost, ZoneRetired):
+                raise
+            except GatewayError as error:
+                logger.warning("the result of import %s can't be recorded now, will retry: %s", self.job.id, error)
+                await asyncio.sleep(self._limits.retry_delay_max_s)
+
+    async def _carry_out_patiently(self) -> None:
+        """A failure would discard the staged data, so the restart of another gateway of the group is waited for."""
+        limits, clock = self._limits, asyncio.get_running_loop().time
+        backoff, end = Backoff(limits.retry_delay_min_s, limits.retry_delay_max_s), clock() + limits.import_wait_max_s
+        while True:
+            try:
+                return await self._carry_out()
+            except GatewaysAway:
+                if clock() >= end:
+                    raise
+            await asyncio.sleep(backoff.next_s())
+            self._check_wanted()
+
+    async def _carry_out(self) -> None:
+        if self.job.uri is not None and not (self._progress.staged or self._image["locations"]):
+            await self._download(self.job.uri)
+        await self._inspect()
+        problem: GatewayError | None = None
+        for store in list(self.job.stores):
+            try:
+                await self._place(store)
+            except GatewayError as error:
+                if self.job.must_succeed or isinstance(error, GatewaysAway | LeaseLost):
+                    raise
+                problem = error
+                _log(self.job, "failed", store=store, reason=str(error))
+                await self._report(steps.ImportSkips(self._turn(), store, error.message))
+            if not self.job.must_succeed:
+                await self._register()
+        await self._register()
+        if problem is not None and not self.job.owned:
+            raise problem
+
+    def _check_wanted(self) -> None:
+        if self._runner.images.catalogue.shared(self._runner.store.committed(), self.job.uuid) is None:
+            raise NotFound("the image was deleted")
+
+    async def _while_wanted(self, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+        async for piece in body:
+            self._check_wanted()
+            yield piece
+
+    async def _download(self, uri: str) -> None:
+        """Stage the data at the job's URL."""
+        async with self._ingest.arrival() as arrival:
+            await arrival.begin(steps.BeginImportData(arrival.ticket, self.job.id, None))
+            async with aclosing(await self._at(uri)) as body:
+                placed = await arrival.write(self._while_wanted(body), f"project {self.job.project}")
+            self._progress = await arrival.finish(steps.ImportStaged(self._turn(), placed))
+
+    async def _at(self, uri: str) -> AsyncGenerator[bytes]:
+        runner = self._runner
+        if self.job.method == WEB_DOWNLOAD or is_web(uri):
+            return runner.web.read(uri)
+        data = await runner.data.at(runner.images.policy.recognise(self.job.who), uri)
+        return data.whole(self._limits.data_chunk_bytes)
+
+    async def _source(self, image: Image) -> AsyncGenerator[bytes]:
+        """The staged data, or else those of the image."""
+        reader, staged = self._runner.reader, self._progress.staged
+        data = await (reader.open(image) if staged is None else reader.find(staged))
+        if data is None:
+            raise NotFound("the image's data are gone")
+        return data.whole(self._limits.data_chunk_bytes)
+
+    async def _inspect(self) -> None:
+        """Inspect staged data. The image's formats may have changed since the data were staged."""
+        staged = self._progress.staged
+        if staged is None:
+            return
+        if self.job.sha512 not in (None, staged["sha512"]):
+            raise BadRequest(f"the data have the sha512 {staged['sha512']}, not the one in validation_data")
+        inspection = self._runner.data.inspection(self._image)
+        async with aclosing(await self._source(self._image)) as pieces:
+            async for _ in inspection.of(self._while_wanted(pieces)):
+                if inspection.decided:
+                    break
+        virtual_size = inspection.virtual_size(staged["size"])
+        await self._report(steps.ImportInspected(self._turn(), inspection.formats, virtual_size))
+
+    async def _place(self, store: str) -> None:
+        """Write the data to one store."""
+        staged = self._progress.staged
+        if staged is not None and store == store_name(staged):
+            await self._report(steps.ImportPlaced(self._turn(), store, staged))
+            return
+        async with self._ingest.arrival() as arrival:
+            grant = await arrival.begin(steps.BeginImportData(arrival.ticket, self.job.id, store))
+            image = cast("Image", grant.image)
+            size, sha512 = (staged["size"], staged["sha512"]) if staged else (image["size"], image["os_hash_value"])
+            async with aclosing(await self._source(image)) as body:
+                placed = await arrival.write(self._while_wanted(body), f"project {image['owner']}", size)
+            if sha512 not in (None, placed["sha512"]):
+                raise DataUnavailable("the source's bytes do not match their sha512: the copy is dropped")
+            self._progress = await arrival.finish(steps.ImportPlaced(self._turn(), store, placed))
+
+    async def _register(self) -> None:
+        if self.job.placed:
+            await self._report(steps.ImportRegisters(self._turn()))
+
+
+def is_web(uri: str) -> bool:
+    return uri.lower().startswith(("http://", "https://"))
+
+
+def _log(job: Job, outcome: Outcome, **more: str | None) -> None:
+    """The request was answered long ago: this is the line with its result."""
+    caller = {"request_id": job.request_id, "user": job.user, "project": job.project}
+    request_ended(outcome, "import", {**caller, "image": job.uuid, "task": job.id, "import_method": job.method, **more})

@@ -1,0 +1,121 @@
+"""Writes one file of a data store durably, and computes its digests on the way."""
+
+import logging
+import os
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import Future, wait
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+from zonegw.stores.disk import Call, Disk
+from zonegw.stores.hashing import Digest, digested
+from zonegw.stores.sparse import write_sparse
+
+logger = logging.getLogger(__name__)
+
+# Bytes written before they are synced in the background. So the final fsync of a large upload is short, and the syncs
+# of others, which wait for it, are not delayed by seconds.
+SYNC_BYTES = 32 << 20
+
+
+class FileWriter:
+    """A temporary file at `path`, which becomes `target`.
+
+    One call to the file runs at a time, beside an early sync and the digests. The file is closed only after these calls
+    have returned, so that none can hit a reused descriptor.
+    """
+
+    def __init__(self, path: Path, target: Path, disk: Disk, after_write: Callable[[], None]) -> None:
+        self._path, self._target, self._disk, self._after_write = path, target, disk, after_write
+        self._handle = -1
+        # The name that the file has now.
+        self._made: Path | None = None
+        self.md5, self.sha512 = Digest("md5"), Digest("sha512")
+        self._digesting: deque[tuple[Future[None], Future[None]]] = deque()
+        self._last: Call[None] | None = None
+        self._syncing: Call[None] | None = None
+        self._unsynced_bytes = 0
+
+    async def open(self) -> None:
+        self._last = self._disk.start(self._open, lane=self._disk.writes)
+        await self._ended(self._last)
+
+    def _open(self) -> None:
+        self._handle = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        self._made = self._path
+
+    async def take(self, batch: list[bytes], pending_max: int) -> None:
+        """Write and digest a batch in the background, once fewer than `pending_max` are pending. Raises errors of
+        earlier batches."""
+        disk = self._disk
+        while len(self._digesting) >= pending_max:
+            await digested(*self._digesting.popleft())
+        self._digesting.append((self.sha512.add(batch), self.md5.add(batch)))
+        await self._ended(self._last)
+        self._last = disk.start(partial(self._write, batch), lane=disk.writes)
+        self._unsynced_bytes += sum(map(len, batch))
+        if self._unsynced_bytes >= SYNC_BYTES and (self._syncing is None or self._syncing.done()):
+            await self._ended(self._syncing)  # the kernel reports an error only once
+            sync = partial(getattr(os, "fdatasync", os.fsync), self._handle)  # macOS has only fsync
+            self._syncing = disk.start(sync, lane=disk.syncs, max_s=disk.limits.file_sync_max_s)
+            self._unsynced_bytes = 0
+
+    async def _ended(self, call: Call[None] | None) -> None:
+        if call is not None:
+            await self._disk.result(call)
+
+    def _write(self, batch: list[bytes]) -> None:
+        write_sparse(self._handle, batch)
+        self._after_write()
+
+    async def finish(self) -> None:
+        """Make the data durable, then rename the file, then make the name durable."""
+        disk = self._disk
+        await self._ended(self._last)
+        await self._ended(self._syncing)
+        self._last = disk.start(self._publish, lane=disk.syncs, max_s=disk.limits.file_sync_max_s)
+        await self._ended(self._last)
+        while self._digesting:
+            await digested(*self._digesting.popleft())
+
+    def _publish(self) -> None:
+        os.fsync(self._handle)
+        self._close()
+        self._target.parent.mkdir(exist_ok=True)
+        self._path.rename(self._target)
+        self._made = self._target
+        fsync_directory(self._target.parent)
+        # Always, because the upload that made the directory may not have synced it; syncing a clean one is cheap.
+        fsync_directory(self._target.parent.parent)
+
+    def discard(self, then: Callable[[], None]) -> Call[None]:
+        """Delete the file after the calls that are running, and call `then` in that thread."""
+        running = [call for call in (self._last, self._syncing) if call is not None and not call.cancel()]
+        return self._disk.syncs.start(partial(self._remove, running, then), self._disk.limits.file_sync_max_s)
+
+    def _remove(self, running: list[Call[None]], then: Callable[[], None]) -> None:
+        """Never delete what was under the key before."""
+        wait(running)
+        with suppress(OSError):  # an error of writing, reported late
+            self._close()
+        try:
+            if self._made is not None:
+                self._made.unlink(missing_ok=True)
+        except OSError as error:
+            logger.error("%s is left of a failed upload and can't be removed: %s", self._made, error)
+        then()
+
+    def _close(self) -> None:
+        handle, self._handle = self._handle, -1
+        if handle >= 0:
+            os.close(handle)
+
+
+def fsync_directory(path: Path) -> None:
+    handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(handle)
+    finally:
+        os.close(handle)

@@ -1,0 +1,64 @@
+"""Digests of image data, computed beside the event loop by a few threads that all transfers share.
+
+hashlib releases the interpreter's lock, so threads suffice. Their number must not grow with the transfers: the loop
+waits for each thread that starts, and competes with all that run.
+"""
+
+import asyncio
+import hashlib
+import os
+import threading
+from collections import deque
+from concurrent.futures import Future, ThreadPoolExecutor
+
+# One core is left to the event loop, but md5 and sha512 of one upload always run side by side.
+_THREADS = ThreadPoolExecutor(max(2, min(16, (os.cpu_count() or 1) - 1)), "digests")
+# So little takes less time than waking a thread.
+_IN_LOOP_MAX_BYTES = 16 << 10
+
+
+class Digest:
+    """The digest of one stream. Its batches are taken in their order, in turn with those of other streams."""
+
+    def __init__(self, algorithm: str) -> None:
+        self._hash = hashlib.new(algorithm, usedforsecurity=False)
+        self._lock = threading.Lock()
+        self._waiting: deque[tuple[list[bytes], Future[None]]] = deque()
+
+    def add(self, batch: list[bytes]) -> Future[None]:
+        """Queue the next bytes. The caller bounds what is queued by waiting until they are `digested`."""
+        done: Future[None] = Future()
+        done.set_running_or_notify_cancel()
+        if not self._waiting and sum(map(len, batch)) <= _IN_LOOP_MAX_BYTES:
+            self.update(batch)
+            done.set_result(None)
+            return done
+        with self._lock:
+            self._waiting.append((batch, done))
+            if len(self._waiting) == 1:
+                _THREADS.submit(self._take_next)
+        return done
+
+    def update(self, batch: list[bytes]) -> None:
+        """Digest in the calling thread."""
+        for piece in batch:
+            self._hash.update(piece)
+
+    def _take_next(self) -> None:
+        batch, done = self._waiting[0]
+        self.update(batch)
+        with self._lock:
+            self._waiting.popleft()
+            if self._waiting:
+                _THREADS.submit(self._take_next)
+        done.set_result(None)
+
+    def hexdigest(self) -> str:
+        return self._hash.hexdigest()
+
+
+async def digested(*added: Future[None]) -> None:
+    """Wait for results of `Digest.add`."""
+    for future in added:
+        if not future.done():
+            await asyncio.wrap_future(future)

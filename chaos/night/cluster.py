@@ -95,7 +95,7 @@ class NightCluster(ClusterUnderTest):
         """By image, the gateway to which HAProxy sent its upload. HAProxy logs only requests that went wrong."""
         group = self.groups[ZONE]
         log = group.balancer.process.log.read_text(encoding="utf-8", errors="replace")
-        lines = re.findall(r'gateways/gateway(\d) .*"PUT /v2/images/([\w-]+)/file', log)
+        lines = re.findall(r'/(?:gateway|unchecked)(\d) .*"PUT /v2/images/([\w-]+)/file', log)
         return {image: group.peers[int(number) - 1] for number, image in lines}
 
 

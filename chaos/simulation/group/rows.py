@@ -62,4 +62,6 @@ class RowChecker:
         head, rows = state.read_head(view), _rows(view)
         if _digest(rows.items()) != self._digests.get(head.applied, 0):
             raise Violation(f"{name} has other rows at index {head.applied} than the log gives")
+        if rows and head.digest != sum(map(state.checksum, rows.values())):
+            raise Violation(f"the digest of {name} at index {head.applied} is not that of its rows")
         _check_counts(name, head, Counter(key[0] for key in rows))

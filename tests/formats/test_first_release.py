@@ -45,6 +45,7 @@ def marked(release, directory, reason, *, without=DATA_KEYS.prefix):
         store.commit()
 
 
+@pytest.mark.slow
 def test_random_entries_lead_to_the_digests_that_the_release_reached(tmp_path):
     for number, history in enumerate(msgpack.unpackb(lzma.decompress((FIRST / "histories.msgpack.xz").read_bytes()))):
         with a_state(tmp_path, str(number)) as view:

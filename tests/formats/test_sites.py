@@ -58,6 +58,7 @@ async def test_a_gateway_serves_its_image_files(archive, tmp_path):
 
 
 @each("group")
+@pytest.mark.slow
 async def test_a_group_goes_on_and_gives_all_files_their_second_copy(archive, tmp_path, monkeypatch):
     monkeypatch.setattr(adoption, "STEP_ROWS", 2)
     own = unpack(archive, tmp_path / "a") / "group"

@@ -51,6 +51,7 @@ def test_each_key_is_known_or_accepted_with_a_warning():
         assert warnings[0].startswith(key)
 
 
+@pytest.mark.slow
 async def test_metrics_are_kept(tmp_path):
     async with (
         registry(tmp_path) as cluster,
@@ -105,6 +106,7 @@ def test_public_names_take_the_same_calls():
     assert not broken, "\n".join(broken)
 
 
+@pytest.mark.slow
 def test_a_program_with_old_imports_runs_and_is_told_the_new_ones():
     program = """
 from raftreg.client import Client

@@ -151,6 +151,7 @@ class Status:
                     ("damage", self.scrub.problem), ("removal", self.collector.problem),
                     ("held data", self.held.problem),
                     ("quarantine", self.quarantine.problem(read)), *self.background.failures().items(),
+                    *self.stores.checks.problems.items(),
                 )
                 if error
             },

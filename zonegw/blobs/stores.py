@@ -15,6 +15,7 @@ from zonegw.blobs.data import Data
 from zonegw.config.gateway import Config
 from zonegw.config.stores import STAGING, FilesystemConfig
 from zonegw.errors import BadRequest, DataUnavailable, NotFound
+from zonegw.stores.checks import StoreChecks
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import DEFAULT_STORE, Addressed, Buffering, DataStore, Listing, Stored
 from zonegw.stores.opening import opened
@@ -38,7 +39,8 @@ class OwnStores:
         self.default = next((entry.name for entry in entries if entry.default), self.offered[0])
         # Files first: they answer without a round trip.
         self._stores: dict[str, DataStore] = {self.local.name: self.local, **made}
-        self._part_memory = PartMemory(config.limits)
+        self._part_memory = PartMemory(config.limits, config.data_dir)
+        self.checks = StoreChecks(made.values(), config.limits)
         # Missing copies that this gateway has yet to report to the leader; and the reports that it has got.
         self.shortfalls = self.rechecks = 0
         self.shared: dict[str, list[DataStore]] = {}
@@ -165,8 +167,9 @@ class OwnStores:
         return True
 
     async def watch(self) -> None:
-        """Measure the free space of the stores that have files; never returns."""
+        """Measure the free space of the stores that have files, and check the others; never returns."""
         async with asyncio.TaskGroup() as group:
+            group.create_task(self.checks.run())
             for store in self.files():
                 group.create_task(store.watch())
 

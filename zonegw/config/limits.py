@@ -280,23 +280,22 @@ class Limits(ListenerLimits):
     """How long a response, or its next bytes, may take."""
     store_put_wait_max_s: Amount = 300
     """How long Swift or S3 may take to write the end of an upload to its disks."""
-    store_attempts_max: Count = 3
-    """Attempts after temporary failures."""
+    store_attempts_max: Count = 50
+    """Attempts after temporary failures. They also end after 3 minutes for a write, and after 30 s for a read."""
     store_retry_delay_s: Amount = 0.5
-    """Pause between attempts."""
+    """First pause between attempts. It doubles, up to 20 times this value."""
     store_complaint_max_bytes: Count = 1000
     """What is read of an error response, for the log and the client."""
     swift_segment_bytes: Count = 4 * GIB
-    """Size of a segment. Swift accepts no object above 5 GiB."""
+    """Size of a segment. Swift accepts none above 5 GiB. One of at most 256 MiB is buffered, and can be sent again."""
     swift_segments_max: Count = 1000
     """Segments of one image: Swift's default bound."""
     s3_part_bytes: Count = 16 * MIB
-    """Size of a part of an upload to S3. Parts are held in memory."""
+    """Size of a part of an upload to S3, at least 5 MiB. Parts grow if an image would need too many."""
     s3_parts_at_once_max: Count = 2
     """Parts sent at once, beside the one that is being filled."""
-    s3_memory_max_bytes: Count = 1536 * MIB
-    """Parts of all uploads to S3 together: 32 large uploads, 16 of one project. Further ones wait for
-    `store_idle_max_s`, then get 503. An upload that announces a small size needs only that."""
+    s3_memory_max_bytes: Count = 256 * MIB
+    """Memory for the parts of all uploads to S3 and Swift. Further parts are buffered in `data_dir`, or wait."""
     s3_parts_max: Count = 10_000
     """Parts of one image. S3 accepts no more."""
 

@@ -1,48 +1,198 @@
-"""Memory for the parts of uploads to S3, shared by all buckets.
+"""Room for the parts of uploads, which are kept until their store has confirmed them. All stores share it.
 
-An upload gets all that it can ever need before its first byte is read, so that no upload waits while it holds memory.
-No caller can take all of it, however slowly it sends.
+A part is in memory if there is some, and otherwise in a file without a name. So slow uploads that have the memory hold
+up no others. Without room on the disk either, it waits. Room is taken for one whole part at a time, and a full part is
+sent without needing more, so uploads can't wait for each other in a circle.
 """
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+import hashlib
+import shutil
+import tempfile
+import threading
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager, suppress
+from contextvars import ContextVar
+from functools import partial
+from pathlib import Path
+from typing import IO, Self
 
 from raftreg.listeners.shares import Shares
-from zonegw.config.limits import Limits
-from zonegw.errors import BadRequest, DataUnavailable
+from zonegw.config.limits import GIB, Limits
+from zonegw.errors import BadRequest, DataUnavailable, StorageFull
+from zonegw.stores.sending import PIECE_BYTES
+
+# Parts in files: one project can have 512 of the default size, or one of the largest.
+FILES_MAX_BYTES = 16 * GIB
+
+# Not the threads of the event loop, where other work would wait for hundreds of uploads.
+_threads = ThreadPoolExecutor(4, thread_name_prefix="parts")
+_uploader: ContextVar["tuple[PartMemory, str] | None"] = ContextVar("uploader", default=None)
+
+
+class Part:
+    """Data that can be read repeatedly until they are closed. With a `directory` they are in a file there."""
+
+    def __init__(self, directory: Path | None, algorithms: tuple[str, ...], release: Callable[[], None]) -> None:
+        self.size = 0
+        self._directory = directory
+        self._hashes = {name: hashlib.new(name, usedforsecurity=False) for name in algorithms}
+        self._release: Callable[[], None] | None = release
+        self._pieces: list[bytes] = []
+        self._file: IO[bytes] | None = None
+        self._lock = threading.Lock()  # the thread of a cancelled call goes on
+
+    def digest(self, algorithm: str) -> bytes:
+        return self._hashes[algorithm].digest()
+
+    async def add(self, piece: bytes) -> None:
+        """Append a piece. Raises DataUnavailable."""
+        try:
+            await asyncio.get_running_loop().run_in_executor(_threads, self._add, piece)
+        except OSError as error:
+            raise DataUnavailable("this gateway can't buffer the upload; nothing was kept", cause=error) from error
+        self.size += len(piece)
+
+    def _add(self, piece: bytes) -> None:
+        for one in self._hashes.values():
+            one.update(piece)
+        with self._lock:
+            if self._directory is None:
+                self._pieces.append(piece)
+            elif self._release is not None:
+                self._file = self._file or tempfile.TemporaryFile(dir=self._directory)  # noqa: SIM115
+                self._file.write(piece)
+                self._file.flush()
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        for piece in self._pieces:
+            yield piece
+            await asyncio.sleep(0)  # a fast store would have the whole part encrypted in one loop iteration
+        if self._file is not None:
+            for start in range(0, self.size, PIECE_BYTES):
+                yield await asyncio.get_running_loop().run_in_executor(_threads, self._read, self._file, start)
+
+    def _read(self, file: IO[bytes], start: int) -> bytes:
+        with self._lock:
+            file.seek(start)
+            return file.read(PIECE_BYTES)
+
+    def close(self) -> None:
+        """Give the room back; it can be repeated."""
+        release, self._release = self._release, None
+        if release is None:
+            return
+        if self._directory is None:
+            self._pieces.clear()
+            release()
+        else:
+            asyncio.get_running_loop().run_in_executor(_threads, self._remove).add_done_callback(lambda _: release())
+
+    def _remove(self) -> None:
+        with self._lock, suppress(OSError):
+            if self._file is not None:
+                self._file.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.close()
 
 
 class PartMemory:
-    """At most `s3_memory_max_bytes`, or what one upload needs if that is more."""
+    """At most `s3_memory_max_bytes` of memory, or one part if that is more, and files in `directory`, by default that
+    for temporary files. A caller gets at most half of each. Callers take turns, and the parts of one wait in order."""
 
-    def __init__(self, limits: Limits) -> None:
-        self._upload_max_bytes = limits.s3_part_bytes * (limits.s3_parts_at_once_max + 1)
-        self._wait_s = limits.store_idle_max_s
-        self._shares = Shares(max(limits.s3_memory_max_bytes, self._upload_max_bytes))
-        self._freed = asyncio.Event()
+    def __init__(self, limits: Limits, directory: Path | None = None) -> None:
+        self._memory = Shares(max(limits.s3_memory_max_bytes, limits.s3_part_bytes))
+        self._files = Shares(FILES_MAX_BYTES)
+        self._files_bytes = 0
+        self._directory = directory
+        # Twice the reserve: at the reserve the gateway refuses writes.
+        self._free_min_bytes = 2 * limits.disk_reserve_bytes
+        self._waiting: dict[str, deque[tuple[int, asyncio.Future[Shares]]]] = {}
 
     @asynccontextmanager
     async def reserved(
         self, caller: str, body: AsyncIterator[bytes], size: int | None
     ) -> AsyncIterator[AsyncIterator[bytes]]:
-        """Memory for an upload of the announced `size`, during the block. Yields the body, which can't outgrow it.
-        Raises DataUnavailable if there is none in time."""
-        wanted = self._upload_max_bytes
-        if size is not None and size < wanted:
-            wanted, body = size, _at_most(body, size)
+        """A write to a store in this block takes its parts from here, for `caller`. Yields the body, which can't
+        outgrow its announced `size`."""
+        before = _uploader.set((self, caller))
         try:
-            async with asyncio.timeout(self._wait_s):
-                while wanted and not self._shares.free_for(caller, wanted):
-                    await self._freed.wait()
-        except TimeoutError:
-            raise DataUnavailable("too many uploads to S3 at once (limits.s3_memory_max_bytes)") from None
-        try:
-            with self._shares.taken(caller, wanted):
-                yield body
+            yield body if size is None else _at_most(body, size)
         finally:
-            self._freed.set()
-            self._freed = asyncio.Event()
+            _uploader.reset(before)
+
+    async def part(self, caller: str, size: int, *algorithms: str) -> Part:
+        """An empty part with room for `size` bytes, once there is some. Raises StorageFull if there can be none."""
+        turn: asyncio.Future[Shares] = asyncio.get_running_loop().create_future()
+        self._waiting.setdefault(caller, deque()).append((size, turn))
+        self._serve()
+        try:
+            room = await turn
+        except asyncio.CancelledError:
+            if not turn.cancelled() and turn.exception() is None:
+                self._give_back(turn.result(), caller, size)
+            self._serve()
+            raise
+        directory = self._place() if room is self._files else None
+        return Part(directory, algorithms, partial(self._give_back, room, caller, size))
+
+    def _give_back(self, room: Shares, caller: str, size: int) -> None:
+        room.give_back(caller, size)
+        if room is self._files:
+            self._files_bytes -= size
+        self._serve()
+
+    def _serve(self) -> None:
+        while (caller := next(filter(self._served, self._waiting), None)) is not None:
+            queue = self._waiting.pop(caller)
+            queue.popleft()
+            if queue:
+                self._waiting[caller] = queue
+
+    def _served(self, caller: str) -> bool:
+        """End the wait of the caller's first part, if that is possible."""
+        size, turn = self._waiting[caller][0]
+        if turn.cancelled():
+            return True
+        if not size or self._memory.free_for(caller, size):
+            self._memory.take(caller, size)
+            turn.set_result(self._memory)
+        elif self._files.free_for(caller, size) and self._files_bytes + size <= self._disk_bytes():
+            self._files.take(caller, size)
+            self._files_bytes += size
+            turn.set_result(self._files)
+        elif size > self._memory.total and not self._files_bytes:
+            cause = f"free {size + self._free_min_bytes} bytes in {self._place()}, or raise limits.s3_memory_max_bytes"
+            turn.set_exception(StorageFull("this gateway has no room to buffer so large an upload", cause=cause))
+        return turn.done()
+
+    def _place(self) -> Path:
+        return self._directory or Path(tempfile.gettempdir())
+
+    def _disk_bytes(self) -> int:
+        try:
+            return shutil.disk_usage(self._place()).free - self._free_min_bytes
+        except OSError:
+            return 0
+
+
+async def new_part(default: PartMemory, pieces: AsyncIterator[bytes], size: int, *algorithms: str) -> Part:
+    """A part with the pieces, of at most `size` bytes. Outside of `PartMemory.reserved` its room is from `default`."""
+    memory, caller = _uploader.get() or (default, "")
+    part = await memory.part(caller, size, *algorithms)
+    try:
+        async for piece in pieces:
+            await part.add(piece)
+    except BaseException:
+        part.close()
+        raise
+    return part
 
 
 async def _at_most(body: AsyncIterator[bytes], size: int) -> AsyncIterator[bytes]:

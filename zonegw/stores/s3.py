@@ -1,42 +1,46 @@
-"""Data store in an S3 bucket, through obstore.
+"""Data store in an S3 bucket.
 
-Small objects are written by one request, others by a multipart upload; both appear only when they are complete. The
-signature of each request covers its body, so the bucket refuses corrupted data. The parts of an interrupted upload are
-found by its key (`s3_uploads`), which was recorded before the upload began.
+Small objects are written by one request, others by a multipart upload; both appear only when they are complete. Each
+body has its md5 beside the signed sha256, which not every server compares, so the bucket refuses corrupted data. The
+parts of an interrupted upload are found by its key (`s3_uploads`), which was recorded before the upload began.
 """
 
 import asyncio
-import logging
-import re
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator
-from contextlib import aclosing, contextmanager
-from datetime import timedelta
+from base64 import b64encode
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, suppress
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+from urllib.parse import unquote_plus
+from xml.sax.saxutils import escape
 
-import obstore
-from obstore.exceptions import BaseError
-from obstore.store import S3Store as Bucket
-
-from zonegw.config.limits import Limits
+from zonegw.config.limits import GIB, MIB, Limits
 from zonegw.config.stores import S3Config
-from zonegw.errors import BodyTooLarge, DataUnavailable, GatewayError, NotFound, StorageFull
+from zonegw.errors import BodyTooLarge, DataUnavailable, NotFound
+from zonegw.stores.connection import PROBE, Request, unix_time
 from zonegw.stores.interface import Digests, Stored, gather
-from zonegw.stores.resuming import resumed
+from zonegw.stores.part_memory import Part, PartMemory, new_part
+from zonegw.stores.retries import Temporary
+from zonegw.stores.s3_connection import FULL, SHA256, S3Connection
 from zonegw.stores.s3_uploads import UnfinishedUploads
-from zonegw.stores.secret import secret
+from zonegw.stores.sending import PIECE_BYTES, Body, Pieces
 
-if TYPE_CHECKING:
-    from obstore.store import ClientConfig, RetryConfig
+__all__ = ["FULL", "S3Store", "part_bytes"]
 
-logger = logging.getLogger(__name__)
+# S3's bounds for every part but the last.
+PART_MIN_BYTES, PART_MAX_BYTES = 5 * MIB, 5 * GIB
+# Names in one page of a list: S3 returns no more.
+PAGE_NAMES = 1000
 
-# Error codes of a full bucket in Swift, Ceph and MinIO; AWS has none.
-FULL = re.compile(r"<Code>(?:EntityTooLarge|QuotaExceeded|\w*StorageFull|InsufficientStorage)</Code>")
-# The class of obstore's exceptions depends on the call, but the text of each contains the HTTP status.
-STATUS = re.compile(r"status code: (\d{3})")
-# A stream lasts as long as its reader needs; `read_timeout` ends one that stalls.
-STREAM_MAX = "7days"
+
+def part_bytes(limits: Limits, index: int, size: int | None) -> int:
+    """Size of the part with this index, from 0, of an image of `size` bytes. If that is unknown, parts double after
+    each tenth of their number, so that the defaults reach 12 TiB."""
+    least = max(limits.s3_part_bytes, PART_MIN_BYTES)
+    if size is None:
+        return min(least << (index // max(1, limits.s3_parts_max // 10)), PART_MAX_BYTES)
+    return min(max(least, -(-size // limits.s3_parts_max)), PART_MAX_BYTES)
 
 
 class S3Store:
@@ -49,94 +53,125 @@ class S3Store:
         self.name = config.name
         self._config = config
         self._limits = limits
-        self._uploads = UnfinishedUploads(config, limits)
-        self._secret = ""
-        self._opened: Bucket | None = None
+        self._s3 = S3Connection(config, limits)
+        self._uploads = UnfinishedUploads(config, limits, self._s3)
+        self._memory = PartMemory(limits)
 
     def path(self, key: str) -> Path | None:
         return None
 
-    def _bucket(self) -> Bucket:
-        """The bucket, opened again after the secret has changed."""
-        config, found = self._config, secret(self._config.secret_key_file)
-        if self._opened is None or found != self._secret:
-            self._opened = Bucket(
-                config.bucket, endpoint=config.endpoint, region=config.region, skip_signature=not config.access_key,
-                access_key_id=config.access_key, secret_access_key=found, client_options=self._client_options(),
-                virtual_hosted_style_request=config.virtual_hosted, retry_config=self._retries(),
-            )  # fmt: skip
-            self._secret = found
-        return self._opened
-
-    def _client_options(self) -> "ClientConfig":
-        limits = self._limits
-        options: ClientConfig = {
-            "allow_http": self._config.endpoint.startswith("http:"), "timeout": STREAM_MAX,
-            "connect_timeout": timedelta(seconds=limits.store_connect_max_s),
-            "read_timeout": timedelta(seconds=limits.store_idle_max_s),
-        }  # fmt: skip
-        if self._config.ca_file is not None:
-            options["root_certificate"] = self._config.ca_file.read_bytes()
-        return options
-
-    def _retries(self) -> "RetryConfig":
-        limits = self._limits
-        delay = timedelta(seconds=limits.store_retry_delay_s)
-        return {
-            "max_retries": limits.store_attempts_max - 1, "retry_timeout": timedelta(seconds=limits.store_idle_max_s),
-            "backoff": {"init_backoff": delay, "max_backoff": delay, "base": 2},
-        }  # fmt: skip
-
     # Writing.
 
     async def write(self, key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
-        limits, digests = self._limits, Digests()
-        with self._translated():
-            writer = obstore.open_writer_async(
-                self._bucket(), key, buffer_size=limits.s3_part_bytes, max_concurrency=limits.s3_parts_at_once_max
-            )
-        async with aclosing(digests.passing(gather(body, limits.data_chunk_bytes))) as pieces:
-            async for piece in pieces:
-                if digests.size > limits.s3_part_bytes * limits.s3_parts_max:
-                    raise BodyTooLarge(f"store {self.name} takes no larger image (limits.s3_part_bytes, s3_parts_max)")
-                with self._translated():
-                    await writer.write(piece)
-        with self._translated():
-            await writer.close()
+        if size is not None and size > PART_MAX_BYTES * self._limits.s3_parts_max:
+            raise self._too_large()
+        digests = Digests()
+        async with aclosing(digests.passing(gather(body, PIECE_BYTES))) as passing:
+            pieces = Pieces(passing, size)
+            with await self._part(pieces, 0, size) as first:
+                if await pieces.more():
+                    upload = await self._begin(key)
+                    tags = await self._put_parts(key, upload, first, pieces, size)
+                    await pieces.check_end()
+                    await self._complete(key, upload, tags, digests.size)
+                else:
+                    await pieces.check_end()
+                    await self._put(key, first, {})
         return digests.stored(key, self.name)
+
+    async def _part(self, pieces: Pieces, index: int, size: int | None) -> Part:
+        if index >= self._limits.s3_parts_max:
+            raise self._too_large()
+        wanted = pieces.left(part_bytes(self._limits, index, size))
+        return await new_part(self._memory, pieces.next(wanted), wanted, "md5", "sha256")
+
+    def _too_large(self) -> BodyTooLarge:
+        return BodyTooLarge(f"store {self.name} takes no image of this size (limits.s3_part_bytes, s3_parts_max)")
+
+    async def _begin(self, key: str, attempts: int | None = None) -> str:
+        begun = await self._s3.xml(Request("POST", key, params={"uploads": ""}), "InitiateMultipartUpload", attempts)
+        if not (upload := begun.findtext("{*}UploadId")):
+            raise DataUnavailable(f"store {self.name} returned no ID for an upload")
+        return upload
+
+    async def _put_parts(self, key: str, upload: str, part: Part, pieces: Pieces, size: int | None) -> list[str]:
+        """Send `part` and all further ones, while the next is received; returns their ETags."""
+        places = asyncio.Semaphore(self._limits.s3_parts_at_once_max)
+        tasks: list[asyncio.Task[str]] = []
+
+        def sent(part: Part, _task: object) -> None:
+            part.close()
+            places.release()
+
+        try:
+            async with asyncio.TaskGroup() as group:
+                while True:
+                    await places.acquire()
+                    params = {"partNumber": str(len(tasks) + 1), "uploadId": upload}
+                    tasks.append(group.create_task(self._put(key, part, params)))
+                    tasks[-1].add_done_callback(partial(sent, part))
+                    if not await pieces.more():
+                        break
+                    part = await self._part(pieces, len(tasks), size)
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None
+        finally:
+            part.close()
+        return [task.result() for task in tasks]
+
+    async def _put(self, key: str, part: Part, params: dict[str, str]) -> str:
+        body = Body(part, self._limits.store_idle_max_s, self._limits.store_put_wait_max_s)
+        md5 = b64encode(part.digest("md5")).decode()
+        headers = {"Content-Length": str(part.size), "Content-MD5": md5, SHA256: part.digest("sha256").hex()}
+        async with self._s3.ask("PUT", key, params=params, headers=headers, body=body) as answer:
+            return answer.headers["ETag"]
+
+    async def _complete(self, key: str, upload: str, tags: list[str], size: int) -> None:
+        rows = "".join(
+            f"<Part><PartNumber>{number}</PartNumber><ETag>{escape(tag)}</ETag></Part>"
+            for number, tag in enumerate(tags, 1)
+        )
+        data = f"<CompleteMultipartUpload>{rows}</CompleteMultipartUpload>".encode()
+        request = Request("POST", key, {"Content-Type": "application/xml"}, {"uploadId": upload}, data=data)
+        try:
+            await self._s3.xml(request, "CompleteMultipartUpload")
+        except DataUnavailable as error:
+            # A repeated request finds no upload if only the answer to the first one was lost.
+            if isinstance(error, Temporary) or await self.size(key) != size:
+                raise
 
     # Reading.
 
     async def size(self, key: str) -> int | None:
-        try:
-            with self._translated():
-                return (await obstore.head_async(self._bucket(), key))["size"]
-        except NotFound:
-            return None
+        return await self._s3.size(key)
 
     def read(self, key: str, start: int, end: int) -> AsyncGenerator[bytes]:
-        failures_max = self._limits.fetch_attempts_max
-        return resumed(self.name, lambda at: self._range(key, at, end), start, end, failures_max)
+        return self._s3.read(key, start, end)
 
-    async def _range(self, key: str, start: int, end: int) -> AsyncGenerator[bytes]:
-        with self._translated():
-            found = await obstore.get_async(self._bucket(), key, options={"range": (start, end)})
-            stream = aiter(found.stream(min_chunk_size=self._limits.data_chunk_bytes))
+    async def names(self) -> AsyncGenerator[tuple[str, int, float]]:
+        """Name, size and Unix time of every complete object in the bucket. For an object of several parts that may be
+        the time when its upload began. Raises DataUnavailable."""
+        params = {"list-type": "2", "encoding-type": "url", "max-keys": str(PAGE_NAMES)}
         while True:
-            with self._translated():
-                piece = await anext(stream, None)
-            if piece is None:
+            page = await self._s3.xml(Request("GET", "", params=params), "ListBucket")
+            is_quoted = page.findtext("{*}EncodingType") == "url"
+            with self._s3.translated():
+                for row in page.iterfind("{*}Contents"):
+                    name = row.findtext("{*}Key", "")
+                    size, modified_s = int(row.findtext("{*}Size", "")), unix_time(row.findtext("{*}LastModified", ""))
+                    yield unquote_plus(name) if is_quoted else name, size, modified_s
+            if page.findtext("{*}IsTruncated") != "true":
                 return
-            yield bytes(piece)
+            token = page.findtext("{*}NextContinuationToken")
+            if not token or token == params.get("continuation-token"):
+                raise DataUnavailable(f"store {self.name} does not continue its list of objects")
+            params["continuation-token"] = token
 
     # Removal.
 
     async def delete(self, key: str) -> None:
-        try:
-            with self._translated():
-                await obstore.delete_async(self._bucket(), key)
-        except NotFound:
-            pass
+        with suppress(NotFound):
+            await self._s3.document(Request("DELETE", key))
         await self._uploads.abort(key)
 
     # State.
@@ -144,45 +179,19 @@ class S3Store:
     async def reachable(self) -> bool:
         try:
             async with asyncio.timeout(self._limits.store_probe_max_s):
-                await self.size("0" * 32)
+                await self.size(PROBE)
         except (TimeoutError, DataUnavailable):
             return False
         return True
+
+    async def check(self) -> None:
+        """Raises the error that an upload would meet. It begins one and aborts it, which leaves nothing."""
+        await self._begin(PROBE, attempts=2)
+        await self._uploads.abort(PROBE)
+        await self.size(PROBE)
 
     async def properties(self) -> dict[str, Any]:
         return {"endpoint": self._config.endpoint, "bucket": self._config.bucket}
 
     async def close(self) -> None:
-        await self._uploads.close()
-
-    @contextmanager
-    def _translated(self) -> Iterator[None]:
-        """Turn obstore's exceptions into those of the gateway."""
-        try:
-            yield
-        except (BaseError, OSError, ValueError) as error:
-            raise self._refusal(error) from error
-
-    def _refusal(self, error: Exception) -> GatewayError:
-        text = str(error)
-        summary, found = _summary(text), STATUS.search(text)
-        status = found[1] if found else ""
-        if isinstance(error, FileNotFoundError) and "NoSuchBucket" not in text:
-            return NotFound("the image's data are gone")
-        logger.warning("store %s: %s", self.name, summary)
-        if status in ("413", "507") or FULL.search(text):
-            return StorageFull(f"store {self.name} is full or over its quota, nothing was kept", cause=summary)
-        if status in ("401", "403"):
-            logger.error(
-                "store %s denies access: check access_key, secret_key_file and the bucket's permissions", self.name
-            )
-            return DataUnavailable(f"store {self.name} denies access to this gateway", cause=summary)
-        return DataUnavailable(f"store {self.name} can't be used now", cause=summary)
-
-
-def _summary(text: str) -> str:
-    """The first line with S3's error code, message and request ID, instead of the whole document."""
-    details = re.findall(r"<(Code|Message|RequestId)>([^<]{1,200})<", text)
-    return " · ".join(
-        [text.splitlines()[0][:300].partition(": <?xml")[0], *(f"{name} {value}" for name, value in details)]
-    )
+        await self._s3.close()

@@ -6,28 +6,49 @@ object). Segments without a manifest belong to an interrupted upload: `delete` f
 before the upload began.
 """
 
+import hashlib
 import json
 import re
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-import aiohttp
+import msgspec
 
-from zonegw.config.limits import Limits
+from zonegw.config.limits import GIB, MIB, Limits
 from zonegw.config.stores import SwiftConfig
-from zonegw.errors import BadRequest, BodyTooLarge, DataUnavailable
-from zonegw.remote_answers import whole_body
+from zonegw.errors import BodyTooLarge, DataUnavailable
+from zonegw.stores.connection import PROBE, Request, unix_time
 from zonegw.stores.interface import Digests, Stored, gather
-from zonegw.stores.resuming import resumed
-from zonegw.stores.swift_connection import Body, SwiftConnection
+from zonegw.stores.part_memory import PartMemory, new_part
+from zonegw.stores.sending import PIECE_BYTES, Body, Pieces, with_pauses
+from zonegw.stores.swift_connection import SwiftConnection
+
+# Swift's default bound for an object.
+SEGMENT_MAX_BYTES = 5 * GIB
+# An object or segment up to this size is kept until Swift has confirmed it. Larger ones are streamed, and so can be
+# retried only before their first byte.
+KEPT_MAX_BYTES = 256 * MIB
+# Swift gives a request up after its `client_timeout`, 60 s by default. So a segment of unknown size ends at a pause.
+PAUSE_S = 20
+# Names in one page of a list.
+PAGE_NAMES = 1000
+_OCTETS = {"Content-Type": "application/octet-stream"}
+
+
+class _Listed(msgspec.Struct):
+    name: str
+    bytes: int = 0
+    last_modified: str = ""
 
 
 class SwiftStore:
     """Objects named by their keys."""
 
     kind = "swift"
+    holds_parts = True
 
     def __init__(self, config: SwiftConfig, limits: Limits) -> None:
         self.name = config.name
@@ -35,7 +56,7 @@ class SwiftStore:
         self._segments = f"{config.container}_segments"
         self._limits = limits
         self._swift = SwiftConnection(config, limits)
-        self._made: set[str] = set()
+        self._memory = PartMemory(limits)
 
     def path(self, key: str) -> Path | None:
         return None
@@ -43,107 +64,143 @@ class SwiftStore:
     # Writing.
 
     async def write(self, key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
-        digests = Digests()
-        async with aclosing(digests.passing(gather(body, self._limits.data_chunk_bytes))) as pieces:
-            whole = _Pieces(pieces, size)
-            if size is not None and size <= self._limits.swift_segment_bytes:
-                await self._put(self._container, key, whole, size)
-                await whole.check_end()
+        limits, digests = self._limits, Digests()
+        segment_bytes = max(limits.swift_segment_bytes, -(-(size or 0) // limits.swift_segments_max))
+        if segment_bytes > max(limits.swift_segment_bytes, SEGMENT_MAX_BYTES):
+            raise self._too_large()
+        passing = digests.passing(gather(body, PIECE_BYTES))
+        async with aclosing(passing), aclosing(with_pauses(passing, PAUSE_S)) as pausing:
+            pieces = Pieces(pausing if size is None else passing, size)
+            if not await pieces.more():
+                await pieces.check_end()
+                await self._create(self._container, key, _OCTETS)
+            elif size is not None and size <= segment_bytes:
+                await self._put(self._container, key, pieces, size)
             else:
-                await self._put_segments(key, whole, size)
+                await self._put_segments(key, pieces, segment_bytes)
         return digests.stored(key, self.name)
 
-    async def _put(self, container: str, name: str, pieces: "_Pieces", size: int) -> dict[str, Any]:
-        """Write up to `size` bytes as one object; returns its entry for a manifest."""
-        await self._make(container)
-        digests = Digests()
-        limits = self._limits
-        idle_s = limits.upload_idle_max_s + limits.store_idle_max_s
-        sent = Body(digests.passing(pieces.next(size)), idle_s, limits.store_put_wait_max_s)
-        headers = {"Content-Type": "application/octet-stream"}
-        if pieces.announced:
-            headers["Content-Length"] = str(pieces.left(size))
-        async with self._swift.ask("PUT", f"{container}/{name}", headers=headers, body=sent) as answer:
-            found = answer.headers.get("ETag", "").strip('"')
-        if found != digests.md5:
+    def _too_large(self) -> BodyTooLarge:
+        return BodyTooLarge(f"store {self.name} takes no image of this size (limits.swift_segments_max)")
+
+    async def _put(
+        self, container: str, name: str, pieces: Pieces, most: int, until_pause: bool = False
+    ) -> dict[str, Any]:
+        """Write up to `most` bytes as one object; returns its entry for a manifest."""
+        size, waits = pieces.left(most), (self._limits.store_idle_max_s, self._limits.store_put_wait_max_s)
+        if size <= KEPT_MAX_BYTES:
+            with await new_part(self._memory, pieces.next(size), size, "md5") as part:
+                size, md5 = part.size, part.digest("md5").hex()
+                headers = _OCTETS | {"Content-Length": str(size), "ETag": md5}
+                found = await self._create(container, name, headers, Body(part, *waits))
+        else:
+            digests = Digests()
+            headers = _OCTETS | ({"Content-Length": str(size)} if pieces.announced else {})
+            stream = digests.passing(pieces.next(size, until_pause=until_pause))
+            found = await self._create(container, name, headers, Body(stream, *waits))
+            size, md5 = digests.size, digests.md5
+        if found != md5:
             raise DataUnavailable(
                 f"store {self.name} stored other data than were sent (md5 {found}): they are discarded"
             )
-        return {"path": f"/{container}/{name}", "etag": digests.md5, "size_bytes": digests.size}
+        return {"path": f"/{container}/{name}", "etag": md5, "size_bytes": size}
 
-    async def _put_segments(self, key: str, pieces: "_Pieces", size: int | None) -> None:
+    async def _put_segments(self, key: str, pieces: Pieces, segment_bytes: int) -> None:
         """Write all segments, then the manifest."""
-        await self._make(self._container)
         rows: list[dict[str, Any]] = []
-        while not rows or await pieces.more():
+        while await pieces.more():
             if len(rows) >= self._limits.swift_segments_max:
-                raise BodyTooLarge(f"store {self.name} takes no larger image (limits.swift_segments_max)")
-            rows.append(
-                await self._put(self._segments, _segment(key, len(rows)), pieces, self._limits.swift_segment_bytes)
-            )
+                raise self._too_large()
+            may_be_short = len(rows) < self._limits.swift_segments_max // 2
+            rows.append(await self._put(self._segments, _segment(key, len(rows)), pieces, segment_bytes, may_be_short))
         await pieces.check_end()
         manifest, params = json.dumps(rows).encode(), {"multipart-manifest": "put"}
-        headers = {"Content-Type": "application/octet-stream"}
-        async with self._swift.ask("PUT", f"{self._container}/{key}", params=params, headers=headers, data=manifest):
-            pass
+        found = await self._create(self._container, key, _OCTETS, params=params, data=manifest)
+        as_plain_object = hashlib.md5(manifest, usedforsecurity=False).hexdigest()
+        if found == as_plain_object and await self.size(key) != sum(row["size_bytes"] for row in rows):
+            await self._remove(f"{self._container}/{key}")
+            raise DataUnavailable(f"store {self.name} can't join segments", cause="add `slo` to Swift's pipeline")
 
-    async def _make(self, container: str) -> None:
-        """Create the container, once per process."""
-        if container not in self._made:
-            async with self._swift.ask("PUT", container):
-                self._made.add(container)
+    async def _create(
+        self, container: str, name: str, headers: dict[str, str], body: Body | None = None, *,
+        also: tuple[int, ...] = (), attempts: int | None = None, **more: Any,
+    ) -> str | None:  # fmt: skip
+        """Write an object; returns its ETag, or None for a status in `also`. The container is made only if it is
+        missing: a user who has it by an ACL may not do that."""
+        put = partial(self._swift.ask, "PUT", attempts=attempts)
+        for _ in range(2):
+            async with put(f"{container}/{name}", headers=headers, body=body, also=(404, *also), **more) as answer:
+                if answer.status != 404:
+                    return None if answer.status in also else answer.headers.get("ETag", "").strip('"')
+                answer.close()
+            async with put(container):
+                if body is not None and body.is_spent:
+                    break
+        raise DataUnavailable(f"store {self.name} can't be used now", cause=f"the container {container} was missing")
 
     # Reading.
 
     async def size(self, key: str) -> int | None:
-        async with self._swift.ask("HEAD", f"{self._container}/{key}", also=(404,)) as answer:
-            if answer.status != 404 and answer.content_length is None:
-                raise DataUnavailable(f"store {self.name} returned no Content-Length for an object")
-            return None if answer.status == 404 else answer.content_length
+        return await self._swift.size(f"{self._container}/{key}")
 
     def read(self, key: str, start: int, end: int) -> AsyncGenerator[bytes]:
-        failures_max = self._limits.fetch_attempts_max
-        return resumed(self.name, lambda at: self._range(key, at, end), start, end, failures_max)
+        return self._swift.read(f"{self._container}/{key}", start, end)
 
-    async def _range(self, key: str, start: int, end: int) -> AsyncGenerator[bytes]:
-        headers = {"Range": f"bytes={start}-{end - 1}"}
-        async with self._swift.ask("GET", f"{self._container}/{key}", headers=headers, also=(416,)) as answer:
-            if answer.status != 206:
-                raise DataUnavailable(f"store {self.name} has no data from byte {start} on ({answer.status})")
-            if not answer.headers.get("Content-Range", "").startswith(f"bytes {start}-"):
-                raise DataUnavailable(f"store {self.name} returned another range than the one from byte {start} on")
-            try:
-                async for piece in answer.content.iter_chunked(self._limits.data_chunk_bytes):
-                    yield piece
-            except (TimeoutError, aiohttp.ClientError, OSError) as error:
-                raise DataUnavailable(f"store {self.name} interrupted the transfer", cause=error) from error
+    async def names(self) -> AsyncGenerator[tuple[str, int, float]]:
+        """Name, size and Unix time of every complete object in the container. Swift's lists lag: ask `size` before an
+        object counts as missing or damaged. Raises DataUnavailable."""
+        marker = ""
+        while rows := await self._listed(self._container, marker=marker, limit=str(PAGE_NAMES)):
+            if rows[-1].name <= marker:
+                raise DataUnavailable(f"store {self.name} does not continue its list of objects")
+            with self._swift.translated():
+                for row in rows:
+                    # A dynamic large object, as Glance writes them, is listed as empty.
+                    if (size := row.bytes or await self.size(row.name)) is not None:
+                        yield row.name, size, unix_time(row.last_modified)
+            marker = rows[-1].name
+
+    async def _listed(self, container: str, **params: str) -> list[_Listed]:
+        text = await self._swift.document(Request("GET", container, params=params | {"format": "json"}, also=(404,)))
+        try:
+            return msgspec.json.decode(text or b"[]", type=list[_Listed])
+        except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+            raise DataUnavailable(f"store {self.name} returned an invalid list of objects", cause=error) from error
 
     # Removal.
 
     async def delete(self, key: str) -> None:
-        """Delete the object first: without a manifest its segments are unreadable, but still found by the key."""
-        await self._gone(f"{self._container}/{key}")
-        listed = await self._listed(key)
-        for name in listed:
-            await self._gone(f"{self._segments}/{name}")
-        # Swift's listings lag: try the following segments until one does not exist.
-        for index in range(len(listed), self._limits.swift_segments_max):
-            if not await self._gone(f"{self._segments}/{_segment(key, index)}"):
-                return
+        """Delete the object first: without a manifest its segments are unreadable, but still found by the key.
 
-    async def _gone(self, path: str) -> bool:
-        """Delete an object; returns whether it existed."""
-        async with self._swift.ask("DELETE", path, also=(404,)) as answer:
+        Swift's lists lag, and may lack any segment. But segments are numbered without gaps, and stay so if this is
+        interrupted, because the last one is deleted first."""
+        await self._remove(f"{self._container}/{key}")
+        # Other names are left out, or a wrong list would get other images' data deleted.
+        rows = await self._listed(self._segments, prefix=f"{key}/")
+        listed = {int(row.name[-8:]) for row in rows if re.fullmatch(rf"{re.escape(key)}/[0-9]{{8}}", row.name)}
+        most = self._limits.swift_segments_max
+        count = min(max(listed, default=-1) + 1, most)
+        while count < most and await self._exists(f"{self._segments}/{_segment(key, count)}"):
+            count += 1
+        for index in sorted(listed.union(range(count)), reverse=True):
+            await self._remove(f"{self._segments}/{_segment(key, index)}")
+
+    async def _exists(self, path: str) -> bool:
+        async with self._swift.ask("HEAD", path, also=(404,)) as answer:
             return answer.status != 404
 
-    async def _listed(self, key: str) -> list[str]:
-        """The segments of a key. Other names are left out, or a wrong list would get other images' data deleted."""
-        params = {"prefix": f"{key}/", "format": "json"}
-        async with self._swift.ask("GET", self._segments, params=params, also=(404,)) as answer:
-            rows = json.loads(await whole_body(answer)) if answer.status == 200 else []
-            return [row["name"] for row in rows if re.fullmatch(rf"{re.escape(key)}/[0-9]+", row["name"])]
+    async def _remove(self, path: str) -> None:
+        await self._swift.document(Request("DELETE", path, also=(404,)))
 
     # State.
+
+    async def check(self) -> None:
+        """Raises the error that an upload would meet. It writes with a wrong ETag, which is the last thing that Swift
+        checks, and leaves no object."""
+        for container in (self._container, self._segments):
+            if await self._create(container, PROBE, _OCTETS | {"ETag": "0" * 32}, also=(422,), attempts=2) is not None:
+                await self._remove(f"{container}/{PROBE}")
+            await self._listed(container, prefix=PROBE)
 
     async def reachable(self) -> bool:
         try:
@@ -166,50 +223,3 @@ class SwiftStore:
 
 def _segment(key: str, index: int) -> str:
     return f"{key}/{index:08}"
-
-
-class _Pieces:
-    """A stream that is read in parts of a given size. Its total size must be the announced one."""
-
-    def __init__(self, body: AsyncIterator[bytes], size: int | None) -> None:
-        self._body = body
-        self._size = size
-        self._taken = 0
-        self._held = b""
-        self.announced = size is not None
-
-    def left(self, most: int) -> int:
-        return most if self._size is None else min(most, self._size - self._taken)
-
-    async def next(self, size: int) -> AsyncGenerator[bytes]:
-        """The next `size` bytes, or the rest of the stream. Raises BadRequest before the end of the part if the total
-        size differs from the announced one, so that the store discards the part."""
-        wanted = size
-        while wanted and await self.more():
-            piece, self._held = self._held[:wanted], self._held[wanted:]
-            wanted -= len(piece)
-            self._taken += len(piece)
-            if self._taken == self._size:
-                await self.more()  # the source may find its data wrong, before the store has the whole part
-            yield piece
-        if wanted:
-            await self.check_end()
-
-    async def more(self) -> bool:
-        """Whether the stream has more data."""
-        while not self._held:
-            piece = await anext(self._body, None)
-            if piece is None:
-                return False
-            self._held = piece
-        if self._size is not None and self._taken + len(self._held) > self._size:
-            raise BadRequest(f"Size mismatch: {self._size} bytes were announced, more came; nothing was kept of them")
-        return True
-
-    async def check_end(self) -> None:
-        """Raises BadRequest unless the stream ends here with the announced size."""
-        await self.more()
-        if self._size not in (None, self._taken):
-            raise BadRequest(
-                f"Size mismatch: {self._size} bytes were announced, {self._taken} came; nothing was kept of them"
-            )

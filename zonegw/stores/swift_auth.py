@@ -13,6 +13,7 @@ import aiohttp
 from zonegw import keystone_login
 from zonegw.config.stores import SwiftConfig
 from zonegw.errors import DataUnavailable
+from zonegw.stores.retries import TRANSIENT, Temporary
 from zonegw.stores.secret import secret
 
 REFUSED = "a data store refuses this gateway's login"
@@ -95,6 +96,8 @@ class V3:
 def _check(answer: aiohttp.ClientResponse, who: str) -> None:
     if answer.status in (401, 403):
         raise PermissionError(f"{who} refuses these credentials ({answer.status})")
+    if answer.status in TRANSIENT:
+        raise Temporary(REFUSED, cause=f"{who} answered {answer.status}")
     if answer.status not in (200, 201, 204):
         raise DataUnavailable(REFUSED, cause=f"{who} answered {answer.status}")
 

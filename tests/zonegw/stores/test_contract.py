@@ -1,4 +1,4 @@
-"""The contract of data stores, tested with files, a real Swift, and the same Swift as S3."""
+"""The contract of data stores, tested with files, a real Swift, the same Swift as S3, and SeaweedFS."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.zonegw.stores.link import Link, linked
+from tests.zonegw.stores.seaweed_server import Seaweed
 from tests.zonegw.stores.swift_server import ACCOUNT, USER, Swift
 from zonegw.config.limits import Limits
 from zonegw.config.stores import FilesystemConfig, S3Config, StoreConfig, SwiftConfig
@@ -23,8 +25,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 MIB = 1 << 20
 # Small parts, so that a large object has several; S3 needs at least 5 MiB.
 LIMITS = Limits(
-    swift_segment_bytes=4 * MIB, s3_part_bytes=5 * MIB, data_chunk_bytes=MIB, store_attempts_max=2,
-    store_retry_delay_s=0.05, fetch_attempts_max=2,
+    swift_segment_bytes=4 * MIB, s3_part_bytes=5 * MIB, data_chunk_bytes=MIB, store_retry_delay_s=0.001,
+    fetch_attempts_max=2, store_probe_max_s=60,
 )  # fmt: skip
 LARGE = os.urandom(11 * MIB + 7)
 SMALL = b"an image"
@@ -51,44 +53,58 @@ class Kind:
 
     kind: str
     directory: Path
-    server: Swift | None
+    server: Swift | Seaweed | None
     container: str
+    link: Link | None = None
 
     def config(self, **options: object) -> StoreConfig:
         if self.server is None:
             return FilesystemConfig(name="s", directory=self.directory)
+        url = self.link.url
         if self.kind == "swift":
-            login = {"auth_url": self.server.auth_url, "user": f"{ACCOUNT}:{USER}"}
+            login = {"auth_url": f"{url}/auth/v1.0", "url": f"{url}/v1/AUTH_{ACCOUNT}", "user": f"{ACCOUNT}:{USER}"}
             values = (
                 {"container": self.container, "password_file": self.server.key_file, "auth": "v1"} | login | options
             )
             return SwiftConfig(name="s", **values)  # type: ignore[arg-type]
         keys = {"access_key": f"{ACCOUNT}:{USER}", "secret_key_file": self.server.key_file}
-        values = {"endpoint": self.server.url, "bucket": self.container} | keys | options
+        values = {"endpoint": url, "bucket": self.container} | keys | options
         return S3Config(name="s", **values)  # type: ignore[arg-type]
 
     async def everything(self) -> list[str]:
         """Everything in the store, including what is not readable under a key."""
         if self.server is None:
             return [path.name for path in self.directory.rglob("*") if path.is_file()]
+        if self.kind == "seaweed":
+            return await self.server.names(self.container)
         beside = f"{self.container}_segments" if self.kind == "swift" else f"{self.container}+segments"
         return await self.server.names(self.container) + await self.server.names(beside)
 
 
-@pytest.fixture(params=["filesystem", "swift", "s3"])
-async def kind(request: pytest.FixtureRequest, tmp_path: Path) -> Kind:
-    if request.param == "filesystem":
-        return Kind("filesystem", tmp_path / "data", None, "")
-    server: Swift = request.getfixturevalue("swift_server")
+REMOTE = ["swift", "s3", "seaweed"]
+
+
+@pytest.fixture(params=["filesystem", *REMOTE, "swift slow", "swift throttling", "seaweed slow", "seaweed throttling"])
+async def kind(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Kind]:
+    name, _, how = request.param.partition(" ")
+    if name == "filesystem":
+        yield Kind(name, tmp_path / "data", None, "")
+        return
+    server = request.getfixturevalue("seaweed_server" if name == "seaweed" else "swift_server")
     container = f"images-{mint_key()}"
-    if request.param == "s3":
+    if name != "swift":
         await server.ask("PUT", container)
-    return Kind(request.param, tmp_path, server, container)
+    async with linked(server.url) as link:
+        if how == "slow":
+            link.bytes_per_s = 40 * MIB
+        elif how == "throttling":
+            link.throttle(498 if name == "swift" else 503)
+        yield Kind(name, tmp_path, server, container, link)
 
 
 @contextlib.asynccontextmanager
-async def store_of(kind: Kind, **options: object) -> AsyncIterator[DataStore]:
-    store = opened(kind.config(**options), LIMITS)
+async def store_of(kind: Kind, limits: Limits = LIMITS, **options: object) -> AsyncIterator[DataStore]:
+    store = opened(kind.config(**options), limits)
     try:
         yield store
     finally:
@@ -174,6 +190,7 @@ async def test_reading_a_missing_key_raises_not_found(store: DataStore) -> None:
     await store.delete(key)
 
 
+@pytest.mark.parametrize("kind", ["filesystem", *REMOTE], indirect=True)
 async def test_a_store_reports_that_it_is_reachable_and_its_properties(store: DataStore) -> None:
     assert await store.reachable()
     assert await store.properties()
@@ -189,7 +206,7 @@ async def test_data_can_be_read_and_deleted_after_a_restart(kind: Kind) -> None:
         assert await store.size(key) is None
 
 
-@pytest.mark.parametrize("kind", ["swift", "s3"], indirect=True)
+@pytest.mark.parametrize("kind", REMOTE, indirect=True)
 class TestElsewhere:
     """Stores behind a network connection."""
 
@@ -218,7 +235,7 @@ class TestElsewhere:
         async with store_of(kind) as store:
             key = mint_key()
             await store.write(key, pieces(SMALL), len(SMALL))
-            kind.server.stop("proxy")
+            kind.link.fault = lambda line: "cut"
             try:
                 for attempt in (
                     store.write(mint_key(), pieces(SMALL), len(SMALL)), store.write(mint_key(), pieces(LARGE)),
@@ -228,7 +245,7 @@ class TestElsewhere:
                         await attempt
                 assert not await store.reachable()
             finally:
-                kind.server.start("proxy")
+                kind.link.fault = lambda line: None
             assert await read(store, key, 0, len(SMALL)) == SMALL
 
     async def test_an_image_with_too_many_parts_is_refused(self, kind: Kind) -> None:

@@ -28,8 +28,6 @@ LIMITS = Limits(
 )  # fmt: skip
 TAKEN: dict[str, Any] = {}
 PAGE = {"status": 200, "text": "<html>Welcome to nginx!</html>", "content_type": "text/html"}
-# S3's answer to the POST request with which obstore deletes an object.
-DELETED = "<DeleteResult><Deleted><Key>k</Key></Deleted></DeleteResult>"
 
 
 class Server:
@@ -103,9 +101,8 @@ async def test_an_odd_server_is_reported_as_unavailable_by_name_within_a_deadlin
         await read(store)
     with pytest.raises(DataUnavailable, match="store s"):
         await store.delete(mint_key())
-    if answer is not PAGE or kind == "swift":
-        with pytest.raises(DataUnavailable, match="store s"):
-            await store.write(mint_key(), pieces(b"x" * 100), 100)
+    with pytest.raises(DataUnavailable, match="store s"):
+        await store.write(mint_key(), pieces(b"x" * 100), 100)
     if answer is not PAGE:
         with pytest.raises(DataUnavailable, match="store s"):
             await store.size(mint_key())
@@ -204,8 +201,6 @@ async def test_a_redirect_is_not_followed(server: Server, store: DataStore, stat
     """The token would go to the other place, and the page there would count as the store's confirmation."""
 
     async def moved(request: web.Request) -> web.StreamResponse:
-        if request.method == "POST":
-            return web.Response(text=DELETED)
         if request.path == "/elsewhere":
             return web.Response(status=404)
         return web.Response(status=status, headers={"Location": "/elsewhere"})
@@ -230,7 +225,7 @@ async def test_the_key_of_a_login_does_not_follow_a_redirect(server: Server, tmp
 async def test_a_list_is_read_up_to_a_bound(server: Server, store: DataStore) -> None:
     async def padded(request: web.Request) -> web.StreamResponse:
         if request.method != "GET":
-            return web.Response(status=404 if store.kind == "swift" else 200, text=DELETED)
+            return web.Response(status=404)
         body = (b"[]" if store.kind == "swift" else b"<List/>") + b" " * (9 << 20)
         return web.Response(body=body, content_type="application/json")
 
@@ -266,7 +261,7 @@ async def test_a_deletion_ends_although_the_server_confirms_that_of_any_segment(
     store = opened(config, Limits(swift_segments_max=5))
     await store.delete(mint_key())
     await store.close()
-    assert len(server.asked) == 2 + 5
+    assert sum(asked.startswith("DELETE") for asked in server.asked) == 1 + 5
 
 
 @pytest.mark.parametrize(("span", "size"), [("bytes 5-14/20", 10), (None, 10), ("bytes 0-9/20", 20)])

@@ -1,0 +1,222 @@
+"""Requests to a data store over HTTP: time limits, retries, ranges and errors, as Swift and S3 share them."""
+
+import logging
+import ssl
+from abc import ABC, abstractmethod
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import partial
+from typing import Any
+from urllib.parse import quote
+
+import aiohttp
+from yarl import URL
+
+from zonegw.config.limits import Limits
+from zonegw.errors import DataUnavailable, GatewayError, NotFound, StorageFull
+from zonegw.outside import refused_certificate
+from zonegw.remote_answers import TooLong, whole_body
+from zonegw.stores.resuming import resumed
+from zonegw.stores.retries import TRANSIENT, Retries, Temporary, Unanswered
+from zonegw.stores.sending import Body
+
+logger = logging.getLogger(__name__)
+
+FULL = frozenset({413, 507})
+FINE = frozenset({200, 201, 202, 204, 206})
+# The name with which a store is checked. No object ever gets it.
+PROBE = "zonegw-check"
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """`path` is not quoted. The statuses in `also` are no errors."""
+
+    method: str
+    path: str
+    headers: Mapping[str, str] | None = None
+    params: Mapping[str, str] | None = None
+    body: Body | None = None
+    data: bytes | None = None
+    also: tuple[int, ...] = ()
+
+    @property
+    def is_write(self) -> bool:
+        return self.method in ("PUT", "POST")
+
+    @property
+    def query(self) -> str:
+        """In the canonical form of S3's signatures."""
+        pairs = sorted((self.params or {}).items())
+        return "&".join(f"{quote(name, safe='')}={quote(value, safe='')}" for name, value in pairs)
+
+    def is_repeatable(self) -> bool:
+        return self.body is None or not self.body.is_spent
+
+
+def unix_time(text: str) -> float:
+    """Of a time in a store's list, which is UTC unless it has an offset. Raises ValueError."""
+    time = datetime.fromisoformat(text)
+    return time.replace(tzinfo=time.tzinfo or UTC).timestamp()
+
+
+class Connection(ABC):
+    """The connections of one store. All calls raise NotFound, StorageFull or DataUnavailable."""
+
+    def __init__(self, name: str, limits: Limits, tls: ssl.SSLContext) -> None:
+        self._name = name
+        self._limits = limits
+        self._tls = tls
+        self._retries = Retries(limits)
+        self._session: aiohttp.ClientSession | None = None
+
+    @abstractmethod
+    async def _authorized(self, request: Request) -> aiohttp.ClientResponse:
+        """`_send` the request with the store's credentials."""
+
+    @abstractmethod
+    def _explained(self, answer: aiohttp.ClientResponse, text: str) -> tuple[int, str]:
+        """The status that a refusal with this body amounts to, and its description for operators."""
+
+    @asynccontextmanager
+    async def ask(
+        self, method: str, path: str, *, headers: Mapping[str, str] | None = None,
+        params: Mapping[str, str] | None = None, body: Body | None = None, data: bytes | None = None,
+        also: tuple[int, ...] = (), attempts: int | None = None,
+    ) -> AsyncIterator[aiohttp.ClientResponse]:  # fmt: skip
+        """The response to a request for `path` below the account or bucket, if it is a success or in `also`."""
+        request = Request(method, path, headers, params, body, data, also)
+        try:
+            answer = await self._retries.run(
+                partial(self._attempt, request), is_write=request.is_write, attempts=attempts,
+                is_repeatable=request.is_repeatable,
+            )  # fmt: skip
+            async with answer:
+                with self.translated():
+                    yield answer
+        finally:
+            if body is not None:
+                await body.left_alone()
+
+    async def document(self, request: Request, attempts: int | None = None) -> bytes:
+        """The body of the response; nothing if its status is in `also`."""
+        return await self._retries.run(partial(self._whole, request), is_write=request.is_write, attempts=attempts)
+
+    async def _whole(self, request: Request) -> bytes:
+        async with await self._attempt(request) as answer:
+            with self.translated():
+                body = b"" if answer.status in request.also else await whole_body(answer)
+            if self._is_failure(body):
+                raise self._refusal(request, answer, body.strip())
+            return body
+
+    def _is_failure(self, body: bytes) -> bool:
+        """Whether a body reports an error, although its status did not."""
+        return False
+
+    async def size(self, path: str) -> int | None:
+        """Bytes of an object; None if there is none."""
+        async with self.ask("HEAD", path, also=(404,)) as answer:
+            if answer.status != 404 and answer.content_length is None:
+                raise DataUnavailable(f"store {self._name} returned no Content-Length for an object")
+            return None if answer.status == 404 else answer.content_length
+
+    def read(self, path: str, start: int, end: int) -> AsyncGenerator[bytes]:
+        """An object's data from `start` up to `end`."""
+        return resumed(self._name, lambda at: self._range(path, at, end), start, end, self._limits.fetch_attempts_max)
+
+    async def _range(self, path: str, start: int, end: int) -> AsyncGenerator[bytes]:
+        async with self.ask("GET", path, headers={"Range": f"bytes={start}-{end - 1}"}, also=(416,)) as answer:
+            if answer.status != 206:
+                raise DataUnavailable(f"store {self._name} has no data from byte {start} on ({answer.status})")
+            if not answer.headers.get("Content-Range", "").startswith(f"bytes {start}-"):
+                raise DataUnavailable(f"store {self._name} returned another range than the one from byte {start} on")
+            async for piece in answer.content.iter_any():
+                yield piece
+
+    async def _attempt(self, request: Request) -> aiohttp.ClientResponse:
+        with self.translated(request.body):
+            answer = await self._authorized(request)
+            if answer.status in FINE or answer.status in request.also:
+                return answer
+            try:
+                text, most = b"", self._limits.store_complaint_max_bytes
+                while piece := await answer.content.read(most - len(text)):
+                    text += piece
+            finally:
+                answer.close()
+        raise self._refusal(request, answer, text)
+
+    async def _send(
+        self, request: Request, base: str, credentials: Mapping[str, str], **options: Any
+    ) -> aiohttp.ClientResponse:
+        """One request for the path below the URL `base`, which is quoted."""
+        path = f"/{quote(request.path)}" if request.path else ""
+        url = URL(f"{base}{path}?{request.query}", encoded=True)
+        # A redirect would take the credentials elsewhere, and the page there would count as the store's confirmation.
+        options |= {"headers": {**(request.headers or {}), **credentials}, "allow_redirects": False}
+        if request.is_write:  # a store answers after the data are on all disks, or after it has joined the parts
+            options["timeout"] = self._timeout(self._limits.store_put_wait_max_s)
+        if request.body is not None:
+            return await request.body.send(self._http(), request.method, url, **options)
+        return await self._http().request(request.method, url, data=request.data, **options)
+
+    @contextmanager
+    def translated(self, body: Body | None = None) -> Iterator[None]:
+        """Turn errors of the connection, and of reading an answer, into those of the gateway."""
+        try:
+            yield
+        except (aiohttp.ClientError, OSError, ValueError, LookupError, TypeError, RecursionError, SyntaxError) as error:
+            if body is not None and error is body.problem:
+                raise
+            raise self._failure(error) from None
+
+    def _failure(self, error: Exception) -> GatewayError:
+        away = f"store {self._name} can't be reached"
+        if isinstance(error, PermissionError):
+            return DataUnavailable(f"store {self._name} denies access to this gateway", cause=error)
+        if isinstance(error, aiohttp.ClientConnectorCertificateError):
+            return DataUnavailable(away, cause=refused_certificate(error))
+        if isinstance(error, aiohttp.ClientResponseError):  # its text may have the password of the proxy
+            who = "the HTTP proxy" if isinstance(error, aiohttp.ClientHttpProxyError) else "invalid response"
+            return Unanswered(away, cause=f"{who}: {error.status} {error.message:.200}")
+        if isinstance(error, aiohttp.ClientError | OSError) and not isinstance(error, TooLong):
+            return Unanswered(away, cause=error)
+        return DataUnavailable(f"store {self._name} returned an invalid response", cause=f"{error!r:.200}")
+
+    def _refusal(self, request: Request, answer: aiohttp.ClientResponse, text: bytes) -> GatewayError:
+        status, cause = self._explained(answer, " ".join(text.decode(errors="replace").split()))
+        cause, store = f"{request.method} /{request.path}: {cause}", f"store {self._name}"
+        if status in TRANSIENT:
+            wait = answer.headers.get("Retry-After", "")
+            return Temporary(f"{store} can't be used now", cause=cause, wait_s=float(wait) if wait.isdecimal() else 0)
+        if status == 404 and not request.is_write and not request.params:
+            return NotFound("the image's data are gone")
+        logger.warning("%s: %s", store, cause)
+        if status in FULL:
+            return StorageFull(f"{store} is full or over its quota; nothing was kept of this upload", cause=cause)
+        if status in (401, 403):
+            advice = "check the credentials and their permissions"
+            return DataUnavailable(f"{store} denies access to this gateway", cause=f"{cause}; {advice}")
+        return DataUnavailable(f"{store} can't be used now", cause=cause)
+
+    def _http(self) -> aiohttp.ClientSession:
+        if self._session is None:
+            self._session = aiohttp.ClientSession(
+                timeout=self._timeout(self._limits.store_idle_max_s), headers={"Accept-Encoding": "identity"},
+                connector=aiohttp.TCPConnector(limit=0, ssl=self._tls), auto_decompress=False,
+            )  # fmt: skip
+        return self._session
+
+    def _timeout(self, read_s: float) -> aiohttp.ClientTimeout:
+        limits = self._limits  # `connect` includes the answer of a proxy
+        return aiohttp.ClientTimeout(
+            total=None, connect=limits.store_connect_max_s + limits.store_idle_max_s,
+            sock_connect=limits.store_connect_max_s, sock_read=read_s,
+        )  # fmt: skip
+
+    async def close(self) -> None:
+        if self._session is not None:
+            await self._session.close()

@@ -1,0 +1,71 @@
+"""When a failed request to a data store is repeated. The rules are the same for all kinds of stores."""
+
+import asyncio
+import random
+import time
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from raftreg.backoff import Backoff
+from zonegw.config.limits import Limits
+from zonegw.errors import DataUnavailable
+
+T = TypeVar("T")
+
+# Overload, rate limits (498 and 529 are Swift's own) and restarts: a retry may succeed.
+TRANSIENT = frozenset({408, 429, 498, 500, 502, 503, 504, 529})
+# How long a request is repeated after its first failure. A failed write loses an upload; a read may have other sources.
+WRITE_PATIENCE_S = 180
+READ_PATIENCE_S = 30
+# Attempts at a store that counts as down.
+_UNANSWERED_MAX = 3
+# The longest pause, in units of the first one.
+_DELAY_GROWTH_MAX = 20
+
+
+class Temporary(DataUnavailable):
+    """The store has refused a request that it may accept later, but not before `wait_s` have passed."""
+
+    def __init__(self, message: str, *, cause: BaseException | str, wait_s: float = 0) -> None:
+        super().__init__(message, cause=cause)
+        self.wait_s = wait_s
+
+
+class Unanswered(Temporary):
+    """The connection failed or stalled."""
+
+
+class Retries:
+    """The retries of one store. Only writes wait for a store that doesn't answer, and only if it has worked lately."""
+
+    def __init__(
+        self, limits: Limits, clock: Callable[[], float] = time.monotonic,
+        sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
+    ) -> None:  # fmt: skip
+        self._limits, self._clock, self._sleep = limits, clock, sleep
+        self._is_down = True
+
+    async def run(
+        self, attempt: Callable[[], Awaitable[T]], *, is_write: bool, attempts: int | None = None,
+        is_repeatable: Callable[[], bool] = lambda: True,
+    ) -> T:  # fmt: skip
+        """The result of `attempt`, which is repeated while it raises Temporary. Raises its last error."""
+        first_s, left = self._limits.store_retry_delay_s, attempts or self._limits.store_attempts_max
+        delays, deadline, unanswered = Backoff(first_s, first_s * _DELAY_GROWTH_MAX), float("inf"), 0
+        while True:
+            try:
+                result = await attempt()
+            except Temporary as error:
+                left -= 1
+                unanswered = unanswered + 1 if isinstance(error, Unanswered) else 0
+                deadline = min(deadline, self._clock() + (WRITE_PATIENCE_S if is_write else READ_PATIENCE_S))
+                delay_s = max(error.wait_s, delays.next_s() * random.uniform(0.5, 1))
+                is_late = self._clock() + delay_s > deadline
+                self._is_down = unanswered > 0 and (self._is_down or (is_write and is_late))
+                is_hopeless = unanswered >= _UNANSWERED_MAX and (self._is_down or not is_write)
+                if not left or is_late or is_hopeless or not is_repeatable():
+                    raise
+            else:
+                self._is_down = False
+                return result
+            await self._sleep(delay_s)

@@ -1,0 +1,164 @@
+"""Bodies of requests to data stores. Sending one may take any time, as long as the store accepts bytes."""
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator
+from typing import Any
+
+import aiohttp
+
+from raftreg.listeners.pace import outgoing
+from zonegw.errors import BadRequest
+
+# Each of hundreds of uploads holds a few pieces of this size.
+PIECE_BYTES = 128 << 10
+
+
+class Body:
+    """Data that are being sent; an iterator can be sent only once. The store may stall for `idle_s`, and take `end_s`
+    for its answer. `problem` is the error that ended the data on this side."""
+
+    def __init__(self, pieces: AsyncIterable[bytes], idle_s: float, end_s: float) -> None:
+        self._pieces = pieces
+        self.idle_s = idle_s
+        self._end_s = end_s
+        self.begun = False
+        self.problem: Exception | None = None
+        self.watch: asyncio.Timeout | None = None
+        self._left_alone = asyncio.Event()
+        self._left_alone.set()
+
+    @property
+    def is_spent(self) -> bool:
+        """Whether it can't be sent again."""
+        return self.begun and isinstance(self._pieces, AsyncIterator)
+
+    async def send(self, http: aiohttp.ClientSession, *request: Any, **options: Any) -> aiohttp.ClientResponse:
+        """The answer to a request with this body. Raises `problem`, TimeoutError, and errors of aiohttp."""
+        payload = _Payload(self)
+        try:
+            async with asyncio.timeout(self.idle_s) as self.watch:
+                return await http.request(*request, data=payload, **options)
+        except Exception:
+            if self.problem is not None:
+                raise self.problem from None
+            raise
+        finally:
+            self.watch = None
+
+    async def sent(self) -> AsyncIterator[bytes]:
+        """The pieces. Their source has a time limit of its own."""
+        self.begun, pieces = True, aiter(self._pieces)
+        if self.watch is not None:
+            self.watch.reschedule(None)
+        while (piece := await self._next(pieces)) is not None:
+            yield piece
+        if self.watch is not None:
+            self.watch.reschedule(asyncio.get_running_loop().time() + self._end_s)
+
+    async def _next(self, pieces: AsyncIterator[bytes]) -> bytes | None:
+        self._left_alone.clear()
+        try:
+            return await anext(pieces, None)
+        except Exception as error:
+            self.problem = error
+            raise
+        finally:
+            self._left_alone.set()
+
+    async def left_alone(self) -> None:
+        """Wait until aiohttp no longer reads the stream: it may do so for a moment after the request has ended."""
+        await self._left_alone.wait()
+
+
+class _Payload(aiohttp.Payload):
+    """Measures progress by what the other end acknowledges: full buffers hide it for minutes on a slow link."""
+
+    def __init__(self, body: Body) -> None:
+        super().__init__(None)
+        self._body = body
+
+    @property
+    def consumed(self) -> bool:
+        """Keeps aiohttp from repeating the request by itself."""
+        return self._body.begun
+
+    def decode(self, encoding: str = "utf-8", errors: str = "strict") -> str:
+        raise TypeError("image data are no text")
+
+    async def write(self, writer: Any) -> None:
+        transport = writer.transport
+        async for piece in self._body.sent():
+            try:
+                async with outgoing(transport, self._body.idle_s, bytes_per_s_min=1):
+                    await writer.write(piece)
+            except TimeoutError:
+                transport.abort()  # closing would wait for the buffer to drain
+                raise
+
+
+async def with_pauses(body: AsyncIterator[bytes], pause_s: float) -> AsyncGenerator[bytes]:
+    """The body, with an empty piece wherever it pauses for `pause_s`."""
+    while True:
+        coming = asyncio.ensure_future(anext(body, None))
+        try:
+            await asyncio.wait([coming], timeout=pause_s)
+            if not coming.done():
+                yield b""
+            piece = await coming
+        finally:
+            coming.cancel()
+            await asyncio.gather(coming, return_exceptions=True)
+        if piece is None:
+            return
+        yield piece
+
+
+class Pieces:
+    """A stream that is read in parts of a given size. Its total size must be the announced one."""
+
+    def __init__(self, body: AsyncIterator[bytes], size: int | None) -> None:
+        self._body = body
+        self._size = size
+        self._taken = 0
+        self._held = b""
+        self.announced = size is not None
+
+    def left(self, most: int) -> int:
+        return most if self._size is None else min(most, self._size - self._taken)
+
+    async def next(self, size: int, *, until_pause: bool = False) -> AsyncGenerator[bytes]:
+        """The next `size` bytes, the rest of the stream, or the bytes `until_pause`. Raises BadRequest before the end
+        of the part if the total size differs from the announced one, so that the store discards the part."""
+        wanted = size
+        while wanted and await self.more(or_pause=until_pause):
+            if not self._held:
+                return
+            piece, self._held = self._held[:wanted], self._held[wanted:]
+            wanted -= len(piece)
+            self._taken += len(piece)
+            if self._taken == self._size:
+                await self.more()  # the source may find its data wrong, before the store has the whole part
+            yield piece
+        if wanted:
+            await self.check_end()
+
+    async def more(self, *, or_pause: bool = False) -> bool:
+        """Whether the stream has more data."""
+        while not self._held:
+            piece = await anext(self._body, None)
+            if piece is None:
+                return False
+            self._held = piece
+            if or_pause:
+                break
+        if self._size is not None and self._taken + len(self._held) > self._size:
+            raise BadRequest(f"Size mismatch: {self._size} bytes were announced, more came; nothing was kept of them")
+        return True
+
+    async def check_end(self) -> None:
+        """Raises BadRequest unless the stream ends here with the announced size."""
+        await self.more()
+        if self._size not in (None, self._taken):
+            raise BadRequest(
+                f"Size mismatch: {self._size} bytes were announced, {self._taken} came; nothing was kept of them"
+            )

@@ -9,7 +9,7 @@ override PYTHON =
 endif
 GO = @RAFTREG_SETUP_PYTHON='$(PYTHON)' /bin/sh ops/dev/start.sh
 
-.PHONY: help run test test-all check sim chaos bench soak backup-load package up down deps lock clean
+.PHONY: help run test test-all test-versions check sim chaos bench soak backup-load package up down deps lock clean
 
 help:
 	@echo 'make run       demonstration: a registry and two zones, with failures and recovery (one minute)'
@@ -17,6 +17,7 @@ help:
 	@echo 'make down      stop it'
 	@echo 'make test      all tests but the slow ones (ten minutes or more)'
 	@echo 'make test-all  the slow tests too, and those of dates again with the clock 400 days ahead; ARGS=--exhaustive: the longest ones'
+	@echo 'make test-versions  a short test with the lowest allowed dependencies, and with the newest Python'
 	@echo 'make check     lint, format, types, import rules, locks, links'
 	@echo 'make sim       random faults on simulated clusters: SEEDS=50 BASE=0 PEERS=3|5; GROUPS=1: on the gateways of a zone'
 	@echo 'make chaos     faults on a real cluster under load, whose history is checked: TIME=60 SEED= FAULTS=kill,pause WORKLOAD=register,set; GROUPS=1: three gateways in fra; WORKLOAD=night: hundreds of transfers at once'
@@ -36,6 +37,9 @@ test:
 
 test-all:
 	$(GO) test-all $(ARGS)
+
+test-versions:
+	$(GO) test-versions $(ARGS)
 
 check:
 	$(GO) check $(ARGS)

@@ -21,18 +21,20 @@ from typing import Any
 from chaos.cluster import environment
 from ops.dev import setup
 
-# The dependency groups of pyproject.toml that have a lock; dev's includes the run-time dependencies.
-GROUPS = ("build", "dev", "clients", "contract", "openstack", "glance")
-WITH_RUN_TIME = "dev"
+# The locks, named after their dependency groups of pyproject.toml, except for the two of `make test-versions`.
+GROUPS = ("build", "dev", "clients", "contract", "openstack", "glance", "lowest", "newest")
+MADE_FROM = {"lowest": "versions", "newest": "versions"}
+WITH_RUN_TIME = ("dev", *MADE_FROM)
 OLDEST_PYTHON = "3.11"
 LOCK_TIMEOUT_S = 600
 
 
 def command(group: str) -> list[str]:
     """The command that renews the group's lock file."""
-    project = ["pyproject.toml"] if group == WITH_RUN_TIME else []
+    project = ["pyproject.toml"] if group in WITH_RUN_TIME else []
     options = ["--universal", "--python-version", OLDEST_PYTHON, "--generate-hashes", "--no-header", "--upgrade"]
-    return ["uv", "pip", "compile", *options, "--group", group, *project, "--output-file", f"ops/locks/{group}.txt"]
+    options += ["--group", MADE_FROM.get(group, group), *(["--resolution=lowest-direct"] if group == "lowest" else [])]
+    return ["uv", "pip", "compile", *options, *project, "--output-file", f"ops/locks/{group}.txt"]
 
 
 def renew() -> None:
@@ -69,6 +71,13 @@ def problems(project: dict[str, Any], group: str, text: str) -> list[str]:
         for name, version in exact(project, group)
         if versions.get(name, version) != version
     ]
+    if group == "lowest":
+        floors = re.findall(r"([\w.-]+)>=([\d.]+)", " ".join(project["project"]["dependencies"]))
+        found += [
+            f"does not have {name} {floor}, the lowest that pyproject.toml allows"
+            for name, floor in floors
+            if not re.fullmatch(rf"{re.escape(floor)}(\.0)*", versions.get(setup.normal_name(name), floor))
+        ]
     found += [f"has no hash for {block.splitlines()[0]}" for block in blocks if "--hash=sha256:" not in block]
     if re.search(r"https?:|--(extra-)?index-url|--find-links", text):
         found.append("names a package source")
@@ -87,8 +96,8 @@ def exact(project: dict[str, Any], group: str) -> list[tuple[str, str]]:
 
 
 def _requirements(project: dict[str, Any], group: str) -> list[str]:
-    requirements: list[str] = list(project["dependency-groups"][group])
-    if group == WITH_RUN_TIME:
+    requirements: list[str] = list(project["dependency-groups"][MADE_FROM.get(group, group)])
+    if group in WITH_RUN_TIME:
         requirements += project["project"]["dependencies"]
     return requirements
 

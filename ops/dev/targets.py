@@ -94,6 +94,12 @@ def _lock(arguments: Sequence[str]) -> int:
     return lock.main(arguments)
 
 
+def _versions(arguments: Sequence[str]) -> int:
+    from ops.dev import versions
+
+    return versions.main(arguments)
+
+
 def _clean(arguments: Sequence[str]) -> int:
     """Stop the clusters, then remove all generated files. Refused while `make run` is running."""
     if arguments:
@@ -147,7 +153,12 @@ def _remove(path: Path) -> None:
         shutil.rmtree(path)
 
 
-PLAIN: dict[str, Callable[[Sequence[str]], int]] = {"deps": _deps, "lock": _lock, "clean": _clean}
+PLAIN: dict[str, Callable[[Sequence[str]], int]] = {
+    "deps": _deps,
+    "lock": _lock,
+    "test-versions": _versions,
+    "clean": _clean,
+}
 
 
 if __name__ == "__main__":

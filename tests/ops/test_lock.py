@@ -44,3 +44,9 @@ def test_the_locks_of_this_checkout_fit(group: str) -> None:
     text = (setup.LOCKS / f"{group}.txt").read_text(encoding="utf-8")
     assert lock.problems(project, group, text) == []
     assert {setup.normal_name(name) for name in setup.locked(f"{group}.txt")} >= set(lock.wanted(project, group))
+
+
+def test_the_lowest_lock_has_exactly_the_lowest_allowed_versions():
+    project = {"project": {"dependencies": ["oslo.utils>=8.1"]}, "dependency-groups": {"versions": []}}
+    assert lock.problems(project, "lowest", "oslo-utils==8.1.0 --hash=sha256:aa") == []
+    assert "the lowest" in lock.problems(project, "lowest", "oslo-utils==8.10 --hash=sha256:aa")[0]

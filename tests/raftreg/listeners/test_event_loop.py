@@ -3,7 +3,6 @@
 import asyncio
 import random
 import socket
-import ssl
 
 import aiohttp
 import pytest
@@ -14,6 +13,7 @@ from raftreg.listeners.connections import Connections
 from raftreg.listeners.event_loop import Loop
 from tests.harness.closing_server import FRAMINGS, closing_server, end_tls, framed
 from tests.harness.private_ca import certified
+from zonegw.outside import trusting
 
 DATA = random.Random(1).randbytes(1 << 20)
 
@@ -22,7 +22,7 @@ DATA = random.Random(1).randbytes(1 << 20)
 def contexts(tmp_path_factory):
     server, trusted = certified(tmp_path_factory.mktemp("tls"))
     server.num_tickets = 0  # a client that closes without reading them would reset the connection
-    return server, ssl.create_default_context(cafile=trusted)
+    return server, trusting(trusted)
 
 
 class Hesitant(asyncio.Protocol):

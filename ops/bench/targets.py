@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import statistics
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
@@ -51,7 +51,7 @@ class Comparison:
     work: Work
     clients: int
     turns: dict[str, list[Turn]]
-    others: dict[str, float | None]
+    others: Mapping[str, float | None]
 
     @property
     def title(self) -> str:

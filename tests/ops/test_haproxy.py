@@ -122,7 +122,7 @@ async def test_a_client_can_not_forge_what_the_gateways_trust(gateways: Gateways
 async def test_requests_are_not_served_by_root(gateways: Gateways) -> None:
     assert await gateways.status("GET", "/") == 200
     if not can_drop_rights():
-        pytest.skip("only root starts the HAProxy of a package as its service does")
+        pytest.skip("root is needed to start the HAProxy of a package as its service does")
     status = await asyncio.to_thread(Path(f"/proc/{gateways.balancer.process.identity.pid}/status").read_text)
     fields = {name: values for name, *values in map(str.split, status.splitlines())}
     user = pwd.getpwnam("haproxy")

@@ -8,7 +8,10 @@ import time
 import pytest
 
 from ops.measure import runner
-from ops.measure.driver import Answers, drive, meanwhile
+from ops.measure.driver import Answers, drive, meanwhile, progress
+from ops.soak.images import ZONES, load
+from ops.soak.load.steady_writes import Writes
+from tests.harness.registry import registry
 
 
 async def test_each_item_is_sent_once_not_before_it_is_due_and_beside_a_request_that_hangs():
@@ -55,3 +58,14 @@ def test_a_measurement_that_is_ended_still_stops_its_servers(limit_s, end):
     with pytest.raises(end):
         runner.run("one", measure, limit_s=limit_s)
     assert stopped == ["servers"]
+
+
+async def test_steady_writes_record_every_image_that_they_have_created(tmp_path):
+    async with registry(tmp_path) as cluster, cluster.client() as client:
+        await drive([client.register_zone], ZONES)
+        writes = Writes(100)
+        async with writes.running(client):
+            await load(client, 7)
+            await progress(writes.took, 3)
+        stored = [image async for chunk in client.bootstrap() for image in chunk["images"]]
+    assert (len(stored), writes.errors) == (7 + len(writes.between(0, time.monotonic())), 0)

@@ -31,6 +31,7 @@ def as_on_macos(monkeypatch, tmp_path):
     monkeypatch.setattr(control, "_DESCRIPTORS", tmp_path / "no proc")
 
 
+@pytest.mark.slow
 async def test_an_image_is_stored_served_and_backed_up(tmp_path, monkeypatch):
     monkeypatch.setattr(file_writer, "SYNC_BYTES", 1)
     monkeypatch.setattr(snapshot_file, "_UNSYNCED_BYTES_MAX", 1)

@@ -148,6 +148,7 @@ async def test_a_gateway_remembers_and_names_a_revocation_that_the_registry_has_
         await until(lambda: "revocation of gateway ams-1" in errors_of()["errors"].get("revocations", ""), "the error")
 
 
+@pytest.mark.slow
 async def test_a_restored_registry_gets_later_revocations_back_and_fences_no_new_certificate(
     cluster: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -21,6 +21,7 @@ def test_a_token_with_a_wrong_character_in_its_key_is_refused_with_advice() -> N
             Token.parse(text[:at] + ("B" if text[at] == "A" else "A") + text[at + 1 :])
 
 
+@pytest.mark.slow
 async def test_a_token_works_for_one_directory_also_if_a_voter_has_missed_its_use(tmp_path) -> None:
     async with registry(tmp_path, "abc") as cluster, cluster.client() as operator:
         invitation = GatewayInvitation("g", "z", [], b"ca", b"cert", b"key")

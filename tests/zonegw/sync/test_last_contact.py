@@ -9,6 +9,7 @@ from tests.harness.restoring import restorable, zone_of
 from zonegw.sync.last_contact import SAVE_EVERY_S, LastContact
 
 
+@pytest.mark.slow
 async def test_the_staleness_outlasts_restarts_and_counts_the_time_between_them(tmp_path):
     began = time.monotonic()
     async with restorable(tmp_path) as registry:

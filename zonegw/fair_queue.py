@@ -1,10 +1,15 @@
 """A queue for a limited number of places that is fair between projects. Load waits here; it is not refused."""
 
 import asyncio
-from collections import OrderedDict
+from collections import Counter, OrderedDict
+from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
+from weakref import WeakSet
 
+from prometheus_client.metrics_core import Metric
+
+from raftreg.listeners.metrics import readings
 from raftreg.listeners.shares import Shares
 from zonegw.errors import Unavailable
 
@@ -12,6 +17,7 @@ from zonegw.errors import Unavailable
 WAITING_MAX = 4096
 # The project whose request this task serves, or has started it; None for the gateway's own work.
 PROJECT: ContextVar[str | None] = ContextVar("project", default=None)
+_QUEUES: WeakSet["FairQueue"] = WeakSet()
 
 
 class FairQueue:
@@ -23,7 +29,8 @@ class FairQueue:
 
     def __init__(self, places: int, what: str) -> None:
         self.what = what
-        self.running = self.waiting = self.refused = 0
+        self.running = self.waiting = 0
+        _QUEUES.add(self)
         self._places, self._room = Shares(places), Shares(WAITING_MAX)
         # The project that is next comes first.
         self._lines: dict[str, OrderedDict[asyncio.Future[None], None]] = {}
@@ -37,7 +44,6 @@ class FairQueue:
         if self._places.free_for(project):  # then none of its requests is waiting
             return self._grant(project)
         if not self._room.free_for(project):
-            self.refused += 1
             raise Unavailable(f"too many {self.what} are waiting; try again later")
         granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._lines.setdefault(project, OrderedDict())[granted] = None
@@ -74,6 +80,14 @@ class FairQueue:
             line.pop(granted, None)
             if not line:
                 del self._lines[project]
+
+
+def waiting_metrics() -> Iterator[Metric]:
+    """Of all queues of this process."""
+    waiting: Counter[str] = Counter()
+    for queue in _QUEUES:
+        waiting[queue.what.partition(" (")[0]] += queue.waiting
+    yield readings("zonegw_waiting", "Requests and transfers that wait for a place", "queue", waiting)
 
 
 class _Place:

@@ -10,7 +10,7 @@ from aiohttp.typedefs import Handler
 
 from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import Connections, Site
-from raftreg.listeners.metrics import ConnectionMetrics
+from raftreg.listeners.metrics import AtScrape, ConnectionMetrics
 from raftreg.listeners.monitoring import serve_monitoring
 from zonegw.api.app import Status, build_images_app, images_routes
 from zonegw.api.console import ParkedApi
@@ -22,6 +22,7 @@ from zonegw.core import Core
 from zonegw.database import zone_end
 from zonegw.database.store import Store
 from zonegw.errors import GatewayError, ZoneRetired
+from zonegw.fair_queue import waiting_metrics
 from zonegw.interzone.app import InterzoneHandlers, build_interzone_app
 from zonegw.machine import Machine
 from zonegw.operators.app import Handlers, build_operators_app
@@ -59,6 +60,7 @@ class Listeners:
         self.answers = Answers(connections, config.limits)
         self.runners: list[web.AppRunner] = []
         machine.metrics.registry.register(ConnectionMetrics("zonegw", connections))
+        machine.metrics.registry.register(AtScrape(waiting_metrics))
 
     # Routes.
 

@@ -93,6 +93,7 @@ async def test_a_write_that_can_not_connect_goes_to_another_gateway(gateways: Ga
     assert len(gateways.seen) == 6
 
 
+@pytest.mark.slow
 async def test_the_best_gateways_get_the_requests_and_the_last_is_never_taken_out(gateways):
     async def served_by(ports):
         for _ in range(600):

@@ -251,7 +251,7 @@ class Limits(ListenerLimits):
     """Received bytes of a running upload that wait to be read. Bodies are read in pieces of up to twice this size."""
     refused_body_max_s: Amount = 60
     """How long the rest of a refused body is received and dropped. A client that can't send it misses the reason."""
-    uploads_max: Count = 128
+    uploads_max: Count = 256
     """Uploads at once. One project gets at most half of these places, like those of all other shared work."""
     downloads_max: Count = 1024
     """Downloads at once. Further ones wait."""

@@ -152,6 +152,17 @@ class ReplicatedStores(OwnStores):
         """The data at another gateway. None only if no other one has them."""
         if not self._has_copies(name, key):
             return None
+        end = now() + self._limits.file_call_max_s
+        while True:
+            linked = self._peers.linked()
+            try:
+                return await self._at_linked(name, key, size)
+            except GatewaysAway:
+                if now() > end or (linked == self._peers.linked() and not self._peers.returning()):
+                    raise
+            await asyncio.sleep(self._limits.retry_delay_min_s)
+
+    async def _at_linked(self, name: str, key: str, size: int | None) -> Data | None:
         problem: DataUnavailable | None = None
         linked = self._peers.linked()
         asked = [asyncio.ensure_future(self._holder(gateway, name, key, size)) for gateway in linked]

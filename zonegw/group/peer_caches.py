@@ -77,10 +77,10 @@ class PeerCaches:
     async def follow(self, progress: Progress) -> AsyncGenerator[bytes]:
         peers, failures = self._peers, 0
         while not progress.is_complete and failures < self._limits.fetch_attempts_max:
-            gateway = fetcher(progress.expected.uuid, [peers.name, *peers.linked()])
+            gateway = fetcher(progress.expected.uuid, [peers.name, *peers.linked(), *peers.returning()])
             if gateway == peers.name:
                 return
-            failures += 1
+            failures += gateway in peers.linked()
             try:
                 async with self._places[gateway].place(PROJECT.get()):
                     wanted = progress.wanted

@@ -25,6 +25,7 @@ from raftreg.listeners import request_log
 from raftreg.protocol.http_once import send_once
 from raftreg.raft.clock import now
 from zonegw.config.limits import Limits
+from zonegw.data.file_response import PIECE_BYTES
 from zonegw.errors import GatewaysAway, NotFound
 from zonegw.group.replica import Replica
 from zonegw.remote_answers import whole_body
@@ -36,6 +37,8 @@ TAKES_STEPS = "steps"
 _PROBE_EVERY_S, _PROBE_AGAIN_S = 2.0, 0.1
 # A link that breaks on a busy machine is back within this time.
 _LINK_GRACE_S = 1.0
+# A gateway that has stood still, or restarts, is back within this time.
+_RETURN_S = 5.0
 _CONNECT_MAX_S = 2.0
 # Handshakes of one pool with one gateway at a time. Each costs both about a millisecond.
 _OPENING_MAX = 16
@@ -181,6 +184,10 @@ class Peers:
         """Those of them that are connected."""
         return [name for name in self.others() if self._replica.raft.status.is_linked(name)]
 
+    def returning(self) -> list[str]:
+        """Those of them whose link broke a moment ago."""
+        return [name for name in self.others() if name in self._linked_at and name not in self.linked()]
+
     # Whether their APIs answer. The log may pass although an address is wrong, or a port is closed.
 
     async def probe(self) -> None:
@@ -231,10 +238,10 @@ class Peers:
         for known in (self._settings, self._unreachable):
             for name in [name for name in known if not self._replica.raft.status.is_linked(name)]:
                 del known[name]
-        self._linked_at = {name: since for name, since in self._linked_at.items() if at - since < _LINK_GRACE_S}
+        self._linked_at = {name: since for name, since in self._linked_at.items() if at - since < _RETURN_S}
         self._linked_at |= dict.fromkeys((*self._replica.raft.status.connected, *self._replica.raft.observers), at)
         for watch in self._watches:
-            if watch.name not in self._linked_at:
+            if watch.name not in self._linked_at or at - self._linked_at[watch.name] >= _LINK_GRACE_S:
                 watch.expire()
 
     @asynccontextmanager
@@ -297,7 +304,7 @@ class Peers:
                     raise PeerAway(name, f"it answered {response.status}")
                 while True:
                     async with watching():
-                        piece = await response.content.read(self._limits.data_chunk_bytes)
+                        piece = await response.content.read(min(PIECE_BYTES, self._limits.data_chunk_bytes))
                     if not piece:
                         return
                     yield piece

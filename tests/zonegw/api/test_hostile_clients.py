@@ -120,6 +120,7 @@ async def test_downloads_wait_beside_other_requests_up_to_a_share_of_the_connect
                 waiting.append(asyncio.create_task(zone.status("GET", image["file"], headers={"Range": "bytes=0-1"})))
                 await until(lambda: places.waiting == len(waiting), "the download to wait")
             assert await zone.status("GET", image["file"]) == 503
+            assert 'zonegw_waiting{queue="downloads"} 5' in await (await zone.http.get(f"{zone.url}/metrics")).text()
             assert await zone.status("GET", theirs["file"], user="bob") == 200
         assert await asyncio.gather(*waiting) == [206] * 5
 

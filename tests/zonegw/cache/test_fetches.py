@@ -68,6 +68,7 @@ async def remote(fra, ams, data=DATA):
 
 
 @pytest.mark.parametrize("limits", [QUICK, QUICK | {"data_cache_max_bytes": 1000}])
+@pytest.mark.slow
 async def test_a_download_outlasts_an_outage(fra, ams):
     image = await remote(fra, ams)
     async with Link(ams) as link:
@@ -80,6 +81,7 @@ async def test_a_download_outlasts_an_outage(fra, ams):
 
 
 @pytest.mark.parametrize("has_lost_power", [False, True])
+@pytest.mark.slow
 async def test_a_fetch_resumes_after_a_restart(cluster, fra, tmp_path, monkeypatch, has_lost_power):
     monkeypatch.setattr(incoming, "SYNC_BYTES", 1 << 17)
     parts = tmp_path / "ams-2/data/cache/incoming"
@@ -104,6 +106,7 @@ async def test_a_fetch_resumes_after_a_restart(cluster, fra, tmp_path, monkeypat
 
 
 @pytest.mark.parametrize("limits", [QUICK | {"data_cache_max_bytes": 300_000, "interzone_streams_max": 2}])
+@pytest.mark.slow
 async def test_images_that_do_not_fit_alone_or_together_are_served_by_a_busy_zone(fra, ams):
     datas = [DATA[:400_000], *(DATA[n : n + 200_000] for n in range(3))]
     images = [await remote(fra, ams, data) for data in datas]
@@ -128,6 +131,7 @@ async def test_a_zone_that_is_cut_off_evicts_nothing_for_data_that_it_can_not_ge
     assert await fra.data(here) == b"a" * 100
 
 
+@pytest.mark.slow
 async def test_zeros_are_holes_and_damaged_pinned_data_are_fetched_again(fra, ams):
     data, cache = (b"x" + bytes(2 << 20)) * 2, fra.gateway.cache
     image = await remote(fra, ams, data)

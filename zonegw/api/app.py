@@ -288,6 +288,9 @@ def _identifying(
         if path == "/healthcheck" or path in PROBE_PATHS:  # a balancer shares its address with everybody
             await health_checks.begin(caller)
             return await handler(request)
+        if IDENTITY not in request:  # a balancer may have used its connection for a busy project before
+            await connections.turn(request.protocol)
+            return await handler(request)
         # Requests that wait hold connections, of which other projects need some too.
         if not admitted.free_for(caller):
             raise Unavailable("too many requests are waiting (limits.connections_max); try again later")
@@ -297,7 +300,7 @@ def _identifying(
             async with nullcontext() if is_transfer else running.place(caller):
                 await connections.turn(request.protocol)
                 seen = request.headers.get(REVISION)
-                if IDENTITY in request and seen is not None and seen != "none":
+                if seen is not None and seen != "none":
                     await status.reached(seen)
                 return await handler(request)
 

@@ -7,6 +7,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
+from raftreg.mistakes import warn
 from raftreg.settings import Amount
 
 SIZE, STAGE, COUNT, UPLOADING = "image_size_total", "image_stage_total", "image_count_total", "image_count_uploading"
@@ -40,9 +41,14 @@ class QuotaRules(ProjectQuotas):
     """Use the unified limits of Keystone. Where it has none, the quotas here hold. The user of [auth.keystone] needs
     the role `reader` for the whole system."""
     keystone_region: str = ""
-    """Region of this zone in Keystone. Limits of other regions don't count."""
+    """Region of this zone in Keystone. Limits of other regions don't count. Default: the region that has limits; of
+    several, the lowest limits hold."""
     keystone_refresh_s: Amount = 300
     """How often the limits are fetched."""
+
+    def __post_init__(self) -> None:
+        if self.keystone_region and not self.keystone:
+            warn("quotas.keystone_region has no effect without keystone = true")
 
     def bound(self, project: str, name: str) -> int:
         """The quota `name`, one of NAMES, of a project; UNBOUNDED where there is none."""

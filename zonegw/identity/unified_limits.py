@@ -5,11 +5,12 @@ All of them are fetched from time to time. They are kept in the database for whe
 
 import asyncio
 import logging
-from collections.abc import Iterable
+from urllib.parse import urlencode
 
 import msgspec
 
-from zonegw.config.quotas import NAMES, QuotaRules
+from raftreg.mistakes import advice
+from zonegw.config.quotas import NAMES, UNBOUNDED, QuotaRules
 from zonegw.database.store import Store
 from zonegw.identity.keystone import Keystone, KeystoneAway
 
@@ -19,14 +20,14 @@ logger = logging.getLogger(__name__)
 _KEY = b"unified_limits"
 EVERY = ""
 Limits = dict[str, dict[str, int]]
+_LISTS = ("registered_limits", "limits")
+_CUT = (
+    "Keystone lists only some of its limits, so others don't hold: raise list_limit in [unified_limit] of keystone.conf"
+)
 
 
 class _Service(msgspec.Struct):
     id: str
-
-
-class _Services(msgspec.Struct):
-    services: list[_Service]
 
 
 class _Limit(msgspec.Struct):
@@ -38,12 +39,17 @@ class _Limit(msgspec.Struct):
     resource_limit: int | None = None
 
 
-class _Registered(msgspec.Struct):
-    registered_limits: list[_Limit]
+class _List(msgspec.Struct):
+    """Any of the three lists. Keystone cuts it at its `list_limit`, and has no further pages of limits."""
 
+    services: list[_Service] | None = None
+    registered_limits: list[_Limit] | None = None
+    limits: list[_Limit] | None = None
+    truncated: bool = False
 
-class _Own(msgspec.Struct):
-    limits: list[_Limit]
+    def __post_init__(self) -> None:
+        if self.services is None and self.registered_limits is None and self.limits is None:
+            raise ValueError("the answer has no list")
 
 
 class UnifiedLimits:
@@ -52,6 +58,7 @@ class UnifiedLimits:
     def __init__(self, rules: QuotaRules, keystone: Keystone | None, service_type: str, store: Store) -> None:
         self._rules, self._keystone, self._service_type, self._store = rules, keystone, service_type, store
         self._known: Limits = (store.read().row("meta", _KEY) or {}) if rules.keystone else {}
+        self._is_away = False
         self.problem: str | None = None
 
     def bound(self, project: str, name: str) -> int:
@@ -66,42 +73,75 @@ class UnifiedLimits:
         returns."""
         while True:
             await self.refresh()
-            await asyncio.sleep(self._rules.keystone_refresh_s / (10 if self.problem else 1))
+            await asyncio.sleep(self._rules.keystone_refresh_s / (10 if self._is_away else 1))
 
     async def refresh(self) -> None:
         """Fetch the limits now. Those known before stay if Keystone can't be asked."""
-        if self._keystone is None:
-            raise AssertionError("the configuration requires a Keystone for its limits")
         try:
-            found = self._read(*await self._keystone.as_system(
-                f"services?type={self._service_type}", "registered_limits", "limits"
-            ))  # fmt: skip
+            limits, is_cut = await self._fetch()
         except (KeystoneAway, msgspec.DecodeError) as error:
             if self.problem != str(error):
                 logger.warning("Keystone can't be asked for limits, so the last known ones hold: %s", error)
-            self.problem = str(error)
+            self.problem, self._is_away = str(error), True
             return
-        self.problem = None
+        found = _of_region(limits, self._rules.keystone_region)
+        if is_cut:
+            found = {one: self._known.get(one, {}) | found.get(one, {}) for one in self._known | found}
+        problem = _CUT if is_cut else self._doubt(limits)
+        if problem not in (None, self.problem):
+            logger.warning("%s", problem)
+        self.problem, self._is_away = problem, False
         if found != self._known:
             with self._store.transaction(reserved=True) as txn:
                 txn.put_row("meta", _KEY, found)
             self._known = found
 
-    def _read(self, services: bytes, registered: bytes, own: bytes) -> Limits:
-        ours = {service.id for service in msgspec.json.decode(services, type=_Services).services}
-        found: Limits = {}
-        for limit in self._counting(ours, msgspec.json.decode(registered, type=_Registered).registered_limits):
-            found.setdefault(EVERY, {})[limit.resource_name] = limit.default_limit
-        for limit in self._counting(ours, msgspec.json.decode(own, type=_Own).limits):
-            if limit.project_id and limit.resource_limit is not None:
-                found.setdefault(limit.project_id, {})[limit.resource_name] = limit.resource_limit
-        return found
+    async def _fetch(self) -> tuple[list[_Limit], bool]:
+        """The limits of this service, and whether Keystone has withheld some."""
+        services, *lists = await self._lists(f"services?{urlencode({'type': self._service_type})}", *_LISTS)
+        ours = {service.id for service in services.services or ()}
+        if any(one.truncated for one in lists):
+            filters = [urlencode({"service_id": one, "resource_name": name}) for one in ours for name in NAMES]
+            lists = await self._lists(*(f"{path}?{query}" for path in _LISTS for query in filters))
+        limits = [limit for one in lists for limit in one.registered_limits or one.limits or ()]
+        return [limit for limit in limits if limit.service_id in ours], any(one.truncated for one in (services, *lists))
 
-    def _counting(self, services: set[str], limits: Iterable[_Limit]) -> list[_Limit]:
-        """The limits of this service and region; one of the region comes after one without, and so replaces it."""
-        regions = (None, self._rules.keystone_region or None)
-        found = [
-            limit for limit in limits
-            if limit.service_id in services and limit.region_id in regions and limit.resource_name in NAMES
-        ]  # fmt: skip
-        return sorted(found, key=lambda limit: limit.region_id is not None)
+    async def _lists(self, *paths: str) -> list[_List]:
+        if self._keystone is None:
+            raise AssertionError("the configuration requires a Keystone for its limits")
+        return [msgspec.json.decode(body, type=_List) for body in await self._keystone.as_system(*paths)]
+
+    def _doubt(self, limits: list[_Limit]) -> str | None:
+        """Why the limits that hold may not be those that the operator has registered."""
+        chosen, regions = self._rules.keystone_region, {limit.region_id for limit in limits}
+        named = ", ".join(sorted(filter(None, regions)))
+        if not limits:
+            return (
+                f"Keystone has no limits for a service of type {self._service_type}: create them with `openstack "
+                "registered limit create`, or set quotas.keystone = false"
+            )
+        if chosen and regions.isdisjoint({chosen, None}):
+            return f"Keystone has no limits in region {chosen}, only in {named}: correct quotas.keystone_region"
+        if not chosen and len(regions - {None}) > 1:
+            return f"Keystone has limits in the regions {named}, so the lowest hold: set quotas.keystone_region"
+        if unknown := sorted({limit.resource_name for limit in limits}.difference(NAMES)):
+            return f"Keystone's limit {unknown[0]} is ignored; {advice(unknown[0], NAMES)}"
+        return None
+
+
+def _of_region(limits: list[_Limit], region: str) -> Limits:
+    """A limit of the region replaces one without a region. If none is named, the lowest of all regions does."""
+
+    def rank(limit: _Limit) -> tuple[bool, bool, int]:
+        return limit.region_id is not None, _value(limit) != UNBOUNDED, -_value(limit)
+
+    found: Limits = {}
+    for limit in sorted(limits, key=rank):
+        is_of_domain = limit.resource_limit is not None and not limit.project_id
+        if limit.resource_name in NAMES and not is_of_domain and (not region or limit.region_id in (None, region)):
+            found.setdefault(limit.project_id or EVERY, {})[limit.resource_name] = _value(limit)
+    return found
+
+
+def _value(limit: _Limit) -> int:
+    return limit.default_limit if limit.resource_limit is None else limit.resource_limit

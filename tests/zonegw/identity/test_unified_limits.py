@@ -61,10 +61,12 @@ async def test_limits_of_keystone_replace_those_of_the_file(server: Keystone, tm
         await until(are_shown)
 
     async with zone_with(server, tmp_path / "zone", *quotas) as zone:
-        await fetched(zone, [-1, 3, 1, -1])  # of size, stage, count and uploading
+        await fetched(zone, [7, 3, 1, -1])  # of size, stage, count and uploading
         assert zone.gateway.unified_limits.bound(project, "image_count_total") == 2
         await zone.create()
         assert await zone.status("POST", "/v2/images", json={}) == 413
+    async with zone_with(server, tmp_path / "zone", *quotas, 'keystone_region = "ams"') as zone:
+        await fetched(zone, [-1, 3, 1, -1])
     async with zone_with(server, tmp_path / "zone", *quotas, 'keystone_region = "fra"') as zone:
         await fetched(zone, [7, 3, 1, -1])
     server.stop()

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from typing import Annotated
 
 from msgspec import Meta
+
+from raftreg.mistakes import warn
 
 Origin = Annotated[
     str,
@@ -38,3 +41,9 @@ class CorsRules:
         "X-OpenStack-Request-ID",
     )  # fmt: skip
     """Headers that a page may send, beside those that every page may."""
+
+    def __post_init__(self) -> None:
+        for origin in self.allowed_origin:
+            sent = re.sub(r"^(https:.*):443$|^(http:.*):80$", r"\1\2", origin.lower()).replace("//*", "//HOST")
+            if sent != origin:
+                warn(f'cors.allowed_origin: no browser sends {origin!r}; did you mean "{sent}"?')

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import ipaddress
+import re
 from dataclasses import dataclass
-from typing import Annotated, Literal
+from pathlib import Path
+from typing import Annotated, Any, Literal
 
 from msgspec import Meta
 
-from raftreg.settings import Key, parsed_text
+from raftreg.mistakes import warn
+from raftreg.settings import Key, Parsed, parsed_text
 
 Method = Literal["glance-direct", "web-download", "copy-image"]
 GLANCE_DIRECT: Method = "glance-direct"
@@ -24,7 +27,21 @@ Network = Annotated[
     parsed_text(ipaddress.ip_network),
     Meta(description='a network without host bits, for example "192.0.2.0/24"'),
 ]
-Host = Annotated[str, parsed_text(lambda text: text.lower().rstrip(".")), Meta(description="a host name")]
+
+
+def _host(value: Any, key: str, _base: Path) -> str:
+    if not isinstance(value, str):
+        raise ValueError
+    host = value.lower().rstrip(".")
+    if found := re.fullmatch(r"\w+://([\w.-]+)(?:[:/].*)?|([\w.-]+):\d+", host):
+        warn(f'{key}: {value!r} is not a host name; did you mean "{found[1] or found[2]}"?')
+        return (found[1] or found[2]) if key.endswith("disallowed_hosts") else host
+    if re.search(r"[*/]|^\.", host):
+        warn(f"{key}: {value!r} matches no host: list each name or address, without wildcards or networks")
+    return host
+
+
+Host = Annotated[str, Parsed(_host), Meta(description="a host name")]
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +50,7 @@ class WebRules:
 
     allowed_schemes: tuple[Scheme, ...] = ("http", "https")
     """Schemes that a URL may have."""
-    disallowed_schemes: tuple[str, ...] = ()
+    disallowed_schemes: tuple[Annotated[str, parsed_text(lambda text: text.lower().rstrip(":/"))], ...] = ()
     """Schemes that a URL must not have."""
     allowed_hosts: tuple[Host, ...] = ()
     """Host names that a URL may have; empty: any."""

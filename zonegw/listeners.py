@@ -37,6 +37,10 @@ from zonegw.operators.socket import listen
 
 # One header of a request: Keystone's tokens can have several KB.
 HEADER_MAX_BYTES = 16 * 1024
+# The Images API v1 has a header for each of 128 properties, beside those of attributes, clients and proxies.
+HEADERS_MAX = 192
+# The first line of a request: a filter `id=in:` for a page of 1000 images has 39 KB.
+LINE_MAX_BYTES = 60 * 1024
 # The buffer for a body that is not being read yet: thousands of uploads may wait for their places.
 _WAITING_BODY_BYTES = 16 * 1024
 
@@ -118,7 +122,12 @@ class Listeners:
         """Serve one more application; returns its address. `heads` are aiohttp's limits of lines, headers and
         buffers. Raises OSError."""
         limits = self._config.limits
-        options: dict[str, Any] = {"max_field_size": HEADER_MAX_BYTES, "read_bufsize": limits.read_buffer_bytes} | heads
+        options: dict[str, Any] = {
+            "max_field_size": HEADER_MAX_BYTES,
+            "max_headers": HEADERS_MAX,
+            "max_line_size": LINE_MAX_BYTES,
+            "read_bufsize": limits.read_buffer_bytes,
+        } | heads
         runner = web.AppRunner(
             app, access_log=None, shutdown_timeout=limits.shutdown_grace_s,
             lingering_time=limits.refused_body_max_s, auto_decompress=False, **options,

@@ -31,7 +31,7 @@ class Metadefs:
         self._context = context
 
     def routes(self) -> list[web.RouteDef]:
-        metadefs, metadef = f"{wire.PREFIX}/metadefs", f"{wire.PREFIX}/metadefs/{{namespace}}"
+        metadefs, metadef = f"{wire.PREFIX}/metadefs", f"{wire.PREFIX}/metadefs/{{namespace:[^/]+}}"
         return [
             web.get(metadefs, self.list, allow_head=False),
             web.get(metadef, self.show, allow_head=False),

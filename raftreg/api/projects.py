@@ -25,7 +25,7 @@ class Projects:
         self._context = context
 
     def routes(self) -> list[web.RouteDef]:
-        projects, project = f"{wire.PREFIX}/projects", f"{wire.PREFIX}/projects/{{project}}"
+        projects, project = f"{wire.PREFIX}/projects", f"{wire.PREFIX}/projects/{{project:[^/]+}}"
         return [
             web.get(projects, self.list, allow_head=False),
             web.get(project, self.show, allow_head=False),

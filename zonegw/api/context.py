@@ -4,10 +4,12 @@ Handlers raise the errors of `zonegw.errors`; the middleware in `zonegw.api.app`
 """
 
 import asyncio
+import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from ipaddress import ip_address
 from typing import Any, TypeVar
+from urllib.parse import quote
 
 import orjson
 from aiohttp import web
@@ -124,10 +126,10 @@ def page(
 ) -> tuple[list[_Row], bool]:
     """The rows that `limit` and `marker` ask for, and whether more follow. `name` is what a marker names. Raises
     BadRequest."""
-    limit = query.get("limit", str(default))
-    if not (limit.isascii() and limit.isdigit()) or len(limit) > 9:
+    limit = query.get("limit") or str(default)
+    if not (limit.isascii() and limit.isdigit()) or len(limit) > 20:
         raise BadRequest(f"limit must be a whole number, not {limit!r:.60}")
-    if (marker := query.get("marker")) is not None:
+    if marker := query.get("marker"):
         names = [name(row) for row in rows]
         if marker not in names:
             raise BadRequest(f"Marker {marker!r:.60} names nothing in this list that you can see")
@@ -137,6 +139,8 @@ def page(
 
 # Peers of connections for which it is remembered whether they are trusted proxies: parsing an address is slow.
 _ADDRESSES_KEPT_MAX = 256
+# Of one proxy in `Forwarded`, which defines four.
+_PARAMETERS_MAX = 16
 
 
 class Links:
@@ -154,22 +158,42 @@ class Links:
             return request[BASE_URL]
         if self._public_url:
             return self._public_url.rstrip("/")
-        scheme, host = request.scheme, request.host
-        if self._is_trusted(request.remote):
-            scheme = _first(request, "X-Forwarded-Proto") or scheme
-            host = _first(request, "X-Forwarded-Host") or host
-        return f"{scheme}://{host}"
+        if not self._is_trusted(request.remote):
+            return f"{request.scheme}://{request.host}"
+        forwarded = _parameters(_first(request, "Forwarded"))
+        scheme = forwarded.get("proto") or _first(request, "X-Forwarded-Proto") or request.scheme
+        host = forwarded.get("host") or _first(request, "X-Forwarded-Host") or request.host
+        prefix = quote(_first(request, "X-Forwarded-Prefix").strip("/"), safe="/%:@+=", errors="surrogateescape")
+        return f"{scheme}://{host}/{prefix}".rstrip("/")
 
     def client(self, request: web.Request) -> str | None:
         """The address that a trusted proxy had the request from; None without such a proxy."""
         if not self._is_trusted(request.remote):
             return None
-        return ",".join(request.headers.getall("X-Forwarded-For", ())).rpartition(",")[2].strip() or None
+        return _last(request, "X-Forwarded-For") or forwarded_for(request) or None
 
     def _is_in_networks(self, address: str | None) -> bool:
         if not self._trusted or not address:  # a client of the operator's socket has an empty one
             return False
         return any(ip_address(address) in network for network in self._trusted)
+
+
+def forwarded_for(request: web.Request) -> str:
+    """The client of the last proxy in the header `Forwarded`, without a port; "" if it names none."""
+    node = _parameters(_last(request, "Forwarded")).get("for", "")
+    found = re.fullmatch(r"\[([^]]*)\](?::\w+)?|([^:]*):\w+", node)
+    return node if found is None else found[1] or found[2] or ""
+
+
+def _parameters(element: str) -> dict[str, str]:
+    """What one proxy says in `Forwarded` (RFC 7239). Many leave out the quotes around an address with a port."""
+    pairs = (part.partition("=") for part in element.split(";", _PARAMETERS_MAX) if part.isascii())
+    return {name.strip().lower(): value.strip().strip('"') for name, _, value in pairs}
+
+
+def _last(request: web.Request, header: str) -> str:
+    """The last value of a forwarding header: that of the proxy before the gateway."""
+    return ",".join(request.headers.getall(header, ())).rpartition(",")[2].strip()
 
 
 def _first(request: web.Request, header: str) -> str:

@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 from aiohttp import web
 
+from raftreg import property_schemas
 from zonegw.api.context import identity, json_body, json_response, page
 from zonegw.api.schema import timestamp
 from zonegw.config.limits import Limits
@@ -22,10 +23,10 @@ KNOWN_RESOURCE_TYPES = (
     "OS::Cinder::Volume", "OS::Glance::Image", "OS::Nova::Aggregate", "OS::Nova::Flavor", "OS::Nova::Server",
 )  # fmt: skip
 """They are listed even if no namespace is for them: clients choose from the list."""
-SORT_KEYS = ("created_at", "updated_at", "namespace")
+SORT_KEYS = ("created_at", "updated_at", "namespace", "display_name", "description", "owner", "visibility", "protected")
 
 _NAMESPACES = "/v2/metadefs/namespaces"
-_NAMESPACE = _NAMESPACES + "/{namespace}"
+_NAMESPACE = _NAMESPACES + "/{namespace:[^/]+}"
 _PART = _NAMESPACE + "/{part:objects|properties|tags}"
 _ASSOCIATIONS = "resource_type_associations"
 _PARTS = ("objects", "properties", "tags", _ASSOCIATIONS)
@@ -50,14 +51,14 @@ class MetadefsV2:
             web.delete(_NAMESPACE, self.delete),
             web.get(_NAMESPACE + "/resource_types", self.associations, allow_head=False),
             web.post(_NAMESPACE + "/resource_types", self.associate),
-            web.delete(_NAMESPACE + "/resource_types/{name}", self.dissociate),
+            web.delete(_NAMESPACE + "/resource_types/{name:[^/]+}", self.dissociate),
             web.get(_PART, self.items, allow_head=False),
             web.post(_PART, self.add),
             web.delete(_PART, self.remove_all),
-            web.get(_PART + "/{name}", self.item, allow_head=False),
-            web.post(_PART + "/{name}", self.add_tag),
-            web.put(_PART + "/{name}", self.replace),
-            web.delete(_PART + "/{name}", self.remove),
+            web.get(_PART + "/{name:[^/]+}", self.item, allow_head=False),
+            web.post(_PART + "/{name:[^/]+}", self.add_tag),
+            web.put(_PART + "/{name:[^/]+}", self.replace),
+            web.delete(_PART + "/{name:[^/]+}", self.remove),
         ]
 
     # Namespaces.
@@ -69,10 +70,10 @@ class MetadefsV2:
         key, direction = query.get("sort_key", "created_at"), query.get("sort_dir", "desc")
         if key not in SORT_KEYS or direction not in ("asc", "desc"):
             raise BadRequest(f"namespaces are sorted by {', '.join(SORT_KEYS)}, asc or desc")
-        if query.get("visibility") not in (None, "public", "private"):
+        if query.get("visibility") not in (None, "", "public", "private"):
             raise BadRequest("visibility must be public or private")
         found = [metadef for metadef in await self.metadefs.visible(who) if _matches(metadef, query)]
-        found.sort(key=lambda metadef: (metadef[key], metadef["namespace"]), reverse=direction == "desc")  # type: ignore[literal-required]
+        found.sort(key=lambda metadef: (_sort_value(metadef, key), metadef["namespace"]), reverse=direction == "desc")
         shown, more = page(found, query, self.limits.page_images_default, lambda metadef: metadef["namespace"])
         outlines = [_shown(metadef, (_ASSOCIATIONS,)) for metadef in shown]
         body: Document = {"namespaces": outlines, "first": _NAMESPACES, "schema": "/v2/schemas/metadefs/namespaces"}
@@ -152,6 +153,8 @@ class MetadefsV2:
         if part == "properties":
             return json_response({part: metadef["definition"].get(part, {})})
         found = metadefs.items(metadef["definition"], part)
+        if part == "objects" and not self.metadefs.allows(identity(request), metadef, "get_metadef_object"):
+            found = []
         shown, _ = page(found, request.query, len(found), lambda one: str(one["name"]))
         return json_response({part: [_item(metadef, part, one) for one in shown]})
 
@@ -227,18 +230,36 @@ class MetadefsV2:
             raise BadRequest("the body must be a JSON object")
         if name is not None and not _is_name(body.get(name)):
             raise BadRequest(f"the body needs {name}, a string that is not empty")
-        return {field: value for field, value in body.items() if value is not None and field not in _READ_ONLY}
+        is_property = request.match_info.get("part") == "properties"
+        for key, schema in [("property", body)] if is_property else property_schemas.schemas_in(body):
+            for problem in property_schemas.problems(key, schema).values():
+                raise BadRequest(problem)
+        for part in _PARTS:
+            if isinstance(body.get(part), list):
+                body[part] = [_written(one) if isinstance(one, dict) else one for one in body[part]]
+        return _written(body)
+
+
+def _written(body: Document) -> Document:
+    return {
+        field: value for field, value in body.items()
+        if value is not None and field not in _READ_ONLY and (field, value) != ("owner", "")
+    }  # fmt: skip
 
 
 def _is_name(value: Any) -> bool:
     return isinstance(value, str) and value != ""
 
 
+def _sort_value(metadef: Metadef, key: str) -> Any:
+    return {"visibility": "private", "protected": False, **metadef["definition"], **metadef}.get(key, "")
+
+
 def _matches(metadef: Metadef, query: Any) -> bool:
     visibility, types = query.get("visibility"), query.get("resource_types")
     if visibility not in (None, metadef["definition"].get("visibility", "private")):
         return False
-    return types is None or any(one["name"] in types.split(",") for one in _associations(metadef))
+    return not types or any(one["name"] in types.split(",") for one in _associations(metadef))
 
 
 def _associations(metadef: Metadef) -> list[Document]:

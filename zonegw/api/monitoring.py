@@ -9,7 +9,7 @@ from aiohttp import web
 
 from raftreg.listeners.metrics import CONTENT_TYPE
 from raftreg.listeners.monitoring import Check, probe_routes
-from zonegw.api.context import Links
+from zonegw.api.context import Links, forwarded_for
 from zonegw.api.discovery import PROBES
 from zonegw.metrics import GatewayMetrics, PeerMetrics
 
@@ -34,6 +34,8 @@ def is_from_this_machine(request: web.Request, links: Links) -> bool:
     """Whether the client runs where the gateway does. A proxy is not the client: a trusted one names it."""
     client = links.client(request)
     if client is None and any(name in request.headers for name in _OF_PROXIES):
+        return False
+    if forwarded_for(request) not in ("", client):  # a proxy that sets one header passes on the client's other one
         return False
     own = request.transport.get_extra_info("sockname") if request.transport else None
     try:

@@ -33,7 +33,7 @@ from zonegw.records import Image
 VERSIONS = ("v1.1", "v1.0")
 # Not the list `/v1/images/detail`, for which other methods than GET must be 405.
 _IMAGE = "/v1/images/{id:(?!detail$)[^/]+}"
-_MEMBER = _IMAGE + "/members/{member}"
+_MEMBER = _IMAGE + "/members/{member:[^/]+}"
 
 
 @dataclass(slots=True)
@@ -63,7 +63,7 @@ class ImagesV1:
             web.put(_IMAGE + "/members", counted(self.replace_members)),
             web.put(_MEMBER, counted(self.put_member)),
             web.delete(_MEMBER, counted(self.remove_member)),
-            web.get("/v1/shared-images/{member}", counted(self.shared_images), allow_head=False),
+            web.get("/v1/shared-images/{member:[^/]+}", counted(self.shared_images), allow_head=False),
         ]
 
     def _counted(self, handler: Handler) -> Handler:

@@ -119,9 +119,9 @@ def parse_import(body: Any, store: str | None) -> Wanted:
     name = method.get("name") if isinstance(method, dict) else None
     if not isinstance(name, str) or not isinstance(method, dict):
         raise BadRequest("Import request requires a 'method' field with a 'name'.")
-    uri = None if method.get("uri") == "" else method.get("uri")  # some clients always send it
-    if not isinstance(uri, str | None) or (uri is not None) != (name == WEB_DOWNLOAD):
-        raise BadRequest(f"The method {WEB_DOWNLOAD} requires a 'uri'; other methods don't accept one")
+    uri = method.get("uri") if name == WEB_DOWNLOAD else None  # some clients always send it
+    if name == WEB_DOWNLOAD and not (uri and isinstance(uri, str)):
+        raise BadRequest(f"The method {WEB_DOWNLOAD} requires a 'uri'")
     stores = _stores(body, store)
     return Wanted(
         name, uri, stores, all_stores=_truth(body, "all_stores", default=False),
@@ -136,7 +136,7 @@ def parse_location(body: Any) -> Wanted:
         raise BadRequest('the body must be {"url": URL}, and can have "validation_data"')
     known = body.get("validation_data") or {}
     digest = known.get("os_hash_value") if isinstance(known, dict) else None
-    if not known:
+    if not known or (isinstance(known, dict) and not any(known.values())):
         return Wanted(LOCATION, url)
     if not isinstance(digest, str) or not SHA512.fullmatch(digest) or known.get("os_hash_algo", "sha512") != "sha512":
         raise BadRequest('validation_data must be {"os_hash_algo": "sha512", "os_hash_value": DIGEST in hexadecimal}')
@@ -145,11 +145,11 @@ def parse_location(body: Any) -> Wanted:
 
 def _stores(body: dict[str, Any], header: str | None) -> tuple[str, ...]:
     stores = body.get("stores")
-    if stores is None:
+    if not stores:
         return (header,) if header and not body.get("all_stores") else ()
     if body.get("all_stores"):
         raise BadRequest("'stores' and 'all_stores' can't be used together: leave one out")
-    if not isinstance(stores, list) or not stores or not all(isinstance(store, str) for store in stores):
+    if not isinstance(stores, list) or not all(isinstance(store, str) for store in stores):
         raise BadRequest("'stores' must be a list of store IDs")
     return tuple(stores)
 

@@ -31,10 +31,15 @@ def parse_create(body: Any, limits: Limits) -> tuple[str | None, dict[str, Any],
     for name, value in body.items():
         _refuse_read_only(name)
         if name in DEFAULTS:
-            attributes[name] = value
-        elif not _is_missing(name, value):
+            attributes[name] = _whole(value)
+        elif (name or value) and not _is_missing(name, value):
             properties[name] = value
     return uuid, attributes, properties, tags
+
+
+def _whole(value: Any) -> Any:
+    """To a JSON schema, 1.0 is an integer."""
+    return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
 def _uuid(value: Any) -> str | None:
@@ -51,7 +56,7 @@ def _uuid(value: Any) -> str | None:
 def _tags(value: Any) -> list[str]:
     if not isinstance(value, list) or not all(isinstance(tag, str) for tag in value):
         raise BadRequest("tags must be a list of strings")
-    return list(dict.fromkeys(value))
+    return [tag for tag in dict.fromkeys(value) if tag]  # an empty field of a form becomes [""]
 
 
 def _refuse_read_only(name: str) -> None:
@@ -62,10 +67,10 @@ def _refuse_read_only(name: str) -> None:
 
 
 def _is_missing(name: str, value: Any) -> bool:
-    """Whether a property is given as null, where the schema allows that. Raises BadRequest if it is not what the schema
+    """Whether a property is null or empty, where the schema allows null. Raises BadRequest if it is not what the schema
     says: Nova would fail at each start of a server from the image."""
     pattern = USUAL_PROPERTIES.get(name, {}).get("pattern")
-    if pattern is None or value is None:
+    if pattern is None or value in (None, ""):
         return pattern is not None
     if not isinstance(value, str) or re.fullmatch(pattern, value) is None:
         raise BadRequest(f"Invalid value {value!r:.60} for {name}: it must be the ID of an image, or null")
@@ -131,7 +136,7 @@ class _Editor:
         elif name in DEFAULTS:
             if verb == "remove":
                 raise Forbidden(f"Property {name} may not be removed.")
-            self.set[name] = value
+            self.set[name] = _whole(value)
         else:
             self._property(verb, name, value)
 

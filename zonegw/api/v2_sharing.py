@@ -22,14 +22,15 @@ class SharingV2:
     members: Members
 
     def routes(self) -> list[web.RouteDef]:
+        # aiohttp's default pattern matches no name with braces.
         return [
             web.get(_IMAGE + "/members", self.list, allow_head=False),
             web.post(_IMAGE + "/members", self.add),
-            web.get(_IMAGE + "/members/{member}", self.show, allow_head=False),
-            web.put(_IMAGE + "/members/{member}", self.answer),
-            web.delete(_IMAGE + "/members/{member}", self.remove),
-            web.put(_IMAGE + "/tags/{tag}", self.add_tag),
-            web.delete(_IMAGE + "/tags/{tag}", self.remove_tag),
+            web.get(_IMAGE + "/members/{member:[^/]+}", self.show, allow_head=False),
+            web.put(_IMAGE + "/members/{member:[^/]+}", self.answer),
+            web.delete(_IMAGE + "/members/{member:[^/]+}", self.remove),
+            web.put(_IMAGE + "/tags/{tag:[^/]+}", self.add_tag),
+            web.delete(_IMAGE + "/tags/{tag:[^/]+}", self.remove_tag),
             web.post(_IMAGE + "/actions/deactivate", self.deactivate),
             web.post(_IMAGE + "/actions/reactivate", self.reactivate),
         ]

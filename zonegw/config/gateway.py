@@ -185,8 +185,8 @@ class Config:
     stores: Stores = ()
     """Where image data are kept, here and in other zones; default: in files below `data_dir`."""
     trusted_proxies: Annotated[tuple[Network, ...], Key("images.trusted_proxies")] = ()
-    """Proxies and balancers whose X-Forwarded-* headers are used: Proto and Host for URLs in responses, For to tell
-    clients apart that have no valid token yet."""
+    """Proxies and balancers whose headers Forwarded and X-Forwarded-* are used: Proto, Host and Prefix for URLs in
+    responses, For to tell clients apart that have no valid token yet."""
     show_locations: Annotated[bool, Key("images.show_locations")] = False
     """Whether images show where their data are (`locations`, `direct_url`) to clients whose policy allows it."""
     v1: Annotated[bool, Key("images.v1")] = True

@@ -11,7 +11,7 @@ from functools import lru_cache
 from itertools import islice
 from uuid import UUID
 
-from zonegw.database import folding, listing, overlay, usage
+from zonegw.database import folding, listing, markers, overlay, usage
 from zonegw.database.decoded import DecodedImages
 from zonegw.database.store import DamagedRow, Txn, u64, uuid_text
 from zonegw.records import Access, CreatePatch, Image, ImageChange, Location, OverlayRow, Patch, Position
@@ -499,6 +499,8 @@ class Catalogue:
     def _index(txn: Txn, before: Image | None, after: Image | None) -> None:
         listing.reindex(txn, before, after)
         usage.update(txn, before, after)
+        if before is not None and after is None:
+            markers.remember(txn, before)
         # Two images can have one number for a while, since a copy of this gateway's database may have used it too. The
         # number leads to the registered one, whose version is above 0.
         was, number = None if before is None else before["number"], None if after is None else after["number"]

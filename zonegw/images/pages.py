@@ -5,14 +5,14 @@ and says where the next one starts. After each chunk of rows other requests can 
 view of the catalogue.
 """
 
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, replace
 from operator import itemgetter
 
 from zonegw.access import visibility
 from zonegw.access.identity import Identity
 from zonegw.config.limits import Limits
-from zonegw.database import listing
+from zonegw.database import listing, markers
 from zonegw.database.listing import SortKey
 from zonegw.database.store import Txn, u64
 from zonegw.errors import BadRequest
@@ -23,10 +23,8 @@ from zonegw.records import Image
 
 # Appended to a value: sorts after every place with this value, since creation time and UUID are shorter.
 _AFTER_ALL = b"\xff" * 25
-# Images that are read before they are sorted, if their first sort values differ.
-_GROUPS_IMAGES = 500
-
-
+# Images that are read from one view before they are looked at.
+_READ_AHEAD = 32
 _TOO_FEW = "too few images match: filter by name or owner, or sort by another key"
 
 
@@ -43,7 +41,7 @@ class Page:
 
 async def read_page(images: Images, who: Identity, query: ListQuery) -> Page:
     """One page, which can be shorter than the limit; call it in a block of `Turns.listing`. Raises BadRequest if the
-    marker is not an image that `who` sees."""
+    marker is not an image that `who` sees, or saw until it was deleted."""
     images.policy.require("get_images", who)
     images.require_catalogue(images.store.committed())
     if not all(images.protections.allows("read", who, name) for name, _ in query.properties):
@@ -137,9 +135,9 @@ def scopes_for(who: Identity, query: ListQuery) -> list[bytes]:
 
 def _marked(images: Images, txn: Txn, who: Identity, query: ListQuery) -> Image | None:
     if query.marker_number is not None:
-        image = images.catalogue.by_number(txn, query.marker_number)
+        image = images.catalogue.by_number(txn, query.marker_number) or markers.find(txn, query.marker_number)
     elif query.marker is not None:
-        image = images.catalogue.get(txn, query.marker)
+        image = images.catalogue.get(txn, query.marker) or markers.find(txn, query.marker)
     else:
         return None
     if image is None or not visibility.may_see(who, image):
@@ -217,71 +215,82 @@ def _listed(
 
 async def _sorted_page(images: Images, who: Identity, query: ListQuery, scopes: list[bytes], turn: Turn) -> Page:
     """A page in an order that no index has. Images are read in the order of the first key, until the page is full and
-    no further image has the same first value, and sorted in memory."""
-    limits = images.limits
+    no further image has the same first value. Only those that can still be on the page stay in memory."""
+    limits, (sort, _) = images.limits, _first_key(query)
     mark = _marked(images, images.store.committed(), who, query)
-    start = _before_group_of(mark, query) if mark else None
-    found: list[Image] = []
-    scanned = size = 0
-    while True:
-        shown: dict[str, Image] = {}
-        read = await _whole_groups(images, turn, query, scopes, start, shown)
-        seen = [image async for image in turn.each(read) if visibility.may_see(who, image)]
-        ordered = await sort_images(seen, query.sort, turn)
-        ids = [image["uuid"] for image in ordered]
-        if mark is not None and mark["uuid"] in ids:
-            ordered = ordered[ids.index(mark["uuid"]) + 1 :]
-        async for image in turn.each(ordered):
-            if query.matches(shown[image["uuid"]]) and images.lists(who, image):
-                found.append(shown[image["uuid"]])
-                size += _size(image)
-                if len(found) >= query.limit or size >= limits.page_max_bytes:
-                    return Page(found, image["uuid"], size=size)
-        if not read:
-            return Page(found, None, size=size)
-        scanned += len(read)
-        if _is_long(found, scanned, limits) and ids and (mark is None or ids[-1] != mark["uuid"]):
-            return Page(found, ids[-1], size=size)
-        start = _after_group_of(read[-1], query)
+    best = _Candidates(query, mark, limits)
+    scanned, current = 0, None
+    async for image, shown in _by_first_key(images, turn, query, scopes, mark):
+        value = listing.sort_value(image, sort)
+        if value != current and (best.fill_a_page() or scanned >= limits.list_scan_max):
+            found = await best.page(turn)
+            if best.fill_a_page() or _is_long(found, scanned, limits):
+                return Page(found, found[-1]["uuid"], size=best.size)
+        scanned, current = scanned + 1, value
+        if scanned > limits.list_scan_max * limits.list_full_scans_max:
+            raise BadRequest(f"this order needs {scanned} or more images for one page: sort by another key first")
+        if query.matches(shown) and images.lists(who, image):
+            await best.add(image, shown, turn)
+    found = await best.page(turn)
+    return Page(found, found[-1]["uuid"] if best.fill_a_page() else None, size=best.size)
 
 
-async def _whole_groups(
-    images: Images, turn: Turn, query: ListQuery, scopes: list[bytes], start: bytes | None, shown: dict[str, Image]
-) -> list[Image]:
-    """The next images after `start`. All images with an equal first sort value are returned together. `shown` gets
-    each with the status that it had when it was read: its upload may end before the page is complete."""
-    sort, reverse = _first_key(query)
-    limits, wanted = images.limits, min(query.limit, _GROUPS_IMAGES)
-    found: list[Image] = []
-    current, equal, size = None, 0, 0
-    while True:
-        txn = images.store.committed()
-        walker = listing.walk(txn, scopes, sort, reverse=reverse, after=start)
-        for place, uuid in walker:
-            start = place
-            image = images.catalogue.shared(txn, uuid)
-            if image is None:
-                continue
-            value = listing.sort_value(image, sort)
-            if value != current:
-                if len(found) >= wanted:
-                    return found
-                current, equal, size = value, 0, 0
-            equal += 1
-            size += _size(image)
-            found.append(image)
-            shown[image["uuid"]] = images.present(image)
-            if equal > limits.list_group_max or size > limits.list_group_max_bytes:
-                raise BadRequest(
-                    f"too many images, {equal} or more, have the same {sort}: sort by another key first, or by "
-                    "created_at as the second key, in the same direction"
-                )
-            if turn.is_over():
+class _Candidates:
+    """The images that can be on the page after `mark`, each as it is stored and as it is shown."""
+
+    def __init__(self, query: ListQuery, mark: Image | None, limits: Limits) -> None:
+        self._query, self._mark, self._limits = query, mark, limits
+        self._images: dict[str, tuple[Image, Image]] = {}
+        self.size = 0
+
+    def fill_a_page(self) -> bool:
+        return len(self._images) >= self._query.limit or self.size >= self._limits.page_max_bytes
+
+    async def add(self, image: Image, shown: Image, turn: Turn) -> None:
+        if self._mark is None or image["uuid"] != self._mark["uuid"]:
+            self._images[image["uuid"]] = image, shown
+            self.size += _size(image)
+        # At least two pages, so that each sort halves them.
+        count_max = max(self._limits.list_group_max, 2 * self._query.limit)
+        size_max = max(self._limits.list_group_max_bytes, 2 * self._limits.page_max_bytes)
+        if len(self._images) >= count_max or self.size >= size_max:
+            await self.page(turn)
+
+    async def page(self, turn: Turn) -> list[Image]:
+        """The first page of them; the others are dropped."""
+        known, marks = self._images, [self._mark] if self._mark else []
+        ordered = await sort_images([*marks, *(image for image, _ in known.values())], self._query.sort, turn)
+        start = next((place + 1 for place, image in enumerate(ordered) if image is self._mark), 0)
+        self._images, self.size = {}, 0
+        for image in ordered[start:]:
+            if self.fill_a_page():
                 break
-        else:
-            return found
-        del walker
-        await turn.give_way()
+            self._images[image["uuid"]] = known[image["uuid"]]
+            self.size += _size(image)
+        return [shown for _, shown in self._images.values()]
+
+
+async def _by_first_key(
+    images: Images, turn: Turn, query: ListQuery, scopes: list[bytes], mark: Image | None
+) -> AsyncIterator[tuple[Image, Image]]:
+    """The images from the first sort value of `mark` on. Each comes also with the status that it had when it was read:
+    its upload may end before the page is complete."""
+    sort, reverse = _first_key(query)
+    after = _before_group_of(mark, query) if mark else None
+    while True:
+        txn, start, read = images.store.committed(), after, []
+        for place, uuid in listing.walk(txn, scopes, sort, reverse=reverse, after=start):
+            after = place
+            if (image := images.catalogue.shared(txn, uuid)) is not None:
+                read.append((image, images.present(image)))
+            if len(read) >= _READ_AHEAD or turn.is_over():
+                break
+        if after == start:
+            return
+        for pair in read:
+            yield pair
+        if turn.is_over():
+            await turn.give_way()
 
 
 def _first_key(query: ListQuery) -> tuple[SortKey, bool]:
@@ -296,13 +305,6 @@ def _before_group_of(image: Image, query: ListQuery) -> bytes:
     sort, reverse = _first_key(query)
     value = listing.sort_value(image, sort)
     return value + _AFTER_ALL if reverse else value
-
-
-def _after_group_of(image: Image, query: ListQuery) -> bytes:
-    """The place after all images with the same first sort value, in the direction of the list."""
-    sort, reverse = _first_key(query)
-    value = listing.sort_value(image, sort)
-    return value if reverse else value + _AFTER_ALL
 
 
 async def sort_images(group: list[Image], sort: list[tuple[ListKey, bool]], turn: Turn) -> list[Image]:

@@ -9,6 +9,8 @@ from operator import itemgetter
 from typing import Literal
 from uuid import UUID
 
+from oslo_utils.timeutils import parse_isotime
+
 from zonegw.access.visibility import MEMBER_STATUSES
 from zonegw.config.limits import Limits
 from zonegw.database.listing import SORT_CODES, SortKey
@@ -23,6 +25,7 @@ IN_FILTERS = ("id", "name", "status", "container_format", "disk_format")
 VISIBILITIES = ("public", "private", "shared", "community", "all")
 # Parameters that count each time that they are given; of others the last one does, as in Glance.
 REPEATED = ("sort", "sort_key", "sort_dir", "tag", "created_at", "updated_at")
+AMOUNTS = ("size", "virtual_size", "min_disk", "min_ram")
 EQUAL = ("checksum", "os_hash_algo", "os_hash_value")
 OPERATORS: dict[str, Callable[[int, int], bool]] = {
     "gt": lambda a, b: a > b,
@@ -77,7 +80,7 @@ def parse_query(pairs: Iterable[tuple[str, str]], limits: Limits) -> ListQuery:
         pair for pair in last.items() if pair[0] not in REPEATED
     ]:
         if name in sorts:
-            sorts[name].append(value)
+            sorts[name].append(value.strip())
         elif name == "os_hidden":
             hidden = _truth(name, value)
         else:
@@ -88,7 +91,9 @@ def parse_query(pairs: Iterable[tuple[str, str]], limits: Limits) -> ListQuery:
 
 
 def _limit(query: ListQuery, name: str, value: str, limits: Limits) -> None:
-    query.limit = min(_natural(name, value), limits.page_images_max)
+    # Some clients send the largest integer that they have.
+    is_huge = value.isascii() and value.isdigit() and len(value.lstrip("0")) > 9
+    query.limit = limits.page_images_max if is_huge else min(_natural(name, value), limits.page_images_max)
 
 
 def _marker(query: ListQuery, name: str, value: str, limits: Limits) -> None:
@@ -99,7 +104,7 @@ def _marker(query: ListQuery, name: str, value: str, limits: Limits) -> None:
 
 
 def _visibility(query: ListQuery, name: str, value: str, limits: Limits) -> None:
-    if value not in VISIBILITIES:
+    if value and value not in VISIBILITIES:  # as in Glance, an empty one matches no image
         raise BadRequest(f"Invalid visibility value: {value}; use one of {', '.join(VISIBILITIES)}")
     query.visibility = value
     if value != "all":
@@ -137,6 +142,8 @@ def _choice(query: ListQuery, name: str, value: str, limits: Limits) -> None:
 
 def _values(name: str, text: str) -> frozenset[str]:
     """The values of a comma-separated list, each with optional double quotes."""
+    if (escaped := text.replace('\\"', '""')).count('"') % 2 == 0:
+        text = escaped
     if text.count('"') % 2:
         raise BadRequest(f"Invalid filter value {text!r} for {name}: close the double quote")
     try:
@@ -151,7 +158,7 @@ def _time(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     if not colon or operator not in OPERATORS:
         operator, rest = "eq", value
     try:
-        moment = datetime.fromisoformat(rest)
+        moment = _moment(rest)
     except ValueError:
         raise BadRequest(f"{name} must be OPERATOR:TIME, like gt:2026-01-31T00:00:00Z, not {value!r:.60}") from None
     wanted = int((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp())
@@ -159,15 +166,23 @@ def _time(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     query.predicates.append(lambda image: compare(value_of(image) // 1_000_000, wanted))
 
 
-def _size(query: ListQuery, name: str, value: str, limits: Limits) -> None:
-    bound, least = _natural(name, value), name == "size_min"
-    query.predicates.append(
-        lambda image: image["size"] is not None and (image["size"] >= bound if least else image["size"] <= bound)
-    )
+def _moment(text: str) -> datetime:
+    """Raises ValueError. Glance also takes `2026-01` and `2026-1-5`."""
+    try:
+        return datetime.fromisoformat(text)
+    except ValueError:
+        return parse_isotime(text)
+
+
+def _range(query: ListQuery, name: str, value: str, limits: Limits) -> None:
+    attribute, _, end = name.rpartition("_")
+    bound = -_natural(name, value[1:]) if value.startswith("-") else _natural(name, value)
+    compare, value_of = OPERATORS["gte" if end == "min" else "lte"], itemgetter(attribute)
+    query.predicates.append(lambda image: value_of(image) is not None and compare(value_of(image), bound))
 
 
 def _amount(query: ListQuery, name: str, value: str, limits: Limits) -> None:
-    wanted, value_of = _natural(name, value), itemgetter(name)
+    wanted, value_of = _natural(name, value) if value else -1, itemgetter(name)
     query.predicates.append(lambda image: value_of(image) == wanted)
 
 
@@ -177,7 +192,7 @@ def _protected(query: ListQuery, name: str, value: str, limits: Limits) -> None:
 
 
 def _tag(query: ListQuery, name: str, value: str, limits: Limits) -> None:
-    query.predicates.append(lambda image: value in image["tags"])
+    query.predicates.append(lambda image: value in image["tags"] or value.strip() in image["tags"])
 
 
 def _equal(query: ListQuery, name: str, value: str, limits: Limits) -> None:
@@ -209,7 +224,8 @@ def _ignored(query: ListQuery, name: str, value: str, limits: Limits) -> None:
 
 
 def _changes_since(query: ListQuery, name: str, value: str, limits: Limits) -> None:
-    raise BadRequest("changes-since is not supported by the Images API v2: use updated_at=gt:TIME")
+    if value:
+        raise BadRequest("changes-since is not supported by the Images API v2: use updated_at=gt:TIME")
 
 
 _PARAMETERS: dict[str, Callable[[ListQuery, str, str, Limits], None]] = {
@@ -221,12 +237,8 @@ _PARAMETERS: dict[str, Callable[[ListQuery, str, str, Limits], None]] = {
     **dict.fromkeys(IN_FILTERS, _choice),
     "created_at": _time,
     "updated_at": _time,
-    "size_min": _size,
-    "size_max": _size,
-    "size": _amount,
-    "virtual_size": _amount,
-    "min_disk": _amount,
-    "min_ram": _amount,
+    **dict.fromkeys(AMOUNTS, _amount),
+    **{f"{name}_{end}": _range for name in AMOUNTS for end in ("min", "max")},
     "protected": _protected,
     "tag": _tag,
     **dict.fromkeys(EQUAL, _equal),

@@ -200,12 +200,11 @@ async def test_a_page_is_bounded_in_bytes_and_the_next_one_continues(tmp_path: P
         assert len(found) == 7
 
 
-async def test_images_too_large_to_be_sorted_together_are_refused(tmp_path: Path) -> None:
-    async with running(tmp_path, list_group_max_bytes=100_000) as zone:
-        for _ in range(4):
-            await zone.create(**{f"p{n}": "x" * 1000 for n in range(40)})
-        assert await zone.status("GET", "/v2/images?sort=size:asc,created_at:desc") == 400
-        assert await zone.status("GET", "/v2/images?sort=size:asc") == 200
+async def test_images_too_large_to_be_sorted_together_are_sorted_in_parts(tmp_path: Path) -> None:
+    async with running(tmp_path, list_group_max_bytes=100_000, page_max_bytes=50_000) as zone:
+        for name in "bdaec":
+            await zone.create(name=name, **{f"p{n}": "x" * 1000 for n in range(40)})
+        assert [image["name"] for image in await zone.all_pages("?sort=size:asc,name:desc")] == [*"edcba"]
 
 
 async def test_a_page_of_v1_that_is_too_large_names_the_way_out(tmp_path: Path) -> None:

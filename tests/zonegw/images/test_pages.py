@@ -31,7 +31,7 @@ from zonegw.sync.uplink import Uplink
 Image = dict[str, Any]
 
 # Small, so that a few images meet every one of them: pages end early and lists go on in chunks.
-LIMITS = Limits(list_turn_max_s=1e-9, list_scan_max=7, list_group_max=1000, store_map_size_bytes=1 << 26)
+LIMITS = Limits(list_turn_max_s=1e-9, list_scan_max=7, list_group_max=3, store_map_size_bytes=1 << 26)
 PROJECTS = ("mine", "yours", "theirs")
 ME, ADMIN = Identity("u", "mine", with_implied(["member"])), Identity("a", "ops", with_implied(["admin"]))
 STATUSES = ("pending", "accepted", "rejected")
@@ -146,7 +146,9 @@ def _value(image: Image, key: str) -> tuple[bool, Any]:
     return (value is not None, (value.encode() if isinstance(value, str) else value) if value is not None else 0)
 
 
-async def all_pages(images: Images, who: Identity, query: list[tuple[str, str]]) -> list[str]:
+async def all_pages(
+    images: Images, who: Identity, query: list[tuple[str, str]], *, deleting: bool = False
+) -> list[str]:
     """UUIDs over all pages, following the markers as a client follows `next`."""
     found: list[str] = []
     marker: str | None = None
@@ -159,6 +161,9 @@ async def all_pages(images: Images, who: Identity, query: list[tuple[str, str]])
         assert page.next_marker != marker, "a page that does not move on"
         assert page.images, "an empty page, which openstacksdk takes for the end"
         marker = page.next_marker
+        with images.store.transaction() as txn:
+            for image in page.images if deleting else ():
+                images.catalogue.forget(txn, key_of(image["uuid"]))
 
 
 @pytest.fixture(scope="module")
@@ -211,6 +216,25 @@ def test_pages_contain_each_matching_image_once_and_in_order(
             for image in catalogue:
                 images.catalogue.forget(txn, key_of(image["uuid"]))
     assert found == ordered([image for image in catalogue if listed(image, who, asked)], sort)
+
+
+@pytest.mark.slow
+@settings(deadline=None, max_examples=40, derandomize=True)
+@given(catalogue=catalogues(), sort=SORTS.filter(bool), limit=st.integers(1, 3), who=st.sampled_from((ADMIN, ME)))
+def test_a_client_that_deletes_each_page_gets_all_images_in_order(images, catalogue, sort, limit, who):
+    catalogue = [image | {"os_hidden": False} for image in catalogue]
+    query = [("sort", ",".join(":".join(pair) for pair in sort)), ("limit", str(limit))]
+    with images.store.transaction() as txn:
+        images.catalogue.advance(txn, (1, 0))
+        for image in catalogue:
+            images.catalogue.put_bootstrapped(txn, image)
+    try:
+        found = [asyncio.run(all_pages(images, who, query, deleting=deleting)) for deleting in (False, True)]
+    finally:
+        with images.store.transaction() as txn:
+            for image in catalogue:
+                images.catalogue.forget(txn, key_of(image["uuid"]))
+    assert found == 2 * [ordered([image for image in catalogue if listed(image, who, {})], sort)]
 
 
 async def test_images_are_found_by_the_status_that_they_show(tmp_path: Path) -> None:

@@ -1,0 +1,63 @@
+"""Where the images that have left the catalogue last stood in lists. A client may delete a page and then ask for the
+next one, at any gateway of a group.
+
+They are rows of `meta`, which earlier releases ignore:
+
+marker.count          -> how many images have left
+marker.s, slot        -> Marker; the slots are used in turn
+marker.u, UUID        -> slot
+marker.n, number      -> slot
+"""
+
+from typing import Any, cast
+
+from zonegw.database.listing import SORT_CODES
+from zonegw.database.store import Txn, u64, unpack
+from zonegw.records import Image
+
+# Ten pages of the largest size; some MiB.
+MARKERS_MAX = 10_000
+_COUNT, _SLOT, _UUID, _NUMBER = b"marker.count", b"marker.s", b"marker.u", b"marker.n"
+_KEPT = ("uuid", "number", "owner", "visibility", *(key for key in SORT_CODES if key != "id"))
+
+Marker = Image
+"""Only what decides on the order of lists and on who saw the image."""
+
+
+def remember(txn: Txn, image: Image) -> None:
+    """Keep the place of an image, instead of the oldest one."""
+    count = _row(txn, _COUNT, int) or 0
+    slot = count % MARKERS_MAX
+    if (oldest := _row(txn, _SLOT + u64(slot), dict)) is not None:
+        for key in _keys(oldest):
+            if _row(txn, key, int) == slot:
+                txn.delete("meta", key)
+    kept = {name: cast("dict[str, Any]", image)[name] for name in _KEPT}
+    txn.put_row("meta", _SLOT + u64(slot), kept | {"members": dict.fromkeys(image["members"])})
+    for key in _keys(image):
+        txn.put_row("meta", key, slot)
+    txn.put_row("meta", _COUNT, count + 1)
+
+
+def find(txn: Txn, name: str | int) -> Marker | None:
+    """By UUID or image number."""
+    slot = _row(txn, _key(name), int)
+    found: Marker | None = None if slot is None else _row(txn, _SLOT + u64(slot), dict)
+    return found
+
+
+def _keys(image: Marker) -> list[bytes]:
+    return [_key(name) for name in (image["uuid"], image["number"]) if name is not None]
+
+
+def _key(name: str | int) -> bytes:
+    return _UUID + name.encode() if isinstance(name, str) else _NUMBER + u64(name)
+
+
+def _row(txn: Txn, key: bytes, form: type) -> Any:
+    """A damaged row is treated as missing: unlike others of `meta`, it is no reason to stop."""
+    try:
+        row = unpack(txn.get("meta", key) or b"")
+    except (ValueError, TypeError):
+        return None
+    return row if isinstance(row, form) else None

@@ -87,6 +87,8 @@ def syntax_error(file: Path, text: str, line: int | None, problem: str, hint: st
     """The error for a line that a parser refuses. It doesn't quote the line: the file may be a secret one."""
     if odd := odd_character(_line(text, line).partition("#")[0]):
         hint = f"the line has {odd}: type plain quotes and spaces"
+    elif _line(text, line).startswith("```"):
+        hint = "remove the lines with ```"
     return ConfigError(at(file, line, f"{problem}; {hint}" if hint else problem))
 
 

@@ -20,7 +20,8 @@ files with addresses and certificates filled in. `raftreg config keys` and `zone
 with their types; `zonegw config keys cache` only those with that word in their name.
 
 A path is relative to the directory of the file. The name of a key ends with its unit: `_s` is seconds, `_h` hours. A
-*required* key of an optional table is needed only with it. Defaults are in brackets.
+*required* key of an optional table is needed only with it. Defaults are in brackets. Files may be in UTF-8 or,
+with a byte-order mark, in UTF-16, and have any line ends.
 
 A process reads its file when it starts. Before you restart it, `raftreg config check DIR` or `zonegw config check`
 lists all mistakes: in keys, in the files and certificates that they name, and in addresses.

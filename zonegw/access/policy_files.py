@@ -17,6 +17,9 @@ from raftreg.causes import cause_of
 from raftreg.mistakes import ConfigError, advice, at, warn
 from zonegw.access.policy_defaults import DEFAULTS, ONLY_IN_GLANCE
 
+WORD = "<word>"
+"""The kind of term that stands for a word without a colon. oslo.policy would take "!", which is true under `not`."""
+UNREADABLE = f"{WORD}:"
 # A name, at the start of a line or in JSON, and what follows its colon.
 _ENTRY = re.compile(r"""(?:^ *|[{,] *(?=["']))(?:"([^"]+)"|'([^']+)'|([^\s"'#{]+?)(?= *:(?: |$))) *: *(?=(.?))""")
 _WITHOUT_SPACE = re.compile(r"""^(["']?\w+["']?)(?::(?=\S)| *= *)(.*)""", re.MULTILINE)
@@ -73,7 +76,7 @@ def _extra_rules(file: Path, known: set[str]) -> dict[str, Written]:
     named = sorted(known.intersection(re.findall(r"(?m)(?:^|[{,])\W*?(\w+)\W? *[:=]", re.sub("#.*", "", text))))
     if named:
         warn(at(file, None, f"until this file is corrected, these rules allow nothing: {', '.join(named)}"))
-    return {name: Written(name, "!", file, is_extra=True) for name in named}
+    return {name: Written(name, UNREADABLE, file, is_extra=True) for name in named}
 
 
 def _text_of(file: Path) -> str:
@@ -82,6 +85,8 @@ def _text_of(file: Path) -> str:
 
 
 def _rules_in(text: str, file: Path) -> dict[str, Written]:
+    if not text:
+        warn(at(file, None, "this file is empty; if it is meant to change no rule, write {} into it"))
     try:
         found = {
             str(name): Written(str(name), rule, file) for name, rule in dict(oslo.parse_file_contents(text)).items()
@@ -97,7 +102,7 @@ def _rules_in(text: str, file: Path) -> dict[str, Written]:
                 warn(written.about(f"this replaces the rule in line {before.line}: remove one, or join them with `or`"))
             if entry[4] == "!" and "!!" not in line:  # YAML drops it, so the rule would mean its opposite
                 warn(written.about('this allows nothing; write "!" in quotes for that, or `not` before a term'))
-                found[before.name] = replace(written, rule="!")
+                found[before.name] = replace(written, rule=UNREADABLE)
     return found
 
 

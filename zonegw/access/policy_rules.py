@@ -17,7 +17,7 @@ from oslo_policy import policy as oslo
 from raftreg.mistakes import ConfigError, advice, nearest, warn
 from raftreg.typed_files import odd_character, plain
 from zonegw.access.policy_defaults import DEFAULTS, ONLY_IN_GLANCE
-from zonegw.access.policy_files import Written
+from zonegw.access.policy_files import UNREADABLE, WORD, Written
 from zonegw.access.policy_values import ATTRIBUTES, CREDENTIALS, fields_of
 
 Check = Any
@@ -26,8 +26,6 @@ Check = Any
 # It logs a traceback for each rule that it can't read, which is reported here.
 logging.getLogger("oslo_policy._parser").setLevel(logging.CRITICAL)
 _FIELD = re.compile(r"%\(([^)]*)\)")
-# The kind of term that stands for a word without a colon, which oslo.policy would turn into "!".
-_WORD = "<word>"
 _BARE_WORD = re.compile(r"(?i)(?<!\S)(\(*+)(?!(?:and|or|not|@|!)?\)*(?!\S))([^\s:]+)(?!\S)")
 # oslo.policy adds `system` for tokens of the whole system, which a gateway refuses.
 _KINDS = CREDENTIALS | {"role", "rule", "system"}
@@ -69,7 +67,7 @@ class Rules:
             if check.kind == "rule" and check.match in self._checks and check.match not in within:
                 return closed(self._checks[check.match], negated, within | {check.match})
             is_wrong = str(check) in self._broken or (negated and str(check) in self._suspect)
-            if is_wrong or check.kind in ("rule", _WORD, *unknown):
+            if is_wrong or check.kind in ("rule", WORD, *unknown):
                 return _parsed("@" if negated else "!")
             if check.kind == "service_roles" and "%" not in check.match:  # roles are kept in lower case
                 return type(check)(check.kind, check.match.lower())
@@ -100,16 +98,16 @@ class Rules:
             odd = f", and has {name}" if (name := odd_character(rule)) else ""
             problem = f"{rule!r} is no rule of oslo.policy{odd}; {_better_rule(rule)}"
         else:
-            return _parsed(_BARE_WORD.sub(rf"\1{_WORD}:\2", rule))
+            return _parsed(_BARE_WORD.sub(rf"\1{WORD}:\2", rule))
         self._report(written, problem, is_error=True)
-        return _parsed(f"{_WORD}:")
+        return _parsed(UNREADABLE)
 
     def _check_terms(self, written: Written) -> None:
         only = fields_of(written.name) if written.name in DEFAULTS else None
         for term in _terms(self._checks[written.name]):
             if term.kind == "rule":
                 self._check_reference(written, term)
-            elif term.kind == _WORD:
+            elif term.kind == WORD:
                 meant = f"{'rule' if term.match in self._checks else 'role'}:{plain(term.match)}"
                 if term.match:
                     self._report(written, f"{term.match!r} is not a term; did you mean {meant}?", is_error=False)

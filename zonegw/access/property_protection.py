@@ -99,6 +99,8 @@ def _protection(row: Any, key: str) -> _Protection:
     except (re.error, TypeError) as error:
         raise ConfigError(f'{key}.pattern: {text!r} is not a regular expression like "^x_.*": {error}') from None
     check_value(f"{key}.pattern", text)
+    if not text:
+        warn(f'{key}.pattern is empty, so it matches every name; did you mean ".*"?')
     if re.fullmatch(r"\[[^\]]*(\.\*|\w{4})[^\]]*\]", text):  # the header of a section in Glance's file
         warn(f"{key}.pattern: {text!r} matches single characters; did you mean {text[1:-1]!r}?")
     return _Protection(pattern, {name: _roles(row[name], f"{key}.{name}") for name in OPERATIONS})

@@ -282,7 +282,7 @@ def _identifying(
             connections.identified(request.protocol, f"project {client.identity.project}")
             if path in OPERATORS_ROUTES and not request[IDENTITY].is_admin:
                 raise Forbidden(f"{path} is for administrators; monitoring reads it at the address monitoring.listen")
-            if request.headers.get("Content-Encoding", "identity") != "identity":
+            if request.headers.get("Content-Encoding", "") not in ("", "identity"):
                 raise UnsupportedMediaType("send the body without Content-Encoding")
         caller = connections.owner(request.protocol)
         if path == "/healthcheck" or path in PROBE_PATHS:  # a balancer shares its address with everybody

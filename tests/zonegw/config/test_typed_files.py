@@ -28,7 +28,7 @@ IMAGE = {"owner": "p", "visibility": "public", "members": {}, "protected": True}
 def load(tmp_path):
     """Writes the files; returns the configuration and its warnings, without the directory."""
 
-    def load(toml=TOML, policy="", rows=(ROW,), saved=str.encode):
+    def load(toml=TOML, policy="{}", rows=(ROW,), saved=str.encode):
         tokens = json.dumps({"tokens": rows}, indent="\t")
         for name, text in (("zonegw.toml", toml), ("policy.yaml", policy), ("tokens.json", tokens)):
             (tmp_path / name).write_bytes(saved(text))
@@ -82,6 +82,7 @@ def test_no_break_spaces_are_accepted_and_named(load):
         ("delete_image: not rule:guests", "not defined"),
         ("delete_image: not rule:delete_image", "leads back"),
         ("delete_image: ! role:guest", "`not`"),
+        ("guests: ! role:staff\ndelete_image: not rule:guests", "`not`"),
         ("guests: rol:guest\ndelete_image: not rule:guests", "did you mean role?"),
     ],
 )
@@ -120,6 +121,10 @@ def test_a_rule_that_cannot_be_read_prevents_the_start_unless_it_is_in_policy_d(
     loaded, said = load()
     assert said.startswith("policy.d/a:2: ")
     assert not loaded.policy.allows("delete_image", GUEST, IMAGE)
+
+
+def test_an_empty_policy_file_is_named(load):
+    assert load(policy="")[1].startswith("policy.yaml: this file is empty")
 
 
 def test_other_directories_can_be_named_and_unused_files_are_reported(load, tmp_path):

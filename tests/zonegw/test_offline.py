@@ -128,7 +128,6 @@ BAD_CREATES: list[tuple[Any, int]] = [
     ({"protected": "yes"}, 400),
     ({"tags": "a"}, 400),
     ({"tags": ["t" * 256]}, 400),
-    ({"tags": [""]}, 400),
     ({"tags": [7]}, 400),
     ({"property": 7}, 400),
     ({"property": None}, 400),

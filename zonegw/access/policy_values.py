@@ -70,6 +70,7 @@ def _of_client(action: str, who: Identity) -> dict[str, Any]:
         return {}
     found: dict[str, Any] = dict.fromkeys(("project_id", "tenant", "owner"), who.project)
     if action == "context_is_admin":  # its target is the context of the request
+        del found["owner"]
         found |= {"user": who.user, "project": who.project, "domain": None, "system_scope": None}
         if who.scope is not None:
             found |= {name.removesuffix("_id"): value for name, value in asdict(who.scope).items()}

@@ -127,7 +127,7 @@ def page(
     """The rows that `limit` and `marker` ask for, and whether more follow. `name` is what a marker names. Raises
     BadRequest."""
     limit = query.get("limit") or str(default)
-    if not (limit.isascii() and limit.isdigit()) or len(limit) > 20:
+    if not (limit.isascii() and limit.isdigit()) or len(limit) > 9:
         raise BadRequest(f"limit must be a whole number, not {limit!r:.60}")
     if marker := query.get("marker"):
         names = [name(row) for row in rows]

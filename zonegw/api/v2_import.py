@@ -119,9 +119,9 @@ def parse_import(body: Any, store: str | None) -> Wanted:
     name = method.get("name") if isinstance(method, dict) else None
     if not isinstance(name, str) or not isinstance(method, dict):
         raise BadRequest("Import request requires a 'method' field with a 'name'.")
-    uri = method.get("uri") if name == WEB_DOWNLOAD else None  # some clients always send it
-    if name == WEB_DOWNLOAD and not (uri and isinstance(uri, str)):
-        raise BadRequest(f"The method {WEB_DOWNLOAD} requires a 'uri'")
+    uri = None if method.get("uri") == "" else method.get("uri")  # some clients always send it
+    if not isinstance(uri, str | None) or (uri is not None) != (name == WEB_DOWNLOAD):
+        raise BadRequest(f"The method {WEB_DOWNLOAD} requires a 'uri'; other methods don't accept one")
     stores = _stores(body, store)
     return Wanted(
         name, uri, stores, all_stores=_truth(body, "all_stores", default=False),
@@ -145,7 +145,7 @@ def parse_location(body: Any) -> Wanted:
 
 def _stores(body: dict[str, Any], header: str | None) -> tuple[str, ...]:
     stores = body.get("stores")
-    if not stores:
+    if stores in (None, []):
         return (header,) if header and not body.get("all_stores") else ()
     if body.get("all_stores"):
         raise BadRequest("'stores' and 'all_stores' can't be used together: leave one out")

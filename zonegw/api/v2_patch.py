@@ -32,7 +32,7 @@ def parse_create(body: Any, limits: Limits) -> tuple[str | None, dict[str, Any],
         _refuse_read_only(name)
         if name in DEFAULTS:
             attributes[name] = _whole(value)
-        elif (name or value) and not _is_missing(name, value):
+        elif not _is_missing(name, value):
             properties[name] = value
     return uuid, attributes, properties, tags
 

@@ -176,7 +176,7 @@ def _moment(text: str) -> datetime:
 
 def _range(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     attribute, _, end = name.rpartition("_")
-    bound = -_natural(name, value[1:]) if value.startswith("-") else _natural(name, value)
+    bound = _natural(name, value)
     compare, value_of = OPERATORS["gte" if end == "min" else "lte"], itemgetter(attribute)
     query.predicates.append(lambda image: value_of(image) is not None and compare(value_of(image), bound))
 

@@ -139,7 +139,7 @@ async def test_reserved_names_can_not_become_properties(zone: Zone, name: str) -
 
 @pytest.mark.parametrize("name", ["kernel_id", "ramdisk_id"])
 async def test_the_kernel_of_an_image_is_an_image_or_null(zone: Zone, name: str) -> None:
-    for wrong in ("", "nokernel", UUID + "\n", 1, [UUID]):
+    for wrong in (" ", "nokernel", UUID + "\n", 1, [UUID]):
         assert await zone.status("POST", "/v2/images", json={name: wrong}) == 400
     nothing: dict[str, Any] = {name: None}
     assert name not in await zone.create(**nothing)
@@ -174,7 +174,7 @@ async def test_the_rule_get_image_decides_about_lists_too(tmp_path: Path) -> Non
         made: dict[str, Any] = {}
         for name, kind in (("shown", "base"), ("hidden", "snapshot")):
             made[name] = await zone.create(name=name, user="root", visibility="public", image_type=kind)
-        assert [await zone.status("GET", made[name]["self"]) for name in made] == [200, 403]
+        assert [await zone.status("GET", made[name]["self"]) for name in made] == [200, 404]
         for query in ("", "?name=hidden", "?sort=size:asc,name:desc", f"?id={made['hidden']['id']}"):
             assert "hidden" not in await zone.names(query), query
         assert await zone.names("?sort=size:asc,name:desc") == await zone.names() == ["shown"]

@@ -117,7 +117,7 @@ async def test_staged_data_without_an_import_expire(tmp_path: Path) -> None:
         (method("web-download"), 400),
         (method("warp"), 400),
         (method("glance-direct") | {"stores": "fra"}, 400),
-        (method("glance-direct") | {"stores": []}, 400),
+        (method("glance-direct") | {"stores": [7]}, 400),
         (method("glance-direct") | {"stores": ["nowhere"]}, 409),
         (method("glance-direct") | {"stores": ["fra"], "all_stores": True}, 400),
         (method("glance-direct") | {"all_stores": "yes"}, 400),

@@ -151,7 +151,7 @@ class Rules:
             word = re.sub(r"[- ]", "_", plain(name).strip("\"' ").rpartition(":")[2])
             forms = (word, f"{word}_image", word.removesuffix("_image"), "_".join(reversed(word.split("_"))))
             meant = next(filter(None, (nearest(form, [*DEFAULTS, *ONLY_IN_GLANCE], _SLIP) for form in forms)), None)
-            if meant in DEFAULTS and meant not in written:
+            if meant and meant in DEFAULTS and meant not in written:
                 self._checks[meant] = oslo.AndCheck([self._checks[meant], self._checks[name]])
                 effect = f"; did you mean {meant}? That action now needs both its default rule and this one"
             else:

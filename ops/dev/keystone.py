@@ -42,6 +42,17 @@ key_repository = {directory}/receipts
 [cache]
 enabled = false
 """
+# Several commands of keystone-manage, each in its own process. The imports take seconds, and are done once.
+_MANAGE = """
+import json, os, sys
+from keystone.cmd import manage
+for command in json.loads(sys.argv[2]):
+    if not (child := os.fork()):
+        sys.argv = ["keystone-manage", "--config-file", sys.argv[1], *command]
+        sys.exit(manage.main())
+    if os.waitpid(child, 0)[1]:
+        sys.exit(1)
+"""
 # Keystone is a WSGI application; threads serve concurrent requests.
 _SERVE = """
 import sys
@@ -73,12 +84,12 @@ class Keystone:
 
     def start(self, object_store_url: str | None = None, region: str = REGION) -> None:
         """Create an administrator and a project, and the object store in the service catalogue."""
-        for command in (
+        commands = (
             ["db_sync"], ["fernet_setup", "--keystone-user", str(os.geteuid()), "--keystone-group", str(os.getegid())],
             ["bootstrap", "--bootstrap-password", PASSWORD, "--bootstrap-region-id", region,
              "--bootstrap-public-url", self.auth_url],
-        ):  # fmt: skip
-            self._run([setup.OPENSTACK.command("keystone-manage"), "--config-file", self._conf, *command])
+        )  # fmt: skip
+        self._run([setup.OPENSTACK.python, "-I", "-c", _MANAGE, self._conf, json.dumps(commands)])
         self.serve()
         self.token, described = self.log_in(USER, PASSWORD, PROJECT)
         self.project_id = described["project"]["id"]

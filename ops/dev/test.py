@@ -47,7 +47,7 @@ QUICK = "not slow and not exhaustive"
 CHOICES: dict[str, tuple[list[str], int]] = {
     "": (["-m", QUICK], CORES + 1),
     "--slow-too": (["-m", "not exhaustive"], CORES + 2),
-    "--slow-only": (["-m", "slow"], CORES + 2),
+    "--slow-only": (["-m", "slow and not exhaustive"], CORES + 2),
     "--exhaustive": (["-m", "exhaustive"], CORES + 1),
     "--ahead": (["-m", "not exhaustive", *AHEAD, *(f"--ignore={path}" for path in NOT_AHEAD)], CORES + 1),
 }

@@ -32,11 +32,15 @@ class Driver:
 
     def __init__(self, program: str, home: Path, where: setup.Environment = setup.CLIENTS) -> None:
         # An own home directory, because clients keep caches there; and a width at which no table is wrapped.
-        env = environment.clean(os.environ) | {"HOME": str(home), "COLUMNS": "2000"}
-        self._log = (home / f"{program}.log").open("ab")
+        self._env = environment.clean(os.environ) | {"HOME": str(home), "COLUMNS": "2000"}
+        self._command, self._log_file = [str(where.python), "-I", str(HERE / program)], home / f"{program}.log"
+        self._start()
+
+    def _start(self):
+        self._log = self._log_file.open("ab")
         self._process = subprocess.Popen(
-            [str(where.python), "-I", str(HERE / program)],
-            env=env,
+            self._command,
+            env=self._env,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=self._log,
@@ -54,6 +58,7 @@ class Driver:
         line = self._process.stdout.readline() if ready else ""
         if not line:
             self.close()
+            self._start()  # for the tests after this one
             raise AssertionError(f"no answer within {ANSWER_MAX_S} s to {request}; see {self._log.name}")
         answer: dict[str, Any] = json.loads(line)
         return answer

@@ -16,7 +16,7 @@ from tests.clients.driving import Commands, Libraries, Library, Shell
 from tests.cloud.conftest import Cloud
 from tests.harness import network
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.slow
 
 FORMATS = ("--disk-format", "raw", "--container-format", "bare")
 

@@ -18,7 +18,7 @@ from tests.clients.conftest import DATA, fresh, soon
 from tests.clients.driving import Libraries, Library, Refused
 from tests.cloud.conftest import Cloud
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.slow
 
 RAW = {"disk_format": "raw", "container_format": "bare"}
 ACCOUNT = """auth_type = password

@@ -43,7 +43,8 @@ def unshare():
     return _libc.unshare(_CLONE_NEWNET) == 0
 
 
-def pytest_configure():
+def pytest_configure(config):
+    config.addinivalue_line("markers", "probes_routes: runs a program that asks the kernel for routes to other hosts")
     sys.addaudithook(_audit)
 
 
@@ -143,7 +144,7 @@ def _audit(event, arguments):
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown():
+def pytest_runtest_teardown(item):
     """The product may have handled the error, so the test itself can pass."""
     global _counted
     try:
@@ -152,7 +153,7 @@ def pytest_runtest_teardown():
         found = sorted(set(_refused))
         _refused.clear()
         before, _counted = _counted, unroutable() if is_isolated() else 0
-    if _counted > before:
+    if _counted > before and not item.get_closest_marker("probes_routes"):
         found.append(f"{_counted - before} attempts without a route (`strace -f -e trace=network` shows them)")
     if found:
         pytest.fail(f"contact with hosts that the test did not set up: {', '.join(found)}", pytrace=False)

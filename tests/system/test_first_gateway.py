@@ -64,6 +64,7 @@ def edit(file: Path, old: str, new: str) -> None:
     file.write_text(file.read_text().replace(old, new))
 
 
+@pytest.mark.slow
 def test_a_token_is_all_that_a_gateway_needs(token: str, file: Path) -> None:
     said(zonegw, "init", "--join", token)
     config = load(file)

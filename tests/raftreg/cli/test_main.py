@@ -76,6 +76,7 @@ def peer_arguments(names: str) -> list[str]:
     return [part for n in names for part in ("--peer", f"{n}=127.0.0.1:{next(ports)},127.0.0.1:{next(ports)}")]
 
 
+@pytest.mark.slow
 def test_a_single_peer_is_created_started_queried_and_stopped(directory: Path) -> None:
     output = raftreg("init", directory, *peer_arguments("a"), "--gateway", "ams-1=ams", "--client", "app")
     assert "raftreg serve" in output
@@ -94,6 +95,7 @@ def test_a_single_peer_is_created_started_queried_and_stopped(directory: Path) -
     assert "cannot be reached" in raftreg("status", "--config", directory, status=1)
 
 
+@pytest.mark.slow
 def test_files_of_a_registry_are_private_whatever_the_umask(directory: Path) -> None:
     before = os.umask(0)
     try:
@@ -108,6 +110,7 @@ def test_files_of_a_registry_are_private_whatever_the_umask(directory: Path) -> 
     assert [path for path in written if path.stat().st_mode & 0o077] == []
 
 
+@pytest.mark.slow
 def test_a_cluster_is_initialised_once(directory: Path) -> None:
     arguments = ["init", directory, *peer_arguments("abc")]
     raftreg(*arguments)
@@ -126,6 +129,7 @@ def test_a_cluster_is_initialised_once(directory: Path) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_init_is_refused_if_an_address_is_in_use(directory: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         peer = f"a=127.0.0.1:{taken.getsockname()[1]},127.0.0.1:{free_ports(1)[0]}"
@@ -134,6 +138,7 @@ def test_init_is_refused_if_an_address_is_in_use(directory: Path) -> None:
         raftreg("init", directory, "--peer", peer, "--offline")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "sentence"),
     [
@@ -156,6 +161,7 @@ def test_an_invalid_plan_is_refused_and_creates_nothing(directory: Path, argumen
     assert not directory.exists()
 
 
+@pytest.mark.slow
 def test_serve_refuses_the_directory_of_another_peer(directory: Path) -> None:
     raftreg("init", directory, *peer_arguments("abc"))
     swapped = directory / "a" / "store"
@@ -165,11 +171,13 @@ def test_serve_refuses_the_directory_of_another_peer(directory: Path) -> None:
     assert "belongs to peer 'b'" in raftreg("serve", directory / "a", status=1)
 
 
+@pytest.mark.slow
 def test_a_second_process_on_a_directory_is_refused_at_once(directory: Path) -> None:
     with new_registry(directory, "a"):
         assert "another process serves" in raftreg("serve", directory / "a", status=1)
 
 
+@pytest.mark.slow
 def test_without_a_configuration_every_command_says_how_to_set_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -205,6 +213,7 @@ def test_the_help_of_every_command_ends_with_valid_examples_and_exit_statuses() 
             top.parse_args(words[1:])
 
 
+@pytest.mark.slow
 def test_wrong_usage_exits_with_2_and_version_is_printed() -> None:
     assert "usage" in raftreg("sevre", status=2)
     assert re.fullmatch(r"raftreg \d+\.\d+\.\d+\S*\n", raftreg("version"))

@@ -29,6 +29,7 @@ def status_of(zone: Zone, image: dict[str, Any]) -> list[str]:
     return [] if known is None else [location["status"] for location in known["locations"]]
 
 
+@pytest.mark.slow
 async def test_images_of_a_zone_with_an_empty_disk_are_lost_until_a_cache_has_their_data(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:
@@ -58,6 +59,7 @@ async def lose_all_but_what_is_cached(cluster: Registry, client: Client, ams: Zo
         assert (await fra.get("/zonegw/v1/status"))["images_lacking_data"] == 1
 
 
+@pytest.mark.slow
 async def test_a_gateway_that_began_in_a_wrong_directory_has_its_images_back_when_that_is_corrected(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:
@@ -77,6 +79,7 @@ async def test_a_gateway_that_began_in_a_wrong_directory_has_its_images_back_whe
         await registry.until(is_back)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", ['context_is_admin = "role:cloud_admin"', 'modify_image = "!"'])
 async def test_lost_data_are_reported_whatever_the_policy_allows_clients(
     cluster: Registry, client: Client, tmp_path: Path, rule: str

@@ -69,6 +69,7 @@ async def test_other_data_that_a_zone_put_under_an_image_are_not_shown(fra: Zone
     assert shown["metadata"]["store"] == "fra"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("meanwhile", ["nothing", "restart", "garbage"])
 async def test_other_data_that_a_gateway_registers_with_the_true_digest_are_not_shown(
     cluster: Registry, fra: Zone, tmp_path: Path, meanwhile: str
@@ -108,6 +109,7 @@ async def test_other_data_that_a_gateway_registers_with_the_true_digest_are_not_
             await shows_the_true_data(ams)
 
 
+@pytest.mark.slow
 async def test_a_copy_with_wrong_data_does_not_hide_a_good_one(fra: Zone, ams: Zone, client: Client) -> None:
     """A gateway can register a copy in its own zone that is not what it says."""
 
@@ -130,6 +132,7 @@ async def test_a_copy_with_wrong_data_does_not_hide_a_good_one(fra: Zone, ams: Z
     assert await ams.data(image) == b"good"
 
 
+@pytest.mark.slow
 async def test_data_that_another_zone_deletes_can_be_undeleted(fra: Zone, ams: Zone, client: Client) -> None:
     """A gateway's certificate is enough to delete an image of another zone, as the tenants of its zone may."""
     await fra.drained()
@@ -144,6 +147,7 @@ async def test_data_that_another_zone_deletes_can_be_undeleted(fra: Zone, ams: Z
     assert await fra.data({"self": f"/v2/images/{again['uuid']}"}) == b"precious"
 
 
+@pytest.mark.slow
 async def test_data_that_their_home_zone_or_an_operator_deletes_go_at_once(
     fra: Zone, ams: Zone, client: Client
 ) -> None:
@@ -161,6 +165,7 @@ async def test_data_that_their_home_zone_or_an_operator_deletes_go_at_once(
         await no_bytes(fra)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at_first", ["fra", "ams"])
 async def test_data_of_a_deleted_image_are_not_shown_as_those_of_one_that_names_their_key(
     cluster: Registry, client: Client, tmp_path: Path, at_first: str

@@ -24,6 +24,7 @@ async def staged_there_and_uploaded_here(here: Zone, there: Zone) -> dict[str, A
     return image
 
 
+@pytest.mark.slow
 async def test_an_image_is_copied_into_a_zone_that_had_staged_other_data_for_it(fra: Zone, ams: Zone) -> None:
     image = await staged_there_and_uploaded_here(fra, ams)
     shown = await imported(ams, image, method("copy-image") | {"stores": ["ams"]})
@@ -33,6 +34,7 @@ async def test_an_image_is_copied_into_a_zone_that_had_staged_other_data_for_it(
     assert ams.gateway.activity.staged.sizes() == {}
 
 
+@pytest.mark.slow
 async def test_staged_data_of_an_image_that_became_active_by_others_are_removed(
     cluster: Registry, fra: Zone, tmp_path: Path
 ) -> None:
@@ -46,6 +48,7 @@ async def test_staged_data_of_an_image_that_became_active_by_others_are_removed(
         assert list(ams.gateway.activity.staged.sizes()) == [waiting["id"]]
 
 
+@pytest.mark.slow
 async def test_an_import_of_data_that_are_no_longer_wanted_names_the_stores_that_it_failed_for(
     fra: Zone, ams: Zone, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
 from tests.harness.registry import Registry
 from tests.zonegw.imports.test_imports import BLOB, imported, method, staged
@@ -104,6 +106,7 @@ async def test_a_client_chooses_the_store_that_a_download_tries_first(tmp_path: 
         assert await zone.data(image, params={"prefer": "fra.fast"}, headers={"Range": "bytes=0-0"}) == b"d"
 
 
+@pytest.mark.slow
 async def test_a_remote_upload_goes_to_the_chosen_store(cluster: Registry, tmp_path: Path) -> None:
     async with (
         running(

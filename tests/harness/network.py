@@ -16,6 +16,7 @@ import socket
 import struct
 import sys
 import threading
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -30,7 +31,7 @@ _SIOCSIFFLAGS, _SIOCSIFADDR, _SIOCSIFNETMASK = 0x8914, 0x8916, 0x891C
 _libc = ctypes.CDLL(None, use_errno=True)
 _outer = _inner = None
 _refused = []
-_counted = 0
+_counted = Counter()
 name_servers = []
 
 
@@ -44,7 +45,7 @@ def unshare():
 
 
 def pytest_configure(config):
-    config.addinivalue_line("markers", "probes_routes: runs a program that asks the kernel for routes to other hosts")
+    config.addinivalue_line("markers", "probes_ipv6: runs a program that asks the kernel whether IPv6 has a route")
     sys.addaudithook(_audit)
 
 
@@ -109,9 +110,9 @@ def unroutable():
     """How many connections and datagrams of this thread's namespace found no route."""
     tables = Path("/proc/thread-self/net")
     names, values = (line.split() for line in (tables / "snmp").read_text().splitlines()[:2])
-    count = int(values[names.index("OutNoRoutes")])
+    count = Counter(ipv4=int(values[names.index("OutNoRoutes")]))
     with contextlib.suppress(FileNotFoundError):
-        count += int((tables / "snmp6").read_text().partition("Ip6OutNoRoutes")[2].split(maxsplit=1)[0])
+        count["ipv6"] = int((tables / "snmp6").read_text().partition("Ip6OutNoRoutes")[2].split(maxsplit=1)[0])
     return count
 
 
@@ -152,9 +153,10 @@ def pytest_runtest_teardown(item):
     finally:
         found = sorted(set(_refused))
         _refused.clear()
-        before, _counted = _counted, unroutable() if is_isolated() else 0
-    if _counted > before and not item.get_closest_marker("probes_routes"):
-        found.append(f"{_counted - before} attempts without a route (`strace -f -e trace=network` shows them)")
+        before, _counted = _counted, unroutable() if is_isolated() else Counter()
+    new = _counted - before
+    if attempts := new["ipv4"] if item.get_closest_marker("probes_ipv6") else new.total():
+        found.append(f"{attempts} attempts without a route (`strace -f -e trace=network` shows them)")
     if found:
         pytest.fail(f"contact with hosts that the test did not set up: {', '.join(found)}", pytrace=False)
     return result

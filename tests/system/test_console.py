@@ -27,7 +27,7 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.asyncio(loop_scope="module"),
     pytest.mark.timeout(400),
-    pytest.mark.probes_routes,  # Chromium, to learn whether the machine has IPv6
+    pytest.mark.probes_ipv6,  # Chromium does, without sending anything
     pytest.mark.skipif(browser.PROGRAM is None, reason=browser.MISSING),
 ]
 expect.set_options(timeout=60_000)

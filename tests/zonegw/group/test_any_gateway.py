@@ -97,6 +97,7 @@ async def test_a_follower_answers_as_the_leader_does(three: Group) -> None:
         assert answer.headers["Location"].startswith(three["b"].url)
 
 
+@pytest.mark.slow
 async def test_a_follower_behind_a_trusted_balancer_forwards_the_commands_of_an_operator(tmp_path: Path) -> None:
     async with group(tmp_path, "ab", images='trusted_proxies = ["127.0.0.1"]') as zone:
         assert await zone.command("b", "parked", "list") == []

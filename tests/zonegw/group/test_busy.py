@@ -10,6 +10,7 @@ from tests.harness.group import group
 from zonegw.group import peers
 
 
+@pytest.mark.slow
 async def test_a_pulse_postpones_timeouts_and_a_peers_own_stall_is_no_silence_of_others(tmp_path, monkeypatch):
     async with group(tmp_path, "ab") as zone:
         a, b = (zone.gateway(name).replica for name in "ab")

@@ -50,6 +50,7 @@ async def test_a_leader_that_alone_is_cut_off_from_the_registry_hands_over(tmp_p
         await until(lambda: zone.gateway("b").status.state == "online", "the zone to be online")
 
 
+@pytest.mark.slow
 async def test_a_leader_with_a_slow_disk_hands_over_to_a_gateway_and_not_to_a_witness(tmp_path):
     async with group(tmp_path, "aWb") as zone:
         replica, term = zone.gateway("a").replica, zone.gateway("a").replica.raft.term

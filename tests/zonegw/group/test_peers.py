@@ -46,6 +46,7 @@ async def test_a_single_gateway_becomes_a_group_with_its_session_queue_numbers_a
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["_create_directory", "_fill", "_remove_zone_rows"])
 async def test_founding_is_completed_after_an_interruption(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
@@ -242,6 +243,7 @@ async def test_a_survivor_drops_a_create_whose_number_another_leader_has_issued_
         assert len(await zone["d"].names()) == 2
 
 
+@pytest.mark.slow
 async def test_a_copy_of_a_groups_disk_gives_up_its_numbers(tmp_path: Path) -> None:
     async with group(tmp_path, "a") as zone:
         assert await number_of_new(zone, "a") == 1

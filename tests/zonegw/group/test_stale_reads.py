@@ -2,6 +2,8 @@
 
 from uuid import uuid4
 
+import pytest
+
 from tests.harness.gateway import until
 from tests.harness.group import group
 
@@ -11,6 +13,7 @@ async def answer(client, path, method="GET", **options):
         return response.status, response.headers.get("X-Zonegw-Stale")
 
 
+@pytest.mark.slow
 async def test_the_last_gateway_serves_its_active_images_and_nothing_else(tmp_path):
     async with group(tmp_path, "ab", images="stale_reads = true") as zone:
         active, queued = await zone["a"].create_active(b"data"), await zone["a"].create()

@@ -15,7 +15,7 @@ help:
 	@echo 'make run       demonstration: a registry and two zones, with failures and recovery (one minute)'
 	@echo 'make up        start the development cluster (3 registry peers, 2 zones)'
 	@echo 'make down      stop it'
-	@echo 'make test      all tests but the slow ones (ten minutes or more)'
+	@echo 'make test      all tests but the slow ones (about three minutes)'
 	@echo 'make test-all  the slow tests too, and those of dates again with the clock 400 days ahead; ARGS=--exhaustive: the longest ones'
 	@echo 'make test-versions  a short test with the lowest allowed dependencies, and with the newest Python'
 	@echo 'make check     lint, format, types, import rules, locks, links'

@@ -198,6 +198,7 @@ def test_a_community_image_of_others_is_found_by_its_number_only_among_community
             images.catalogue.forget(txn, key_of(str(image["uuid"])))
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=100)
 @given(catalogue=catalogues(), asked=ASKED, sort=SORTS, limit=st.integers(1, 5), admin=st.booleans())
 def test_pages_contain_each_matching_image_once_and_in_order(

@@ -99,6 +99,7 @@ async def test_deleting_an_image_removes_its_staged_data(zone: Zone) -> None:
     await no_bytes(zone)
 
 
+@pytest.mark.slow
 async def test_staged_data_without_an_import_expire(tmp_path: Path) -> None:
     async with registry(tmp_path) as cluster:
         async with running(tmp_path / "fra", registry=cluster) as zone:

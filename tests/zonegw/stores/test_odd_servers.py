@@ -91,6 +91,7 @@ async def read(store: DataStore) -> None:
         pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["swift", "s3"])
 @pytest.mark.parametrize("answer", [PAGE, {"status": 503}, None], ids=["a page", "overloaded", "silent"])
 async def test_an_odd_server_is_reported_as_unavailable_by_name_within_a_deadline(
@@ -109,6 +110,7 @@ async def test_an_odd_server_is_reported_as_unavailable_by_name_within_a_deadlin
         assert not await store.reachable()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["swift", "s3", "interzone"])
 @pytest.mark.parametrize(
     "answer", [PAGE, {"status": 503, "text": "proxy-3 down"}, None, {"status": 403}, {"status": 507}]

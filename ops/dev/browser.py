@@ -10,12 +10,11 @@ from playwright.async_api import Browser, Locator, Page, async_playwright
 
 PROGRAM = shutil.which("chromium") or shutil.which("chromium-browser")
 MISSING = "there is no Chromium in PATH: make deps installs it"
-# Chromium would look up its maker's hosts at each start, and for each form.
+# Chromium would look up its maker's hosts at each start.
 ARGUMENTS = [
     "--disable-gpu",
     "--disable-quic",
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*",
-    "--autofill-server-url=none",
 ]
 
 

@@ -22,6 +22,7 @@ from chaos.workloads.images_api import OCTETS, PATCH, ImagesApi
 from ops.dev import browser
 from ops.dev.browser import badge, tile
 from raftreg.client.client import new_key
+from tests.harness.registry import free_ports
 
 pytestmark = [
     pytest.mark.slow,
@@ -64,6 +65,9 @@ async def open_page(chromium: Browser) -> AsyncIterator[Open]:
     troubles: list[str] = []
 
     async def opened(url: str, **options: Any) -> Page:
+        if "client_certificates" in options:
+            # Playwright then makes the connections, also those of Chromium to its maker. These go to a closed port.
+            options["proxy"] = {"server": f"http://127.0.0.1:{free_ports(1)[0]}", "bypass": "127.0.0.1"}
         page, origin = await chromium.new_page(**options), url.partition("/console")[0]
         page.set_default_timeout(60_000)
         page.on("pageerror", lambda error: troubles.append(f"{error} {error.stack}"))

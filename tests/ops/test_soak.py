@@ -16,10 +16,10 @@ import pytest
 from chaos.checker.history import History
 from chaos.cluster.cluster import Zone
 from chaos.workloads.images_api import ImagesApi
+from ops.measure import driver
 from ops.measure.driver import Pace, pace
 from ops.measure.latencies import quantiles_ms, spread_ms
 from ops.soak import __main__ as program
-from ops.soak.load import steady_requests
 from ops.soak.load.image_load import CreatedImage, ImageLoad
 from ops.soak.load.plain_clients import PlainClients
 from ops.soak.outcome import Outcome
@@ -112,7 +112,7 @@ async def test_requests_are_sent_on_schedule_even_if_answers_are_late(monkeypatc
             answered.set()
         await answered.wait()
 
-    monkeypatch.setattr(steady_requests, "time", SimpleNamespace(monotonic=lambda: len(begun) / 200))
+    monkeypatch.setattr(driver, "time", SimpleNamespace(monotonic=lambda: len(begun) / 200))
     assert await pace(Pace(200.0, 0.1), ask) == len(begun) >= 10
     assert begun == sorted(begun)
 

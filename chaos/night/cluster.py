@@ -33,6 +33,10 @@ class NightCluster(ClusterUnderTest):
 
     def prepare(self) -> None:
         super().prepare()
+        # Threads of HAProxy that log at the same moment drop lines, and the checker needs that of every failed upload.
+        one_thread = self.base.resolve() / "one-thread.cfg"
+        one_thread.write_text("global\n    nbthread 1\n", encoding="utf-8")
+        self.groups[ZONE].balancer.process.command += ["-f", str(one_thread)]
         if self.shared_dir is not None:
             directory = self.shared_dir / "data"
             directory.mkdir(parents=True)

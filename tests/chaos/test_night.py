@@ -1,5 +1,6 @@
 """The checks of the busy night find each known violation, and a small night passes them."""
 
+import asyncio
 import subprocess
 import sys
 
@@ -10,7 +11,11 @@ from chaos.checker.checks import Evidence, check_run
 from chaos.checker.history import Operation
 from chaos.checker.results import FAIL, PASS, UNKNOWN
 from chaos.checker.validators.night import check_night, figures
-from chaos.night.cluster import peak_memory
+from chaos.cluster.groups.balancer import NO_HAPROXY, haproxy
+from chaos.night import scenario
+from chaos.night.cluster import SHAPE, peak_memory
+from chaos.scenarios import Plan
+from tests.harness.seeds import SEED
 
 SERVED, MET = "no request fails unless its own gateway is killed", "each fault meets uploads"
 CALM, MEMORY = "load alone causes no election", "a gateway needs at most 1 GiB of memory"
@@ -90,7 +95,7 @@ def test_a_saved_night_is_checked_again(tmp_path):
     assert [check.name for check in checks if check.result == FAIL] == [SERVED]
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="memory is read from /proc")
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has /proc")
 def test_peak_memory_includes_what_a_child_process_has_freed_again():
     child = "len(b'x' * 2**26); print(flush=True); input()"
     shell = ["sh", "-c", '"$0" -c "$1"; true', sys.executable, child]
@@ -115,3 +120,17 @@ def test_options_that_do_not_fit_are_refused(arguments, advice, capsys):
     with pytest.raises(SystemExit, match="2"):
         command.main(arguments.split())
     assert advice in capsys.readouterr().err.splitlines()[-1]
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has /proc")
+@pytest.mark.skipif(haproxy() is None, reason=NO_HAPROXY)
+def test_a_small_night_fails_no_request_whose_gateway_lives(tmp_path):
+    plan = Plan(tmp_path / "run", SEED, 0.0, scenario.FAULTS, (), SHAPE)
+    ran = asyncio.run(scenario.run(plan, scenario.Load(uploads=21, downloads=30, image_mib=1)))
+    # Elections depend on what else the machine does.
+    checks = {check.name: check for check in ran.checks if check.name != CALM}
+    assert [check for check in checks.values() if check.result in (FAIL, UNKNOWN)] == []
+    assert checks[MET].verified == len(scenario.FAULTS)
+    assert sum(one.kind == "download" and one.acknowledged for one in ran.operations) == 30

@@ -209,6 +209,12 @@ class Requests:
                 last = error
                 if not self._elsewhere(endpoint, error, near):
                     raise self._given_up(last, attempt, ever_sent) from None
+            except errors.Forbidden as error:
+                # A follower of 32406e3 forwards an operator's request, which later leaders take only directly.
+                is_last = asked.issuperset(one.url for one in self.endpoints.voters())
+                if is_last or not error.message.endswith("send them to the leader itself"):
+                    raise
+                last = error
             delay = 0.0 if near else random.uniform(0, RETRY_MIN_S)
             if asked.issuperset(one.url for one in (self.endpoints.readers() if near else self.endpoints.voters())):
                 asked.clear()

@@ -150,6 +150,9 @@ async def test_peers_of_both_releases_agree_whichever_leads_and_one_can_go_back(
         await write_and_compare("b")
         await restart("fra", ROOT)
         await write_and_compare("a")
+        async with mixed.client() as misled:
+            misled.endpoints.preferred = next(one for one in misled.endpoints if one.url == mixed.urls["b"])
+            assert await misled.allocate_ids()
         await restart("a", old)
         await write_and_compare("a")
         mixed.stop("a")

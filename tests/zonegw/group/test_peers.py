@@ -97,19 +97,19 @@ async def test_a_stopping_leader_turns_unhealthy_and_lets_an_upload_end(three: G
         await go_on.wait()
         yield b" and last"
 
-    sending = asyncio.ensure_future(three["b"].status("PUT", f"{image['self']}/file", data=slow(), headers=OCTETS))
+    sending = asyncio.ensure_future(a.status("PUT", f"{image['self']}/file", data=slow(), headers=OCTETS))
     leader = three.gateway("a")
-    await until(lambda: leader.roles._busy[True] > 0, "the upload to begin")
+    await until(lambda: leader.replica.rows.count("uploads") > 0, "the upload to begin")
     assert await a.status("GET", "/healthcheck") == 200
     stopping = asyncio.ensure_future(three.stop("a"))
-    await until(lambda: leader.roles.holds, "the transfer to begin")
     assert await a.status("GET", "/healthcheck") == 503
-    later = await a.create(**FORMATS)  # only uploads wait
-    held = asyncio.ensure_future(three["c"].upload(later, b"held"))
+    assert await three.leader() != "a"
+    later = await three["c"].create_active(b"later")
+    assert not stopping.done()
     go_on.set()
     assert await sending == 204
-    await asyncio.gather(stopping, held)
-    assert (await three["c"].data(image), await three["b"].data(later)) == (b"first and last", b"held")
+    await stopping
+    assert (await three["c"].data(image), await three["b"].data(later)) == (b"first and last", b"later")
 
 
 @pytest.mark.slow

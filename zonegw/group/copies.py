@@ -24,7 +24,7 @@ from zonegw.config.group import GroupRules
 from zonegw.errors import DataUnavailable, GatewayError, GatewaysAway, NotFound, StorageFull
 from zonegw.group.peers import PeerAway, Peers
 from zonegw.stores.filesystem import FilesystemStore
-from zonegw.stores.interface import DataStore, Stored, is_key
+from zonegw.stores.interface import DataStore, Digests, Stored, is_key
 
 logger = logging.getLogger(__name__)
 
@@ -80,13 +80,34 @@ class ReplicatedStores(OwnStores):
         others = spread(key, await self._enough_linked())
         branches = [_Branch(self, name, store.name, key, size) for name in others[: self.copies - 1]]
         try:
-            stored = await store.write(key, self._branched(body, branches), size)
+            try:
+                stored = await store.write(key, self._branched(body, branches), size)
+            except (StorageFull, DataUnavailable) as error:
+                if not branches or branches[0].has_begun or len(others) < self.copies_needed:
+                    raise
+                logger.warning("an upload goes to other gateways only: %s", error)
+                branches += [_Branch(self, name, store.name, key, size) for name in others[len(branches) :][:1]]
+                return await self._pass_on(body, branches, store.name, key)
             problems = {branch.name: await branch.problem(stored) for branch in branches}
         finally:
             for branch in branches:
                 branch.end()
         await self._complete(stored, problems)
         return stored
+
+    async def _pass_on(self, body: AsyncIterator[bytes], branches: list["_Branch"], store: str, key: str) -> Stored:
+        """Write without this gateway's own disk, which is full or has failed. The balancer doesn't know that."""
+        digests = Digests()
+        async for _ in digests.passing(self._branched(body, branches)):
+            if sum(not branch.has_ended for branch in branches) < self.copies_needed:
+                break
+        else:
+            stored = digests.stored(key, store)
+            if (have := [await branch.problem(stored) for branch in branches].count(None)) >= self.copies_needed:
+                self.shortfalls += have < self.copies
+                return stored
+        problems = [await branch.problem(digests.stored(key, store)) for branch in branches if branch.has_ended]
+        raise next(filter(None, problems))
 
     async def _enough_linked(self) -> list[str]:
         """The gateways that can take a copy. Raises GatewaysAway if too few connect within `leader_wait_s`."""
@@ -118,6 +139,8 @@ class ReplicatedStores(OwnStores):
             await asyncio.sleep(backoff.next_s())
 
     async def _branched(self, body: AsyncIterator[bytes], branches: list["_Branch"]) -> AsyncIterator[bytes]:
+        for branch in branches:
+            branch.has_begun = True
         async for piece in body:
             for branch in branches:
                 await branch.take(piece, self._limits.fetch_idle_max_s)
@@ -270,9 +293,14 @@ class _Branch:
 
     def __init__(self, stores: ReplicatedStores, name: str, store: str, key: str, size: int | None) -> None:
         self.name = name
+        self.has_begun = False
         self._pieces: asyncio.Queue[bytes | None] = asyncio.Queue(_PIECES_AHEAD_MAX)
         self._sending = asyncio.ensure_future(stores.send(name, store, key, self._body(), size))
         self._sending.add_done_callback(self._discard)
+
+    @property
+    def has_ended(self) -> bool:
+        return self._sending.done()
 
     async def _body(self) -> AsyncIterator[bytes]:
         while (piece := await self._pieces.get()) is not None:

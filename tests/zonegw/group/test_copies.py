@@ -98,10 +98,11 @@ async def test_gateways_without_room_refuse_the_upload_and_keep_nothing(three: G
     for name in "bc":
         three.gateway(name).stores.local.max_bytes = 10
     image = await three["a"].create(**FORMATS)
-    assert await three["a"].status("PUT", f"{image['self']}/file", data=DATA, headers=OCTETS) == 507
+    for name in "ab":
+        assert await three[name].status("PUT", f"{image['self']}/file", data=DATA, headers=OCTETS) == 507
     await until(lambda: not three.holders(DATA), "the first copy to go")
     three.gateway("c").stores.local.max_bytes = 1 << 30
-    await three["a"].upload(image, DATA)
+    await three["b"].upload(image, DATA)  # it has no room itself
     assert three.holders(DATA) == ["a", "c"]
 
 

@@ -36,7 +36,7 @@ _OF_GATEWAYS = """
     zone gateway data_dir policy property_protections images.* registry.* interzone.* monitoring.listen log.*
     auth.methods auth.tokens_file auth.keystone.url auth.keystone.user auth.keystone.project auth.keystone.*_file
     auth.keystone.application_credential_id auth.keystone.offline_token_max_h
-    import.methods import.web_download.allow* cache.* cors.allowed_origin deletion.* inspection.*
+    import.methods import.web_download.allow* cache.* cors.allowed_origin deletion.* scrub.* inspection.*
     quotas.image_* quotas.projects quotas.keystone quotas.keystone_region
     group.directory group.*_listen group.copies* group.repair_bytes_per_s group.drain_max_s stores.*
     limits.store_soft_limit_bytes limits.store_map_size_bytes limits.disk_reserve_bytes limits.queue_depth_max

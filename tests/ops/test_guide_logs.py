@@ -49,7 +49,7 @@ def test_the_page_about_logs_leads_to_the_reason_the_history_and_json_lines(tmp_
         formats = '{"disk_format": "raw", "container_format": "bare"}'
         guide.sh(f"""IMAGE=$(curl -sf $API -H "X-Auth-Token: $TOKEN" -d '{formats}' | jq -r .id)""", on=GATEWAY)
         guide.sh(f"curl -sf {upload} $API/$IMAGE/file", on=GATEWAY)
-        assert guide.sh("/etc/cron.weekly/zonegw-verify", on=GATEWAY) == ""
+        assert "damaged or missing: 0" in guide.sh("zonegw data verify", on=GATEWAY)
         (file,) = guide.path("/var/lib/zonegw", GATEWAY).glob("data/??/*")
         file.write_bytes(b"rust")
-        assert "are damaged" in guide.sh("/etc/cron.weekly/zonegw-verify", on=GATEWAY, status=1)
+        assert "are damaged" in guide.sh("zonegw data verify", on=GATEWAY, status=1)

@@ -182,17 +182,21 @@ class GroupGateway:
         self.status.is_stopping = True
         self._router.close_connections()
         if self.replica.raft.others:
-            await asyncio.gather(asyncio.sleep(self._rules.unready_s), self._hand_over())
+            await asyncio.gather(asyncio.sleep(self._rules.unready_s), self._hand_over(is_last=False))
         with suppress(TimeoutError):
             async with asyncio.timeout(self._rules.drain_max_s):
                 await self.machine.transfers.imports_ended()
                 await self._router.idle()
-        await self._hand_over()  # it may have been elected meanwhile
+        await self._hand_over(is_last=True)  # it may have been elected meanwhile
 
-    async def _hand_over(self) -> None:
-        if self.roles.current.leads and self.replica.successor() is not None:
+    async def _hand_over(self, *, is_last: bool) -> None:
+        """A successor of release 922449c would end the uploads under way, so it is the last resort."""
+        successor = self.replica.successor()
+        able = filter(self.replica.can_lead, self.replica.gateways())
+        upgraded = next(filter(self.peers.takes_steps.get, able), None)
+        if self.roles.current.leads and successor is not None and (upgraded or is_last):
             try:
-                await self.roles.hand_over()
+                await self.roles.hand_over(None if all(self.peers.takes_steps.values()) else upgraded)
             except GatewayError as error:
                 logger.warning("stopping without a leadership transfer: %s", error)
 

@@ -204,6 +204,14 @@ groups:
           summary: "The disk of gateway {{ $labels.instance }} of zone {{ $labels.zone }} hangs."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#gatewaydiskhangs
 
+      - alert: ImageDataDamaged
+        expr: zonegw_data_damaged > 0 or delta(zonegw_data_damage_found[1d]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Gateway {{ $labels.instance }} of zone {{ $labels.zone }} has found damaged image data."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#imagedatadamaged
+
       - alert: GatewayStorageLow
         expr: |
           zonegw_store_used_bytes > 0.85 * zonegw_store_soft_limit_bytes
@@ -240,7 +248,7 @@ groups:
       # ZoneDegraded stands for the errors that come with it.
       - alert: GatewayError
         expr: |
-          zonegw_error{part!="disk"} == 1
+          zonegw_error{part!~"disk|damage"} == 1
             unless (zonegw_error{part=~"uplink|drain|feed|ids"}
               and on (job, instance) zonegw_state{state="degraded"} == 1)
         for: 15m

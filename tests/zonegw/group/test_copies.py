@@ -15,6 +15,8 @@ from tests.zonegw.group.test_any_gateway import DIRECT, status_becomes
 from zonegw.blobs.ledger.garbage import COPIES_TABLE
 from zonegw.group.copies import COPIES_PATH
 
+pytestmark = pytest.mark.slow
+
 DATA = random.Random(2).randbytes(2_000_000)
 
 

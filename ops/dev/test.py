@@ -45,7 +45,7 @@ SLEEP_SOURCE = Path(__file__).with_name("faketime_sleep.c")
 QUICK = "not slow and not exhaustive"
 # The arguments that select the tests, and the number of processes.
 CHOICES: dict[str, tuple[list[str], int]] = {
-    "": (["-m", QUICK], CORES + 1),
+    "": (["-m", QUICK], CORES + 2),
     "--slow-too": (["-m", "not exhaustive"], CORES + 2),
     "--slow-only": (["-m", "slow and not exhaustive"], CORES + 2),
     "--exhaustive": (["-m", "exhaustive"], CORES + 1),

@@ -169,7 +169,9 @@ CASES: list[tuple[str, Case]] = [
     ("GatewayDiskHangs", Case(
         G | {"part": "disk"}, ['g zonegw_error{part="disk"} 1'], ['g zonegw_error{part="data"} 1'],
     )),
-    ("ImageDataDamaged", Case(G, ["g zonegw_data_damaged 1"], ["g zonegw_data_damaged 0; g zonegw_data_damage_found 1"])),
+    ("ImageDataDamaged", Case(
+        G, ["g zonegw_data_damaged 1"], ["g zonegw_data_damaged 0; g zonegw_data_damage_found 1"],
+    )),
     ("GatewayError", Case(
         G | {"part": "keystone"},
         [f'g zonegw_error{{part="keystone"}} 1; g zonegw_error{{part="uplink"}} 1; g {DEGRADED} 1'],

@@ -10,6 +10,7 @@ import pytest
 from raftreg.errors import Conflict, NoQuorum, Unavailable
 from raftreg.links.addresses import Addresses
 from raftreg.peer.voter_changes import VoterChanges
+from raftreg.storage.program import REGISTRY
 from tests.raftreg.raft.conftest import make_cluster  # noqa: F401 - a fixture
 from tests.raftreg.raft.harness import write
 from tests.raftreg.raft.test_voter_changes import (
@@ -24,7 +25,9 @@ from tests.raftreg.raft.test_voter_changes import (
 
 def changes_of(cluster: GrowingCluster, name: str) -> VoterChanges:
     raft = cluster.nodes[name]
-    peer = SimpleNamespace(raft=raft, addresses=Addresses(name, raft.members, {}, {}), links=None)
+    peer = SimpleNamespace(
+        raft=raft, addresses=Addresses(name, raft.members, {}, {}), links=None, store=SimpleNamespace(program=REGISTRY)
+    )
     return VoterChanges(cast("Any", peer))
 
 

@@ -123,7 +123,7 @@ def test_enumerations_and_bounds_are_those_of_the_code() -> None:
     listed = parameters("GET", "/v2/images")
     assert set(listed["sort_key"]["schema"]["items"]["enum"]) == set(SORT_CODES)
     assert set(re.findall(r"[a-z_]{5,}|id|name|size", listed["sort"]["schema"]["pattern"])) == set(SORT_CODES)
-    assert listed["visibility"]["schema"]["enum"] == list(query.VISIBILITIES)
+    assert listed["visibility"]["schema"]["enum"] == [*query.VISIBILITIES, ""]  # an empty filter is none
     schema_names = parameters("GET", "/v2/schemas/{name}")["name"]["schema"]["enum"]
     assert schema_names == [*images_schema.SCHEMAS, *METADEF_SCHEMAS]
 

@@ -22,7 +22,7 @@ from tests.zonegw.imports.test_imports import files
 from zonegw.config.limits import MIB, Limits
 from zonegw.data.file_response import send_file
 from zonegw.errors import DataUnavailable
-from zonegw.stores import filesystem
+from zonegw.stores import file_writer
 from zonegw.stores.disk import Disk, File
 
 BLOB = os.urandom(3 * MIB + 7)
@@ -163,7 +163,7 @@ async def test_a_failing_disk_and_a_full_one_lead_to_different_errors(
 
     image = await zone.create(name="n", **FORMATS)
     with monkeypatch.context() as disk:
-        disk.setattr(filesystem, "SYNC_BYTES", 1)
+        disk.setattr(file_writer, "SYNC_BYTES", 1)
         disk.setattr(os, sync, broken)
         async with zone.ask("PUT", f"{image['self']}/file", data=BLOB, headers=OCTETS) as answer:
             assert answer.status == 503

@@ -23,7 +23,9 @@ KNOWN_RESOURCE_TYPES = (
     "OS::Cinder::Volume", "OS::Glance::Image", "OS::Nova::Aggregate", "OS::Nova::Flavor", "OS::Nova::Server",
 )  # fmt: skip
 """They are listed even if no namespace is for them: clients choose from the list."""
-SORT_KEYS = ("created_at", "updated_at", "namespace", "display_name", "description", "owner", "visibility", "protected")
+SORT_KEYS = (
+    "created_at", "updated_at", "namespace", "display_name", "description", "owner", "visibility", "protected", "id",
+)  # fmt: skip
 
 _NAMESPACES = "/v2/metadefs/namespaces"
 _NAMESPACE = _NAMESPACES + "/{namespace:[^/]+}"
@@ -252,6 +254,8 @@ def _is_name(value: Any) -> bool:
 
 
 def _sort_value(metadef: Metadef, key: str) -> Any:
+    if key == "id":  # Glance numbers namespaces as they are created, and shows the number to nobody
+        return metadef["created_at"]
     return {"visibility": "private", "protected": False, **metadef["definition"], **metadef}.get(key, "")
 
 

@@ -145,7 +145,7 @@ def parse_location(body: Any) -> Wanted:
 
 def _stores(body: dict[str, Any], header: str | None) -> tuple[str, ...]:
     stores = body.get("stores")
-    if stores in (None, []):
+    if stores in (None, [], ""):
         return (header,) if header and not body.get("all_stores") else ()
     if body.get("all_stores"):
         raise BadRequest("'stores' and 'all_stores' can't be used together: leave one out")

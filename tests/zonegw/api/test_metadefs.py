@@ -89,6 +89,7 @@ async def test_lists_are_filtered_sorted_and_in_pages(zone: Zone) -> None:
 
     assert await names("") == ["c", "a", "b"]
     assert await names("sort_key=namespace&sort_dir=asc") == ["a", "b", "c"]
+    assert await names("sort_key=id&sort_dir=asc") == ["b", "a", "c"]
     assert await names("resource_types=OS::Nova::Flavor") == ["c", "b"]
     assert await names("resource_types=OS::Nova::Flavor,OS::Glance::Image") == ["c", "a", "b"]
     assert await names("visibility=private") == []

@@ -87,7 +87,8 @@ async def test_any_name_that_can_be_stored_works_in_a_path(tmp_path):
         await sent(zone, "POST", NAMESPACES, wrong, status=400)
 
 
-async def test_optional_fields_may_be_empty(tmp_path):
+@pytest.mark.parametrize("stores", [[], ""])
+async def test_optional_fields_may_be_empty(tmp_path, stores):
     async with running(tmp_path) as zone:
         image = await zone.create(
             name="n", tags=[""], kernel_id="", min_disk=1.0, disk_format="raw", container_format="bare"
@@ -98,7 +99,7 @@ async def test_optional_fields_may_be_empty(tmp_path):
         for query in ("changes-since=", f"limit={2**63 - 1}", "min_disk_min=1", 'name=in:"a\\"b",n'):
             assert await zone.names(f"?{query}") == ["n"]
         assert await zone.status("PUT", f"{image['self']}/stage", data=b"x") == 204
-        body = {"method": {"name": "glance-direct", "uri": ""}, "stores": [], "all_stores": False}
+        body = {"method": {"name": "glance-direct", "uri": ""}, "stores": stores, "all_stores": False}
         assert await zone.status("POST", f"{image['self']}/import", json=body) == 202
 
 

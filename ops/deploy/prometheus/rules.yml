@@ -267,7 +267,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The gateways of zone {{ $labels.zone }} have no leader and serve no request."
+          summary: "The gateways of zone {{ $labels.zone }} have no leader and take no writes."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#groupnoleader
 
       - alert: GroupVoterMissing

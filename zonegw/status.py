@@ -144,6 +144,7 @@ class Status:
                     ("uplink", self.uplink.last_error), ("drain", self.drainer.last_error),
                     ("feed", self.feed.last_error), ("ids", self.sessions.grant_error),
                     ("keystone", self.authenticator.problem), ("unified limits", self.unified_limits.problem),
+                    ("tokens file", self.authenticator.tokens_file_problem()),
                     ("certificate", self.holder and self.holder.problem()),
                     ("revocations", self.revocations and self.revocations.problem),
                     ("data", self.lost_data.problem), ("disk", self.store.hanging()),

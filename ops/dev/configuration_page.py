@@ -24,7 +24,8 @@ A path is relative to the directory of the file. The name of a key ends with its
 with a byte-order mark, in UTF-16, and have any line ends.
 
 A process reads its file when it starts. Before you restart it, `raftreg config check DIR` or `zonegw config check`
-lists all mistakes: in keys, in the files and certificates that they name, and in addresses.
+lists the mistakes in keys and policy; once those are right, in other files, certificates and addresses.
+A [reload](guide/install.md#debian-package) suffices for policy and property protections.
 """
 # The keys on the page, as patterns of their full names.
 _OF_PEERS = """

@@ -67,6 +67,9 @@ class Authenticator:
         """Why Keystone can't be asked now."""
         return None if self._keystone is None else self._keystone.keystone.problem
 
+    def tokens_file_problem(self) -> str | None:
+        return None if self._tokens is None else self._tokens.problem()
+
     async def identify(self, shown: Credentials) -> Client:
         """The client. Raises Unauthenticated, Forbidden, and Unavailable if Keystone must be asked and can't be."""
         try:

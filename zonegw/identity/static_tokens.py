@@ -58,7 +58,15 @@ class TokenFile:
         self._path = path
         self._stamp: tuple[int, int, int] | None = None
         self._grants: dict[str, Grant] = {}
+        self._is_usable = True
         self._reload(first=True)
+
+    def problem(self) -> str | None:
+        """For the status, which needs no token: so it quotes nothing of the file."""
+        self._reload()
+        if self._is_usable:
+            return None
+        return "it can't be read, so removed tokens stay valid and new ones don't work: run `zonegw config check`"
 
     def find(self, token: str) -> Identity | None:
         self._reload()
@@ -79,9 +87,13 @@ class TokenFile:
                 self._stamp = stamp  # an invalid file is logged once, not with every request
                 with mistakes.logged():
                     self._grants = parse_tokens(typed_files.decoded(content, self._path), self._path)
+                self._is_usable = True
         except (OSError, ConfigError) as error:
             if first:
                 raise _unusable(error) from error
+            self._is_usable = False
+            if isinstance(error, OSError):  # the file may come back unchanged
+                self._stamp = None
             logger.error("the token file can't be read, its earlier tokens stay valid: %s", cause_of(error))
 
 
@@ -163,6 +175,8 @@ def _check_string(text: Any, key: str) -> None:
 def _roles(written: Any, key: str) -> list[str]:
     if isinstance(written, str | dict):
         written = [written] if isinstance(written, str) else [role for role, has in written.items() if has is True]
+        with mistakes.collected():
+            written = [role for item in written for role in typed_files.items_in(key, item)]
         warn(f"{key} must be a list, and is read as {json.dumps(written)}: write that")
     if not isinstance(written, list):
         raise ConfigError(f'{key} must be a list like ["member"], not {written!r:.60}')

@@ -7,6 +7,7 @@ doesn't depend on time: a holder whose rows are gone can't finish.
 
 import asyncio
 import logging
+from collections import Counter
 from typing import ClassVar, Protocol
 
 from zonegw.blobs.ledger.arrivals import Arrivals, Ticket, gateway_of
@@ -21,6 +22,8 @@ RENEW_S = 1.0
 LEASE_RENEWALS = 120
 # Fewer suffice if the gateway has restarted, or the client has come again.
 CONTESTED_RENEWALS = 3
+# How often a client that has come again looks for the end of its earlier upload, in the time of one renewal.
+_LOOKS = 10
 _RECEIPTS_KEEP_S = 2 * FINISH_PATIENCE_S
 _RECEIPTS_AT_ONCE = 256
 
@@ -51,6 +54,7 @@ class Leases:
         # By holder, the renewals that it has missed in a row; by gateway, the holder that renewed last.
         self._missed: dict[str, int] = {}
         self._latest: dict[str, str] = {}
+        self._renewals: Counter[str] = Counter()
 
     def handlers(self) -> Handlers:
         return {Renew: self._renew}
@@ -61,6 +65,7 @@ class Leases:
 
     async def _renew(self, step: Renew) -> list[str]:
         self._missed.pop(step.holder, None)
+        self._renewals[step.holder] += 1
         self._latest[gateway_of(step.holder)] = step.holder
         if step.abandoned:
             with self._store.transaction() as txn:
@@ -76,20 +81,24 @@ class Leases:
                 self._end(txn, holder)
 
     async def contest(self, uuid: str, ticket: Ticket) -> None:
-        """A client begins an upload. If the image has one at another gateway, wait until that gateway renews its lease,
-        or else end that upload: the client may have lost its connection because the gateway died."""
+        """A client begins an upload. If the image has one, wait a moment for its end: the client may just have given
+        it up. End it if its gateway is silent: the client may have lost its connection because that gateway died."""
         for key, row in self._arrivals.of_image(self._store.read(), uuid).items():
-            holder = row.get("holder", "")
-            if holder in (self._holder, ticket.holder):
-                continue
-            missed = self._missed.setdefault(holder, 0)
-            for _ in range(10 * (CONTESTED_RENEWALS - missed)):
-                await asyncio.sleep(RENEW_S / 10)
-                if holder not in self._missed:
-                    return
-            with self._store.transaction() as txn:
-                if key in self._arrivals.of_image(txn, uuid):
+            if key != ticket.key and await self._is_deserted(uuid, Ticket(key, row.get("holder", "")), ticket.holder):
+                with self._store.transaction() as txn:
                     self._arrivals.expire(txn, key)
+
+    async def _is_deserted(self, uuid: str, earlier: Ticket, asking: str) -> bool:
+        holder = earlier.holder
+        renewals, missed = self._renewals[holder], self._missed.get(holder, 0)
+        looks = 0
+        while earlier.key in self._arrivals.of_image(self._store.read(), uuid):
+            lives = holder in (self._holder, asking) or self._renewals[holder] != renewals
+            if looks >= _LOOKS * (1 if lives else CONTESTED_RENEWALS - missed):
+                return not lives
+            await asyncio.sleep(RENEW_S / _LOOKS)
+            looks += 1
+        return False
 
     async def run(self) -> None:
         """End the leases that are not renewed; never returns."""

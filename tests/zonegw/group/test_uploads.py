@@ -12,6 +12,7 @@ from tests.harness.web_source import web_source
 from tests.zonegw.group.test_any_gateway import DIRECT, status_becomes
 from zonegw.blobs import leases
 from zonegw.blobs.ingest import Ingest
+from zonegw.blobs.ledger.arrivals import Ticket
 from zonegw.errors import OutcomeUnknown
 from zonegw.group.leader import Leader
 
@@ -116,3 +117,34 @@ async def test_the_import_of_a_gateway_that_stops_goes_on_at_the_leader(tmp_path
         source.released.set()
         await status_becomes(zone["a"], image, "active")
         assert zone.holders(DATA) == ["a", "b"]
+
+
+@pytest.mark.parametrize(("first", "second"), ["ab", "bb"])
+async def test_a_retry_waits_until_the_upload_that_its_client_gave_up_has_ended(tmp_path, monkeypatch, first, second):
+    contest = leases.Leases.contest
+
+    async def overtaking(*arguments):
+        held.sending.cancel()
+        await contest(*arguments)
+
+    monkeypatch.setattr(leases.Leases, "contest", overtaking)
+    async with group(tmp_path, "ab") as zone:
+        held = await HeldUpload.begun(zone[first], b"first")
+        await zone[second].upload(held.image, b"second")
+        assert await zone[first].data(held.image) == b"second"
+
+
+async def test_clients_that_come_together_do_not_end_an_upload_that_lives(tmp_path, monkeypatch):
+    renew, others, held = leases.Leases._renew, [], None
+
+    async def followed_by_a_client(own, step):
+        if held:
+            others.append(asyncio.ensure_future(own.contest(held.image["id"], Ticket("other", "a/1"))))
+        return await renew(own, step)
+
+    monkeypatch.setattr(leases.Leases, "_renew", followed_by_a_client)
+    async with group(tmp_path, "ab") as zone:
+        held = await HeldUpload.begun(zone["b"], b"first")
+        assert await zone["a"].status("PUT", f"{held.image['self']}/file", data=b"x", headers=OCTETS) == 409
+        assert await held.finish() == 204
+        await asyncio.gather(*others)

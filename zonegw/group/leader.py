@@ -46,10 +46,11 @@ class Refusal(msgspec.Struct):
 
 
 class Verdict(msgspec.Struct):
-    """What a leader has decided, and a majority has confirmed."""
+    """What a leader has decided, and a majority has confirmed. `is_unknown_step`: its release can't decide."""
 
     result: Any = None
     refusal: Refusal | None = None
+    is_unknown_step: bool = False
 
 
 async def decide(roles: Roles, step: Step[Any]) -> Verdict:
@@ -82,7 +83,8 @@ async def until_decided(step: Step[Result], attempt: Callable[[], Awaitable[Verd
         result: Result = verdict.result
         return result
     refusal = verdict.refusal.error()
-    if may_be_taken and isinstance(refusal, LeaseLost) and now() >= end:  # a receipt may be gone by now
+    may_lack_receipt = isinstance(refusal, LeaseLost) and now() >= end
+    if may_be_taken and (may_lack_receipt or verdict.is_unknown_step):
         raise leadership_lost()
     raise refusal
 
@@ -108,7 +110,7 @@ class Leader:
         answer = await self._router.ask(leader, "POST", f"{STEPS_PATH}/{kind.__name__}", body)
         if answer.status == web.HTTPNotFound.status_code:
             refusal = Unavailable("this zone is being upgraded; try again", cause=f"{leader} has an earlier release")
-            return Verdict(refusal=Refusal.of(refusal))
+            return Verdict(refusal=Refusal.of(refusal), is_unknown_step=True)
         if answer.status == web.HTTPInternalServerError.status_code:
             raise GatewayError(
                 "The gateway failed to answer; its log has the reason.", cause=f"see the log of {leader}"

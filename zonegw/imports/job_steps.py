@@ -3,6 +3,7 @@
 The holder numbers its steps, and the job keeps the last number. So a repeated or late step changes nothing.
 """
 
+import math
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -13,7 +14,7 @@ import msgspec
 from zonegw.blobs.ingest import Formats, Grant, data_attributes
 from zonegw.blobs.ledger import Ledger
 from zonegw.blobs.ledger.arrivals import Ticket
-from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
+from zonegw.blobs.steps import Handlers, Step
 from zonegw.config.imports import COPY_IMAGE, LOCATION
 from zonegw.config.quotas import STAGE
 from zonegw.data.store_names import StoreNames, store_name
@@ -25,6 +26,8 @@ from zonegw.images.quotas import Quotas
 from zonegw.records import Image, StoredLocation, UploadRow
 
 ACTIONS = {COPY_IMAGE: "copy_image", LOCATION: "add_image_location"}
+# No client waits, and a failure would discard the staged data.
+_PATIENCE_S = math.inf
 
 
 class Progress(msgspec.Struct):
@@ -44,7 +47,7 @@ class Turn(msgspec.Struct):
 
 
 class JobStep(Step[Progress]):
-    patience_s: ClassVar[float] = FINISH_PATIENCE_S
+    patience_s: ClassVar[float] = _PATIENCE_S
     changes_image: ClassVar[bool] = True
 
     turn: Turn
@@ -92,7 +95,7 @@ class ImportPauses(JobStep):
 class BeginImportData(Step[Grant]):
     """For a copy in `store`; None: for staged data."""
 
-    patience_s: ClassVar[float] = FINISH_PATIENCE_S
+    patience_s: ClassVar[float] = _PATIENCE_S
 
     ticket: Ticket
     job: str

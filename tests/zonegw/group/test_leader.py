@@ -1,0 +1,38 @@
+"""What becomes of a step while no leader decides."""
+
+from itertools import count
+
+import pytest
+
+from zonegw.blobs.ledger.arrivals import Ticket
+from zonegw.errors import OutcomeUnknown, Unavailable
+from zonegw.group import leader
+from zonegw.group.leader import Refusal, Verdict, until_decided
+from zonegw.imports.job_steps import BeginImportData, ImportRegisters, Turn
+
+REGISTERS = ImportRegisters(Turn("job", "a/1", 1))
+
+
+def attempts(*outcomes):
+    left = iter(outcomes)
+
+    async def attempt():
+        if isinstance(outcome := next(left), Exception):
+            raise outcome
+        return outcome
+
+    return attempt
+
+
+@pytest.mark.parametrize("step", [REGISTERS, BeginImportData(Ticket("key", "a/1"), "job", None)])
+async def test_an_import_outlasts_days_without_a_leader(monkeypatch, step):
+    monkeypatch.setattr(leader, "now", count(step=86_400).__next__)
+    assert await until_decided(step, attempts(Unavailable("none"), Unavailable("none"), Verdict("taken"))) == "taken"
+
+
+async def test_a_leader_of_an_earlier_release_cannot_deny_what_the_last_one_may_have_done():
+    old = Verdict(refusal=Refusal.of(Unavailable("upgrading")), is_unknown_step=True)
+    with pytest.raises(OutcomeUnknown):
+        await until_decided(REGISTERS, attempts(OutcomeUnknown("no answer"), old))
+    with pytest.raises(Unavailable, match="upgrading"):
+        await until_decided(REGISTERS, attempts(old))

@@ -222,6 +222,8 @@ class Requests:
             if time.monotonic() + delay + ATTEMPT_MIN_S >= deadline:
                 raise self._given_up(last, attempt, ever_sent)
             await asyncio.sleep(delay)
+            if self._session is not None and self._session.closed:
+                raise self._given_up(errors.Unreachable("the client was closed"), attempt, ever_sent)
 
     @staticmethod
     def _given_up(last: errors.RegistryError, attempt: Attempt, ever_sent: bool) -> errors.RegistryError:

@@ -40,6 +40,12 @@ class Loop(uvloop.Loop):
         keep_end(transport)
         return transport
 
+    def default_exception_handler(self, context: dict[str, Any]) -> None:
+        """TLS may still have something to send when its socket is closed. That is a lost connection like any other."""
+        is_closed = str(context.get("exception")).endswith("the handler is closed")
+        if not (is_closed and context.get("message") == "Fatal error on SSL protocol"):
+            super().default_exception_handler(context)
+
 
 def keep_end(transport: Any) -> None:
     """Make a new TLS connection deliver all of its data. Other connections do that already."""

@@ -16,6 +16,7 @@ from raftreg.client.client import Client, Ref, new_key
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.requests import Attempt
 from raftreg.protocol import wire
+from tests.harness.gateway import until
 from tests.harness.registry import Registry, free_ports, registry
 
 UUID = "0b1c2d3e-0000-4000-8000-00000000000a"
@@ -153,6 +154,14 @@ async def test_what_was_never_sent_is_a_definite_failure_within_the_deadline() -
             await client.allocate_ids(1)
         assert unreachable.value.definite
         assert max(timeout_s for _, timeout_s in attempts) <= 0.5
+
+
+async def test_a_call_between_two_attempts_ends_when_its_client_is_closed() -> None:
+    async with Client([f"http://127.0.0.1:{port}" for port in free_ports(1)], deadline_s=60) as client:
+        attempts, call = attempts_of(client), asyncio.ensure_future(client.zones())
+        await until(lambda: len(attempts) >= 3, "some attempts")
+    with pytest.raises(errors.Unreachable, match="was closed"):
+        await call
 
 
 async def test_a_keyed_write_whose_answers_all_got_lost_is_unknown_and_names_its_key(plain: Registry) -> None:

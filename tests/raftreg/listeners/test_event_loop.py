@@ -72,3 +72,22 @@ def test_an_http_client_gets_every_byte(contexts, framing, size):
 
     with closing_server(lambda _: framed(DATA[:size], framing), contexts[0]) as url:
         assert uvloop.run(receive(url), loop_factory=Loop) == DATA[:size]
+
+
+def test_only_the_use_of_a_closed_socket_by_tls_is_kept_out_of_the_log(caplog):
+    fatal, other = "Fatal error on SSL protocol", RuntimeError("other")
+
+    async def report():
+        near, far = socket.socketpair()
+        with far:
+            _, writer = await asyncio.open_connection(sock=near)
+            writer.close()
+            await writer.wait_closed()
+        with pytest.raises(RuntimeError) as closed:
+            writer.write(b"late")
+        for message, error in (fatal, closed.value), (fatal, other), ("elsewhere", closed.value):
+            asyncio.get_running_loop().call_exception_handler({"message": message, "exception": error})
+
+    uvloop.run(report(), loop_factory=Loop)
+    assert caplog.messages == [fatal, "elsewhere"]
+    assert caplog.records[0].exc_info[1] is other

@@ -142,7 +142,9 @@ async def test_a_gateway_whose_store_hangs_ends_at_sigterm(tmp_path: Path) -> No
             url = (await process.stdout.readline()).decode().split()[-1]
             token = {"X-Auth-Token": plain_tokens(tmp_path)["alice"]}
             async with http.get(f"{url}{image['self']}/file", headers=token) as answer:
-                assert answer.status == 503
+                assert await answer.read() == b""  # no source is needed for that
+            async with http.get(f"{url}/zonegw/v1/status") as answer:
+                assert "does not respond" in (await answer.json())["errors"]["data"]
             process.send_signal(signal.SIGTERM)
             assert await process.wait() == 0
     finally:

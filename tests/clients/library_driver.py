@@ -53,6 +53,8 @@ class Service:
 
     def __init__(self, name: str, config: str, context: dict[str, Any]) -> None:
         module, kind = SERVICES[name]
+        # For the default of `my_ip`, an import would ask the kernel for its route to an outside address.
+        importlib.import_module("oslo_utils.netutils").get_my_ipv4 = lambda: "127.0.0.1"
         found: Any = importlib.import_module(module)
         self._images = functools.reduce(getattr, kind.split("."), found)()
         importlib.import_module("oslo_config.cfg").CONF([], project=name, default_config_files=[config])

@@ -52,6 +52,7 @@ class Held:
     locations: list[Location]
     is_safe: bool
     is_in_trash: bool
+    deleted_us: int
 
     @property
     def size(self) -> int:
@@ -151,7 +152,7 @@ class HeldData:
             return None
         write = self._queue.get(txn, create["position"]) if create else None
         is_unsent = registered is None and write is not None and write.sequence is None
-        return self._held(txn, image, image["locations"], is_unsent=is_unsent, is_in_trash=False)
+        return self._held(txn, image, image["locations"], patches[-1]["time"], is_unsent=is_unsent, is_in_trash=False)
 
     def _overdue(self, txn: Txn, key: bytes) -> Held | None:
         """An image whose time in the trash is over."""
@@ -159,15 +160,19 @@ class HeldData:
         if trashed is None or self._trash.left_s(trashed) or self._catalogue.get(txn, uuid_text(key)) is not None:
             return None
         is_unsent = all(self._garbage.is_unsent(location["key"]) for location in trashed["locations"])
-        return self._held(txn, trashed["image"], trashed["locations"], is_unsent=is_unsent, is_in_trash=True)
+        return self._held(
+            txn, trashed["image"], trashed["locations"], trashed["since_us"], is_unsent=is_unsent, is_in_trash=True
+        )
 
-    def _held(self, txn: Txn, image: Image, at: list[Location], *, is_unsent: bool, is_in_trash: bool) -> Held | None:
+    def _held(
+        self, txn: Txn, image: Image, at: list[Location], deleted_us: int, *, is_unsent: bool, is_in_trash: bool
+    ) -> Held | None:
         zone = self._own.zone
         here = [one for one in at if one["zone"] == zone and keys.is_valid(one["key"])]
         own = [one for one in here if self._is_kept_for(txn, image, one["key"])]
         has_copy = any(one["zone"] not in (None, zone) and one["status"] == "active" for one in at)
         is_safe = has_copy or (is_unsent and not any(owners.had_another(txn, one["key"]) for one in own))
-        return Held(image, own, is_safe, is_in_trash) if own else None
+        return Held(image, own, is_safe, is_in_trash, deleted_us) if own else None
 
     def _is_kept_for(self, txn: Txn, image: Image, key: str) -> bool:
         """Released data are held again if the process has ended before their removal."""

@@ -87,7 +87,8 @@ def _list_deleted(arguments: argparse.Namespace) -> int:
         size, left = decimal(row["size"] or 0), f"{row['left_s'] / 3600:.1f} h"
         table.add_row(row["image"], row["name"] or "", row["owner"] or "", size, moment(row["deleted_us"]), left)
     for row in document.get("held", ()):
-        table.add_row(row["image"], row["name"] or "", row["owner"] or "", decimal(row["size"]), "", "the registry")
+        size, deleted = decimal(row["size"]), moment(row["deleted_us"])
+        table.add_row(row["image"], row["name"] or "", row["owner"] or "", size, deleted, "the outage")
     return show(arguments, document, table)
 
 

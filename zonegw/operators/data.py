@@ -89,7 +89,7 @@ class DataHandlers:
 
 def _held(held: Held) -> dict[str, Any]:
     named = {"image": held.image["uuid"], "name": held.image["name"], "owner": held.image["owner"]}
-    return {**named, "size": held.size, "safe": held.is_safe}
+    return {**named, "size": held.size, "deleted_us": held.deleted_us, "safe": held.is_safe}
 
 
 def _orphan(orphan: Orphan) -> dict[str, Any]:

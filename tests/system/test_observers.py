@@ -72,7 +72,7 @@ async def test_an_observer_s_feed_and_bootstrap_come_from_its_own_state(make_clu
             async with asyncio.timeout(20):
                 async for message in feed:
                     if message["type"] == "change":
-                        assert message["revision"] == 2
+                        assert message["revision"] == int(chunk["start"].partition(".")[2]) + 1
                         break
 
 

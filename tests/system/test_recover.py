@@ -23,6 +23,7 @@ from raftreg.raft.journal import Journal
 from raftreg.raft.membership import Member, Members, Membership, encode
 from raftreg.state import machine
 from raftreg.state.commands import EPOCH_IDS, EPOCH_IDS_SKIPPED
+from raftreg.state.tables import FEATURE_LEVEL
 from raftreg.storage.records import Position
 from raftreg.storage.store import Store
 from raftreg.stored_peer import in_use
@@ -193,7 +194,8 @@ def test_an_interrupted_recovery_is_completed_by_the_same_command(survivor: Path
     assert config.load(toml).cluster_peers == ("a",)
     with serving(survivor):
         answer = wait_until_ready(survivor, "a")["a"]
-        assert (answer["role"], answer["revision"], answer["term"]) == ("leader", 3, 5)
+        raises = FEATURE_LEVEL - 1  # by `init`, with a revision each
+        assert (answer["role"], answer["revision"], answer["term"]) == ("leader", 3 + raises, 5)
 
 
 def test_a_survivor_enters_the_new_epoch_in_one_transaction(survivor: Path) -> None:

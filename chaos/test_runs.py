@@ -48,7 +48,7 @@ def _running(directories: pytest.TempPathFactory, shape: Shape) -> Iterator[Clus
     made.stop()
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("kind", FAULTS.values(), ids=FAULTS.keys())
 def test_a_fault_heals_what_it_broke(request: pytest.FixtureRequest, kind: type[Fault]) -> None:

@@ -34,6 +34,10 @@ def source_of(commit, directory):
         return None
     directory.mkdir()
     subprocess.run(["tar", "-x"], cwd=directory, input=archive.stdout, check=True)
+    # Both releases import this library for S3, which no site here uses, and today's environment lacks.
+    (directory / "obstore").mkdir()
+    for name in ("__init__", "exceptions", "store"):
+        (directory / f"obstore/{name}.py").write_text("BaseError = S3Store = NotImplementedError\n")
     return directory
 
 

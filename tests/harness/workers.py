@@ -16,7 +16,7 @@ SHARING = ("tests/cloud/", "tests/clients/", "tests/zonegw/stores/")
 FIRST = (*SHARING, "chaos/", "tests/contract/", "tests/system/", "tests/ops/", "tests/zonegw/group/")
 GRACE_MAX_S = 60
 # A reason to skip that begins so names nothing that could be installed.
-NOTHING_MISSING = ("root ", "only Linux ", "this file system ")
+NOTHING_MISSING = ("root ", "only Linux ", "this file system ", "the history of this checkout ")
 
 _ERRORS, _TIMEOUT = pytest.StashKey(), pytest.StashKey()
 

@@ -173,6 +173,8 @@ async def test_another_zone_logs_its_part_under_the_id_that_the_client_got(
     upload = await id_of(fra, 204, "PUT", image["file"], data=b"data", headers=far)
     await log.one(request_id=upload, api="interzone", method="PUT", certificate="gateway fra-1", outcome="changed")
 
+    await ams.seen(image, status="active")
+    await ams.data(image)  # its zone checks the file now, and not again today
     only_file(tmp_path / "ams").write_bytes(b"rust")
     download = await id_of(fra, 503, "GET", image["file"])
     assert "sha512" in (await log.one(request_id=download, api="images"))["reason"]
@@ -185,6 +187,7 @@ async def test_a_download_that_is_cut_off_after_its_status_has_the_reason(
 ) -> None:
     image = await ams.create_active(bytes(8 << 20))
     await fra.seen(image, status="active")
+    await ams.data(image)  # its zone checks the file now, and not again today
     only_file(tmp_path / "ams").write_bytes(b"x" * (8 << 20))
     async with fra.ask("GET", image["file"]) as answer:
         with contextlib.suppress(aiohttp.ClientPayloadError):  # a slow machine may fail before the first byte
@@ -210,12 +213,13 @@ async def test_in_a_group_the_follower_and_the_leader_log_the_id_that_the_client
     async with group(tmp_path, "ab") as zone:
         image = await zone["b"].create(**FORMATS)
         for accept in ("*/*", "application/json"):
-            headers = WRONG_MD5 | {"Accept": accept}
-            refused = await id_of(zone["b"], 400, "PUT", image["file"], data=b"data", headers=headers)
+            refused = await id_of(
+                zone["b"], 400, "POST", "/v2/images", json={"min_ram": -1}, headers={"Accept": accept}
+            )
             first = await log.one(request_id=refused, api="images", forwarded_to="a", **ALICE)
             await log.one(request_id=refused, api="group", certificate="peer b", reason=first["reason"], **ALICE)
         upload = await id_of(zone["b"], 204, "PUT", image["file"], data=b"data", headers=OCTETS)
-        copy = await log.one(request_id=upload, api="group", certificate="peer a", outcome="changed")
+        copy = await log.one(request_id=upload, api="group", certificate="peer b", outcome="changed")
         assert copy["path"].startswith("/copies/")
         await log.one(api="operators", method="POST", outcome="changed")
 

@@ -50,7 +50,7 @@ def model(document: dict[str, Any], done: list[tuple[str, str, Any]]) -> dict[st
         if verb == "remove":
             del document[name]
         else:
-            document[name] = list(dict.fromkeys(value)) if name == "tags" else value
+            document[name] = list(dict.fromkeys(filter(None, value))) if name == "tags" else value
     return document
 
 

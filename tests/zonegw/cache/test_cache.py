@@ -135,6 +135,7 @@ async def test_a_fetch_that_failed_leaves_no_open_file(fra: Zone, ams: Zone) -> 
     """Its space on the disk would stay taken."""
     image = await ams.create_active(BIG, name="big", **PUBLIC)
     await fra.seen(image, status="active")
+    await ams.data(image)  # its zone checks the file now, and not again today
     os.truncate(files(ams)[0], len(BIG) // 2)
     with pytest.raises(aiohttp.ClientPayloadError):
         await fra.data(image)

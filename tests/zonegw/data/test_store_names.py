@@ -188,6 +188,7 @@ async def test_an_image_is_copied_to_another_zone_and_from_there(fra: Zone, ams:
 @pytest.mark.slow
 async def test_a_copy_with_a_wrong_checksum_is_discarded(fra: Zone, ams: Zone) -> None:
     image = await fra.create_active(BLOB, name="n")
+    await fra.data(image)  # its zone checks the file now, and not again today
     (path,) = files(fra)
     path.write_bytes(BLOB[:-1] + bytes([BLOB[-1] ^ 1]))
     shown = await imported(fra, image, method("copy-image") | {"stores": ["ams"]})

@@ -19,6 +19,8 @@ from raftreg.listeners.turns import Turns
 # Parsed at once: first little, then more while that is quick. Of the smallest chunks a kilobyte takes a millisecond.
 _PIECE_MIN_BYTES = 1024
 _PIECE_MAX_BYTES = 16 * 1024
+# What a paused parser may have taken, and not counted yet.
+_PARSER_HOLDS_MAX_BYTES = 1 << 20
 # Most requests without a body are shorter. They are parsed in their turn, whatever else the caller sends.
 _REQUEST_BYTES = 1024
 # What a caller may parse in one iteration before its connections take turns, and a connection in its turn.
@@ -92,6 +94,8 @@ class Intake(asyncio.Protocol):
         # Reading the thread's own clock is a system call, which takes longer than parsing a short request.
         clock = time.perf_counter if len(self._waiting) <= _PIECE_MIN_BYTES else time.thread_time
         data, at, piece, began, used_s = self._waiting, 0, _PIECE_MIN_BYTES, clock(), 0.0
+        if len(data) > _PIECE_MAX_BYTES and self._body_left() > len(data) + _PARSER_HOLDS_MAX_BYTES:
+            piece = len(data)
         while at < len(data) and used_s < _TURN_S:
             self._protocol.data_received(data[at : at + piece])
             at += piece
@@ -100,6 +104,15 @@ class Intake(asyncio.Protocol):
         malformed.forget_frames(self._protocol)
         self._waiting = data[at:]
         self._parsing.add(self._caller(), used_s)
+
+    def _body_left(self) -> int:
+        """What is still to come of a body with an announced length. Such bytes need no parsing, whatever they are."""
+        request = self._protocol._current_request
+        return (
+            request.content_length - request.content.total_bytes
+            if request is not None and request.content_length
+            else 0
+        )
 
     async def _parse_rest(self) -> None:
         """Parse in turns, then read on."""

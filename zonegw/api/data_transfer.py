@@ -64,12 +64,19 @@ async def received(request: web.Request, limits: Limits) -> AsyncIterator[bytes]
     if first := request.get(_FIRST_PIECE):
         yield first
     try:
-        async for piece in incoming(partial(request.content.read, PIECE_BYTES), idle_s, rate):
+        async for piece in incoming(partial(_next_piece, request), idle_s, rate):
             yield piece
     except TimeoutError:
         raise BadRequest(
             f"the upload was discarded: it may pause for {idle_s:g} s, and must send {rate} bytes per second on average"
         ) from None
+
+
+async def _next_piece(request: web.Request) -> bytes:
+    """Empty at the end. A body of known length is taken as the socket gave it, without a copy."""
+    if request.content_length is None:
+        return await request.content.read(PIECE_BYTES)
+    return (await request.content.readchunk())[0]
 
 
 def announced_size(request: web.Request) -> int | None:

@@ -224,7 +224,7 @@ class Limits(ListenerLimits):
     # Image data.
     data_chunk_bytes: Count = MIB
     """Size of the pieces in which image data are processed."""
-    data_batches_max: Count = 4
+    data_batches_max: Count = 16
     """Pieces of one upload that wait for the disk or for the digests."""
     data_store_max_bytes: Count = 1 << 60
     """Size of a data store in files whose entry has no `max_bytes`."""

@@ -82,6 +82,7 @@ class GroupGateway:
         self.roles = Roles(
             config, rules, replica, self.machine, tasks=self._tasks_of, fail=self._fail,
             new_uplink=lambda: Uplink(config, holder=self.machine.holder, was_up=reports.state != DEGRADED),
+            keeps_uploads=self.peers.all_take_steps,
         )  # fmt: skip
         self.status = GroupStatus(config, replica, self.roles, self.peers, reports, self.repair)
         self.fitness = Fitness(replica, self.roles, self.peers, self.stores, limits)
@@ -182,21 +183,17 @@ class GroupGateway:
         self.status.is_stopping = True
         self._router.close_connections()
         if self.replica.raft.others:
-            await asyncio.gather(asyncio.sleep(self._rules.unready_s), self._hand_over(is_last=False))
+            await asyncio.gather(asyncio.sleep(self._rules.unready_s), self._hand_over())
         with suppress(TimeoutError):
             async with asyncio.timeout(self._rules.drain_max_s):
                 await self.machine.transfers.imports_ended()
                 await self._router.idle()
-        await self._hand_over(is_last=True)  # it may have been elected meanwhile
+        await self._hand_over()  # it may have been elected meanwhile
 
-    async def _hand_over(self, *, is_last: bool) -> None:
-        """A successor of release 922449c would end the uploads under way, so it is the last resort."""
-        successor = self.replica.successor()
-        able = filter(self.replica.can_lead, self.replica.gateways())
-        upgraded = next(filter(self.peers.takes_steps.get, able), None)
-        if self.roles.current.leads and successor is not None and (upgraded or is_last):
+    async def _hand_over(self) -> None:
+        if self.roles.current.leads and self.replica.successor() is not None:
             try:
-                await self.roles.hand_over(None if all(self.peers.takes_steps.values()) else upgraded)
+                await self.roles.hand_over()
             except GatewayError as error:
                 logger.warning("stopping without a leadership transfer: %s", error)
 

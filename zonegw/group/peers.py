@@ -188,6 +188,10 @@ class Peers:
         """Those of them whose link broke a moment ago."""
         return [name for name in self.others() if name in self._linked_at and name not in self.linked()]
 
+    def all_take_steps(self) -> bool:
+        """Whether no connected gateway may have release 922449c."""
+        return all(map(self.takes_steps.get, self.linked()))
+
     # Whether their APIs answer. The log may pass although an address is wrong, or a port is closed.
 
     async def probe(self) -> None:

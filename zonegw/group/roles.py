@@ -51,7 +51,8 @@ class Roles:
     """Follows the Raft node from `start` on.
 
     `new_uplink()` makes the link to the registry. `tasks(core)` are the background tasks of a role. `fail(error)` ends
-    the process. The other keyword arguments are those of `Core`.
+    the process. `keeps_uploads()`: whether every successor would let the uploads under way go on. The other
+    keyword arguments are those of `Core`.
     """
 
     def __init__(
@@ -59,10 +60,12 @@ class Roles:
         new_uplink: Callable[[], Uplink], tasks: Callable[[Core], Mapping[str, Run]],
         fail: Callable[[BaseException | None], None], now_us: Callable[[], int] = wall_clock_us,
         clock: Callable[[], float] = time.monotonic, new_uuid: Callable[[], UUID] = uuid4,
+        keeps_uploads: Callable[[], bool] = lambda: True,
     ) -> None:  # fmt: skip
         self._config, self._rules, self._replica, self._machine = config, rules, replica, machine
         self._new_uplink, self._tasks, self._fail = new_uplink, tasks, fail
         self._now_us, self._clock, self._new_uuid = now_us, clock, new_uuid
+        self._keeps_uploads = keeps_uploads
         self._is_running = self._is_handing_over = False
         # By whether they are long: the writes under way, and the kinds of which new ones have to wait.
         self._busy: Counter[bool] = Counter()
@@ -200,7 +203,7 @@ class Roles:
         return self.current.store.is_writable and is_long not in self._held
 
     async def write(self, work: Callable[[Core], Awaitable[T]], *, is_long: bool = False) -> T:
-        """Run a use case that may write; one that `is_long` waits for the registry. Raises NotLeader
+        """Run a use case that may write; one that `is_long` waits for image data or for the registry. Raises NotLeader
         unless this gateway `takes` it, OutcomeUnknown if it loses leadership meanwhile, and what `work` raises."""
         if not self.takes(is_long=is_long):
             raise NotLeader("this gateway does not lead its zone now; try again")
@@ -293,6 +296,8 @@ class Roles:
             async with asyncio.timeout(wait_s):
                 while self._busy[is_long]:
                     await self._changed.wait()
+                while is_long and not self._keeps_uploads() and self.current.store.read().count("uploads"):
+                    await self.changed(self._rules.timing.tick_s)
 
     async def _resign(self) -> None:
         """Become a follower, after the background tasks have recorded their end."""

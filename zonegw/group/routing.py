@@ -3,13 +3,13 @@
 A read is answered where it arrives, once that gateway has applied everything that was acknowledged before. A write runs
 at the leader: a follower identifies the client, and forwards the request with that identity. It is sent a second time
 only if the first gateway has surely not begun it. Uploads and imports stay where they arrive, and ask the leader in
-steps (`leader`); only a leader of release 922449c gets them forwarded.
+steps (`leader`); beside a gateway of release 922449c, which may lead next, they are writes like others.
 """
 
 import asyncio
 from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from enum import Enum, auto
 from functools import partial
 from typing import TypeVar
@@ -30,6 +30,7 @@ from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
 from zonegw.core import Core
 from zonegw.errors import BadRequest, NotLeader, OutcomeUnknown
+from zonegw.fair_queue import PROJECT, FairQueue
 from zonegw.group.peers import Answer, PeerAway, Peers
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
@@ -110,6 +111,8 @@ class Router:
         self._limits, self._rules, self._replica, self._roles, self._peers = config.limits, rules, replica, roles, peers
         self._links = Links(config.public_url, config.trusted_proxies)
         self._reads = StaleReads(config, replica, roles)
+        # Release 922449c refuses a project's 65th upload. Two gateways together leave half of that to the leader.
+        self._forwarded_uploads = FairQueue(32, "uploads for a leader of an earlier release")
         self._running = 0
         self._is_stopping = False
         self._idle = asyncio.Event()
@@ -180,7 +183,7 @@ class Router:
         kind = await self._by_body(kind, request)
         if kind in (Kind.UPLOAD, Kind.IMPORT) and self._replica.lacks_majority:
             await self._replica.caught_up()  # refused as soon as any other write
-        if kind in (Kind.UPLOAD, Kind.IMPORT) and all(map(self._peers.takes_steps.get, self._peers.linked())):
+        if kind in (Kind.UPLOAD, Kind.IMPORT) and self._peers.all_take_steps():
             return await self._run(surface, place, kind, request)
         has_data = kind is Kind.UPLOAD and request.body_exists
         if not has_data:
@@ -188,14 +191,14 @@ class Router:
         here = partial(self._run, surface, place, kind, request)
 
         async def there(leader: str) -> web.StreamResponse:
-            if kind in (Kind.UPLOAD, Kind.IMPORT) and self._peers.takes_steps.get(leader):
-                return await here()
-            return await self._forward(surface.prefix, request, has_data, leader)
+            is_limited = has_data and not self._peers.takes_steps.get(leader)
+            async with self._forwarded_uploads.place(PROJECT.get()) if is_limited else nullcontext():
+                return await self._forward(surface.prefix, request, has_data, leader)
 
         if kind is Kind.CONTROL:
             with suppress(NotLeader):  # safe to repeat: a leader that is to be removed has transferred leadership
                 return await self.at_leader(here, there)
-        return await self.at_leader(here, there, is_long=WAIT_S in request)
+        return await self.at_leader(here, there, is_long=has_data or WAIT_S in request)
 
     async def _by_body(self, kind: Kind, request: web.Request) -> Kind:
         if kind is not Kind.UPLOAD_OR_WRITE:
@@ -264,9 +267,11 @@ class Router:
     # At the leader.
 
     async def _run(self, surface: Surface, place: int, kind: Kind, request: web.Request) -> web.StreamResponse:
-        if kind is not Kind.WRITE:
+        is_upload = kind is Kind.UPLOAD and request.body_exists
+        if kind is not Kind.WRITE and (not is_upload or self._peers.all_take_steps()):
             return await surface.handle(self._roles.current.core, place, request)
-        return await self._roles.write(lambda core: surface.handle(core, place, request), is_long=WAIT_S in request)
+        is_long = is_upload or WAIT_S in request
+        return await self._roles.write(lambda core: surface.handle(core, place, request), is_long=is_long)
 
     async def _serve_forwarded(
         self, surface: Surface, place: int, kind: Kind, request: web.Request
@@ -275,7 +280,7 @@ class Router:
         has_data = kind in (Kind.UPLOAD, Kind.UPLOAD_OR_WRITE) and request.body_exists
         if not has_data:
             await self._read_body(request)
-        if not await self._takes_forwarded(is_long=WAIT_S in request):
+        if not await self._takes_forwarded(is_long=has_data or WAIT_S in request):
             return misdirected(request)
         if has_data and request.transport is not None:
             request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")

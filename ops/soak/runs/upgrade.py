@@ -41,7 +41,8 @@ DIRECTORY = RUN_DIR / "soak" / "upgrade"
 # For so many requests, one more image is uploaded in the zone to stay, and one is created at the registry.
 _KEPT_EVERY = 20
 _KEPT_BYTES = 4096
-# One in so many of these uploads takes so long, so that some are under way at each restart.
+# One in so many of these uploads takes so long, so that some are under way at a restart. They begin when one gateway
+# of the previous release is left: if 922449c hands over to 922449c, it refuses the uploads that have waited meanwhile.
 _SLOW_EVERY, _SLOW_S = 5, 5.0
 # Each look asks all gateways for their status, which must not become a load of its own.
 _LOOK_S = 0.5
@@ -61,12 +62,13 @@ class _Kept:
         self.uploaded: dict[str, bytes] = {}
         self.created: list[str] = []
         self.failures: list[str] = []
+        self.has_slow_uploads = False
 
     async def upload(self, number: int) -> None:
         data, new = os.urandom(_KEPT_BYTES), {"name": "kept", "disk_format": "raw", "container_format": "bare"}
         try:
             uuid = (await self._api.expect(201, "POST", "/v2/images", json=new)).document()["id"]
-            body = data if number % _SLOW_EVERY else _slowly(data)
+            body = _slowly(data) if self.has_slow_uploads and not number % _SLOW_EVERY else data
             await self._api.expect(204, "PUT", f"/v2/images/{uuid}/file", data=body, headers=OCTETS)
         except (ImagesApiError, aiohttp.ClientError, OSError) as error:
             self.failures.append(f"upload: {error!r}")
@@ -98,7 +100,8 @@ class _Kept:
 class _Operator:
     """The steps of docs/guide/upgrade.md. After each one the load goes on for a while."""
 
-    def __init__(self, cluster: InstalledCluster, new: Release, load: ImageLives) -> None:
+    def __init__(self, cluster: InstalledCluster, new: Release, load: ImageLives, kept: _Kept) -> None:
+        self._kept = kept
         self._cluster, self._group, self._new, self._load = cluster, cluster.groups[ZONE], new, load
         self.restarts = 0
 
@@ -131,6 +134,9 @@ class _Operator:
         """The leader first, and then each successor that still runs the previous release: the worst order."""
         left = list(names)
         while left:
+            if len(left) == 1 and left[0] in self._group.peers:
+                self._kept.has_slow_uploads = True
+                await self._load.progress()
             leader = await asyncio.to_thread(wait_leader)
             await self._restart(left.pop(left.index(leader) if leader in left else 0), self._new)
 
@@ -168,7 +174,7 @@ async def run(count: int = REQUESTS_PER_S, previous: str | None = None) -> Outco
             outcome = Outcome("upgrade", {"from": old.name, "to": new.name})
             outcome.figures["balancer"] = cluster.groups[ZONE].balancer.kind
             load, kept = ImageLives(api, count), _Kept(api, registry)
-            await _under_load(_Operator(cluster, new, load), load, kept, count, outcome)
+            await _under_load(_Operator(cluster, new, load, kept), load, kept, count, outcome)
             lost, status = await kept.lost(), await peers.status_of(api)
             outcome.figures |= {"kept_images": len(kept.uploaded) + len(kept.created), "lost": len(lost)}
             outcome.require(not lost, f"acknowledged images are lost: {lost[:3]}")

@@ -113,6 +113,7 @@ class Router:
         self._reads = StaleReads(config, replica, roles)
         # Release 922449c refuses a project's 65th upload. Two gateways together leave half of that to the leader.
         self._forwarded_uploads = FairQueue(32, "uploads for a leader of an earlier release")
+        self._sending_back = asyncio.Lock()
         self._running = 0
         self._is_stopping = False
         self._idle = asyncio.Event()
@@ -281,6 +282,9 @@ class Router:
         if not has_data:
             await self._read_body(request)
         if not await self._takes_forwarded(is_long=has_data or WAIT_S in request):
+            if has_data:  # those that have waited for a transfer must not reach a successor of 922449c all at once
+                async with self._sending_back:
+                    await asyncio.sleep(_RETRY_S)
             return misdirected(request)
         if has_data and request.transport is not None:
             request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")

@@ -26,6 +26,8 @@ from zonegw.stores.filesystem import FilesystemStore
 logger = logging.getLogger(__name__)
 
 LOOK_S = 1.0
+# A gateway that has just started, or changed its role, has more urgent work than a pass that is due.
+_SETTLE_S = 600.0
 _SAVE_US, _HOUR_US = 60_000_000, 3_600_000_000
 # What the look for one key counts as.
 _LOOK_BYTES = 64 << 10
@@ -123,12 +125,15 @@ class Scrub:
             group.create_task(self._replace_damaged())
 
     async def _passes(self, over: _Pass) -> None:
+        clock = asyncio.get_running_loop().time
+        began = clock()
         while True:
             await asyncio.sleep(LOOK_S)
             position = over.position()
+            is_due = not 0 <= self._now_us() - position["began_us"] < self._period_us
             if position["after"] is not None:
                 await self._go_on(over, position)
-            elif over.is_wanted or not 0 <= self._now_us() - position["began_us"] < self._period_us:
+            elif over.is_wanted or (is_due and clock() - began >= min(_SETTLE_S, self._period_us / 1e6)):
                 over.is_wanted = False
                 await self._go_on(over, position | {"began_us": self._now_us(), "after": ""})
 

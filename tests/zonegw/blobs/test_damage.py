@@ -94,7 +94,6 @@ async def test_every_gateway_of_a_group_serves_the_good_copy_which_replaces_the_
 
 async def test_a_large_file_is_checked_beside_its_download(zone, monkeypatch):
     monkeypatch.setattr(checks, "_WAITED_FOR_MAX_BYTES", 1000)
-    await until(lambda: zone.gateway.scrub.document()["data_scrub_age_s"] is not None, "the first pass")
     image = await zone.create_active(DATA)
     file_of(zone, image).write_bytes(BAD)
     await zone.status("GET", f"{image['self']}/file")
@@ -118,6 +117,7 @@ async def test_a_file_that_the_disk_could_not_read_comes_back_when_it_can(zone, 
 
 async def test_a_pass_keeps_its_rate_and_goes_on_after_a_restart(tmp_path, monkeypatch):
     monkeypatch.setattr(scrub, "_SAVE_US", 0)
+    monkeypatch.setattr(scrub, "_SETTLE_S", 0)
     pace, paced = checks.Findings.pace, []
 
     async def stops_in_the_third(findings, size):

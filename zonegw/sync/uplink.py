@@ -41,7 +41,7 @@ from zonegw.records import (
 
 logger = logging.getLogger(__name__)
 
-FEATURE_LEVEL = 3
+FEATURE_LEVEL = 4
 """The highest feature level of the registry that this gateway understands; the registry does not rise above it while
 the gateway is live."""
 

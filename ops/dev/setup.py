@@ -66,7 +66,7 @@ CONTRACT = Environment(RUN_DIR / "contract" / "venv", ("build.txt", "contract.tx
 # What of OpenStack the slow tests run: Keystone, Swift, the image code of Nova and Cinder, and tempest. Its setuptools
 # replaces the one of build.txt.
 OPENSTACK = Environment(RUN_DIR / "openstack" / "venv", ("build.txt", "openstack.txt"), with_product=False)
-# Glance, which `make bench` compares the gateway with.
+# Glance, which `make bench` compares the gateway with, and which the slow tests take over from.
 GLANCE = Environment(RUN_DIR / "glance" / "venv", ("build.txt", "glance.txt"), with_product=False)
 
 

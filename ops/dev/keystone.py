@@ -6,6 +6,7 @@ with keystone(directory) as server:
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import json
 import os
@@ -25,7 +26,7 @@ from raftreg.settings import literal
 USER, PROJECT, PASSWORD, REGION = "admin", "admin", "s3cr3t", "fra"
 TOKEN_LIFE_S = 3600
 # Long enough for a busy machine.
-START_S, ASK_S, STOP_S = 90.0, 60.0, 10.0
+START_S, ASK_S, STOP_S = 180.0, 60.0, 10.0
 _CONFIGURATION = """[DEFAULT]
 use_stderr = true
 [database]
@@ -40,26 +41,32 @@ key_repository = {directory}/fernet
 [fernet_receipts]
 key_repository = {directory}/receipts
 [cache]
-enabled = false
+backend = dogpile.cache.memory
 """
-# Several commands of keystone-manage, each in its own process. The imports take seconds, and are done once.
-_MANAGE = """
-import json, os, sys
-from keystone.cmd import manage
-for command in json.loads(sys.argv[2]):
-    if not (child := os.fork()):
-        sys.argv = ["keystone-manage", "--config-file", sys.argv[1], *command]
-        sys.exit(manage.main())
-    if os.waitpid(child, 0)[1]:
-        sys.exit(1)
-"""
-# Keystone is a WSGI application; threads serve concurrent requests.
+# One process makes the database, if there is none, and serves it: the imports take seconds.
 _SERVE = """
-import sys
+import gc, os, sys
+gc.disable()
+from keystone.cmd import bootstrap, manage
 from keystone.server import wsgi
 from paste import httpserver
-sys.argv[1:], host, port = ["--config-file", sys.argv[1]], sys.argv[2], int(sys.argv[3])
-httpserver.serve(wsgi.initialize_public_application(), host=host, port=port, use_threadpool=True)
+conf, database, host, port, url, region, user, password, project = sys.argv[1:]
+sys.argv[1:] = ["--config-file", conf]
+if is_new := not os.path.exists(database):
+    if not (child := os.fork()):
+        manage.cli.main([*sys.argv, "db_sync"])
+        os._exit(0)
+    assert os.waitpid(child, 0)[1] == 0
+application = wsgi.initialize_public_application()
+if is_new:
+    bootstrap.backends.load_backends = lambda: None
+    first = bootstrap.Bootstrapper()
+    first.admin_username, first.admin_password, first.project_name = user, password, project
+    first.admin_role_name, first.service_name, first.region_id, first.public_url = "admin", "keystone", region, url
+    first.bootstrap()
+gc.freeze()
+gc.enable()
+httpserver.serve(application, host=host, port=int(port), use_threadpool=True)
 """
 
 
@@ -67,7 +74,7 @@ class Keystone:
     """Start a process."""
 
     def __init__(self, directory: Path, token_life_s: int, host: str = HOST) -> None:
-        self.directory, self._host = directory, host
+        self.directory, self._host, self._region = directory, host, REGION
         self._port = Reservation()
         self.auth_url = f"http://{host}:{self._port.port}/v3"
         self.password_file = directory / "password"
@@ -75,7 +82,8 @@ class Keystone:
         # Of the user in the project, once it runs.
         self.token = self.project_id = ""
         for name in ("fernet", "receipts"):
-            (directory / name).mkdir(parents=True)
+            (directory / name).mkdir(0o700, parents=True)
+            (directory / name / "0").write_bytes(base64.urlsafe_b64encode(os.urandom(32)))
         self.password_file.write_text(PASSWORD)
         self._configure(token_life_s)
 
@@ -84,12 +92,7 @@ class Keystone:
 
     def start(self, object_store_url: str | None = None, region: str = REGION) -> None:
         """Create an administrator and a project, and the object store in the service catalogue."""
-        commands = (
-            ["db_sync"], ["fernet_setup", "--keystone-user", str(os.geteuid()), "--keystone-group", str(os.getegid())],
-            ["bootstrap", "--bootstrap-password", PASSWORD, "--bootstrap-region-id", region,
-             "--bootstrap-public-url", self.auth_url],
-        )  # fmt: skip
-        self._run([setup.OPENSTACK.python, "-I", "-c", _MANAGE, self._conf, json.dumps(commands)])
+        self._region = region
         self.serve()
         self.token, described = self.log_in(USER, PASSWORD, PROJECT)
         self.project_id = described["project"]["id"]
@@ -100,16 +103,12 @@ class Keystone:
     def _conf(self) -> Path:
         return self.directory / "keystone.conf"
 
-    def _run(self, command: list[str | Path]) -> None:
-        with (self.directory / "log").open("ab") as log:
-            done = subprocess.run(command, env=environment.clean(os.environ), stdout=log, stderr=log, check=False)
-        assert done.returncode == 0, self.log()
-
     def serve(self) -> None:
         """Start the process, also again after `stop`, and wait until it answers."""
         with (self.directory / "log").open("ab") as log:
             self._process = subprocess.Popen(
-                [setup.OPENSTACK.python, "-I", "-c", _SERVE, self._conf, self._host, str(self._port.port)],
+                [setup.OPENSTACK.python, "-I", "-c", _SERVE, self._conf, self.directory / "keystone.db", self._host,
+                 str(self._port.port), self.auth_url, self._region, USER, PASSWORD, PROJECT],
                 env=environment.clean(os.environ), stdin=subprocess.DEVNULL, stdout=log, stderr=log,
             )  # fmt: skip
         assert processes.wait_until(self._answers, START_S), self.log()

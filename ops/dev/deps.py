@@ -27,6 +27,9 @@ NEWEST_PYTHON = "3.14"
 # Programs from conda-forge, and their packages. One call installs all, because reading the channel takes longest.
 CONDA_PACKAGES = {"weed": "seaweedfs>=4.18,<5", f"python{NEWEST_PYTHON}": f"python={NEWEST_PYTHON}"}
 CONDA_DIR = setup.RUN_DIR / "conda"
+RABBITMQ_DIR = setup.RUN_DIR / "rabbitmq"
+RABBITMQ_SCRIPT = "usr/lib/rabbitmq/lib/rabbitmq_server-*/sbin/rabbitmq-server"
+ERLANG_PARTS = ("eldap", "inets", "mnesia", "os-mon", "parsetools", "ssl", "syntax-tools", "tools", "xmerl")
 
 # A busy core with a slow line needs a few minutes.
 BUILD_TIMEOUT_S = 600
@@ -275,6 +278,38 @@ def web_servers() -> str:
     return "are installed"
 
 
+def ceph() -> str:
+    """Ceph's servers, tools and Python binding. Without a configuration, none of them listens."""
+    if all(map(program, ("ceph-mon", "ceph-osd", "rbd"))):
+        return "is installed"
+    _install_package("ceph-mon", "ceph-osd", "ceph-common", or_else="dnf install ceph-mon ceph-osd ceph-common")
+    return "installed"
+
+
+def disk_tools() -> str:
+    """The programs that make, convert and back up disk images."""
+    packages = {"qemu-img": "qemu-utils", "debugfs": "e2fsprogs", "restic": "restic"}
+    if missing := [package for name, package in packages.items() if program(name) is None]:
+        _install_package(*missing, or_else="dnf install qemu-img e2fsprogs restic")
+    return "are installed"
+
+
+def rabbitmq_server() -> str | None:
+    """The script that runs RabbitMQ in the foreground, as the calling user."""
+    found = (path for root in (RABBITMQ_DIR, Path("/")) for path in root.glob(RABBITMQ_SCRIPT))
+    return next(map(str, found), None)
+
+
+def rabbitmq() -> str:
+    """RabbitMQ in .run, out of Debian's package. Installing that would start a broker on all addresses."""
+    if rabbitmq_server() and program("erl"):
+        return "is installed"
+    _install_package(*(f"erlang-{part}" for part in ERLANG_PARTS), or_else="dnf install rabbitmq-server")
+    RABBITMQ_DIR.mkdir(parents=True, exist_ok=True)
+    _unpack_package("rabbitmq-server", RABBITMQ_DIR, or_else="dnf install rabbitmq-server")
+    return f"unpacked into {RABBITMQ_DIR}"
+
+
 def conda_programs() -> str:
     """What Debian lacks, from conda-forge in .run/conda."""
     if all(map(program, CONDA_PACKAGES)):
@@ -295,6 +330,9 @@ DEPENDENCIES = (
     Dependency("Prometheus", "tests of alerts and dashboards", prometheus),
     Dependency("nginx and Tinyproxy", "tests of imports from the web, and of HTTP proxies", web_servers),
     Dependency(f"SeaweedFS and Python {NEWEST_PYTHON}", "tests of S3, and with the newest Python", conda_programs),
+    Dependency("Ceph", "tests of the RBD store, and of clones", ceph),
+    Dependency("qemu-img, e2fsprogs and restic", "tests of conversions, and the benchmark of backups", disk_tools),
+    Dependency("RabbitMQ", "tests of notifications", rabbitmq),
     Dependency("Chromium", "tests of the console in a browser", chromium),
     Dependency("Toxiproxy", "tests of links with Toxiproxy beside the built-in proxy", toxiproxy),
 )

@@ -33,6 +33,7 @@ from zonegw.cache.management import CacheManagement
 from zonegw.cache.prefetch import Prefetch
 from zonegw.config.gateway import Config
 from zonegw.data.image_data import ImageData
+from zonegw.data.late_hashes import LateHashes
 from zonegw.data.lifecycle import DataLifecycle
 from zonegw.data.lost_data import LostData
 from zonegw.data.store_names import StoreNames
@@ -203,6 +204,9 @@ class Core:
         self.lost_data = LostData(
             self.images, self.own_stores, machine.mounts, self.interzone, self.zones, limits, lambda: self.feed.current
         )
+        self.late_hashes = LateHashes(
+            self.images, self.own_stores, machine.findings, reclaim.adopted, lambda: uplink.level
+        )
         self.status = Status(
             config, self.store, self.queue, self.ids, self.catalogue, self.feed, uplink, self.sessions,
             self.drainer, self.own_stores, self.cache, machine.authenticator, self.quarantine, self.background,
@@ -288,6 +292,7 @@ class Core:
             "held data": self.held.run,
             "deletions": self.deletions.run,
             "retries": self.retries.run,
+            "late hashes": self.late_hashes.run,
             "lost data": self.lost_data.run,
             "lost data in remote stores": self.lost_data.run_remote,
             "adoption": partial(adoption.run, self.store, self.catalogue, self.config.zone),

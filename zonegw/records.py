@@ -168,6 +168,7 @@ class UpdateImage(TypedDict):
     set_members: NotRequired[dict[str, MemberChange]]
     remove_members: NotRequired[list[str]]
     base_version: NotRequired[int]
+    late_hashes: NotRequired[bool]
 
 
 class DeleteImage(TypedDict):

@@ -380,7 +380,7 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
         {
             **_UPDATE_REFERENCE, "set": _set, "unset": _unset,
             "add_locations": _locations, "remove_locations": _location_keys,
-            "set_members": _members, "remove_members": _member_names,
+            "set_members": _members, "remove_members": _member_names, "late_hashes": boolean,
         },
         ("image",),
     ),
@@ -455,6 +455,7 @@ NEWER: Mapping[str, int] = {
     "retire_zone": 2,
     "revoke_certificates": 3,
     "compact_changes.history_keep_s": 3,
+    "update_image.late_hashes": 4,
 }
 """The feature level of each op, and of each field (as OP.FIELD), that is newer than level 1. Until that level is in
 force, the proposer refuses it, and apply behaves like releases that do not know it."""

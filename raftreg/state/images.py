@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, cast
 
-from raftreg.state import locations
+from raftreg.state import late_hashes, locations
 from raftreg.state.commands import (
     ATTRIBUTE_VERSIONS_MAX,
     DEFAULTS,
@@ -272,6 +272,10 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
     records the version before it as `epoch_version`.
     """
     packed, image = find_image(ctx, command["image"], session)
+    if command.get("late_hashes"):
+        hashed, names = late_hashes.filled(image, command)
+        save_changed(ctx, command, packed, image, hashed, names)
+        return _written(hashed)
     check_home_zone(ctx, command, image)
     wanted = dict(command.get("set") or {})
     unset = command.get("unset") or []
@@ -292,6 +296,10 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
     if ctx.head.level >= 2 and command.get("remove_locations"):
         _check_last_copy(before, image)
     save_changed(ctx, command, packed, before, image, changed)
+    return _written(image)
+
+
+def _written(image: Image) -> ImageWritten:
     return {
         "number": image["number"], "uuid": image["uuid"], "version": image["version"], "revision": image["revision"],
         "image": image,
@@ -309,7 +317,8 @@ def save_changed(
     if image["revision"] <= ctx.epoch()["revision"]:
         image["epoch_version"] = image["version"]
     image["version"] += 1
-    image["updated_at"] = ctx.time_us
+    if not command.get("late_hashes"):  # images keep the dates that they had in Glance
+        image["updated_at"] = ctx.time_us
     image["attribute_versions"].update(dict.fromkeys(changed, image["version"]))
     if len(image["attribute_versions"]) > ATTRIBUTE_VERSIONS_MAX:
         _merge_attribute_versions(image, kept=ATTRIBUTE_VERSIONS_MAX // 2)

@@ -31,7 +31,7 @@ def added(ctx: Context, image: Image, new: Iterable[NewLocation], actor: Actor |
             refuse_retired(ctx, given["zone"])
         old = by_key.get(key)
         if old is not None:
-            _check_right(zone, old, "changed")
+            check_right(zone, old, "changed")
         elif number_with_data(ctx.view, key) not in (None, image["number"]):
             raise Refused("data_key_taken", f"the data under key {key} belong to another image", key=key)
         by_key[key] = _location(given, zone, old)
@@ -43,7 +43,7 @@ def removed(image: Image, keys: Sequence[str], actor: Actor | None) -> list[Loca
     zone = (actor or {}).get("zone")
     for location in image["locations"]:
         if location["key"] in keys:
-            _check_right(zone, location, "removed")
+            check_right(zone, location, "removed")
     return [location for location in image["locations"] if location["key"] not in keys]
 
 
@@ -57,7 +57,7 @@ def _location(given: NewLocation, zone: str | None, old: Location | None) -> Loc
     return location
 
 
-def _check_right(zone: str | None, location: Location, what: str) -> None:
+def check_right(zone: str | None, location: Location, what: str) -> None:
     """`zone` is that of the gateway that sent the command; None: it came from an operator."""
     if zone in (None, location["zone"], location.get("placed_by")):
         return
@@ -66,6 +66,12 @@ def _check_right(zone: str | None, location: Location, what: str) -> None:
         f"the copy in zone {location['zone']} can be {what} by a gateway of that zone only, not by one of {zone}",
         key=location["key"], zone=location["zone"],
     )  # fmt: skip
+
+
+def sha512_of(image: Image) -> str | None:
+    """Return the sha512 of the data. The copies of an image that has none itself must agree with each other."""
+    sha512 = image["os_hash_value"] if image["os_hash_algo"] == "sha512" else None
+    return sha512 or next((at["sha512"] for at in image["locations"] if at["sha512"] is not None), None)
 
 
 def check_data(before: Image | None, image: Image) -> None:
@@ -77,9 +83,7 @@ def check_data(before: Image | None, image: Image) -> None:
     new = [location for location in image["locations"] if location not in known]
     if not new:
         return
-    sha512 = image["os_hash_value"] if image["os_hash_algo"] == "sha512" else None
-    # An image that a client registered without a digest: its copies must agree with each other.
-    sha512 = sha512 or next((at["sha512"] for at in image["locations"] if at["sha512"] is not None), None)
+    sha512 = sha512_of(image)
     for location in new:
         for name, wanted in (("size", image["size"]), ("sha512", sha512)):
             if wanted is not None and location[name] != wanted:  # type: ignore[literal-required]

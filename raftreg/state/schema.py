@@ -424,6 +424,7 @@ class UpdateImage(_Command):
     remove_locations: NotRequired[list[str]]
     set_members: NotRequired[dict[str, NewMember]]
     remove_members: NotRequired[list[str]]
+    late_hashes: NotRequired[bool]
 
 
 class DeleteImage(_Command):

@@ -97,7 +97,8 @@ class Checks:
 
     async def _note(self, step: NoteChecked) -> None:
         with self._store.transaction() as txn:
-            owners.note_checked(txn, step.key, step.sha512, is_damaged=step.is_damaged)
+            if not owners.is_refuted(txn, step.key, step.sha512):
+                owners.note_checked(txn, step.key, step.sha512, is_damaged=step.is_damaged)
         self._own.rechecks += 1
 
     async def data_of(self, copy: Copy) -> Data | None:

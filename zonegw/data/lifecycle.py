@@ -47,6 +47,7 @@ class DataLifecycle:
     def data_named(self, txn: Txn, keys: list[str]) -> None:
         """A write to the registry names these data from now on."""
         txn.after_commit(partial(self._garbage.note_named, keys))
+        self._reclaim.note_named(txn, keys)
 
     def withdrawn(self, txn: Txn, image: Image) -> None:
         """The image is gone, and the registry never heard of it. It may know of data that another image had before."""

@@ -21,6 +21,7 @@ from raftreg.backoff import Backoff
 from zonegw.access.identity import Identity
 from zonegw.blobs import scrub
 from zonegw.blobs.checks import verified
+from zonegw.blobs.hashes import sha512_of
 from zonegw.blobs.keys import is_borrowed, is_valid, name_of
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.mounts import Mounts
@@ -275,7 +276,7 @@ class LostData:
             now = next((at for at in image["locations"] if at["key"] == location["key"]), None)
             if now is None or now["status"] == status:
                 return
-            changed: Location = {**now, "status": status}
+            changed: Location = {**now, "status": status, "sha512": now["sha512"] or sha512_of(image)}
             position = images.append_update(
                 txn, request, image, Changes(), add_locations=[changed], conditional=False
             )  # fmt: skip
@@ -287,7 +288,11 @@ class LostData:
         """Fetch lost data from a copy, or from the cache of any zone; returns whether they are here again."""
         image = self._images.catalogue.get(self._images.store.read(), uuid)
         store, key, size = self._own.get(location["store"]), location["key"], location["size"]
-        sha512 = location["sha512"] or owners.measured(self._images.store.read(), key)
+        sha512 = (
+            location["sha512"]
+            or (sha512_of(image) if image else None)
+            or owners.measured(self._images.store.read(), key)
+        )
         if image is None or sha512 is None or size is None or is_borrowed(key):
             return False
         is_damaged = owners.is_damaged(self._images.store.read(), key)

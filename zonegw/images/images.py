@@ -393,6 +393,18 @@ class Images:
             self._data.data_named(txn, [location["key"] for location in add_locations])
         return self._append(txn, request, image["uuid"], command)
 
+    def append_hashes(self, txn: Txn, image: Image, measured: Location) -> None:
+        """Queue the hashes that the image and one of its locations lack. That conflicts with no other zone's write."""
+        self._check_own_create(txn, image)
+        request = Request(Identity("zonegw", "", frozenset()))
+        values = {} if image["checksum"] else {"checksum": measured["md5"]}
+        values |= {} if image["os_hash_value"] else {"os_hash_algo": "sha512", "os_hash_value": measured["sha512"]}
+        command: UpdateImage = {
+            "op": "update_image", "actor": self._actor(request), "image": self._reference(image), "set": values,
+            "unset": [], "add_locations": [measured], "remove_locations": [], "late_hashes": True,
+        }  # fmt: skip
+        self._append(txn, request, image["uuid"], command, image["updated_at"])
+
     async def delete(self, request: Request, uuid: str) -> None:
         """Delete the image. Its data are removed once the registry has deleted it, since it may refuse to. While the
         registry is away, an image that it never had is withdrawn instead, and its data are removed at once."""
@@ -463,7 +475,7 @@ class Images:
                 "operator must first retry or discard that one (`zonegw parked list`)"
             )
 
-    def _append(self, txn: Txn, request: Request, uuid: str, command: Command) -> int:
+    def _append(self, txn: Txn, request: Request, uuid: str, command: Command, time_us: int = 0) -> int:
         """Queue a write to an existing image; if the image's create is parked, park the write too."""
         create = self.catalogue.pending_create(txn, uuid)
         is_parked = create is not None and create["state"] == "parked"
@@ -478,7 +490,8 @@ class Images:
             )
             txn.after_commit(self._registry.wake)
         state: PatchState = "parked" if is_parked else "pending"
-        self.catalogue.add_patch(txn, uuid, overlay.patch_of(position, self.catalogue.now_us(), command, state))
+        patch = overlay.patch_of(position, time_us or self.catalogue.now_us(), command, state)
+        self.catalogue.add_patch(txn, uuid, patch)
         return position
 
     async def settle(self, image: Image, position: int, request: Request | None = None) -> None:

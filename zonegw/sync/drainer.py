@@ -472,8 +472,12 @@ class Drainer:
         if error["code"] == "block_not_held" and number is not None and self._ids.covers(txn, number):
             self._ids.seal(txn, "the registry does not know the block")  # it would refuse all later creates too
         waiting = self._verdicts.get(write.position)
+        parked: list[PendingWrite] = []
+        if write.command.get("late_hashes"):  # no client's write: they are computed again if they are still missing
+            self._queue.refuse(txn, session, write)
+            self._catalogue.remove_patches(txn, write.uuid, [write.position])
         # A client whose time is up was promised that the write is parked.
-        if waiting is not None and not waiting.done() and not self._has_followers(txn, write):
+        elif waiting is not None and not waiting.done() and not self._has_followers(txn, write):
             self._queue.refuse(txn, session, write)
             self._catalogue.remove_patches(txn, write.uuid, [write.position])
             if write.command["op"] == "create_image":
@@ -483,7 +487,6 @@ class Drainer:
                 owned = self._catalogue.data_keys(txn, write.uuid)
                 new = [location for location in write.command["add_locations"] if location["key"] not in owned]
                 self._data.write_refused(txn, new)
-            parked = []
         else:
             _, *parked = self._sessions.parking.refuse(txn, session, write, reason)
             _log_parked(write, reason)

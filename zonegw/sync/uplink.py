@@ -108,6 +108,8 @@ class Uplink:
         self._failures = config.limits.heartbeat_failures_max - was_up
         self._registered = False
         self._round_trip_s = 0.0
+        # The feature level in force; 0 until the first heartbeat.
+        self.level = 0
         self._unanswered_since: float | None = None
         self.last_error: str | None = None if was_up else "the registry was not reached yet"
         self._on_link_change: list[Callable[[bool], None]] = []
@@ -193,6 +195,7 @@ class Uplink:
             zone, gateway, level=FEATURE_LEVEL, deadline_s=deadline_s, report=report, is_regular=True
         )
         self._round_trip_s = age_now() - asked
+        self.level = lease.get("level", 1)
         state = lease["state"]
         if state is None:
             return None

@@ -61,8 +61,18 @@ def note_checked(txn: Txn, key: str, sha512: str, *, is_damaged: bool) -> None:
         txn.put_row(TABLE, key.encode(), row | {"sha512": row["sha512"] or sha512})
 
 
+def expect(txn: Txn, key: str, sha512: str | None) -> None:
+    """Replace what a check has measured of adopted data before they were compared with the hashes of their image."""
+    txn.put_row(TABLE, key.encode(), txn.row(TABLE, key.encode()) | {"sha512": sha512})
+
+
 def is_damaged(txn: Txn, key: str) -> bool:
     return txn.get("meta", _DAMAGED + key.encode()) is not None
+
+
+def is_refuted(txn: Txn, key: str, sha512: str) -> bool:
+    """Whether data with this sha512 were found to be damaged, maybe by a hash of another algorithm."""
+    return bool(txn.row("meta", _DAMAGED + key.encode()) == sha512)
 
 
 def damaged(txn: Txn) -> list[str]:

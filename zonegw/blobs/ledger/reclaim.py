@@ -6,9 +6,10 @@ arrives gets its data back. What has no owner any more is removed only if the re
 (`zonegw.blobs.collector`).
 """
 
+from functools import partial
 from typing import cast
 
-from zonegw.blobs.keys import is_valid
+from zonegw.blobs.keys import is_adopted, is_valid
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.blobs.ledger.staged import StagedData
@@ -25,6 +26,13 @@ class Reclaim:
         self._catalogue = catalogue
         self._garbage = garbage
         self._staged = staged
+        # Keys of adopted data that may lack hashes; `zonegw.data.late_hashes` takes them.
+        self.adopted: set[str] = set()
+
+    def note_named(self, txn: Txn, keys: list[str]) -> None:
+        """An image has the data with these keys."""
+        if adopted := [key for key in keys if is_adopted(key) and not owners.is_damaged(txn, key)]:
+            txn.after_commit(partial(self.adopted.update, adopted))
 
     def image_arrived(self, txn: Txn, uuid: str) -> None:
         """The registry has sent this image, which is in the catalogue now."""
@@ -34,8 +42,14 @@ class Reclaim:
                 continue
             if "placed_by" in location:
                 self._deposited(txn, cast("Image", image), location)
-            elif not self._garbage.has_caught_up():
+            elif not self._garbage.has_caught_up() or self._is_newly_adopted(txn, location["key"]):
                 self._here(txn, cast("Image", image), location)
+            self.note_named(txn, [location["key"]])
+
+    @staticmethod
+    def _is_newly_adopted(txn: Txn, key: str) -> bool:
+        """A takeover registers data without the write-ahead queue."""
+        return is_adopted(key) and owners.owner(txn, key) is None
 
     @staticmethod
     def _deposited(txn: Txn, image: Image, location: Location) -> None:

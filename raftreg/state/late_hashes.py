@@ -1,0 +1,43 @@
+"""Late hashes in apply: data that were registered unread get their hashes from the zone that has them.
+
+Such an update only fills gaps. It conflicts with no other write, and brings back no location that was removed.
+"""
+
+from __future__ import annotations
+
+from raftreg.state import locations
+from raftreg.state.context import Refused
+from raftreg.state.schema import Image, Location, UpdateImage
+
+_ATTRIBUTES = ("checksum", "os_hash_algo", "os_hash_value")
+_OTHER_CHANGES = ("unset", "remove_locations", "set_members", "remove_members")
+
+
+def filled(before: Image, command: UpdateImage) -> tuple[Image, list[str]]:
+    """Return the image with the hashes of the command's location, and the names of what changed. Raises Refused."""
+    key, md5, sha512 = _measured(command)
+    old = next((at for at in before["locations"] if at["key"] == key), None)
+    if old is None or before["status"] not in ("active", "deactivated"):
+        raise Refused("invalid", f"the image has no data under key {key}")
+    locations.check_right((command.get("actor") or {}).get("zone"), old, "changed")
+    known = locations.sha512_of(before)
+    is_same = known == sha512 if known else before["os_hash_value"] or (before["checksum"] or md5) == md5
+    if not is_same:
+        raise Refused("data_already_there", f"the data under key {key} have other hashes than the image", key=key)
+    new: Location = {**old, "md5": old["md5"] or md5, "sha512": sha512}
+    image: Image = {
+        **before, "checksum": before["checksum"] or md5, "attribute_versions": dict(before["attribute_versions"]),
+        "locations": [new if at is old else at for at in before["locations"]],
+    }  # fmt: skip
+    if not image["os_hash_value"]:
+        image["os_hash_algo"], image["os_hash_value"] = "sha512", sha512
+    return image, [name for name in (*_ATTRIBUTES, "locations") if image.get(name) != before.get(name)]
+
+
+def _measured(command: UpdateImage) -> tuple[str, str, str]:
+    """Return key, md5 and sha512. `set` repeats the hashes as the sender shows them meanwhile, and has no effect."""
+    given = command.get("add_locations") or ()
+    has_more = any(command.get(name) for name in _OTHER_CHANGES) or (command.get("set") or {}).keys() - _ATTRIBUTES
+    if len(given) == 1 and not has_more and (md5 := given[0].get("md5")) and (sha512 := given[0].get("sha512")):
+        return given[0]["key"], md5, sha512
+    raise Refused("invalid", "an update with late_hashes has one location with md5 and sha512, and no other change")

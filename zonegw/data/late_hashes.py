@@ -1,0 +1,150 @@
+"""Late hashes: the zone's leader reads adopted data whose image or location lacks a hash, and adds what is missing.
+
+The hashes go through the write-ahead queue, so a cut-off zone shows them too. There is no stored list of work: it
+follows from the ledger and the catalogue. Data that contradict a hash of their image are withheld as damaged.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import aclosing
+
+from raftreg.backoff import Backoff
+from zonegw.blobs import hashes, keys
+from zonegw.blobs.checks import Findings
+from zonegw.blobs.ledger import owners
+from zonegw.blobs.stores import OwnStores
+from zonegw.database.quarantine import skipped
+from zonegw.database.store import Txn
+from zonegw.errors import DataUnavailable, GatewayError
+from zonegw.images.images import Images
+from zonegw.records import Image, Location
+from zonegw.stores.hashing import Digest, digested
+
+logger = logging.getLogger(__name__)
+
+LEVEL = 4
+# In the table `meta`: whether LEVEL was in force at the last contact with the registry.
+_IN_FORCE = b"late_hashes"
+_LOOK_S = 0.25
+_RETRY_MIN_S, _RETRY_MAX_S = 2.0, 600.0
+# A search finds data whose hashes the registry has refused, and damaged ones, which an operator may have restored.
+_SEARCH_S = 86_400.0
+_SEARCH_ROWS = 256
+
+
+class LateHashes:
+    """`adopted` gets the keys of newly adopted data. `level()` is the registry's feature level, or 0 if unknown."""
+
+    def __init__(
+        self, images: Images, own: OwnStores, findings: Findings, adopted: set[str], level: Callable[[], int]
+    ) -> None:
+        self._images, self._store, self._own, self._findings = images, images.store, own, findings
+        self._adopted, self._level = adopted, level
+        # Nova's snapshots don't wait for the terabytes of a takeover.
+        self._owned: set[str] = set()
+        self._borrowed: set[str] = set()
+
+    async def run(self) -> None:
+        """Never returns."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._search())
+            group.create_task(self._store.writer(self._distribute))
+            for waiting in (self._owned, self._borrowed):
+                group.create_task(self._store.writer(self._work, waiting))
+
+    async def _search(self) -> None:
+        while True:
+            after, rows = "", 0
+            while (key := owners.next_key(self._store.committed(), after)) is not None:
+                if keys.is_adopted(key):
+                    self._adopted.add(key)
+                after, rows = key, rows + 1
+                if rows % _SEARCH_ROWS == 0:
+                    await asyncio.sleep(0)
+            await asyncio.sleep(_SEARCH_S)
+
+    async def _distribute(self) -> None:
+        has_warned = False
+        while True:
+            await asyncio.sleep(_LOOK_S)
+            level, is_in_force = self._level(), bool(self._store.read().row("meta", _IN_FORCE))
+            if level and is_in_force != (level >= LEVEL):
+                with self._store.transaction() as txn:
+                    txn.put_row("meta", _IN_FORCE, level >= LEVEL)
+            elif is_in_force:
+                for key in self._adopted:
+                    (self._borrowed if keys.is_borrowed(key) else self._owned).add(key)
+                self._adopted.clear()
+            elif level and self._adopted and not has_warned:
+                has_warned = True
+                logger.warning("adopted data get their hashes at feature level %d: run `raftreg level raise`", LEVEL)
+
+    async def _work(self, waiting: set[str]) -> None:
+        clock, backoff = asyncio.get_running_loop().time, Backoff(_RETRY_MIN_S, _RETRY_MAX_S)
+        failed: set[str] = set()
+        retry_at = 0.0
+        while True:
+            await asyncio.sleep(0 if waiting else _LOOK_S)
+            if waiting:
+                if not await self._attempt(key := waiting.pop()):
+                    retry_at = retry_at if failed else clock() + backoff.next_s()
+                    failed.add(key)
+            elif not failed:
+                backoff.reset()
+            elif clock() >= retry_at:
+                waiting |= failed
+                failed.clear()
+
+    async def _attempt(self, key: str) -> bool:
+        """False if it must be tried again."""
+        try:
+            with skipped(f"the hashes of data {key}"):
+                if (lacking := self._lacking(self._store.read(), key)) and (found := await self._measure(*lacking)):
+                    self._add(key, found)
+                    await self._store.durable()
+        except (GatewayError, OSError) as error:
+            logger.warning("the hashes of data %s are put off: %s", key, error)
+            return False
+        return True
+
+    def _lacking(self, txn: Txn, key: str) -> tuple[Image, Location] | None:
+        """The image with these data, and their location, if either lacks a hash."""
+        uuid = owners.owner(txn, key)
+        image = self._images.catalogue.get(txn, uuid) if uuid else None
+        if image is None or image["status"] not in ("active", "deactivated"):
+            return None
+        at = next((at for at in image["locations"] if (at["zone"], at["key"]) == (self._own.zone, key)), None)
+        return None if at is None or (at["sha512"] and image["checksum"] and image["os_hash_value"]) else (image, at)
+
+    async def _measure(self, image: Image, location: Location) -> dict[str, str] | None:
+        """Hashes by algorithm. None if the image is deleted meanwhile: a reader would delay the removal of its data."""
+        key, known = location["key"], hashes.strongest(image)
+        data = await self._own.find_here(location["store"], key, location["size"])
+        if data is None:
+            raise DataUnavailable(f"store {location['store']} lacks the data of image {image['uuid']}")
+        digests = {name: Digest(name) for name in ("md5", "sha512", known[0] if known else "md5")}
+        async with aclosing(data.whole(self._store.limits.data_chunk_bytes)) as pieces:
+            async for piece in pieces:
+                await digested(*[digest.add([piece]) for digest in digests.values()])
+                if owners.owner(self._store.read(), key) is None:
+                    return None
+                if keys.is_borrowed(key):
+                    await self._findings.pace(len(piece))
+        return {name: digest.hexdigest() for name, digest in digests.items()}
+
+    def _add(self, key: str, found: dict[str, str]) -> None:
+        with self._store.transaction() as txn:
+            if (lacking := self._lacking(txn, key)) is None:
+                return
+            (image, location), sha512 = lacking, found["sha512"]
+            algorithm, value = hashes.strongest(image) or ("sha512", owners.measured(txn, key) or sha512)
+            is_damaged = found.get(algorithm) != value
+            if is_damaged != owners.is_damaged(txn, key):
+                self._own.rechecks += 1
+            owners.expect(txn, key, value if algorithm == "sha512" else None)
+            owners.note_checked(txn, key, sha512, is_damaged=is_damaged)
+            if is_damaged:
+                logger.error("data %s lack the %s of image %s; they are withheld", key, algorithm, image["uuid"])
+            else:
+                self._images.append_hashes(txn, image, {**location, "md5": found["md5"], "sha512": sha512})

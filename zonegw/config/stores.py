@@ -2,7 +2,7 @@
 
 [[stores]]
 name = "swift"
-type = "swift"                          "filesystem", "swift" or "s3"
+type = "swift"                          "filesystem", "rbd", "swift" or "s3"
 default = true
 auth = "v1"
 auth_url = "https://swift.example/auth/v1.0"
@@ -50,6 +50,7 @@ StoreName = Annotated[
 ]
 Url = Annotated[str, parsed_text(_url), Meta(description='a URL, for example "https://HOST:PORT/PATH"')]
 Container = Annotated[str, Meta(pattern=r"\A[^/]+\Z", description="a name without a slash")]
+CephName = Annotated[str, Meta(pattern=r"\A[^\x00-\x1f]+\Z", description="a name")]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,7 +70,7 @@ class StoreConfig:
         return f"stores[{self.name}]"
 
     def __post_init__(self) -> None:
-        is_readable = self.zone is None or not (self.default or isinstance(self, FilesystemConfig))
+        is_readable = self.zone is None or not (self.default or isinstance(self, FilesystemConfig | RbdConfig))
         require((is_readable, f"{self.key}: a store of another zone is read through Swift or S3, and is no default"))
 
 
@@ -155,7 +156,30 @@ class S3Config(StoreConfig):
         )  # fmt: skip
 
 
-TYPES: dict[str, type[StoreConfig]] = {"filesystem": FilesystemConfig, "swift": SwiftConfig, "s3": S3Config}
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RbdConfig(StoreConfig):
+    """A Ceph pool. It needs the package librbd1."""
+
+    pool: CephName = "images"
+    """Name of the pool. Glance's images may be in it too."""
+    user: CephName = "glance"
+    """Ceph user, without `client.`."""
+    ceph_conf: ExistingFile = Path("/etc/ceph/ceph.conf")
+    """Ceph's configuration, with the addresses of the monitors."""
+    keyring_file: ExistingFile | None = None
+    """Keyring of the user; default: where Ceph looks for it, such as /etc/ceph/ceph.client.USER.keyring."""
+
+    def __post_init__(self) -> None:
+        StoreConfig.__post_init__(self)
+        require((not self.user.startswith("client."), f'{self.key}.user: write {self.user!r} without "client."'))
+
+
+TYPES: dict[str, type[StoreConfig]] = {
+    "filesystem": FilesystemConfig,
+    "swift": SwiftConfig,
+    "s3": S3Config,
+    "rbd": RbdConfig,
+}
 
 
 def _stores(tables: Any, key: str, base: Path) -> tuple[StoreConfig, ...]:

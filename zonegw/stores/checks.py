@@ -1,13 +1,12 @@
-"""Checks this zone's Swift and S3 stores, so that the status names a wrong setting before an upload meets it."""
+"""Checks this zone's remote stores, so that the status names a wrong setting before an upload meets it."""
 
 import asyncio
 import logging
-from collections.abc import Iterable
+from collections.abc import Collection
 
 from zonegw.config.limits import Limits
 from zonegw.errors import GatewayError
-from zonegw.stores.s3 import S3Store
-from zonegw.stores.swift import SwiftStore
+from zonegw.stores.interface import Checked, Maintained
 
 logger = logging.getLogger(__name__)
 
@@ -19,18 +18,21 @@ FAILING_EVERY_S = 10
 class StoreChecks:
     """`problems` has what is wrong with each store, under the name `store NAME`."""
 
-    def __init__(self, stores: Iterable[object], limits: Limits) -> None:
-        self._stores = [store for store in stores if isinstance(store, S3Store | SwiftStore)]
+    def __init__(self, stores: Collection[object], limits: Limits) -> None:
+        self._stores = [store for store in stores if isinstance(store, Checked)]
+        self._maintained = [store for store in stores if isinstance(store, Maintained)]
         self.problems: dict[str, str] = {}
         self._wait_s = limits.store_idle_max_s
 
     async def run(self) -> None:
-        """Check now and then; never returns if there are such stores."""
+        """Check now and then, and let the stores do their own work; never returns if there are such stores."""
         async with asyncio.TaskGroup() as group:
             for store in self._stores:
                 group.create_task(self._watch(store))
+            for maintained in self._maintained:
+                group.create_task(maintained.maintain())
 
-    async def _watch(self, store: S3Store | SwiftStore) -> None:
+    async def _watch(self, store: Checked) -> None:
         name = f"store {store.name}"
         while True:
             problem = await self._problem(store)
@@ -43,7 +45,7 @@ class StoreChecks:
                 logger.warning("%s works again", name)
             await asyncio.sleep(FAILING_EVERY_S if problem else WORKING_EVERY_S)
 
-    async def _problem(self, store: S3Store | SwiftStore) -> str | None:
+    async def _problem(self, store: Checked) -> str | None:
         try:
             async with asyncio.timeout(self._wait_s):
                 await store.check()

@@ -5,15 +5,16 @@ from ending, and its caller waits for a limited time. A call that was given up m
 """
 
 import asyncio
+import errno
 import logging
 import math
 import os
 import threading
 import time
 from collections import deque
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Iterator
 from concurrent.futures import Future
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -21,6 +22,7 @@ from typing import Any, TypeVar
 
 from zonegw.config.limits import Limits
 from zonegw.errors import DataUnavailable, NotFound
+from zonegw.stores.sparse import next_extents
 
 logger = logging.getLogger(__name__)
 
@@ -119,9 +121,9 @@ class Disk:
     """The threads for one directory; `name` says whose it is. While `file_threads_max` calls are late, further ones are
     refused at once, so that the number of stuck threads is bounded."""
 
-    def __init__(self, name: str, limits: Limits) -> None:
+    def __init__(self, name: str, limits: Limits, medium: str = "file system") -> None:
         self.limits = limits
-        self._name = name
+        self._name, self._medium = name, medium
         self._running: set[Call[Any]] = set()
         self.shared = Lane(limits.file_threads_max, self._running)
         self.writes, self.syncs = Lane(_WRITE_THREADS, self._running), Lane(_SYNC_THREADS, self._running)
@@ -136,7 +138,7 @@ class Disk:
     @property
     def problem(self) -> str | None:
         """Says that the file system hangs, while a call is late."""
-        return f"the file system of {self._name} does not respond" if self._late() else None
+        return f"the {self._medium} of {self._name} does not respond" if self._late() else None
 
     def start(self, work: Callable[[], T], *, lane: Lane | None = None, max_s: float | None = None) -> Call[T]:
         """Queue a call that may take `max_s`, by default `file_call_max_s`. Raises DiskHangs."""
@@ -147,21 +149,25 @@ class Disk:
 
     async def result(self, call: Call[T]) -> T:
         """Wait for a call. Raises its error, or DiskHangs. A call that is given up before it began is never made."""
-        loop = asyncio.get_running_loop()
         try:
-            while not call.done():
-                if (left_s := call.left_s()) <= 0:
-                    logger.error("the file system of %s has not responded for %g s", self._name, call.max_s)
-                    raise self._hangs()
-                woken: asyncio.Future[None] = loop.create_future()
-                call.add_done_callback(partial(_wake_from_thread, woken))
-                timer = loop.call_later(left_s, _wake, woken)
-                try:
-                    await woken
-                finally:
-                    timer.cancel()
+            return await self.outcome(call)
         finally:
             call.cancel()
+
+    async def outcome(self, call: Call[T]) -> T:
+        """The same for a call that is made even if this caller gives up."""
+        loop = asyncio.get_running_loop()
+        while not call.done():
+            if (left_s := call.left_s()) <= 0:
+                logger.error("the %s of %s has not responded for %g s", self._medium, self._name, call.max_s)
+                raise self._hangs()
+            woken: asyncio.Future[None] = loop.create_future()
+            call.add_done_callback(partial(_wake_from_thread, woken))
+            timer = loop.call_later(left_s, _wake, woken)
+            try:
+                await woken
+            finally:
+                timer.cancel()
         return call.result()
 
     async def call(self, work: Callable[[], T], *, lane: Lane | None = None, max_s: float | None = None) -> T:
@@ -169,7 +175,7 @@ class Disk:
         return await self.result(self.start(work, lane=lane, max_s=max_s))
 
     def _hangs(self) -> DiskHangs:
-        return DiskHangs(f"{self._name} can't be used now", cause="its file system does not respond")
+        return DiskHangs(f"{self._name} can't be used now", cause=f"its {self._medium} does not respond")
 
 
 def _wake(woken: asyncio.Future[None]) -> None:
@@ -191,18 +197,32 @@ class File:
 
     async def read(self, start: int, end: int | None, chunk_bytes: int) -> AsyncGenerator[bytes]:
         """The bytes from `start` up to `end`, or up to where the file ends. Raises NotFound, DataUnavailable."""
-        with closing(OpenFile(self)) as file:
-            try:
-                size = await file.open()
-                end = size if end is None else end
-                while start < end and (piece := await file.read(start, min(chunk_bytes, end - start))):
-                    start += len(piece)
-                    yield piece
-            except FileNotFoundError:
-                raise NotFound("the image's data are gone") from None
-            except OSError as error:
-                cause = f"{self.path}: {error.strerror}"
-                raise DataUnavailable("the image data can't be read now; try again", cause=cause) from error
+        with closing(OpenFile(self)) as file, self._translated():
+            size = await file.open()
+            end = size if end is None else end
+            while start < end and (piece := await file.read(start, min(chunk_bytes, end - start))):
+                start += len(piece)
+                yield piece
+
+    async def extents(self, start: int, end: int) -> AsyncGenerator[tuple[int, int]]:
+        """As `Sparse.extents`."""
+        with closing(OpenFile(self)) as file, self._translated():
+            if await file.open() < end:  # what is cut off is no hole
+                raise OSError(errno.EIO, "the file is too short")
+            while found := await file.use(partial(next_extents, start=start, end=end)):
+                for extent in found:
+                    yield extent
+                start = found[-1][1]
+
+    @contextmanager
+    def _translated(self) -> Iterator[None]:
+        try:
+            yield
+        except FileNotFoundError:
+            raise NotFound("the image's data are gone") from None
+        except OSError as error:
+            cause = f"{self.path}: {error.strerror}"
+            raise DataUnavailable("the image data can't be read now; try again", cause=cause) from error
 
 
 class OpenFile:

@@ -1,5 +1,6 @@
 """The interface of data stores: named objects, each written as a whole. Further protocols are their capabilities."""
 
+import re
 from collections.abc import AsyncGenerator, AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -83,7 +84,46 @@ class Listing(Protocol):
 class Addressed(Protocol):
     """A store whose objects other services can read without a gateway."""
 
-    def url(self, name: str) -> str: ...
+    def url(self, name: str) -> str | None: ...
+
+
+@runtime_checkable
+class Sparse(Protocol):
+    """A store that knows where an object has holes."""
+
+    def extents(self, name: str, start: int, end: int) -> AsyncGenerator[tuple[int, int]]:
+        """Start and end of the parts of a range of the object that may have data, in ascending order. All else is
+        zeros. Raises what `read` does."""
+        ...
+
+
+@runtime_checkable
+class Checked(Protocol):
+    """A store whose settings or service can be wrong without an upload showing it yet."""
+
+    name: str
+
+    async def check(self) -> None:
+        """Raises the error that an upload would meet, and leaves nothing."""
+        ...
+
+
+@runtime_checkable
+class Maintained(Protocol):
+    """A store with work in the background."""
+
+    async def maintain(self) -> None:
+        """Never returns."""
+        ...
+
+
+@runtime_checkable
+class GlanceLayout(Protocol):
+    """A store that can read what Glance has written there."""
+
+    async def glance_names(self, url: str) -> list[str]:
+        """The names that the object at a location of Glance's may have, the best first; none if it is elsewhere."""
+        ...
 
 
 @runtime_checkable
@@ -100,6 +140,22 @@ def mint_key() -> str:
 
 def is_key(text: str) -> bool:
     return len(text) == 32 and set(text) <= KEY_CHARS
+
+
+def is_plain(name: str) -> bool:
+    """Whether another service's name can be that of an object, and is neither like a key nor `placed`."""
+    return re.fullmatch(NAME_PATTERN, name) is not None and ".." not in f"{name}." and not is_key(name.lower())
+
+
+def placed(name: str, place: str) -> str:
+    """The name for another service's object that lies beside the store's own, as in a further directory."""
+    return f"{name}..{place}" if place else name
+
+
+def split_place(name: str) -> tuple[str, str]:
+    """The inverse of `placed`."""
+    plain, _, place = name.partition("..")
+    return plain, place
 
 
 async def gather(body: AsyncIterator[bytes], size: int) -> AsyncIterator[bytes]:

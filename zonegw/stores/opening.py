@@ -1,9 +1,10 @@
 """Makes the data store for a [[stores]] entry of zonegw.toml."""
 
 from zonegw.config.limits import Limits
-from zonegw.config.stores import FilesystemConfig, S3Config, StoreConfig, SwiftConfig
+from zonegw.config.stores import FilesystemConfig, RbdConfig, S3Config, StoreConfig, SwiftConfig
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import DataStore
+from zonegw.stores.rbd import RbdStore
 from zonegw.stores.s3 import S3Store
 from zonegw.stores.swift import SwiftStore
 
@@ -20,4 +21,6 @@ def opened(config: StoreConfig, limits: Limits) -> DataStore:
         return SwiftStore(config, limits)
     if isinstance(config, S3Config):
         return S3Store(config, limits)
+    if isinstance(config, RbdConfig):
+        return RbdStore(config, limits)
     raise AssertionError(f"{type(config).__name__} is no kind of store")

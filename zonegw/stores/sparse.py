@@ -1,5 +1,6 @@
-"""Writes files with holes where their data are zeros. Raw disks are mostly that."""
+"""Finds zeros in data, writes files with holes in their place, and finds those. Raw disks are mostly zeros."""
 
+import errno
 import os
 from collections.abc import Iterable, Iterator
 from itertools import groupby
@@ -10,6 +11,43 @@ BLOCK_BYTES = 64 << 10
 _ZEROS = memoryview(bytes(BLOCK_BYTES))
 # What one call of writev takes.
 _BUFFERS_MAX = 1024
+# Guests' file systems allocate pages. Fewer zeros than a gap are not worth a further request.
+_PAGE, _GAP_MIN_BYTES = bytes(4096), 16 << 10
+_EXTENTS_MAX = 1024
+
+
+def data_runs(piece: bytes, offset: int = 0) -> list[tuple[int, int]]:
+    """Start and end within `piece` of the parts outside of which it is zeros. It lies at `offset` of its image."""
+    runs: list[tuple[int, int]] = []
+    start, size = 0, len(piece)
+    while start < size:
+        end = min(size, start + len(_PAGE) - (offset + start) % len(_PAGE))
+        if not piece.startswith(_PAGE[: end - start], start):
+            if runs and start - runs[-1][1] < _GAP_MIN_BYTES:
+                start = runs.pop()[0]
+            # No gap fits before a page with data that is so near.
+            while end + _GAP_MIN_BYTES <= size and not piece.endswith(_PAGE, 0, end + _GAP_MIN_BYTES):
+                end += _GAP_MIN_BYTES
+            runs.append((start, end))
+        elif piece.startswith(_ZEROS, end):
+            end += len(_ZEROS)
+        start = end
+    return runs
+
+
+def next_extents(handle: int, start: int, end: int) -> list[tuple[int, int]]:
+    """Start and end of the first parts of this range of a file that are no holes. Raises OSError."""
+    found: list[tuple[int, int]] = []
+    try:
+        while start < end and len(found) < _EXTENTS_MAX and (first := os.lseek(handle, start, os.SEEK_DATA)) < end:
+            start = min(end, os.lseek(handle, first, os.SEEK_HOLE))
+            found.append((first, start))
+    except OSError as error:
+        if error.errno in (errno.EINVAL, errno.ENOTSUP):  # the file system can't tell
+            found.append((start, end))
+        elif error.errno != errno.ENXIO:  # only a hole is left
+            raise
+    return found
 
 
 def write_sparse(handle: int, pieces: Iterable[bytes]) -> None:

@@ -1,10 +1,11 @@
-"""The contract of data stores, tested with files, a real Swift, the same Swift as S3, and SeaweedFS."""
+"""The contract of data stores, tested with files, a real Swift, the same Swift as S3, SeaweedFS, and Ceph."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import hashlib
+import json
 import os
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
@@ -12,11 +13,12 @@ from pathlib import Path
 
 import pytest
 
+from chaos.cluster.ceph import Ceph
 from tests.zonegw.stores.link import Link, linked
 from tests.zonegw.stores.seaweed_server import Seaweed
 from tests.zonegw.stores.swift_server import ACCOUNT, USER, Swift
 from zonegw.config.limits import Limits
-from zonegw.config.stores import FilesystemConfig, S3Config, StoreConfig, SwiftConfig
+from zonegw.config.stores import FilesystemConfig, RbdConfig, S3Config, StoreConfig, SwiftConfig
 from zonegw.errors import BadRequest, BodyTooLarge, DataUnavailable, NotFound
 from zonegw.stores.interface import DataStore, mint_key
 from zonegw.stores.opening import opened
@@ -47,19 +49,28 @@ async def read(store: DataStore, key: str, start: int, end: int) -> bytes:
     return b"".join([piece async for piece in store.read(key, start, end)])
 
 
+def objects_by_image(ceph, pool):
+    """The RADOS objects, each after the name of its image if it has one."""
+    rows = json.loads(ceph.rbd("ls", "-l", "--format=json", pool))
+    images = {row[part]: row["image"] for row in rows for part in ("id", "image")}
+    return [f"{images.get(name.split('.')[1])}/{name}" for name in ceph.objects(pool)]
+
+
 @dataclass
 class Kind:
     """One kind of store, with access to its raw content."""
 
     kind: str
     directory: Path
-    server: Swift | Seaweed | None
+    server: Swift | Seaweed | Ceph | None
     container: str
     link: Link | None = None
 
     def config(self, **options: object) -> StoreConfig:
         if self.server is None:
             return FilesystemConfig(name="s", directory=self.directory)
+        if self.kind == "rbd":
+            return RbdConfig(name="s", pool=self.container, user=self.container, ceph_conf=self.server.conf)
         url = self.link.url
         if self.kind == "swift":
             login = {"auth_url": f"{url}/auth/v1.0", "url": f"{url}/v1/AUTH_{ACCOUNT}", "user": f"{ACCOUNT}:{USER}"}
@@ -75,6 +86,8 @@ class Kind:
         """Everything in the store, including what is not readable under a key."""
         if self.server is None:
             return [path.name for path in self.directory.rglob("*") if path.is_file()]
+        if self.kind == "rbd":
+            return objects_by_image(self.server, self.container)
         if self.kind == "seaweed":
             return await self.server.names(self.container)
         beside = f"{self.container}_segments" if self.kind == "swift" else f"{self.container}+segments"
@@ -84,11 +97,17 @@ class Kind:
 REMOTE = ["swift", "s3", "seaweed"]
 
 
-@pytest.fixture(params=["filesystem", *REMOTE, "swift slow", "swift throttling", "seaweed slow", "seaweed throttling"])
+@pytest.fixture(
+    params=["filesystem", "rbd", *REMOTE, "swift slow", "swift throttling", "seaweed slow", "seaweed throttling"]
+)
 async def kind(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Kind]:
     name, _, how = request.param.partition(" ")
     if name == "filesystem":
         yield Kind(name, tmp_path / "data", None, "")
+        return
+    if name == "rbd":
+        ceph = request.getfixturevalue("ceph")
+        yield Kind(name, tmp_path, ceph, ceph.new_pool())
         return
     server = request.getfixturevalue("seaweed_server" if name == "seaweed" else "swift_server")
     container = f"images-{mint_key()}"
@@ -190,7 +209,7 @@ async def test_reading_a_missing_key_raises_not_found(store: DataStore) -> None:
     await store.delete(key)
 
 
-@pytest.mark.parametrize("kind", ["filesystem", *REMOTE], indirect=True)
+@pytest.mark.parametrize("kind", ["filesystem", "rbd", *REMOTE], indirect=True)
 async def test_a_store_reports_that_it_is_reachable_and_its_properties(store: DataStore) -> None:
     assert await store.reachable()
     assert await store.properties()

@@ -1,0 +1,199 @@
+"""A real Ceph cluster on loopback: one monitor and one OSD, with cephx, and with all its files in one directory."""
+
+from __future__ import annotations
+
+import base64
+import ctypes
+import json
+import os
+import shutil
+import signal
+import struct
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+from chaos.cluster.ports import HOST, Reservation
+from chaos.cluster.processes import Process, ProcessError, wait_until
+from zonegw.stores.rbd.library import library
+
+WAIT_MAX_S = 240
+CAPACITY_BYTES = 16 << 30
+POOLS = ("images", "vms", "volumes")
+# The rights at the monitor and at the OSD.
+_RIGHTS = {
+    "mon.": ("allow *", ""),
+    "osd.0": ("allow profile osd", "allow *"),
+    "client.admin": ("allow *", "allow *"),
+    "client.glance": ("profile rbd", "profile rbd pool=images"),
+    "client.nova": ("profile rbd", "profile rbd"),
+}
+
+
+def why_not() -> str | None:
+    """What is missing to run a cluster."""
+    missing = [name for name in ("ceph-mon", "ceph-osd", "rbd", "rados") if shutil.which(name) is None]
+    return f"{missing[0]} is not installed; run make deps" if missing else None
+
+
+def bindings(directory: Path) -> Path:
+    """A directory for PYTHONPATH with the distribution's modules `rados` and `rbd`, and none of its others."""
+    (linked := directory / "ceph-bindings").mkdir(parents=True, exist_ok=True)
+    for name in ("rados", "rbd"):
+        for module in Path("/usr/lib/python3/dist-packages").glob(f"{name}.*.so"):
+            if not (linked / module.name).exists():
+                (linked / module.name).symlink_to(module)
+    return linked
+
+
+class Ceph:
+    """`conf` names the keyring with all users: admin, glance for the pool `images`, and nova for all pools."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory, self.conf, self.keyring = directory, directory / "ceph.conf", directory / "keyring"
+        self.fsid = str(uuid4())
+        self.monitor, self.osd = (
+            Process(program, [program, "-d", "-c", str(self.conf), "-i", name], log=directory / f"{program}.log")
+            for program, name in (("ceph-mon", "a"), ("ceph-osd", "0"))
+        )
+        self._admin = ctypes.c_void_p()
+
+    def store(self, name: str = "ceph", pool: str = "images") -> dict[str, Any]:
+        """An entry of [[stores]], with a user who has rights in this pool only."""
+        user = "glance" if pool == "images" else "nova" if pool in POOLS else pool
+        return {"name": name, "type": "rbd", "pool": pool, "user": user, "ceph_conf": str(self.conf)}
+
+    def run(self, program: str, *arguments: object, data: bytes = b"") -> bytes:
+        """The output of one of Ceph's programs. Raises ProcessError."""
+        command = [program, "-c", str(self.conf), *map(str, arguments)]
+        done = subprocess.run(command, input=data, capture_output=True, timeout=WAIT_MAX_S, check=False)
+        if done.returncode != 0:
+            raise ProcessError(f"{' '.join(command)} failed: {done.stderr.decode(errors='replace')[-2000:]}")
+        return done.stdout
+
+    def rbd(self, *arguments: object) -> str:
+        return self.run("rbd", *arguments).decode()
+
+    def objects(self, pool: str = "images") -> list[str]:
+        """The RADOS objects that belong to images."""
+        of_the_pool = {"rbd_directory", "rbd_info", "rbd_trash", "rbd_children"}
+        return sorted(set(self.run("rados", "-p", pool, "ls").decode().split()) - of_the_pool)
+
+    def command(self, prefix: str, **arguments: object) -> Any:
+        """The monitor's answer to a command. The program `ceph` would take half a second for each."""
+        lib, request = library(), json.dumps({"prefix": prefix, "format": "json", **arguments}).encode()
+        texts = [(ctypes.c_void_p(), ctypes.c_size_t()) for _ in range(2)]
+        status = lib.rados_mon_command(
+            self._admin, (ctypes.c_char_p * 1)(request), ctypes.c_size_t(1), None, ctypes.c_size_t(0),
+            *(ctypes.byref(part) for text in texts for part in text),
+        )  # fmt: skip
+        answer, remark = (ctypes.string_at(address, size.value) for address, size in texts)
+        for address, _ in texts:
+            lib.rados_buffer_free(address)
+        if status != 0:
+            raise ProcessError(f"Ceph refused {prefix} ({os.strerror(-status)}): {remark.decode()}")
+        return json.loads(answer.strip() or "null")
+
+    def new_pool(self) -> str:
+        """Make an empty pool, and a user of the same name."""
+        name = f"pool-{uuid4().hex[:8]}"
+        self._create_pool(name)
+        rights = ["mon", "profile rbd", "osd", f"profile rbd pool={name}"]
+        (user,) = self.command("auth get-or-create", entity=f"client.{name}", caps=rights)
+        with self.keyring.open("a") as keyring:
+            keyring.write(f"[client.{name}]\nkey = {user['key']}\n")
+        self.objects(name)  # waits until it serves
+        return name
+
+    def _create_pool(self, name: str) -> None:
+        self.command("osd pool create", pool=name, pg_num=4)
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """The OSD does not answer."""
+        self.osd.send(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self.osd.send(signal.SIGCONT)
+
+    def _configure(self, address: str, on_disk: bool) -> None:
+        directory = self.directory
+        everywhere = {
+            "fsid": self.fsid, "mon_host": f"[v2:{address}]", "keyring": self.keyring, "ms_bind_msgr1": False,
+            "run_dir": directory, "crash_dir": directory, "log_file": "", "admin_socket": "",
+        }  # fmt: skip
+        monitor = {
+            "public_addr": f"v2:{address}", "mon_data": directory / "monitor", "mon_cluster_log_to_file": False,
+            "mon_data_avail_crit": 0, "paxos_propose_interval": 0.01, "paxos_min_wait": 0.005,
+            "osd_pool_default_size": 1, "osd_pool_default_pg_autoscale_mode": "off", "osd_crush_chooseleaf_type": 0,
+        }  # fmt: skip
+        # The OSD looks for free ports by itself.
+        osd = {
+            "public_addr": HOST, "cluster_addr": HOST, "osd_data": directory / "osd", "osd_mon_report_interval": 1,
+            "osd_objectstore": "bluestore" if on_disk else "memstore", "memstore_device_bytes": CAPACITY_BYTES,
+            "bluestore_block_size": CAPACITY_BYTES, "osd_memory_target": 1 << 30, "osd_op_queue": "wpq",
+            "osd_op_num_shards": 2, "osd_client_watch_timeout": 10, "osd_open_classes_on_start": False,
+        }  # fmt: skip
+        _write_sections(self.conf, {"global": everywhere, "mon": monitor, "osd": osd})
+        users = {
+            name: {"key": _new_key(), "caps mon": f'"{at_monitor}"', "caps osd": f'"{at_osd}"'}
+            for name, (at_monitor, at_osd) in _RIGHTS.items()
+        }
+        _write_sections(self.keyring, users)
+
+    def start(self, stack: ExitStack, on_disk: bool) -> None:
+        """Create the cluster. It ends with `stack`."""
+        (self.directory / "osd").mkdir(parents=True)
+        stack.callback(shutil.rmtree, self.directory / "osd")
+        stack.callback((port := Reservation()).release)
+        self._configure(port.address, on_disk)
+        self.run("ceph-mon", "-i", "a", "--mkfs")
+        stack.callback(self.monitor.kill)
+        self.monitor.start()
+        self.run("ceph-osd", "-i", 0, "--mkfs", "--no-mon-config", "--osd-uuid", osd := str(uuid4()))
+        self._connect(stack)
+        self.command("osd new", uuid=osd)
+        stack.callback(self.osd.kill)
+        self.osd.start()
+        for pool in POOLS:
+            self._create_pool(pool)
+        is_up = wait_until(lambda: not self.osd.running or self.command("osd stat")["num_up_osds"], WAIT_MAX_S, 0.1)
+        if not (is_up and self.osd.running):
+            raise ProcessError(self.osd.ending())
+        self.objects(POOLS[-1])
+
+    def _connect(self, stack: ExitStack) -> None:
+        lib = library()
+        lib.rados_create(ctypes.byref(self._admin), b"admin")
+        stack.callback(lib.rados_shutdown, self._admin)
+        lib.rados_conf_read_file(self._admin, bytes(self.conf))
+        lib.rados_conf_set(self._admin, b"client_mount_timeout", b"60")
+        lib.rados_conf_set(self._admin, b"rados_mon_op_timeout", b"%d" % WAIT_MAX_S)
+        try:
+            lib.rados_connect(self._admin)
+        except OSError as error:
+            raise ProcessError(f"{error}. {self.monitor.ending()}") from error
+
+
+@contextmanager
+def running(directory: Path, *, on_disk: bool = False) -> Iterator[Ceph]:
+    """A new cluster. Its data are in memory, or `on_disk` with BlueStore as in production. Raises ProcessError."""
+    with ExitStack() as stack:
+        ceph = Ceph(directory.absolute())
+        ceph.start(stack, on_disk)
+        yield ceph
+
+
+def _new_key() -> str:
+    """Type (AES), time of creation, length, and the secret."""
+    return base64.b64encode(struct.pack("<HQH", 1, 0, 16) + os.urandom(16)).decode()
+
+
+def _write_sections(file: Path, sections: dict[str, dict[str, Any]]) -> None:
+    with file.open("w") as written:
+        for name, options in sections.items():
+            written.writelines([f"[{name}]\n", *(f"{key} = {value}\n" for key, value in options.items())])

@@ -1,0 +1,22 @@
+"""A plugin of pytest: real Ceph clusters. Each process starts its own, so their tests belong in `workers.SHARING`."""
+
+import pytest
+
+from chaos.cluster.ceph import running, why_not
+
+
+def _cluster(tmp_path_factory):
+    if reason := why_not():
+        pytest.skip(reason)
+    with running(tmp_path_factory.mktemp("ceph")) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="session")
+def ceph(tmp_path_factory):
+    yield from _cluster(tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def second_ceph(tmp_path_factory):
+    yield from _cluster(tmp_path_factory)

@@ -1,0 +1,12 @@
+"""Data store in a Ceph pool, from which Nova and Cinder can clone.
+
+store        the data store
+trash        deleted images, until their last clone is gone
+connection   threads and deadlines for the calls, and their errors as the gateway's
+image, pool  blocking calls for one RBD image, and for a pool
+library      the functions of librbd and librados
+"""
+
+from zonegw.stores.rbd.store import RbdStore
+
+__all__ = ["RbdStore"]

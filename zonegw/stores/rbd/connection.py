@@ -1,0 +1,132 @@
+"""Calls to one store's pool, in threads of that store and within deadlines.
+
+A call of librbd makes many requests, each with its own timeout. So callers wait as they do for a disk that may hang,
+and Ceph's timeouts, a little later, only free the threads. A call that was given up may still take effect.
+"""
+
+import asyncio
+import errno
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import TypeVar
+
+from zonegw.config.limits import Limits
+from zonegw.config.stores import RbdConfig
+from zonegw.errors import ConfigError, DataUnavailable, GatewayError, NotFound, StorageFull
+from zonegw.stores.disk import Call, Disk, Lane
+from zonegw.stores.rbd.image import Image
+from zonegw.stores.rbd.library import Users, library
+from zonegw.stores.rbd.pool import Pool
+
+T = TypeVar("T")
+
+
+class Connection:
+    """Connects when it is first needed. Calls raise NotFound, StorageFull or DataUnavailable."""
+
+    def __init__(self, config: RbdConfig, limits: Limits) -> None:
+        try:
+            library()
+        except (OSError, AttributeError) as error:
+            advice = "install the package librbd1, of Ceph 16 or later"
+            raise ConfigError(f'{config.key}: type = "rbd" needs Ceph\'s library ({error}): {advice}') from None
+        self._config, self._limits = config, limits
+        self._threads = threads = Disk(f"store {config.name}", limits, medium="Ceph cluster")
+        # So that uploads, downloads, probes and long removals don't wait for each other.
+        self.writes, self.probes, self.purges = threads.syncs, threads.lane(), threads.lane()
+        self._connects, self._closes = threads.lane(), threads.writes
+        self._connected: Call[Pool] | None = None
+        # Known from the first connection on.
+        self.fsid: str | None = None
+
+    async def pool(self) -> Pool:
+        """All callers share one attempt to connect."""
+        call, limits = self._connected, self._limits
+        if call is None or (call.done() and call.exception()):
+            connect = partial(Pool, self._config, limits.store_connect_max_s, limits.store_idle_max_s + 1)
+            call = self._connected = self._threads.start(connect, lane=self._connects, max_s=limits.store_idle_max_s)
+        try:
+            pool = await self._threads.outcome(call)
+        except OSError as error:
+            raise self._unavailable(error) from error
+        self.fsid = pool.fsid
+        return pool
+
+    def start(self, users: Users, work: Callable[[], T], lane: Lane | None = None, max_s: float = 0) -> Call[T]:
+        """Queue a call that uses a handle."""
+
+        def using() -> T:
+            with users:
+                return work()
+
+        return self._threads.start(using, lane=lane, max_s=max_s or self._limits.store_idle_max_s)
+
+    async def result(self, call: Call[T]) -> T:
+        try:
+            return await self._threads.result(call)
+        except OSError as error:
+            if error.errno == errno.ESHUTDOWN:  # this connection is on the cluster's blocklist
+                self.disconnect()
+            raise self._translated(error) from error
+
+    async def call(self, work: Callable[[Pool], T], lane: Lane | None = None, max_s: float = 0) -> T:
+        pool = await self.pool()
+        return await self.result(self.start(pool.users, partial(work, pool), lane, max_s))
+
+    async def use(self, image: Image, work: Callable[[], T], lane: Lane | None = None) -> T:
+        return await self.result(self.start(image.users, work, lane))
+
+    @asynccontextmanager
+    async def image(self, name: str, snapshot: str | None = None) -> AsyncIterator[Image]:
+        """While it is open, it is not purged."""
+        image = Image(await self.pool(), name, snapshot)
+        try:
+            await self.use(image, image.open)
+            yield image
+        finally:
+            await self._briefly(self._closes.start(image.users.end, self._limits.store_idle_max_s))
+
+    async def _briefly(self, call: Call[None]) -> None:
+        if not self._threads.problem:
+            with suppress(TimeoutError, DataUnavailable):
+                await asyncio.wait_for(self._threads.outcome(call), self._limits.store_probe_max_s)
+
+    def _translated(self, error: OSError) -> GatewayError:
+        if error.errno == errno.ENOENT:
+            return NotFound("the image's data are gone")
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            message = f"store {self._config.name} is full or over its quota; nothing was kept of this upload"
+            return StorageFull(message, cause=f"pool {self._config.pool}: {error.strerror}")
+        return self._unavailable(error)
+
+    def _unavailable(self, error: OSError) -> DataUnavailable:
+        config, what = self._config, "can't be used now"
+        cause = f"pool {config.pool}: {error.filename or 'librbd'}: {error.strerror}"
+        if error.filename == "rados_conf_read_file":
+            cause = f"{config.ceph_conf} can't be read as Ceph's configuration: {error.strerror}"
+        elif isinstance(error, TimeoutError):
+            what = "can't be reached"
+        elif isinstance(error, PermissionError):
+            what = "denies access to this gateway"
+            cause += f"; check the keyring of client.{config.user}, and its right `profile rbd pool={config.pool}`"
+        elif error.filename == "rados_connect":
+            cause += f"; check `mon host` in {config.ceph_conf}, and the keyring of client.{config.user}"
+        elif error.filename == "rados_ioctx_create" and error.errno == errno.ENOENT:
+            cause = f"the cluster has no pool {config.pool}"
+        return DataUnavailable(f"store {config.name} {what}", cause=cause)
+
+    def disconnect(self) -> Call[None]:
+        """The next call reads the configuration and the keyring again. Open images keep the old connection."""
+        call, self._connected = self._connected, None
+
+        def end() -> None:
+            if call is not None and not call.exception():
+                call.result().users.end()
+
+        return self._closes.start(end, self._limits.store_idle_max_s)
+
+    async def close(self) -> None:
+        await self._briefly(self.disconnect())
+        for lane in (self._threads.shared, self.writes, self.probes, self.purges, self._connects, self._closes):
+            lane.end()

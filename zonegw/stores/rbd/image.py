@@ -1,0 +1,155 @@
+"""An open RBD image. All calls block, and raise OSError; several threads may read or write at once."""
+
+import ctypes
+import errno
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from ctypes import byref, c_long, c_size_t, c_uint64, c_void_p, create_string_buffer
+from typing import Literal
+
+from zonegw.stores.rbd.library import ExtentCallback, Users, Watcher, ignoring, library, listed
+from zonegw.stores.rbd.pool import Pool
+from zonegw.stores.sparse import data_runs
+
+SNAPSHOT = "snap"
+# Images that a gateway has written have their own name under this key. Clones and copies inherit it, but not the name.
+_MARK = b"zonegw.name"
+# A read-only handle is cheaper, but does not keep others from removing the image.
+Opener = Literal["rbd_open", "rbd_open_read_only", "rbd_open_by_id"]
+# Bytes that are yet to be filled: this saves a copy of all that is read.
+_new_bytes = ctypes.PYFUNCTYPE(ctypes.py_object, c_void_p, ctypes.c_ssize_t)(
+    ("PyBytes_FromStringAndSize", ctypes.pythonapi)
+)
+
+
+class Image:
+    """Callers are within `users`, from `open` on. `users.end()` closes it."""
+
+    def __init__(self, pool: Pool, name: str, snapshot: str | None = None) -> None:
+        self._pool, self._name, self._snapshot = pool, name, snapshot.encode() if snapshot else None
+        self._handle, self._snapshot_id, self._id = c_void_p(), c_uint64(), b""
+        self._opened = ExitStack()
+        self.users = Users(self._close)
+
+    def open(self, opener: Opener = "rbd_open") -> None:
+        """Raises FileNotFoundError without the image or the snapshot."""
+        lib = library()
+        self._opened.enter_context(self._pool.users)
+        getattr(lib, opener)(self._pool.handle, self._name.encode(), byref(self._handle), self._snapshot)
+        self._opened.callback(lib.rbd_close, self._handle)
+        lib.rbd_get_id(self._handle, found := create_string_buffer(128), len(found))
+        self._id = found.value
+        if self._snapshot:
+            lib.rbd_snap_get_id(self._handle, self._snapshot, byref(self._snapshot_id))
+
+    def _close(self) -> None:
+        with suppress(OSError):  # the handle is freed all the same, and nothing is cached
+            self._opened.close()
+
+    def size(self) -> int:
+        library().rbd_get_size(self._handle, byref(size := c_uint64()))
+        return size.value
+
+    def created_s(self) -> int:
+        library().rbd_get_create_timestamp(self._handle, timespec := (c_long * 2)())
+        return int(timespec[0])
+
+    def is_marked(self) -> bool:
+        value = create_string_buffer(256)
+        with ignoring(errno.ENOENT, errno.ERANGE):
+            library().rbd_metadata_get(self._handle, _MARK, value, byref(c_size_t(len(value))))
+        return value.value == self._name.encode()
+
+    def is_open_elsewhere(self) -> bool:
+        with listed(library().rbd_watchers_list, library().rbd_watchers_list_cleanup, self._handle, Watcher) as rows:
+            return len(rows) > 1
+
+    # Reading.
+
+    def read(self, start: int, size: int) -> bytes:
+        data: bytes = _new_bytes(None, size)
+        if library().rbd_read(self._handle, start, size, data) != size:
+            raise OSError(errno.EIO, "the image has shrunk")
+        self._check_there()
+        return data
+
+    def extents(self, start: int, end: int) -> list[tuple[int, int]]:
+        """Start and end of what is allocated in this range, in the image or its parent. They may overlap."""
+        found: list[tuple[int, int]] = []
+
+        def note(offset: int, size: int, exists: int, _argument: object) -> int:
+            if exists:
+                found.append((offset, offset + size))
+            return 0
+
+        library().rbd_diff_iterate2(self._handle, None, start, end - start, True, False, ExtentCallback(note), None)
+        self._check_there()
+        return sorted(found)
+
+    def _check_there(self) -> None:
+        """Removed data read as zeros, and a handle learns of the removal late or never. So the cluster is asked after
+        each read, with the request that the kernel's client uses."""
+        if self._snapshot is None:
+            is_there = self._pool.has_image(self._name)
+        else:
+            asked, answer = self._snapshot_id.value.to_bytes(8, "little"), create_string_buffer(1024)
+            size = library().rados_exec(
+                self._pool.handle, b"rbd_header." + self._id, b"rbd", b"get_snapshot_name", asked, len(asked),
+                answer, len(answer),
+            )  # fmt: skip
+            is_there = answer.raw[4:size] == self._snapshot  # its removal begins with a new name
+        if not is_there:
+            raise OSError(errno.ENOENT, "the image was removed")
+
+    # Writing.
+
+    def mark(self) -> None:
+        library().rbd_metadata_set(self._handle, _MARK, self._name.encode())
+
+    def resize(self, size: int) -> None:
+        library().rbd_resize(self._handle, size)
+
+    def write(self, offset: int, pieces: list[bytes]) -> None:
+        """Write all but the zeros, durably, where nothing was written yet."""
+        lib, data = library(), b"".join(pieces)
+        with ExitStack() as under_way:
+            for start, end in data_runs(data, offset):
+                lib.rbd_aio_create_completion(None, None, byref(done := c_void_p()))
+                under_way.callback(lib.rbd_aio_release, done)
+                lib.rbd_aio_write(self._handle, offset + start, end - start, run := data[start:end], done)
+                under_way.callback(_wait, done, run)
+
+    def publish(self) -> None:
+        """Make the snapshot. Being protected, it serves clones of both formats."""
+        lib = library()
+        lib.rbd_flush(self._handle)
+        lib.rbd_snap_create(self._handle, SNAPSHOT.encode())
+        lib.rbd_snap_protect(self._handle, SNAPSHOT.encode())
+        with opened(self._pool, self._name, SNAPSHOT) as named:  # a handle still writes to an image in the trash
+            if named._id != self._id:
+                raise OSError(errno.ENOENT, "the image was replaced")
+
+    def unpublish(self) -> None:
+        """Remove the snapshot, if it is there. Fails with EBUSY while it has clones of the first format."""
+        with ignoring(errno.ENOENT):
+            with ignoring(errno.EINVAL, errno.ENOSYS):  # it is not protected, or can't be
+                library().rbd_snap_unprotect(self._handle, SNAPSHOT.encode())
+            library().rbd_snap_remove(self._handle, SNAPSHOT.encode())
+
+
+def _wait(completion: c_void_p, _kept_alive: bytes) -> None:
+    library().rbd_aio_wait_for_complete(completion)
+    library().rbd_aio_get_return_value(completion)
+
+
+@contextmanager
+def opened(
+    pool: Pool, name: str, snapshot: str | None = None, opener: Opener = "rbd_open_read_only"
+) -> Iterator[Image]:
+    """An image that only the calling thread uses."""
+    image = Image(pool, name, snapshot)
+    try:
+        image.open(opener)
+        yield image
+    finally:
+        image.users.end()

@@ -1,0 +1,274 @@
+"""One RBD image for each object, in Glance's layout: the data are those of its protected snapshot `snap`.
+
+The snapshot is made last. Without it the image can be neither read nor cloned, and is the remains of an upload.
+"""
+
+import asyncio
+import errno
+import logging
+import random
+import time
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote, unquote
+
+from zonegw.config.limits import GIB, MIB, Limits
+from zonegw.config.stores import RbdConfig
+from zonegw.errors import BadRequest, DataUnavailable, GatewayError, NotFound
+from zonegw.stores.disk import Call
+from zonegw.stores.filesystem import batches
+from zonegw.stores.hashing import Digest, digested
+from zonegw.stores.interface import Stored, is_key, is_plain, placed, split_place
+from zonegw.stores.rbd import trash
+from zonegw.stores.rbd.connection import Connection
+from zonegw.stores.rbd.image import SNAPSHOT, Image, opened
+from zonegw.stores.rbd.library import ignoring
+from zonegw.stores.rbd.pool import ORDER, Pool
+
+logger = logging.getLogger(__name__)
+
+# Each transfer has a few requests under way. They shrink, so that all transfers of a store together stay in the budget.
+_REQUESTS_MAX = 4
+_REQUEST_MIN_BYTES, _REQUEST_MAX_BYTES = 64 << 10, 4 * MIB
+_PENDING_MAX_BYTES = 64 * MIB
+# Shrinking and removing cost a request for each object, written or not. So an image grows with its data, whatever size
+# was announced.
+_GROWTH_MAX_BYTES = 256 * MIB
+# What one call searches for extents.
+_WINDOW_BYTES = GIB
+# Enough for the largest image. A cluster that does not answer ends the call sooner.
+_PURGE_MAX_S = 6 * 3600
+# Trying the images in the trash takes at most this part of the time, but rests for no longer than this.
+_PURGING_SHARE, _REST_MAX_S = 0.05, 900
+# The place of an image of Glance's that has no snapshot.
+_HEAD = "head"
+
+
+class RbdStore:
+    """Images named by their keys. Glance and Nova may have theirs in the same pool."""
+
+    kind = "rbd"
+
+    def __init__(self, config: RbdConfig, limits: Limits) -> None:
+        self.name = config.name
+        self._pool, self._limits = config.pool, limits
+        self._ceph = Connection(config, limits)
+        self._transfers = 0
+
+    def path(self, key: str) -> Path | None:
+        return None
+
+    @contextmanager
+    def _transfer(self) -> Iterator[deque[Call[Any]]]:
+        """Its requests."""
+        requests: deque[Call[Any]] = deque()
+        self._transfers += 1
+        try:
+            yield requests
+        finally:
+            self._transfers -= 1
+            for request in requests:
+                request.cancel()
+
+    def _request_bytes(self) -> int:
+        share = _PENDING_MAX_BYTES // _REQUESTS_MAX >> (self._transfers - 1).bit_length()
+        return max(_REQUEST_MIN_BYTES, min(_REQUEST_MAX_BYTES, share))
+
+    # Locations.
+
+    def url(self, name: str) -> str | None:
+        """None until the store has connected once: the URL names the cluster."""
+        image, snapshot = _source(name)
+        if snapshot is None:
+            return f"rbd://{image}"
+        return self._ceph.fsid and f"rbd://{self._ceph.fsid}/{quote(self._pool, safe='')}/{image}/{snapshot}"
+
+    async def name_at(self, url: str) -> str | None:
+        """The inverse of `url`, for snapshots in this cluster and pool. Raises DataUnavailable."""
+        match [unquote(part) for part in url.split("/")]:
+            case ["rbd:", "", fsid, self._pool, name, snapshot] if snapshot == SNAPSHOT and is_plain(name):
+                return name if fsid == (await self._ceph.pool()).fsid else None
+        return None
+
+    async def glance_names(self, url: str) -> list[str]:
+        """The short form rbd://IMAGE names no snapshot. If there is one, it is preferred: it can be cloned."""
+        if url.startswith("rbd://") and is_plain(short := unquote(url.removeprefix("rbd://"))):
+            return [short, placed(short, _HEAD)]
+        return [name] if (name := await self.name_at(url)) else []
+
+    # Writing.
+
+    async def write(self, key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
+        """An image of this name, as before a repair, goes to the trash, where its clones keep it."""
+        ceph, (name, _) = self._ceph, _source(key)
+        room = 1 << ORDER if size is None else min(size, _GROWTH_MAX_BYTES)
+        await ceph.call(partial(_create, name, room), ceph.writes)
+        async with ceph.image(name) as image:
+            await ceph.use(image, image.mark, ceph.writes)
+            taken, md5, sha512 = await self._fill(image, room, body)
+            if size not in (None, taken):
+                raise BadRequest(f"Size mismatch: {size} bytes were announced, {taken} came; nothing was kept of them")
+            try:
+                await ceph.use(image, image.publish, ceph.writes)
+            except NotFound:
+                raise DataUnavailable(f"the data were removed from store {self.name} during their upload") from None
+        return Stored(key, taken, md5, sha512, self.name)
+
+    async def _fill(self, image: Image, room: int, body: AsyncIterator[bytes]) -> tuple[int, str, str]:
+        """Write to an image of `room` bytes, and give it the size of the data. Returns that, md5 and sha512."""
+        ceph, md5, sha512, taken = self._ceph, Digest("md5"), Digest("sha512"), 0
+        digesting = []
+
+        async def settle(left: int) -> None:
+            while len(writing) > left:
+                await ceph.result(writing.popleft())
+                await digested(*digesting.pop(0))
+
+        with self._transfer() as writing:
+            async for batch in batches(body, self._request_bytes):
+                start, taken = taken, taken + sum(map(len, batch))
+                digesting.append((sha512.add(batch), md5.add(batch)))
+                if taken > room:
+                    room = taken + min(taken, _GROWTH_MAX_BYTES)
+                    await ceph.use(image, partial(image.resize, room), ceph.writes)
+                writing.append(ceph.start(image.users, partial(image.write, start, batch), ceph.writes))
+                await settle(_REQUESTS_MAX - 1)
+            await settle(0)
+        if room != taken:
+            await ceph.use(image, partial(image.resize, taken), ceph.writes)
+        return taken, md5.hexdigest(), sha512.hexdigest()
+
+    # Reading.
+
+    async def size(self, key: str) -> int | None:
+        return await self._ceph.call(partial(_size, key))
+
+    async def read(self, key: str, start: int, end: int) -> AsyncGenerator[bytes]:
+        ceph = self._ceph
+        async with ceph.image(*_source(key)) as image:
+            end = min(end, await ceph.use(image, image.size))
+            with self._transfer() as reading, self._still_there():
+                while start < end or reading:
+                    while start < end and len(reading) < _REQUESTS_MAX:
+                        size = min(end - start, self._request_bytes(), self._limits.data_chunk_bytes)
+                        reading.append(ceph.start(image.users, partial(image.read, start, size)))
+                        start += size
+                    yield await ceph.result(reading.popleft())
+
+    async def extents(self, name: str, start: int, end: int) -> AsyncGenerator[tuple[int, int]]:
+        ceph = self._ceph
+        async with ceph.image(*_source(name)) as image:
+            end = min(end, await ceph.use(image, image.size))
+            first = last = start
+            with self._still_there():
+                for at in range(start, end, _WINDOW_BYTES):
+                    for low, high in await ceph.use(image, partial(image.extents, at, min(end, at + _WINDOW_BYTES))):
+                        if low > last:
+                            if last > first:
+                                yield first, last
+                            first = low
+                        last = max(last, min(high, end))
+            if last > first:
+                yield first, last
+
+    @contextmanager
+    def _still_there(self) -> Iterator[None]:
+        try:
+            yield
+        except NotFound:
+            raise DataUnavailable(f"the image's data were removed from store {self.name} while being read") from None
+
+    async def names(self) -> AsyncGenerator[tuple[str, int, float]]:
+        """Only of images that gateways have written, also unfinished ones. The time is that of their creation."""
+        for name in filter(is_key, await self._ceph.call(Pool.names)):
+            if found := await self._ceph.call(partial(_described, name)):
+                yield found
+
+    # Removal.
+
+    async def delete(self, key: str) -> None:
+        """Succeeds with the move to the trash. What can't be purged at once is left to `maintain`."""
+        name, _ = _source(key)
+        await self._ceph.call(partial(trash.put, name=name))
+        with suppress(TimeoutError, GatewayError):
+            await asyncio.wait_for(self.purge(name), self._limits.store_probe_max_s)
+
+    async def purge(self, only: str | None = None) -> None:
+        """Remove the deleted images that nothing needs, or `only` those of one name. Raises DataUnavailable."""
+        for image_id, name in (await self._ceph.call(trash.entries)).items():
+            if only in (None, name):
+                try:
+                    await self._ceph.call(partial(trash.purge, image_id=image_id), self._ceph.purges, _PURGE_MAX_S)
+                except GatewayError as error:
+                    if not await self.reachable():
+                        raise
+                    logger.warning("%s stays in the trash of store %s, will retry: %s", name, self.name, error)
+
+    async def maintain(self) -> None:
+        """Purge at random times: gateways that open an image at the same moment both leave it alone."""
+        rest_s = 0.0
+        while True:
+            await asyncio.sleep(max(rest_s, self._limits.far_garbage_retry_s) * random.uniform(1, 2))
+            began = time.monotonic()
+            with suppress(GatewayError):  # `check` reports it
+                await self.purge()
+                rest_s = min(_REST_MAX_S, (time.monotonic() - began) / _PURGING_SHARE)
+
+    # State.
+
+    async def check(self) -> None:
+        """A new connection may help, as after a new key, or with a pool that was made anew."""
+        try:
+            await self._ceph.call(Pool.try_writing, self._ceph.probes)
+        except NotFound:
+            self._ceph.disconnect()
+            raise DataUnavailable(f"store {self.name} can't be used now", cause=f"pool {self._pool} is gone") from None
+        except (DataUnavailable, asyncio.CancelledError):
+            self._ceph.disconnect()
+            raise
+
+    async def reachable(self) -> bool:
+        try:
+            async with asyncio.timeout(self._limits.store_probe_max_s):
+                await self._ceph.call(lambda pool: pool.has_object("rbd_directory"), self._ceph.probes)
+        except (TimeoutError, GatewayError):
+            return False
+        return True
+
+    async def properties(self) -> dict[str, Any]:
+        found = {"pool": self._pool, "chunk_size": 1 << ORDER, "thin_provisioning": True}
+        in_trash = len(await self._ceph.call(trash.entries))
+        return found | {"fsid": self._ceph.fsid, "images_in_trash": in_trash}
+
+    async def close(self) -> None:
+        await self._ceph.close()
+
+
+def _source(name: str) -> tuple[str, str | None]:
+    """The RBD image and the snapshot with the data."""
+    image, place = split_place(name)
+    return (image, None) if place == _HEAD else (name, SNAPSHOT)
+
+
+def _create(name: str, size: int, pool: Pool) -> None:
+    try:
+        pool.create(name, size)
+    except FileExistsError:
+        trash.put(pool, name)
+        pool.create(name, size)
+
+
+def _size(name: str, pool: Pool) -> int | None:
+    with ignoring(errno.ENOENT), opened(pool, *_source(name)) as image:
+        return image.size()
+    return None
+
+
+def _described(name: str, pool: Pool) -> tuple[str, int, float] | None:
+    with ignoring(errno.ENOENT), opened(pool, name) as image:
+        return (name, image.size(), image.created_s()) if image.is_marked() else None
+    return None

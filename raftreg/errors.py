@@ -336,6 +336,7 @@ _BY_CODE.update(
     session_unknown=NotFound,
     zone_not_found=NotFound,
     metadef_not_found=NotFound,
+    rule_not_found=NotFound,
     unknown_route=NotFound,
     command_failed=InternalError,
     too_many_keys=Overloaded,
@@ -343,6 +344,7 @@ _BY_CODE.update(
     too_many_gateways=StorageFull,
     too_many_revocations=StorageFull,
     too_many_metadefs=StorageFull,
+    too_many_rules=StorageFull,
     ids_exhausted=StorageFull,
 )
 _BY_STATUS: dict[int, type[RegistryError]] = {

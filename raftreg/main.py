@@ -20,7 +20,7 @@ from raftreg import service_manager
 from raftreg.api import app as api
 from raftreg.api.changefeed import Feed
 from raftreg.api.drain import drain
-from raftreg.api.metrics import PeerMetrics, named, of_census, of_status
+from raftreg.api.metrics import PeerMetrics, named, of_census, of_rules, of_status
 from raftreg.api.status import Status
 from raftreg.backup.schedule import BackupKeeper
 from raftreg.client.client import Client
@@ -44,10 +44,11 @@ from raftreg.peer.levels import Levels, admit
 from raftreg.peer.peer import Peer
 from raftreg.peer.readiness import readiness
 from raftreg.peer.revocations import RevocationWatch
+from raftreg.peer.rule_pass import RulePass
 from raftreg.peer.state_checks import STATE_CHECKS
 from raftreg.peer.voter_changes import VoterChanges
 from raftreg.settings import split_address
-from raftreg.state import machine, queries
+from raftreg.state import machine, queries, replication
 from raftreg.storage.errors import StoreError
 from raftreg.upgraded_store import UpgradedStore
 
@@ -135,6 +136,7 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
     metrics.at_scrape(lambda: of_status(status()))
     metrics.at_scrape(lambda: _metrics_of(peer, failed))
     metrics.at_scrape(lambda: of_census(zones.latest(), lost.latest()))
+    metrics.at_scrape(lambda: of_rules(replication.report(peer.reads.view(), peer.time.now_us())))
     checks = readiness(peer)
     app = api.build_app(
         checks=checks,
@@ -166,7 +168,8 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
         routes = Status(app[api.CONTEXT], checks).monitoring_routes()
         monitoring = await serve_monitoring(routes, split_address(config.monitoring_listen), peer.connections)
     # An observer never leads, and only a leader has anything to do there.
-    tasks = [asyncio.create_task(each.run()) for each in ((proposer, leases, compactor) if not config.observer else ())]
+    duties = () if config.observer else (proposer, leases, compactor, RulePass(peer))
+    tasks = [asyncio.create_task(each.run()) for each in duties]
     tasks += [asyncio.create_task(zones.run()), asyncio.create_task(lost.run())]
     tasks.append(asyncio.create_task(_keep_certificate(peer)))
     if backups is not None:

@@ -273,6 +273,16 @@ class Fuzzer:
             command["base_revision"] = self.random.choice((0, 0, self.revision, 7))
         return command
 
+    def set_rule(self) -> Document:
+        some = self.random.sample(ZONES, self.random.choice((1, 2)))
+        where = self.random.choice(({"to_zones": some}, {"copies": len(some) + 1}, {"to_zones": some, "copies": 2}))
+        which = self.random.choice(({}, {"projects": ["p1"]}, {"from_zones": ["fra"]}, {"keep_s": 9, "store": "s"}))
+        rule = {**where, **which} if self.maybe(0.8) else None
+        return {"op": "set_rule", "name": f"r{self.random.randrange(self.some(3, 3, 999))}", "rule": rule}
+
+    def apply_rules(self) -> Document:
+        return {"op": "apply_rules"}
+
     def begin_epoch(self) -> Document:
         epoch = self.epoch[0] + self.random.choice((0, 1, 1, 2, 100))
         command: Document = {"op": "begin_epoch", "epoch": epoch}

@@ -37,6 +37,7 @@ from raftreg.api.metrics import PeerMetrics, named
 from raftreg.api.openapi import OpenApi
 from raftreg.api.projects import Projects
 from raftreg.api.retirement import Retirement
+from raftreg.api.rules import Rules
 from raftreg.api.status import Status
 from raftreg.api.voters import Changes as VoterChanges
 from raftreg.api.voters import Voters
@@ -122,7 +123,7 @@ def build_app(
         Images(context), Deletions(context), Projects(context), Metadefs(context), Zones(context), Changes(context),
         Leader(context), Voters(context, voters), Joins(context), Level(context, levels), Integrity(context, integrity),
         Retirement(context), Certificates(context), Heartbeats(context), OpenApi(context), Status(context, checks),
-        console,
+        Rules(context), console,
     ):  # fmt: skip
         app.add_routes(handlers.routes())
     metrics.at_scrape(lambda: _metrics_of(context))

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import logging
 import time
+from dataclasses import replace
 from typing import cast
 
 from aiohttp import web
@@ -128,7 +129,9 @@ class Changes:
 
     def _filter(self, request: web.Request, prefix: str = "") -> FeedFilter:
         query = request.query
-        return parse_filter(lambda name: query.getall(name, []), self._context.limits.feed_filter_values_max, prefix)
+        wanted = parse_filter(lambda name: query.getall(name, []), self._context.limits.feed_filter_values_max, prefix)
+        zone = self._context.caller(request).actor.get("zone")
+        return replace(wanted, replica_zone=zone) if wanted.tenants else wanted
 
     async def compact(self, request: web.Request) -> web.Response:
         """{"floor", "more"}: remove changes below `floor`, or older than `age_s`. For operators.

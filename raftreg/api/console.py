@@ -16,7 +16,7 @@ from raftreg.config import PeerConfig, is_loopback
 from raftreg.console import page
 from raftreg.console.overview import Overview
 from raftreg.protocol import wire
-from raftreg.state import queries
+from raftreg.state import queries, replication
 from raftreg.state.schema import Change, Zone
 
 # A page asks twice a second, whatever the size of the registry and its rate of changes.
@@ -93,6 +93,7 @@ class Console:
             "zones_registered": counts["zones"],
             "zones": [self._zone(zone) for zone in zones],
             "changes": [_summary(change) for change in reversed(changes)],
+            "replication": replication.report(view, context.now_us()),
         }
         return context.answer(request, document)
 
@@ -124,4 +125,6 @@ def _summary(change: Change) -> Document:
         summary["about"] = change["project"]["project"]
     elif change["kind"] == "metadef":
         summary["about"] = change["namespace"]
+    elif change["kind"] == "rule":
+        summary["about"] = change["name"]
     return summary

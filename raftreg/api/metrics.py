@@ -172,3 +172,16 @@ def of_census(zones: Zones | None, lost: Mapping[str, int] | None) -> Iterator[M
     yield readings("raftreg_zone_away_since_timestamp_seconds", text, "zone", away)
     text = "Images whose data are only in zones that are away (zone_away), or nowhere (no_copy)."
     yield readings("raftreg_images_lost", text, "reason", lost or {})
+
+
+def of_rules(report: Document) -> Iterator[Metric]:
+    """The metrics of `raftreg.state.replication.report`."""
+    for name, field, text in (
+        ("images", "images", "Images that this replication rule covers."),
+        ("bytes", "bytes", "Size of the images that this rule covers."),
+        ("missing_images", "missing", "Images that lack a copy which this rule wants."),
+        ("missing_bytes", "missing_bytes", "Size of the images that lack a copy."),
+        ("oldest_missing_seconds", "oldest_missing_s", "The longest that one of them has lacked it; 0 without any."),
+    ):
+        values = {rule: sums[field] or 0 for rule, sums in report["rules"].items()}
+        yield readings(f"raftreg_rule_{name}", text, "rule", values)

@@ -184,7 +184,7 @@ def _line(change: Changed | ImageGone) -> str:
     if change["type"] == "gone":
         return f"{change['cursor']} gone from the filter: number {change['number']} uuid {change['uuid']}"
     fields: Mapping[str, Any] = change
-    names = ("number", "uuid", "zone", "gateway", "session", "block")
+    names = ("number", "uuid", "zone", "gateway", "session", "block", "name")
     subject = [f"{name} {_named(fields[name])}" for name in names if fields.get(name) is not None]
     changed = [f"({', '.join(fields['changed'])})"] if fields.get("changed") else []
     actor: Mapping[str, Any] = change["actor"]

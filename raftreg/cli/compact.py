@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import argparse
-import re
 
-from raftreg.cli.connection import DONE, Commands, add_command, ask, count, print_json
+from raftreg.cli.connection import DONE, Commands, add_command, ask, count, duration_s, print_json
 from raftreg.cli.progress import bar
 
 _EXAMPLES = """\
   raftreg compact --age 7d
   raftreg compact --floor 1200000
 """
-_UNITS_S = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
-_AGE = re.compile(r"(\d{1,9})([smhd]?)", re.ASCII)
 
 
 def add(commands: Commands) -> None:
@@ -28,14 +25,7 @@ def add(commands: Commands) -> None:
     )
     which = parser.add_mutually_exclusive_group(required=True)
     which.add_argument("--floor", type=count, metavar="REVISION", help="the lowest revision to keep")
-    which.add_argument("--age", type=_age_s, metavar="AGE", help="keep younger changes: seconds, or 90m, 12h, 7d")
-
-
-def _age_s(text: str) -> int:
-    match = _AGE.fullmatch(text)
-    if match is None:
-        raise argparse.ArgumentTypeError(f"{text!r} is not an age; use seconds, or a number followed by s, m, h or d")
-    return int(match[1]) * _UNITS_S[match[2]]
+    which.add_argument("--age", type=duration_s, metavar="AGE", help="keep younger changes: seconds, or 90m, 12h, 7d")
 
 
 def _compact(arguments: argparse.Namespace) -> int:

@@ -110,6 +110,17 @@ def count(text: str) -> int:
     return int(text)
 
 
+UNITS_S = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
+
+
+def duration_s(text: str) -> int:
+    """Parse 90, 15m or 7d, for argparse."""
+    match = re.fullmatch(r"(\d{1,9})([smhd]?)", text, re.ASCII)
+    if match is None:
+        raise argparse.ArgumentTypeError(f"{text!r} is not an age; use seconds, or a number followed by s, m, h or d")
+    return int(match[1]) * UNITS_S[match[2]]
+
+
 def add_peer_config(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("directory", metavar="DIR", type=Path, nargs="?", help=f"the directory with {config.FILE_NAME}")
     parser.add_argument("--config", type=Path, metavar="FILE", help=f"instead of DIR; default ${CONFIG_VARIABLE}")

@@ -48,7 +48,7 @@ _EXAMPLES = """\
 _COMMANDS = (
     "init", "serve", "join", "rejoin", "status", "peer", "backup", "restore", "recover", "leader", "observer", "verify",
     "digest", "certificate", "image", "id", "block", "project", "metadef", "zone", "session", "change", "compact",
-    "level", "gateway", "config", "console",
+    "rule", "level", "gateway", "config", "console",
 )  # fmt: skip
 
 

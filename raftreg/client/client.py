@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl as tls
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypedDict, cast
 from urllib.parse import quote
@@ -53,6 +53,9 @@ from raftreg.state.schema import (
     Project,
     Result,
     RetirementReport,
+    Rule,
+    RuleSet,
+    RulesReport,
     Session,
     SessionOpened,
     Zone,
@@ -318,6 +321,25 @@ class Client(FeedRequests):
         answer = await self.request("PUT", _path("projects", project), body=body, key=key)
         found: Project = answer["project"]
         return found
+
+    async def rules(self) -> RulesReport:
+        """Return the replication rules, each with the sums of its images."""
+        return cast(RulesReport, await self.request("GET", "rules"))
+
+    async def set_rule(self, name: str, rule: Rule | None, *, key: str | None = None) -> RuleSet:
+        """Replace a replication rule, or delete it with None. For operators."""
+        method, body = ("DELETE", None) if rule is None else ("PUT", {"rule": rule})
+        return cast(RuleSet, await self.request(method, _path("rules", name), body=body, key=key or new_key()))
+
+    async def missing_copies(self, rule: str) -> AsyncIterator[Image]:
+        """Yield the images that lack a copy of this rule, those that have waited longest first. Raises NotFound."""
+        after = None
+        while True:
+            page = await self.request("GET", f"{_path('rules', rule)}/missing", params={"after": after})
+            for image in page["images"]:
+                yield image
+            if (after := page["next"]) is None:
+                return
 
     async def metadefs(self) -> dict[str, Metadef]:
         """Return all namespaces of metadata definitions by name."""

@@ -16,7 +16,7 @@ from raftreg.backoff import Backoff
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.requests import RETRY_MAX_S, RETRY_MIN_S, Document, Requests, error_of, query_of
 from raftreg.protocol import wire
-from raftreg.protocol.feed_filter import ALL, KINDS, FeedFilter
+from raftreg.protocol.feed_filter import ALL, FeedFilter
 from raftreg.protocol.feed_messages import FeedMessage
 from raftreg.state.schema import Image
 
@@ -27,7 +27,7 @@ FEED_BEHIND_S = 5.0
 _FEED_MESSAGE_BYTES_MAX = 64 << 20
 # Another peer may answer.
 _ELSEWHERE = (errors.Unavailable, errors.TooManyRequests, errors.Indefinite)
-_EVERY_KIND = FeedFilter(kinds=frozenset(KINDS))
+_EVERY_IMAGE = FeedFilter(kinds=frozenset({"image"}))
 
 
 class BootstrapChunk(TypedDict):
@@ -60,7 +60,7 @@ class FeedRequests(Requests):
         params: Document = {"limit": chunk_rows, "consistency": consistency, "max_staleness": max_staleness}
         params |= wanted.to_query()
         if known is not None:
-            params |= (known if known != ALL else _EVERY_KIND).to_query("known_")
+            params |= (known if known != ALL else _EVERY_IMAGE).to_query("known_")
         while after is not None:
             chunk = await self.request("GET", "bootstrap", params={**params, "after": after}, near=True)
             if start is not None and wire.parse_cursor(chunk["start"]) < start:

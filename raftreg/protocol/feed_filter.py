@@ -9,7 +9,7 @@ from typing import Any
 from raftreg import errors
 from raftreg.state.commands import MEMBER_CHARS_MAX, VISIBILITIES
 
-KINDS = ("image", "zone", "session", "block", "epoch", "project", "level", "metadef", "revocation")
+KINDS = ("image", "zone", "session", "block", "epoch", "project", "level", "metadef", "revocation", "rule")
 """Kinds of changes."""
 
 FILTERS = ("kind", "tenant", "visibility")
@@ -24,11 +24,15 @@ class FeedFilter:
 
     A tenant matches an image that Images v2 shows to it by ID: one that it owns, one that is public or community, even
     if hidden, and a shared one of which it is a member with any status. A change of a project matches its own tenant.
+
+    Beside those of the tenants, images match that a rule replicates to `replica_zone`. That is no parameter: the
+    registry takes the zone of the gateway that asks.
     """
 
     kinds: frozenset[str] = frozenset()
     tenants: frozenset[str] = frozenset()
     visibilities: frozenset[str] = frozenset()
+    replica_zone: str | None = None
 
     @property
     def images_are_narrowed(self) -> bool:
@@ -48,6 +52,8 @@ class FeedFilter:
         if self.visibilities and visibility not in self.visibilities:
             return False
         if not self.tenants or visibility in _SEEN_BY_ALL or image["owner"] in self.tenants:
+            return True
+        if "replication" in image and self.replica_zone in image["replication"]["zones"]:
             return True
         return visibility == "shared" and not self.tenants.isdisjoint(image["members"])
 

@@ -12,6 +12,7 @@ from raftreg.state.schema import (
     LevelChange,
     MetadefChange,
     ProjectChange,
+    RuleChange,
     SessionChange,
     ZoneChange,
 )
@@ -53,6 +54,11 @@ class LevelChanged(LevelChange):
 
 
 class MetadefChanged(MetadefChange):
+    type: Literal["change"]
+    cursor: str
+
+
+class RuleChanged(RuleChange):
     type: Literal["change"]
     cursor: str
 
@@ -99,5 +105,6 @@ Changed = (
     | ProjectChanged
     | LevelChanged
     | MetadefChanged
+    | RuleChanged
 )
 FeedMessage = Changed | ImageGone | Heartbeat | ImageAdded | Filled

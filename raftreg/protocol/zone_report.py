@@ -16,7 +16,9 @@ from raftreg import errors
 ERRORS_CHARS_MAX = 200
 FIGURE_MAX = 10**12
 """The runway of an idle zone grows without end."""
+BYTES_MAX = 2**53 - 1
 _Count = Annotated[int, msgspec.Meta(ge=0, le=FIGURE_MAX)]
+_Bytes = Annotated[int, msgspec.Meta(ge=0, le=BYTES_MAX)]
 _Seconds = Annotated[float, msgspec.Meta(ge=0, le=FIGURE_MAX)]
 
 
@@ -33,6 +35,10 @@ class ZoneReport(msgspec.Struct, kw_only=True, omit_defaults=True, frozen=True):
     ids_on_hand: _Count = 0
     voters: _Count | None = None
     voters_connected: _Count | None = None
+    dedup_uploaded_bytes: _Bytes = 0
+    dedup_stored_bytes: _Bytes = 0
+    copied_image_bytes: _Bytes = 0
+    copied_link_bytes: _Bytes = 0
     errors: Annotated[str, msgspec.Meta(max_length=ERRORS_CHARS_MAX)] = ""
 
 

@@ -14,6 +14,7 @@ from typing import Any, cast
 
 from raftreg.state import tables
 from raftreg.state.definitions import check_definition, check_name
+from raftreg.state.rule_format import check_rule
 from raftreg.state.schema import Attributes, Command, CreateImage
 from raftreg.state.values import IDENTIFIER_CHARS_MAX as IDENTIFIER_CHARS_MAX
 from raftreg.state.values import NUMBER_MAX as NUMBER_MAX
@@ -439,6 +440,8 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
         {"namespace": check_name, "definition": or_null(check_definition), "base_revision": or_null(integer(0))},
         ("namespace", "definition"),
     ),
+    "set_rule": ({"name": identifier, "rule": or_null(check_rule)}, ("name", "rule")),
+    "apply_rules": ({}, ()),
     "begin_epoch": (
         {
             "epoch": integer(2, EPOCH_MAX), "id_floor": or_null(integer(1)),
@@ -454,6 +457,8 @@ NEWER: Mapping[str, int] = {
     "set_metadef": 2,
     "retire_zone": 2,
     "revoke_certificates": 3,
+    "set_rule": 4,
+    "apply_rules": 4,
     "compact_changes.history_keep_s": 3,
     "update_image.late_hashes": 4,
 }

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, cast
 
-from raftreg.state import late_hashes, locations
+from raftreg.state import late_hashes, locations, replication
 from raftreg.state.commands import (
     ATTRIBUTE_VERSIONS_MAX,
     DEFAULTS,
@@ -87,6 +87,7 @@ def create_image(ctx: Context, command: CreateImage, session: Session | None = N
     image["locations"] = locations.added(ctx, image, command.get("locations") or (), command.get("actor"))
     if not ctx.head.is_first_release:
         locations.check_data(None, image)
+    replication.plan(ctx, None, image)
     charged = charges(ctx, None, image)
     if number is not None:
         claim(ctx, command, number, session)
@@ -99,6 +100,7 @@ def create_image(ctx: Context, command: CreateImage, session: Session | None = N
     ctx.put_index_keys(index_keys(image))
     for project in charged:
         ctx.charge(project)
+    replication.count(ctx, None, image)
     ctx.head.images += 1
     _record(ctx, command, image, packed, [], None)
     return {"number": number, "uuid": uuid, "version": 1, "revision": image["revision"], "image": image}
@@ -252,6 +254,8 @@ def check_home_zone(ctx: Context, command: UpdateImage | DeleteImage, image: Ima
         return
     if command.get("force") and actor.get("admin"):
         return
+    if command["op"] == "update_image" and replication.adds_replica(command, image):
+        return
     zone = zone_row(ctx, home)
     if zone is None or not zone["live"]:
         raise Refused(
@@ -313,6 +317,7 @@ def save_changed(
 
     Raises Refused, before anything is written, if the image grows beyond its limit or its owner's quota.
     """
+    replication.plan(ctx, before, image)
     charged = charges(ctx, before, image)
     if image["revision"] <= ctx.epoch()["revision"]:
         image["epoch_version"] = image["version"]
@@ -327,6 +332,7 @@ def save_changed(
     ctx.replace(image_key(image["number"]), packed, new)
     for project in charged:
         ctx.charge(project)
+    replication.count(ctx, before, image)
     _reindex(ctx, before, image, changed)
     seen_by = audience(before)
     _record(ctx, command, image, new, changed, None if seen_by == audience(image) else seen_by)
@@ -487,6 +493,7 @@ def delete_image(ctx: Context, command: DeleteImage, session: Session | None = N
     number = image["number"]
     for project in charges(ctx, image, None):
         ctx.charge(project)
+    replication.count(ctx, image, None)
     ctx.delete(image_key(number))
     for key in index_keys(image):
         ctx.delete_derived(key)

@@ -29,6 +29,7 @@ from raftreg.state.numbers import allocate_ids, grant_block, seal_blocks
 from raftreg.state.projects import set_quota
 from raftreg.state.retirement import retire_zone
 from raftreg.state.revocations import revoke_certificates
+from raftreg.state.rules import apply_rules, set_rule
 from raftreg.state.schema import Atomic, AtomicDone, ChangesCompacted, CompactChanges, Ok, Result
 from raftreg.state.sessions import open_session, session_operation
 from raftreg.state.tables import DamagedHead, DamagedRecord, UnknownLevel, View, change_key, read_head, unpack
@@ -229,6 +230,8 @@ _OPS: dict[str, Callable[[Context, Any], Ok]] = {
     "compact_changes": compact_changes,
     "set_quota": set_quota,
     "set_metadef": set_metadef,
+    "set_rule": set_rule,
+    "apply_rules": apply_rules,
     "begin_epoch": begin_epoch,
     "raise_level": raise_level,
     "atomic": atomic,

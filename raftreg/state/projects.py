@@ -1,6 +1,6 @@
 """Projects in apply: the number and size of the images that each owns, and its quota.
 
-The sums are updated with every change of an image. Each copy counts: an image that three zones hold counts three times.
+The sums are updated with every change of an image. Each copy counts, but those that replication rules have added.
 """
 
 from __future__ import annotations
@@ -38,8 +38,15 @@ def _owned(image: Image | None) -> dict[str, int]:
     """Return {owner: bytes of all copies}, or {} for an image without owner."""
     if image is None or image["owner"] is None:
         return {}
-    held = sum(location["status"] == "active" for location in image["locations"])
-    return {image["owner"]: held * (image["size"] or 0)}
+    return {image["owner"]: charged_copies(image) * (image["size"] or 0)}
+
+
+def charged_copies(image: Image) -> int:
+    """Return how many copies count for the owner's quota. A rule's copy does only if it stands in for the original."""
+    zones = [location["zone"] for location in image["locations"] if location["status"] == "active"]
+    if "replication" not in image or not zones:
+        return len(zones)
+    return max(1, len(zones) - len(image["replication"]["zones"].keys() & zones))
 
 
 def _add(row: Project, what: Literal["images", "bytes"], more: int, most: int | None) -> None:

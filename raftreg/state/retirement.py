@@ -77,7 +77,7 @@ def _begin(ctx: Context, command: RetireZone, zone: Zone) -> None:
 
 
 def _continue(ctx: Context, command: RetireZone, zone: Zone, number: int) -> None:
-    rows, following = _part(ctx.view, number)
+    rows, following = part_of_images(ctx.view, number)
     for packed in rows:
         before: Image = unpack(packed)
         image, changed = _without(ctx.view, before, zone["zone"], command["new_home"])
@@ -90,7 +90,7 @@ def _continue(ctx: Context, command: RetireZone, zone: Zone, number: int) -> Non
         ctx.put(zone_key(zone["zone"]), pack(zone))
 
 
-def _part(view: View, number: int) -> tuple[list[bytes], int | None]:
+def part_of_images(view: View, number: int) -> tuple[list[bytes], int | None]:
     """Return the packed images of one step, from `number` on, and the number of the next image, or None at the end."""
     rows: list[bytes] = []
     size = 0
@@ -131,7 +131,7 @@ def report(view: View, name: str, new_home: str, number: int) -> RetirementRepor
     It changes nothing. Raises Refused as `check` does.
     """
     zone = check(view, name, new_home)
-    rows, following = _part(view, number)
+    rows, following = part_of_images(view, number)
     rehomed = copies_removed = 0
     lost: list[LostImage] = []
     for packed in rows:

@@ -46,6 +46,25 @@ class Member(TypedDict):
     updated_at: int
 
 
+class Replica(TypedDict, total=False):
+    """A zone's copy by rule: its data `store`, and for how long it outlives the delete of its image."""
+
+    store: str
+    keep_s: int
+
+
+class Replication(TypedDict):
+    """What replication rules want of an image.
+
+    `rules`: for each that covers it, since when it lacks a copy; None: it has all. `zones` are to hold a copy beside
+    the original. `origin`: its home zone before that was retired.
+    """
+
+    rules: dict[str, int | None]
+    zones: dict[str, Replica]
+    origin: NotRequired[str | None]
+
+
 class _Attributes(TypedDict):
     """Core attributes that clients set. Sizes are bytes; `min_disk` is GiB, `min_ram` MiB."""
 
@@ -94,6 +113,7 @@ class Image(_Attributes):
     attribute_versions: dict[str, int]
     epoch_version: NotRequired[int]
     lost_with: NotRequired[str]
+    replication: NotRequired[Replication]
 
 
 class Tombstone(TypedDict):
@@ -161,11 +181,12 @@ class DeletionStatus(TypedDict):
 
 
 class Audience(TypedDict):
-    """What decides which tenants see an image; `members` are projects."""
+    """What decides which tenants and zones see an image; `members` are projects, `replication` has `zones`."""
 
     owner: str | None
     visibility: Visibility
     members: list[str]
+    replication: NotRequired[dict[str, list[str]]]
 
 
 class DataOwner(TypedDict):
@@ -325,6 +346,40 @@ class Metadef(TypedDict):
     created_at: int
     updated_at: int
     definition: dict[str, Any]
+
+
+class Rule(TypedDict, total=False):
+    """A replication rule. It covers the images of any of `from_zones` and `projects` with all `tags` and `properties`.
+
+    They live in all `to_zones`; or in as many zones as `copies` says, of which the further ones are from `to_zones`.
+    """
+
+    from_zones: list[str]
+    projects: list[str]
+    tags: list[str]
+    properties: dict[str, str]
+    to_zones: list[str]
+    copies: int
+    store: str
+    keep_s: int
+
+
+class RuleReport(TypedDict):
+    """The images that a rule covers, those `missing` a copy, and for how long the first of them has been."""
+
+    rule: Rule
+    images: int
+    bytes: int
+    missing: int
+    missing_bytes: int
+    oldest_missing_s: float | None
+
+
+class RulesReport(TypedDict):
+    """`applying`: a change has not reached all images yet, so the sums are incomplete."""
+
+    rules: dict[str, RuleReport]
+    applying: bool
 
 
 class IdempotencyRow(NamedTuple):
@@ -544,6 +599,20 @@ class SetMetadef(_Command):
     base_revision: NotRequired[int | None]
 
 
+class SetRule(_Command):
+    """Replace a replication rule, or delete it with `rule` None."""
+
+    op: Literal["set_rule"]
+    name: str
+    rule: Rule | None
+
+
+class ApplyRules(_Command):
+    """One step of applying the rules to existing images."""
+
+    op: Literal["apply_rules"]
+
+
 class BeginEpoch(_Command):
     """Image numbers continue at `id_floor`, or by default at `id_offset` in the epoch's own range."""
 
@@ -585,6 +654,8 @@ Command = (
     | CompactChanges
     | SetQuota
     | SetMetadef
+    | SetRule
+    | ApplyRules
     | BeginEpoch
     | RaiseLevel
     | Atomic
@@ -715,6 +786,20 @@ class MetadefSet(_Revised):
 
 
 @final
+class RuleSet(_Revised):
+    name: str
+    changed: bool
+
+
+@final
+class RulesApplied(_Revised):
+    """`images`: how many were changed. `more`: the command must be repeated."""
+
+    images: int
+    more: bool
+
+
+@final
 class EpochBegun(_Revised):
     epoch: int
     next_id: int
@@ -748,6 +833,8 @@ Ok = (
     | ChangesCompacted
     | QuotaSet
     | MetadefSet
+    | RuleSet
+    | RulesApplied
     | EpochBegun
     | LevelRaised
     | AtomicDone
@@ -870,7 +957,23 @@ class MetadefChange(_Change):
     metadef: Metadef | None
 
 
+class RuleChange(_Change):
+    """`rule` is None for one that was deleted."""
+
+    kind: Literal["rule"]
+    name: str
+    rule: Rule | None
+
+
 Change = (
-    ImageChange | ZoneChange | SessionChange | BlockChange | EpochChange | ProjectChange | LevelChange | MetadefChange
+    ImageChange
+    | ZoneChange
+    | SessionChange
+    | BlockChange
+    | EpochChange
+    | ProjectChange
+    | LevelChange
+    | MetadefChange
+    | RuleChange
 )
-ChangeKind = Literal["image", "zone", "session", "block", "epoch", "project", "level", "metadef", "revocation"]
+ChangeKind = Literal["image", "zone", "session", "block", "epoch", "project", "level", "metadef", "revocation", "rule"]

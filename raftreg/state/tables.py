@@ -22,6 +22,7 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 | `P` | epoch | epoch that a recovery began |
 | `D` | namespace | metadata definitions of a namespace |
 | `V` | - | all revocations of certificates |
+| `Q` | see `raftreg.state.replication` | replication rules, their sums, the images without their copies |
 | `H` | number | acts of an image whose change records were compacted |
 | `X` | revision of the delete | the same of a deleted image: time for its age, number, acts |
 | `M` | - | position of the running migration to the next feature level |
@@ -67,8 +68,9 @@ KEYS, KEYS_BY_AGE = b"K", b"E"
 EPOCHS, PROJECTS, METADEFS = b"P", b"O", b"D"
 MIGRATION, CLOCK_JUMPS, REVOCATIONS = b"M", b"J", b"V"
 HISTORIES, ENDED_HISTORIES = b"H", b"X"
+REPLICATION = b"Q"
 
-DIGESTED = frozenset(b"ITCBZGSRKPODMJVHX")
+DIGESTED = frozenset(b"ITCBZGSRKPODMJVHXQ")
 """Prefixes of canonical rows. `U`, `L` and `E` are derived from them. The digest also covers the head's counters."""
 
 DIGEST_MODULUS = 1 << 128
@@ -377,8 +379,11 @@ def _members(image: Image) -> list[str]:
 
 
 def audience(image: Image) -> Audience:
-    """Return what decides which tenants see the image."""
-    return {"owner": image["owner"], "visibility": image["visibility"], "members": _members(image)}
+    """Return what decides which tenants and zones see the image."""
+    found: Audience = {"owner": image["owner"], "visibility": image["visibility"], "members": _members(image)}
+    if "replication" in image:
+        found["replication"] = {"zones": sorted(image["replication"]["zones"])}
+    return found
 
 
 MANY_VALUED: dict[str, Callable[[Image], list[str]]] = {

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, get_args
 
-from raftreg.state import history
+from raftreg.state import history, replication
 from raftreg.state.commands import BLOCKS_PER_SESSION_MAX, SESSION_WINDOW, SESSIONS_PER_GATEWAY_MAX
 from raftreg.state.definitions import METADEFS_MAX
+from raftreg.state.projects import charged_copies
 from raftreg.state.schema import ActKind, Image, Session, Tombstone
 from raftreg.state.tables import (
     BLOCKS,
@@ -85,6 +86,7 @@ def validate_state(view: View, *, data_keys: bool = True) -> None:
     _check_sessions(view)
     _check_keys(view)
     _check_metadefs(view, head)
+    replication.check_rows(view, images)
     assert (view.get(MIGRATION) is not None) == bool(head.raising), (
         "the position of a migration exists without a migration, or is missing"
     )
@@ -137,7 +139,7 @@ def _check_projects(view: View, images: list[Image]) -> None:
     owned: dict[str, list[int]] = {}
     for image in images:
         if image["owner"] is not None:
-            held = sum(location["status"] == "active" for location in image["locations"])
+            held = charged_copies(image)
             sums = owned.setdefault(image["owner"], [0, 0])
             sums[0] += 1
             sums[1] += held * (image["size"] or 0)

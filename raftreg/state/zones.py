@@ -5,6 +5,7 @@ from __future__ import annotations
 from raftreg.state.commands import GATEWAYS_PER_ZONE_MAX, ZONES_MAX
 from raftreg.state.context import Context, Refused
 from raftreg.state.queries import is_retired
+from raftreg.state.replication import zone_changed
 from raftreg.state.schema import Command, Gateway, RegisterGateway, RegisterZone, SetZoneLease, Zone, ZoneWritten
 from raftreg.state.tables import gateway_key, pack, zone_key
 
@@ -119,6 +120,8 @@ def save_zone(ctx: Context, command: Command, zone: Zone) -> ZoneWritten:
     zone["version"] += 1
     packed = pack(zone)
     ctx.put(zone_key(zone["zone"]), packed)
+    if command["op"] in ("register_gateway", "retire_zone"):
+        zone_changed(ctx, zone)
     revision = ctx.next_revision()
     ctx.record("zone", command, {"version": zone["version"]}, "zone", packed)
     return {"zone": zone, "revision": revision}

@@ -60,6 +60,8 @@ GOOD: list[dict[str, Any]] = [
     {"op": "register_gateway", "zone": "fra", "gateway": "gw1", "endpoint": None},
     {"op": "set_zone_lease", "zone": "fra", "live": True, "if_version": 1},
     {"op": "retire_zone", "zone": "fra", "new_home": "ams", "force": True},
+    {"op": "set_rule", "name": "r", "rule": {"to_zones": ["ams"], "copies": 2, "properties": {"a": "b"}}},
+    {"op": "apply_rules"},
     {"op": "revoke_certificates", "role": "gateway", "name": "gw1", "issued_until": 1, "signature": b"s"},
     {"op": "compact_changes", "floor": 1},
     {"op": "set_quota", "project": "demo", "images_max": 10, "bytes_max": None},

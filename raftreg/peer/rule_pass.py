@@ -1,0 +1,43 @@
+"""Applies changed replication rules to existing images: the leader proposes the steps (`raftreg.state.rules`)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import cast
+
+from raftreg import errors
+from raftreg.peer.peer import Peer
+from raftreg.state.replication import PASS
+from raftreg.state.schema import RulesApplied
+
+logger = logging.getLogger(__name__)
+
+_CHECK_PERIOD_S = 0.5
+# Clients' writes go first, and every gateway must keep up with the changes.
+_STEP_PAUSE_S = 0.02
+_CHANGES_PER_S_MAX = 500
+
+
+class RulePass:
+    """`run` is a task of the process; only a leader proposes."""
+
+    def __init__(self, peer: Peer) -> None:
+        self._peer = peer
+
+    async def run(self) -> None:
+        """Check until cancelled."""
+        while True:
+            await asyncio.sleep(_CHECK_PERIOD_S)
+            try:
+                await self._finish()
+            except errors.RegistryError as error:
+                logger.info("replication rules: %s; the next check tries again", error.message)
+
+    async def _finish(self) -> None:
+        peer = self._peer
+        while peer.raft.is_leader and peer.reads.view().get(PASS) is not None:
+            (result,) = await peer.proposer.propose([{"op": "apply_rules", "actor": {}}])
+            if "error" in result:
+                raise errors.refusal(result["error"])
+            await asyncio.sleep(_STEP_PAUSE_S + cast(RulesApplied, result["ok"])["images"] / _CHANGES_PER_S_MAX)

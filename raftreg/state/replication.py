@@ -1,0 +1,271 @@
+"""Replication in apply: what the rules want of an image, and which images lack it.
+
+Each write of an image puts the result into its field `replication`. So gateways need no rules: a zone copies the images
+that name it. The same write updates each rule's sums and its index of images without their copies, so no report reads
+all images, and none depends on a zone that may be gone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from itertools import chain, islice
+
+from raftreg.state.context import Context
+from raftreg.state.queries import get_zone, is_retired
+from raftreg.state.schema import Image, Replica, Replication, Rule, RuleReport, RulesReport, UpdateImage, Zone
+from raftreg.state.tables import (
+    NUMBER_MAX,
+    REPLICATION,
+    ZONES,
+    View,
+    hash16,
+    image_key,
+    pack,
+    prefix_end,
+    u64,
+    unpack,
+    zone_key,
+)
+
+RULES = REPLICATION + b"r"
+"""One row with all rules by name."""
+PASS = REPLICATION + b"p"
+"""While changed rules are applied to existing images: the number of the next one."""
+_SUMS = REPLICATION + b"s"  # rule: images, their bytes, missing images, their bytes; as strings, which can't overflow
+_MISSING = REPLICATION + b"m"  # rule, 0, since when, number: nothing
+
+# Of all rules together. It bounds what they add to an image.
+_REPLICAS_MAX = 32
+# Zones that are read to find those for an image.
+_RING_MAX = 256
+_PAGE_BYTES_MAX = 1 << 20
+
+
+def rules_of(view: View) -> dict[str, Rule]:
+    """Return all rules by name. Don't change them."""
+    return _decoded(view.get(RULES))
+
+
+@lru_cache(maxsize=1)
+def _decoded(row: bytes | None) -> dict[str, Rule]:
+    """Rules that leave no choice come first, so that the others can count their copies."""
+    return {} if row is None else dict(sorted(unpack(row).items(), key=lambda item: ("copies" in item[1], item[0])))
+
+
+# -- what the rules want ------------------------------------------------------------------------------------------
+
+
+def plan(ctx: Context, before: Image | None, image: Image) -> None:
+    """Set or remove `replication` of an image that is about to be stored in place of `before`."""
+    old = None if before is None else before.get("replication")
+    rules = rules_of(ctx.view) if image["status"] in ("active", "deactivated") else {}
+    if not rules and old is None:
+        return
+    # A rule for the images from a zone still covers them when that zone is retired.
+    origin = image["home_zone"] if before is None or old is None else old.get("origin", before["home_zone"])
+    new: Replication = {"rules": {}, "zones": {}}
+    for name, rule in rules.items():
+        if _covers(rule, image, origin):
+            is_complete = _place(ctx.view, rule, image, new["zones"])
+            since = None if old is None else old["rules"].get(name)
+            new["rules"][name] = None if is_complete else since or ctx.time_us
+    # A copy outlives its rule, with its delay, and still costs no quota.
+    for zone, replica in () if old is None else old["zones"].items():
+        if any(at["zone"] == zone for at in image["locations"]):
+            new["zones"].setdefault(zone, replica)
+    if origin != image["home_zone"]:
+        new["origin"] = origin
+    image.pop("replication", None)
+    if new["rules"] or new["zones"]:
+        image["replication"] = new
+
+
+def _covers(rule: Rule, image: Image, origin: str | None) -> bool:
+    sources = rule.get("from_zones")
+    return (
+        (sources is None or origin in sources or image["home_zone"] in sources)
+        and ("projects" not in rule or image["owner"] in rule["projects"])
+        and all(tag in image["tags"] for tag in rule.get("tags", ()))
+        and rule.get("properties", {}).items() <= image["properties"].items()
+        and rule.get("to_zones") != [origin]  # or its only copy would count as replicated
+    )
+
+
+def _place(view: View, rule: Rule, image: Image, replicas: dict[str, Replica]) -> bool:
+    """Add the zones that the rule wants to `replicas`; return whether the image is in all of them."""
+    holders: dict[str, bool] = {}  # whether the zone can read its copy
+    for at in image["locations"]:
+        if at["zone"] is not None and at["status"] != "deleted" and not is_retired(view, at["zone"]):
+            holders[at["zone"]] = holders.get(at["zone"]) or at["status"] == "active"
+    wanted = rule.get("copies") or len(rule["to_zones"])
+    zones = list(islice(_once(_candidates(view, rule, image, holders, list(replicas))), wanted))
+    for zone in zones:
+        is_original = zone == image["home_zone"] and zone in holders
+        if not is_original and (zone in replicas or len(replicas) < _REPLICAS_MAX):
+            replica = replicas.setdefault(zone, {})
+            if "store" in rule:
+                replica.setdefault("store", rule["store"])
+            if rule.get("keep_s", 0) > replica.get("keep_s", 0):
+                replica["keep_s"] = rule["keep_s"]
+    return len(zones) == wanted and all(map(holders.get, zones))
+
+
+def _candidates(view: View, rule: Rule, image: Image, holders: dict[str, bool], planned: list[str]) -> Iterator[str]:
+    """Yield the zones in which the rule would have the image, the best first.
+
+    All backups of a server get the same ones, so that they share their chunks. That is why a zone that is only away
+    is not replaced.
+    """
+    home = image["home_zone"]
+    named = [heir for zone in rule.get("to_zones", ()) if (heir := _heir(view, zone)) == zone or heir != home]
+    if "copies" not in rule:
+        yield from named
+        return
+    present = [*sorted(holders, key=lambda zone: (not holders[zone], zone != home)), *planned]
+    if "to_zones" in rule:
+        yield from (zone for zone in present if zone == home or zone in named)
+        yield from sorted(named, key=lambda zone: hash16(pack([home, image["owner"], zone])))
+    else:
+        yield from present
+        yield from _ring(view, home or "")
+
+
+def _once(zones: Iterable[str]) -> Iterator[str]:
+    seen = set()
+    for zone in zones:
+        if zone not in seen:
+            seen.add(zone)
+            yield zone
+
+
+def _heir(view: View, name: str) -> str:
+    """Return the zone, or the new home of a retired one. That was not retired then, so there is no cycle."""
+    while (zone := get_zone(view, name)) is not None and "retired" in zone:
+        name = zone["retired"]["new_home"]
+    return name
+
+
+def _ring(view: View, after: str) -> Iterator[str]:
+    """Yield the zones that serve data to others, in the order of names, beginning after this one."""
+    start = zone_key(after) + b"\x00"
+    for _, row in islice(chain(view.scan(start, prefix_end(ZONES)), view.scan(ZONES, start)), _RING_MAX):
+        zone: Zone = unpack(row)
+        if any(gateway["endpoint"] for gateway in zone["gateways"].values()):
+            yield zone["zone"]
+
+
+def begin_pass(ctx: Context) -> None:
+    """Have the leader apply the rules to all images (`raftreg.state.rules`)."""
+    ctx.put(PASS, pack(1))
+
+
+def zone_changed(ctx: Context, zone: Zone) -> None:
+    """Begin a pass if the zone has ended, or if there were too few zones without it."""
+    rules = rules_of(ctx.view).values()
+    most = max((rule["copies"] for rule in rules if "to_zones" not in rule), default=0)
+    if rules and ("retired" in zone or 0 < len(list(islice(_ring(ctx.view, ""), most + 1))) <= most):
+        begin_pass(ctx)
+
+
+def adds_replica(command: UpdateImage, image: Image) -> bool:
+    """Whether a zone only registers the copy that it is meant to have, perhaps in place of a lost one."""
+    zone = (command.get("actor") or {}).get("zone")
+    own = {at["key"] for at in image["locations"] if at["zone"] == zone}
+    return (
+        "replication" in image
+        and zone in image["replication"]["zones"]
+        and {at["zone"] for at in command.get("add_locations", ())} == {zone}
+        and own.issuperset(command.get("remove_locations", ()))
+        and not any(command.get(name) for name in ("set", "unset", "set_members", "remove_members"))
+    )
+
+
+# -- sums and index -----------------------------------------------------------------------------------------------
+
+
+def count(ctx: Context, before: Image | None, after: Image | None) -> None:
+    """Update sums and index: `after` was stored in place of `before`."""
+    old, new = _shares(before), _shares(after)
+    if old == new:
+        return
+    for sign, shares in ((-1, old), (1, new)):
+        for key, share in shares.items():
+            if key.startswith(_MISSING):
+                row, stays = [], sign > 0
+            else:
+                row = [had + sign * more for had, more in zip(_sums(ctx.view, key), share, strict=True)]
+                stays = row[0] > 0
+            if stays:
+                ctx.put(key, _packed(row))
+            else:
+                ctx.delete(key)
+
+
+def _shares(image: Image | None) -> dict[bytes, list[int]]:
+    """Return what the image adds to the rows of sums and index, by key."""
+    if image is None or "replication" not in image:
+        return {}
+    shares, size = {}, image["size"] or 0
+    for name, since in image["replication"]["rules"].items():
+        shares[_SUMS + name.encode()] = [1, size, 0, 0] if since is None else [1, size, 1, size]
+        if since is not None:
+            shares[_missing_prefix(name) + u64(since) + u64(image["number"])] = []
+    return shares
+
+
+def _missing_prefix(name: str) -> bytes:
+    return _MISSING + name.encode() + b"\x00"
+
+
+def _packed(sums: list[int]) -> bytes:
+    return pack(list(map(str, sums)))
+
+
+def _sums(view: View, key: bytes) -> list[int]:
+    row = view.get(key)
+    return [0, 0, 0, 0] if row is None else list(map(int, unpack(row)))
+
+
+def check_rows(view: View, images: list[Image]) -> None:
+    """Raise AssertionError unless sums and index are those of these images."""
+    wanted: dict[bytes, list[int]] = {}
+    for image in images:
+        for key, share in _shares(image).items():
+            wanted[key] = [a + b for a, b in zip(wanted[key], share, strict=True)] if key in wanted else share
+    found = {key: row for key, row in view.scan(REPLICATION, prefix_end(REPLICATION)) if key not in (RULES, PASS)}
+    assert found == {key: _packed(sums) for key, sums in wanted.items()}, "the rules' sums do not match the images"
+
+
+# -- queries ------------------------------------------------------------------------------------------------------
+
+
+def report(view: View, now_us: int) -> RulesReport:
+    """Return all rules with their sums. It reads two rows for each."""
+    rules: dict[str, RuleReport] = {}
+    for name, rule in sorted(rules_of(view).items()):
+        images, size, missing, missing_size = (min(n, NUMBER_MAX) for n in _sums(view, _SUMS + name.encode()))
+        oldest = next(_places(view, name, b""), None)
+        rules[name] = {
+            "rule": rule, "images": images, "bytes": size, "missing": missing, "missing_bytes": missing_size,
+            "oldest_missing_s": None if oldest is None else max(0, now_us - int.from_bytes(oldest[:8], "big")) / 1e6,
+        }  # fmt: skip
+    return {"rules": rules, "applying": view.get(PASS) is not None}
+
+
+def missing_images(view: View, name: str, after: bytes, rows_max: int) -> tuple[list[Image], bytes | None]:
+    """Return images without the copies of a rule, those that have waited longest first, and the next `after`."""
+    images: list[Image] = []
+    size, last = 0, after
+    for place in _places(view, name, after):
+        if len(images) == rows_max or size >= _PAGE_BYTES_MAX:
+            return images, last
+        row = view.get(image_key(int.from_bytes(place[8:], "big"))) or b""
+        images.append(unpack(row))
+        size, last = size + len(row), place
+    return images, None
+
+
+def _places(view: View, name: str, after: bytes) -> Iterator[bytes]:
+    prefix = _missing_prefix(name)
+    return (key[len(prefix) :] for key, _ in view.scan(prefix + after + b"\x00", prefix_end(prefix)))

@@ -1,0 +1,53 @@
+"""The commands for replication rules. A changed rule holds at once for images that are written. A *pass* brings it to
+all others, in bounded steps that the leader proposes; its position is in the state, so the next leader continues."""
+
+from __future__ import annotations
+
+from raftreg.state.context import Context, Refused
+from raftreg.state.images import save_changed
+from raftreg.state.queries import get_zone
+from raftreg.state.replication import PASS, RULES, begin_pass, plan, rules_of
+from raftreg.state.retirement import part_of_images
+from raftreg.state.rule_format import RULES_MAX
+from raftreg.state.schema import ApplyRules, Image, RulesApplied, RuleSet, SetRule
+from raftreg.state.tables import pack, unpack
+from raftreg.state.zones import refuse_retired
+
+
+def set_rule(ctx: Context, command: SetRule) -> RuleSet:
+    """Replace or delete a rule. Repeating it changes nothing."""
+    name, rule, rules = command["name"], command["rule"], dict(rules_of(ctx.view))
+    if rules.pop(name, None) == rule:
+        return {"name": name, "changed": False, "revision": ctx.head.revision}
+    if rule is not None:
+        if len(rules) >= RULES_MAX:
+            raise Refused("too_many_rules", f"there are {RULES_MAX} rules, which is the most: merge or delete some")
+        for zone in (*rule.get("from_zones", ()), *rule.get("to_zones", ())):
+            if get_zone(ctx.view, zone) is None:
+                message = f"zone {zone} is not registered; `raftreg zone list` has all zones"
+                raise Refused("zone_not_found", message, zone=zone)
+        for zone in rule.get("to_zones", ()):
+            refuse_retired(ctx, zone)
+        rules[name] = rule
+    ctx.put(RULES, pack(rules))
+    begin_pass(ctx)
+    revision = ctx.next_revision()
+    ctx.record("rule", command, {"name": name, "rule": rule})
+    return {"name": name, "changed": True, "revision": revision}
+
+
+def apply_rules(ctx: Context, command: ApplyRules) -> RulesApplied:
+    """Take the next step of the pass. Without one it changes nothing."""
+    number, began_at = ctx.row(PASS), ctx.head.revision
+    rows, following = ([], None) if number is None else part_of_images(ctx.view, number)
+    for packed in rows:
+        before: Image = unpack(packed)
+        image: Image = {**before, "attribute_versions": dict(before["attribute_versions"])}
+        plan(ctx, before, image)
+        if image.get("replication") != before.get("replication"):
+            save_changed(ctx, command, packed, before, image, ["replication"])
+    if following is None:
+        ctx.delete(PASS)
+    else:
+        ctx.put(PASS, pack(following))
+    return {"images": ctx.head.revision - began_at, "more": following is not None, "revision": ctx.head.revision}

@@ -81,6 +81,7 @@ def _stored(system: System[Http], known: KnownBytes, mib: int) -> Iterator[tuple
     image = server.create()
     yield UPLOAD, _turn(system.processes, mib, partial(server.upload, f"{image}/file", known, mib))
     server.check(image, known, mib)
+    server.download(f"{image}/file", known, mib)  # into the page cache
     yield DOWNLOAD, _turn(system.processes, mib, partial(server.download, f"{image}/file", known, mib))
     server.ask("DELETE", image)
 

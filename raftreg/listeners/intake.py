@@ -91,8 +91,8 @@ class Intake(asyncio.Protocol):
 
     def _parse(self) -> None:
         """Parse what waits, for one turn."""
-        # Reading the thread's own clock is a system call, which takes longer than parsing a short request.
-        clock = time.perf_counter if len(self._waiting) <= _PIECE_MIN_BYTES else time.thread_time
+        # Not the thread's own clock: reading it invites the kernel to preempt the loop, with the interpreter's lock.
+        clock = time.perf_counter
         data, at, piece, began, used_s = self._waiting, 0, _PIECE_MIN_BYTES, clock(), 0.0
         if len(data) > _PIECE_MAX_BYTES and self._body_left() > len(data) + _PARSER_HOLDS_MAX_BYTES:
             piece = len(data)

@@ -2,6 +2,7 @@
 
 import logging
 import os
+import sys
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, wait
@@ -17,7 +18,7 @@ logger = logging.getLogger(__name__)
 
 # Bytes written before they are synced in the background. So the final fsync of a large upload is short, and the syncs
 # of others, which wait for it, are not delayed by seconds.
-SYNC_BYTES = 32 << 20
+SYNC_BYTES = 16 << 20
 
 
 class FileWriter:
@@ -58,8 +59,7 @@ class FileWriter:
         self._unsynced_bytes += sum(map(len, batch))
         if self._unsynced_bytes >= SYNC_BYTES and (self._syncing is None or self._syncing.done()):
             await self._ended(self._syncing)  # the kernel reports an error only once
-            sync = partial(getattr(os, "fdatasync", os.fsync), self._handle)  # macOS has only fsync
-            self._syncing = disk.start(sync, lane=disk.syncs, max_s=disk.limits.file_sync_max_s)
+            self._syncing = disk.start(self._sync_early, lane=disk.syncs, max_s=disk.limits.file_sync_max_s)
             self._unsynced_bytes = 0
 
     async def _ended(self, call: Call[None] | None) -> None:
@@ -69,6 +69,16 @@ class FileWriter:
     def _write(self, batch: list[bytes]) -> None:
         write_sparse(self._handle, batch)
         self._after_write()
+
+    def _sync_early(self) -> None:
+        """Sync, and free the page cache of what is synced. A night of backups, which nobody reads, would otherwise push
+        the catalogue and popular images out of it; and pages that were just freed are the cheapest to write to."""
+        if sys.platform != "linux":
+            os.fsync(self._handle)
+            return
+        size = os.fstat(self._handle).st_size
+        os.fdatasync(self._handle)
+        os.posix_fadvise(self._handle, 0, size, os.POSIX_FADV_DONTNEED)
 
     async def finish(self) -> None:
         """Make the data durable, then rename the file, then make the name durable."""

@@ -15,6 +15,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 _THREADS = ThreadPoolExecutor(max(2, min(16, (os.cpu_count() or 1) - 1)), "digests")
 # So little takes less time than waking a thread.
 _IN_LOOP_MAX_BYTES = 16 << 10
+_TURN_BATCHES = 16
 
 
 class Digest:
@@ -45,13 +46,17 @@ class Digest:
             self._hash.update(piece)
 
     def _take_next(self) -> None:
-        batch, done = self._waiting[0]
-        self.update(batch)
-        with self._lock:
-            self._waiting.popleft()
-            if self._waiting:
-                _THREADS.submit(self._take_next)
-        done.set_result(None)
+        """Take a turn of several batches, so that a single stream stays on its core."""
+        for _ in range(_TURN_BATCHES):
+            batch, done = self._waiting[0]
+            self.update(batch)
+            with self._lock:
+                self._waiting.popleft()
+                is_last = not self._waiting
+            done.set_result(None)
+            if is_last:
+                return
+        _THREADS.submit(self._take_next)
 
     def hexdigest(self) -> str:
         return self._hash.hexdigest()

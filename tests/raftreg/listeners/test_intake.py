@@ -29,7 +29,7 @@ LOOPS = pytest.mark.parametrize(
 def test_others_are_answered_while_a_body_of_the_smallest_chunks_is_parsed(
     loop_factory: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(time, "thread_time", itertools.count().__next__)  # each piece takes a second
+    monkeypatch.setattr(time, "perf_counter", itertools.count().__next__)  # each piece takes a second
     received: list[bytes] = []
 
     async def put(request: web.Request) -> web.Response:

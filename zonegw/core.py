@@ -57,6 +57,8 @@ from zonegw.imports.imports import Imports
 from zonegw.imports.job_steps import JobSteps
 from zonegw.imports.runner import Runner
 from zonegw.imports.web_download import WebDownload
+from zonegw.interzone.copier import Copier
+from zonegw.interzone.copy_steps import CopySteps
 from zonegw.interzone.remote_uploads import RemoteUploads
 from zonegw.machine import Machine, wall_clock_us
 from zonegw.status import Status
@@ -117,7 +119,7 @@ class Core:
         self.cache, self.cached = machine.cache, machine.cached
         self.zones = Zones(self.store, uplink, limits, config.gateway)
         self.stores = StoreNames(self.own_stores, self.zones.with_endpoints, self.interzone, limits)
-        self.prefetch = Prefetch(self.store, self.catalogue, self.cache, self.cached, config)
+        self.prefetch = Prefetch(self.store, self.catalogue, self.cache, self.cached, config, self._bring)
 
         # The ledger, and the ways in and out.
         self.trash = Trash(RunningClock(self.store, clock=clock), config.deletion)
@@ -185,11 +187,14 @@ class Core:
         self.image_data = ImageData(
             self.images, self.own_stores, self.ingest, self.reader, self.cache, self.stores, config.inspection
         )
+        self.copier = Copier(self.images, self.ingest, self.reader, machine.copying)
         web = WebDownload(config.imports.web, limits)
         self.imports = Imports(
             self.images, self.activity, self.image_data, self.ingest, self.stores, web, config.imports, limits
         )
-        self.runner = Runner(self.store, self.images, jobs, self.ingest, self.reader, self.image_data, web, limits)
+        self.runner = Runner(
+            self.store, self.images, jobs, self.ingest, self.reader, self.image_data, web, limits, self.copier
+        )
         self.remote_uploads = RemoteUploads(
             self.store, self.catalogue, self.own_stores, self.ingest, ledger, self.quarantine, limits, uplink,
             config.deletion,
@@ -197,6 +202,7 @@ class Core:
         self.steps = Steps(
             self.store, zone, self.leases, self.checks, self.scrub, self.held, self.imports, self.remote_uploads,
             UploadSteps(self.store, self.images, quotas, ledger, self.leases, self.stores),
+            CopySteps(self.images, ledger.arrivals),
             JobSteps(self.store, self.images, quotas, ledger, jobs, self.stores),
         )  # fmt: skip
         self.undelete = Undelete(self.images, self.trash, self.deletions, self.own_stores, self.garbage)
@@ -220,6 +226,9 @@ class Core:
     async def _take(self, step: Step[Result], /) -> Result:
         """A single gateway is its own leader."""
         return await self.steps.take(step)
+
+    async def _bring(self, uuid: str, store: str) -> None:
+        await self.copier.bring(uuid, store)
 
     def _begin(self) -> None:
         if not self.queue.is_parked_indexed(self.store.read()):
@@ -265,6 +274,7 @@ class Core:
         tasks |= {
             "lease": self.ingest.run,
             "imports": self.runner.run,
+            "journals": self.copier.sweep,
             "scrub": self.scrub.run,
             "room": self.held.watch,
         }

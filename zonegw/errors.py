@@ -84,6 +84,10 @@ class Conflict(GatewayError):
     http_status = 409
 
 
+class CopyNotNeeded(Conflict):
+    """The store has the image, or is getting it from another gateway of the group."""
+
+
 class BodyTooLarge(GatewayError):
     """The body is larger than its limit."""
 
@@ -142,6 +146,10 @@ class NoQuorum(Unavailable):
     """This gateway has found no leader of its group in time."""
 
     code = "no_quorum"
+
+
+class UnknownStep(Unavailable):
+    """The leader of the group has an earlier release, which lacks this step."""
 
 
 class LeaseLost(Unavailable):

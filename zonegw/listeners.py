@@ -77,7 +77,8 @@ class Listeners:
         )  # fmt: skip
 
     def interzone_routes(self, core: Core) -> Routes:
-        return InterzoneHandlers(core.own_stores, core.reader, core.remote_uploads, self._config.limits).routes()
+        limits, traffic = self._config.limits, core.machine.traffic
+        return InterzoneHandlers(core.own_stores, core.reader, core.remote_uploads, limits, traffic).routes()
 
     def operator_routes(self, core: Core) -> Routes:
         wake = [core.garbage.listed.set, core.garbage.far_listed.set, core.deletions.ask, core.drainer.wake]

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 
 from raftreg.credentials.holder import Holder
+from raftreg.listeners.metrics import AtScrape
 from zonegw.blobs.checks import Findings
 from zonegw.blobs.ingest import Holder as Transfers
 from zonegw.blobs.mounts import Mounts
@@ -26,6 +27,9 @@ from zonegw.errors import ConfigError
 from zonegw.identity.authenticator import Authenticator, KeystoneTokens
 from zonegw.identity.seen_tokens import Seen, SeenTokens
 from zonegw.interzone.client import InterzoneClient
+from zonegw.interzone.copier import Copying
+from zonegw.interzone.journal import Journals
+from zonegw.interzone.pull import Link
 from zonegw.metrics import GatewayMetrics
 from zonegw.sync.zones import known_zones
 
@@ -85,9 +89,13 @@ class Machine:
         self.cached = CachedImages(
             store, lambda uuid: catalogue.get(rows(), uuid), Quarantine(store, limits, now_us), now_us
         )
+        self.traffic, bandwidth = self.interzone.traffic, Bandwidth(config.cache.bandwidth_max_bytes_per_s)
+        self.metrics.registry.register(AtScrape(self.traffic.metrics))
+        link = Link(self.interzone, self.own_stores.shared, bandwidth, limits)
+        self.copying = Copying(link, Journals(config.data_dir / "copies", limits))
         self.cache = DataCache(
             config.data_dir / "cache", Origins(self.own_stores.shared, self.interzone), self.cached,
-            Bandwidth(config.cache.bandwidth_max_bytes_per_s), limits, siblings,
+            bandwidth, limits, siblings,
         )  # fmt: skip
         self.cache.on_fetch(self.metrics.count_fetch)
         for files in self.own_stores.files():

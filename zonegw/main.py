@@ -64,6 +64,7 @@ class Gateway(Core):
         await self._let_uploads_end()
         await self.listeners.stop()
         await self.machine.transfers.stop_imports()
+        await self.machine.copying.stop()
         self.connections.close()
         await self.background.stop()
         await self.uplink.close()

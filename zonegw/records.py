@@ -518,7 +518,7 @@ UploadRow = TypedDict(
     {
         "uuid": str, "store": NotRequired[str], "zone": NotRequired[str], "from": NotRequired[str],
         "since_us": NotRequired[int], "holder": NotRequired[str], "project": NotRequired[str | None],
-        "is_staged": NotRequired[bool],
+        "is_staged": NotRequired[bool], "is_copy": NotRequired[bool],
     },
 )  # fmt: skip
 """Data that are being written: to a store of this zone, maybe by the gateway of the zone `from`, or to another zone.

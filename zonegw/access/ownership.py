@@ -8,7 +8,7 @@ from zonegw.errors import Forbidden
 from zonegw.records import Access
 
 # The policy alone decides who copies an image to another store. A member sets its own status, which `Members` checks.
-_NOT_ONLY_FOR_OWNERS = frozenset({"copy_image", "modify_member"})
+_NOT_ONLY_FOR_OWNERS = frozenset({"copy_image", "copy_image_for_clones", "modify_member"})
 
 
 def require_owner(action: str, who: Identity, target: Access, kind: str = "image") -> None:

@@ -48,6 +48,7 @@ DEFAULTS: Mapping[str, str] = {
     "cache_prune": _ADMIN,
     "list_cached_nodes": _ADMIN,
     "copy_image": _ADMIN,
+    "copy_image_for_clones": "rule:download_image",
     "delete_image_location": _ADMIN,
     "get_image_location": _OWN_READER,
     "fetch_image_location": "rule:service_api",
@@ -67,7 +68,7 @@ DEFAULTS: Mapping[str, str] = {
     "operate_zone": _ADMIN,
 }
 """Glance's defaults for the actions that a gateway has. Glance lacks `operate_zone`: status and parked writes in the
-console."""
+console; and `copy_image_for_clones`: a copy into this zone's Ceph, which Nova asks for with its user's token."""
 
 ONLY_IN_GLANCE: Mapping[str, str] = {
     "set_image_location": _OWN_MEMBER,

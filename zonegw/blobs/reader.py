@@ -5,12 +5,14 @@ then the cache, which fetches from other zones.
 """
 
 from collections.abc import AsyncGenerator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
 from zonegw.blobs import keys
 from zonegw.blobs.checks import CACHE, Checks, Copy
 from zonegw.blobs.data import Data
+from zonegw.blobs.hashes import sha512_of
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.stores import OwnStores
 from zonegw.database.store import Store
@@ -64,6 +66,20 @@ class Reader:
                 message = f"the image's data are lost: zone {zone} no longer has them, and no other zone has a copy"
                 raise DataUnavailable(message, cause=error) from None
             raise problem or error from None
+
+    async def without_link(self, image: Image) -> Data | None:
+        """The data of an image, if a store of this zone or the cache can give all of them now."""
+        for location in self.in_this_zone(image):
+            with suppress(Unavailable):
+                if (found := await self.find(location)) is not None:
+                    return found
+        # Only a sha512 shows that the cached data under a key are this image's.
+        for location in image["locations"] if sha512_of(image) else ():
+            with suppress(Unavailable):
+                cached = await self._cache.find(location["key"]) if keys.is_valid(location["key"]) else None
+                if (found := await self._cached(cached)) is not None:
+                    return found
+        return None
 
     async def find(self, location: Location) -> Data | None:
         """The data at a location of this zone. Raises Unavailable."""

@@ -8,6 +8,17 @@ from collections.abc import Awaitable, Callable
 LOOK_S = 0.05
 
 
+class Unpacked(bytes):
+    """Data that have crossed the link as a compressed `frame`."""
+
+    frame: bytes
+
+
+def link_bytes(piece: bytes) -> int:
+    """What a received piece has taken of the bandwidth."""
+    return len(piece.frame if isinstance(piece, Unpacked) else piece)
+
+
 class Bandwidth:
     """Each piece delays the next one by the time that its bytes take at `bytes_per_s`; 0 means no limit."""
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from raftreg.backoff import Backoff
-from zonegw.cache.bandwidth import Bandwidth
+from zonegw.cache.bandwidth import Bandwidth, link_bytes
 from zonegw.cache.expected import Copy, Expected
 from zonegw.config.limits import Limits
 from zonegw.errors import DataUnavailable, GatewayError, ZoneAway, ZoneDown
@@ -188,7 +188,7 @@ class Receiver:
             async with aclosing(self._origin.read(copy.zone, copy.key, progress.offset)) as body:
                 while (piece := await self._next(body, copy.zone, patient)) is not None:
                     self._away.pop(copy.zone, None)
-                    await self._bandwidth.take(len(piece), urgent=lambda: progress.wanted)
+                    await self._bandwidth.take(link_bytes(piece), urgent=lambda: progress.wanted)
                     yield piece
         except ZoneAway:
             self._away[copy.zone] = self._clock() + self._limits.zone_away_keep_s

@@ -2,11 +2,13 @@
 
 It fetches pinned images and those that match [cache.prefetch]. It finds them by scanning the catalogue at start, after
 changes and every `prefetch_scan_s`, so that a crash loses nothing. A zone that fails is skipped until the next scan.
+If the rules name a store, the leader has their images copied there instead.
 """
 
 import asyncio
 import logging
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 
 from raftreg.backoff import Backoff
 from zonegw.cache.cached_images import POLICY, CachedImage, CachedImages
@@ -16,7 +18,7 @@ from zonegw.database import listing
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.quarantine import skipped
 from zonegw.database.store import Store
-from zonegw.errors import Conflict, DataUnavailable, StorageFull, Unavailable, ZoneDown
+from zonegw.errors import Conflict, DataUnavailable, GatewayError, OutcomeUnknown, StorageFull, Unavailable, ZoneDown
 from zonegw.records import Image, Location
 
 logger = logging.getLogger(__name__)
@@ -28,14 +30,16 @@ class Prefetch:
     """Of the last scan's images, `failed` counts those that could not be fetched, `refused` those without room."""
 
     def __init__(
-        self, store: Store, catalogue: Catalogue, cache: DataCache, cached: CachedImages, config: Config
-    ) -> None:
+        self, store: Store, catalogue: Catalogue, cache: DataCache, cached: CachedImages, config: Config,
+        copy: Callable[[str, str], Awaitable[None]],
+    ) -> None:  # fmt: skip
         self._store = store
         self._catalogue = catalogue
         self._cache = cache
         self._cached = cached
         self._zone = config.zone
         self._rules = config.cache.prefetch
+        self._into, self._copy = config.prefetch_store, copy
         self._limits = config.limits
         self._queue: asyncio.Queue[str] = asyncio.Queue(config.limits.prefetch_queue_max)
         self._away: set[str] = set()
@@ -77,9 +81,16 @@ class Prefetch:
 
     def _is_wanted(self, image: Image) -> bool:
         known = self._cached.get(image["uuid"])
-        if known is not None and known.asked:
+        if (known is not None and known.asked) or self._is_for_store(image):
             return True
         return self._is_far(image) and (self._is_missed(image, known) or self._by_policy(image, known))
+
+    def _is_for_store(self, image: Image) -> bool:
+        if self._into is None or self._rules is None or not self._store.is_writable or image["status"] != "active":
+            return False
+        places = {(at["zone"], at["store"]) for at in image["locations"]}
+        is_elsewhere = any(zone != self._zone for zone, _ in places)
+        return is_elsewhere and (self._zone, self._into) not in places and self._rules.match(image)
 
     def _is_far(self, image: Image) -> bool:
         zones = [location["zone"] for location in image["locations"]]
@@ -90,7 +101,7 @@ class Prefetch:
 
     def _by_policy(self, image: Image, known: CachedImage | None) -> bool:
         rules = self._rules
-        if rules is None or not rules.match(image):
+        if rules is None or self._into is not None or not rules.match(image):
             return False
         return known is None or not known.prefetched or (rules.again and not self._cache.has(image["locations"]))
 
@@ -143,7 +154,8 @@ class Prefetch:
         if image is not None and known.key is not None and not self._cached.has_data(known.uuid, known.key):
             self._cache.evict(known.key)
         matches = image is not None and self._rules is not None and self._rules.pin and self._rules.match(image)
-        if known.pinned == POLICY and not matches:
+        is_stored = self._into is not None and image is not None and not self._is_far(image)
+        if known.pinned == POLICY and (is_stored or not matches):
             self._cache.unpin(known.uuid)
         return None
 
@@ -173,10 +185,10 @@ class Prefetch:
                 with skipped(f"image {uuid}"):
                     await self._bring(uuid)
                 self._cached.ask_no_longer(uuid)
-            except (Unavailable, StorageFull, OSError) as error:
+            except (Unavailable, StorageFull, OutcomeUnknown, OSError) as error:
                 self.failed += 1
                 logger.info("image %s can't be prefetched now, will retry: %s", uuid, error)
-            except Conflict as error:
+            except GatewayError as error:
                 self.refused += 1
                 logger.warning("image %s is not prefetched: %s", uuid, error)
             finally:
@@ -185,6 +197,10 @@ class Prefetch:
     async def _bring(self, uuid: str) -> None:
         image = self._catalogue.get(self._store.read(), uuid)
         if image is None or not self._is_wanted(image):
+            return
+        if self._into is not None and self._is_for_store(image):
+            with self._asking(image["locations"]):
+                await self._copy(uuid, self._into)
             return
         size = image["size"]
         if size is None:
@@ -202,13 +218,18 @@ class Prefetch:
             self._cached.mark_prefetched(uuid, size)
 
     async def _fetch(self, uuid: str, locations: list[Location]) -> None:
+        with self._asking(locations):
+            found = await self._cache.open(uuid, locations, wanted=False)
+            if isinstance(found, Fetch):
+                await found.until_verified()
+
+    @contextmanager
+    def _asking(self, locations: list[Location]) -> Iterator[None]:
         zones = {location["zone"] for location in locations if location["zone"] is not None}
         if zones and zones <= self._away:
             raise DataUnavailable(f"zone {' and zone '.join(sorted(zones))} could not be reached during this scan")
         try:
-            found = await self._cache.open(uuid, locations, wanted=False)
-            if isinstance(found, Fetch):
-                await found.until_verified()
+            yield
         except ZoneDown:
             self._away |= zones
             raise

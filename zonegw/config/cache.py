@@ -24,6 +24,9 @@ class PrefetchRules:
     """Keep fetched images until an operator unpins them or they are deleted."""
     again: bool = False
     """Fetch evicted images again."""
+    store: str | None = None
+    """Copy them into this store of the zone instead of the cache; `pin` and `again` don't apply. Default: the zone's
+    default store if that is of type "rbd"."""
 
     def match(self, image: Mapping[str, Any]) -> bool:
         return image["visibility"] in self.visibility and (image["size"] or 0) <= self.max_image_bytes
@@ -34,7 +37,7 @@ class CacheRules:
     """The data cache."""
 
     bandwidth_max_bytes_per_s: CountOrZero = 0
-    """Bandwidth of all fetches from other zones together; 0: no bound."""
+    """Bandwidth of all fetches and copies from other zones together; 0: no bound."""
     prefetch: PrefetchRules | None = None
     """Which images are fetched before a client asks for them."""
 

@@ -42,7 +42,7 @@ from zonegw.config.keystone import KeystoneAuth
 from zonegw.config.limits import Limits
 from zonegw.config.quotas import QuotaRules
 from zonegw.config.scrub import ScrubRules
-from zonegw.config.stores import Stores
+from zonegw.config.stores import RbdConfig, Stores
 from zonegw.config.tenants import query_bytes
 
 Name = Annotated[
@@ -204,7 +204,11 @@ class Config:
     def __post_init__(self) -> None:
         auth, tenants = self.auth, frozenset(self.tenants)
         is_https = any(endpoint.startswith("https:") for endpoint in self.endpoints)
+        own_stores = [store.name for store in self.stores if store.zone is None] or ["default"]
         require(
+            (self.prefetch_store in (None, *own_stores),
+             f"cache.prefetch.store must be one of this zone's stores ({', '.join(own_stores)}), "
+             f"not {self.prefetch_store!r}"),
             (bool(self.endpoints), 'registry.endpoints must be a list of URLs, for example ["https://HOST:PORT"]'),
             (self.group is None or self.group.api_listen is not None,
              'group.api_listen is missing: write "HOST:PORT", or start a witness with --witness'),
@@ -233,6 +237,15 @@ class Config:
              f"registry.tenants names {len(tenants)} projects, more than limits.tenants_max or "
              "limits.tenants_query_max_bytes allow: leave it out, so that the catalogue holds the images of all"),
         )  # fmt: skip
+
+    @property
+    def prefetch_store(self) -> str | None:
+        """The store that [cache.prefetch] fills; None: the cache, from which nothing can be cloned."""
+        rules, own = self.cache.prefetch, [store for store in self.stores if store.zone is None]
+        if rules is None or rules.store is not None or not own:
+            return None if rules is None else rules.store
+        default = next((store for store in own if store.default), own[0])
+        return default.name if isinstance(default, RbdConfig) else None
 
 
 @dataclass(frozen=True, slots=True)

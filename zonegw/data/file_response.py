@@ -93,7 +93,14 @@ async def send_stream(
     """Respond with a stream. The headers are sent after the first piece arrived, so that a source without data still
     leads to an error response."""
     response, start, end = begin(request, size, headers)
-    async with aclosing(_resumed(read, start, end, limits)) as pieces:
+    return await send_pieces(request, response, _resumed(read, start, end, limits), limits)
+
+
+async def send_pieces(
+    request: web.Request, response: web.StreamResponse, pieces: AsyncGenerator[bytes], limits: Limits
+) -> web.StreamResponse:
+    """The same for a body of any length."""
+    async with aclosing(pieces):
         piece = await anext(pieces, None)
         await response.prepare(request)
         with _cut_off(request):

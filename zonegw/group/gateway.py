@@ -169,6 +169,7 @@ class GroupGateway:
         if not self.failed.done():
             await self._drain()
         await self.machine.transfers.stop_imports()
+        await self.machine.copying.stop()
         await self.listeners.stop()
         await self._background.stop()
         await self.roles.stop()

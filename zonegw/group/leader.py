@@ -12,7 +12,7 @@ from raftreg.raft.clock import now
 from zonegw import errors
 from zonegw.blobs.steps import Result, Step
 from zonegw.core import Core
-from zonegw.errors import BadRequest, GatewayError, LeaseLost, OutcomeUnknown, Unavailable
+from zonegw.errors import BadRequest, GatewayError, LeaseLost, OutcomeUnknown, Unavailable, UnknownStep
 from zonegw.group.roles import Roles
 from zonegw.group.routing import Router, misdirected
 from zonegw.group.store import leadership_lost
@@ -109,7 +109,7 @@ class Leader:
         kind: type = type(step)
         answer = await self._router.ask(leader, "POST", f"{STEPS_PATH}/{kind.__name__}", body)
         if answer.status == web.HTTPNotFound.status_code:
-            refusal = Unavailable("this zone is being upgraded; try again", cause=f"{leader} has an earlier release")
+            refusal = UnknownStep("this zone is being upgraded; try again", cause=f"{leader} has an earlier release")
             return Verdict(refusal=Refusal.of(refusal), is_unknown_step=True)
         if answer.status == web.HTTPInternalServerError.status_code:
             raise GatewayError(

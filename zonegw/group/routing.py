@@ -350,7 +350,8 @@ def kind_in_images_api(method: str, path: str) -> Kind:
 
 
 def kind_for_zones(method: str, _path: str) -> Kind:
-    return Kind.LOCAL if method == "GET" else Kind.WRITE
+    """A POST of another zone reads: its list of ranges would not fit into a header."""
+    return Kind.LOCAL if method in ("GET", "POST") else Kind.WRITE
 
 
 def kind_for_operators(method: str, path: str) -> Kind:

@@ -7,6 +7,7 @@ A job runs at the gateway that got the request (`runner`), and continues after a
 
 import asyncio
 import logging
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import ClassVar, cast
 from uuid import uuid4
@@ -39,6 +40,7 @@ logger = logging.getLogger(__name__)
 
 # How often useless staged data are looked for.
 SWEEP_S = 600
+FOR_CLONES = "copy_image_for_clones"
 NEEDED_STATUS = {GLANCE_DIRECT: "uploading", WEB_DOWNLOAD: "queued", COPY_IMAGE: "active", LOCATION: "queued"}
 
 
@@ -109,8 +111,27 @@ class Imports:
 
     def _startable(self, request: Request, uuid: str, wanted: Wanted) -> list[str]:
         """The stores that lack the data. Raises what forbids the import now."""
-        image = self._images.writable(self._images.store.read(), request.who, uuid, action_of(wanted.method))
-        return self._allowed(request, image, wanted)
+        images, read, action = self._images, self._images.store.read(), action_of(wanted.method)
+        if self._is_for_clones(wanted) and images.policy.allows(
+            FOR_CLONES, request.who, images.find(read, request.who, uuid)
+        ):
+            action = FOR_CLONES
+        image = images.writable(read, request.who, uuid, action)
+        return [] if self._joins(image, wanted) else self._allowed(request, image, wanted)
+
+    def _is_for_clones(self, wanted: Wanted) -> bool:
+        """Whether this is a copy into one RBD store of this zone."""
+        if wanted.method == COPY_IMAGE and not wanted.all_stores and len(wanted.stores) <= 1:
+            with suppress(BadRequest):
+                return self._stores.kind(self._stores.choose(next(iter(wanted.stores), None))) == "rbd"
+        return False
+
+    def _joins(self, image: Image, wanted: Wanted) -> bool:
+        """Whether a running import makes all the copies that are wanted. Raises what `_targets` does."""
+        job = self._jobs.latest(image["uuid"])
+        if wanted.method != COPY_IMAGE or image["status"] != "active" or job is None or job.done:
+            return False
+        return {*job.stores, *map(store_name, job.placed)}.issuperset(self._targets(image, wanted))
 
     def check_new(self, request: Request, attributes: Attributes, wanted: Wanted) -> None:
         """Raises what forbids an import into an image that is about to be created with these attributes."""

@@ -11,6 +11,7 @@ from typing import Any, ClassVar, TypeVar
 
 import msgspec
 
+from zonegw.blobs.hashes import sha512_of
 from zonegw.blobs.ingest import Formats, Grant, data_attributes
 from zonegw.blobs.ledger import Ledger
 from zonegw.blobs.ledger.arrivals import Ticket
@@ -73,6 +74,12 @@ class ImportPlaced(JobStep):
     placed: StoredLocation
 
 
+class ImportCopied(JobStep):
+    """The copier has given the image its location in the store."""
+
+    store: str
+
+
 class ImportSkips(JobStep):
     store: str
     message: str
@@ -127,6 +134,7 @@ class JobSteps:
             ImportStaged: partial(self._once, self._stage),
             ImportInspected: partial(self._once, self._inspected),
             ImportPlaced: partial(self._once, self._place),
+            ImportCopied: partial(self._once, self._copied),
             ImportSkips: partial(self._once, self._skip),
             ImportRegisters: self._register,
             ImportEnds: partial(self._once, self._end),
@@ -192,6 +200,10 @@ class JobSteps:
         return {"placed": [*job.placed, step.placed], "stores": _without(job.stores, step.store)}
 
     @staticmethod
+    def _copied(_txn: Txn, job: Job, step: ImportCopied) -> Fields:
+        return {"stores": _without(job.stores, step.store), "owned": job.owned + 1}
+
+    @staticmethod
     def _skip(_txn: Txn, job: Job, step: ImportSkips) -> Fields:
         message = f"{step.store}: {step.message}"
         return {"stores": _without(job.stores, step.store), "failed": [*job.failed, step.store], "message": message}
@@ -245,7 +257,7 @@ def _activation(job: Job, image: Image) -> Changes:
     placed = job.placed[0]
     if image["status"] == "importing":
         return Changes(data_attributes(placed, job.virtual_size, (job.disk_format, job.container_format)))
-    known = image["os_hash_value"]
+    known = sha512_of(image)
     is_same = known == placed["sha512"] or (known is None and job.method == COPY_IMAGE)
     if image["status"] not in ("active", "deactivated") or not is_same:
         raise Conflict("the image got other data meanwhile: what was imported is dropped")

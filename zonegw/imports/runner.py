@@ -17,16 +17,27 @@ from raftreg.listeners.request_log import CURRENT_ID
 from raftreg.logs import Outcome, request_ended
 from zonegw.blobs.ingest import Ingest
 from zonegw.blobs.reader import Reader
-from zonegw.config.imports import WEB_DOWNLOAD
+from zonegw.config.imports import COPY_IMAGE, WEB_DOWNLOAD
 from zonegw.config.limits import Limits
 from zonegw.data.image_data import ImageData
-from zonegw.data.store_names import store_name
+from zonegw.data.store_names import named, store_name
 from zonegw.database.store import Store
-from zonegw.errors import BadRequest, DataUnavailable, GatewayError, GatewaysAway, LeaseLost, NotFound, ZoneRetired
-from zonegw.images.images import Images
+from zonegw.errors import (
+    BadRequest,
+    DataUnavailable,
+    GatewayError,
+    GatewaysAway,
+    LeaseLost,
+    NotFound,
+    UnknownStep,
+    ZoneRetired,
+)
+from zonegw.images.images import Images, Request
 from zonegw.images.import_jobs import ImportJobs, Job
 from zonegw.imports import job_steps as steps
 from zonegw.imports.web_download import WebDownload
+from zonegw.interzone.copier import Copier
+from zonegw.interzone.copy_steps import check_copy
 from zonegw.records import Image
 
 logger = logging.getLogger(__name__)
@@ -44,6 +55,7 @@ class Runner:
     data: ImageData
     web: WebDownload
     limits: Limits
+    copier: Copier
 
     async def run(self) -> None:
         """Start each job that is given to this process; never returns. The jobs outlive this task."""
@@ -218,15 +230,34 @@ class Import:
         if staged is not None and store == store_name(staged):
             await self._report(steps.ImportPlaced(self._turn(), store, staged))
             return
+        if self.job.method == COPY_IMAGE and await self._copy(store):
+            return
         async with self._ingest.arrival() as arrival:
             grant = await arrival.begin(steps.BeginImportData(arrival.ticket, self.job.id, store))
             image = cast("Image", grant.image)
-            size, sha512 = (staged["size"], staged["sha512"]) if staged else (image["size"], image["os_hash_value"])
+            size = staged["size"] if staged else image["size"]
             async with aclosing(await self._source(image)) as body:
                 placed = await arrival.write(self._while_wanted(body), f"project {image['owner']}", size)
-            if sha512 not in (None, placed["sha512"]):
+            if staged is None:
+                check_copy(image, placed)
+            elif staged["sha512"] != placed["sha512"]:
                 raise DataUnavailable("the source's bytes do not match their sha512: the copy is dropped")
             self._progress = await arrival.finish(steps.ImportPlaced(self._turn(), store, placed))
+
+    async def _copy(self, store: str) -> bool:
+        """Leave a store of this zone to the copier. False if the image must get it together with other stores or not at
+        all, or if the leader has an earlier release."""
+        runner, job, own = self._runner, self.job, self._ingest.holder.own
+        name = next((name for name in own.offered if named(own.zone, name) == store), None)
+        if name is None or (job.must_succeed and len(job.stores) + len(job.placed) > 1):
+            return False
+        try:
+            await runner.copier.bring(job.uuid, name, Request(runner.images.policy.recognise(job.who), job.request_id))
+        except UnknownStep:
+            return False
+        with suppress(UnknownStep):
+            await self._report(steps.ImportCopied(self._turn(), store))
+        return True
 
     async def _register(self) -> None:
         if self.job.placed:

@@ -4,9 +4,12 @@ Every client needs a gateway certificate of the cluster's CA. Data are addressed
 gateways know: from the registry, or because they uploaded the data themselves.
 """
 
+import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import aclosing, contextmanager
+from functools import partial
 
+import msgspec
 import orjson
 from aiohttp import web
 from aiohttp.typedefs import Handler
@@ -17,20 +20,26 @@ from raftreg.listeners.pace import incoming
 from raftreg.listeners.request_log import given_id, logged, note
 from raftreg.listeners.shares import Shares
 from zonegw.blobs import keys
+from zonegw.blobs.data import Data
 from zonegw.blobs.reader import Reader
 from zonegw.blobs.steps import Body, in_steps
 from zonegw.blobs.stores import OwnStores
+from zonegw.cache.bandwidth import link_bytes
 from zonegw.config.limits import Limits
 from zonegw.data.data_response import send_data
+from zonegw.data.file_response import requested_range, send_pieces
 from zonegw.database import zone_end
 from zonegw.database.store import Txn
-from zonegw.errors import DataUnavailable, Forbidden, GatewayError, ZoneRetired
+from zonegw.errors import BadRequest, DataUnavailable, Forbidden, GatewayError, ZoneRetired
 from zonegw.fair_queue import FairQueue
-from zonegw.interzone import tls
+from zonegw.interzone import frames, ranges, tls
+from zonegw.interzone.ranges import Range
 from zonegw.interzone.remote_uploads import RemoteUploads
+from zonegw.interzone.traffic import Traffic
 from zonegw.stores.interface import is_key
 
 DATA_PATH = "/zonegw/v1/data"
+RANGES_PATH = "/zonegw/v1/ranges"
 READY_PATH = "/zonegw/v1/ready"
 # UUID of the image that uploaded data belong to.
 IMAGE_HEADER = "X-Zonegw-Image"
@@ -38,6 +47,8 @@ IMAGE_HEADER = "X-Zonegw-Image"
 STORE_HEADER = "X-Zonegw-Store"
 # The text of a 503 after which a reader waits and asks again. Silence would look like a broken link to it.
 BUSY = "too many streams (limits.interzone_streams_max)"
+# Each stream holds so much, before and after compression.
+_PIECE_BYTES = 512 << 10
 CALLER = web.RequestKey("caller", str)
 
 
@@ -101,8 +112,11 @@ async def _refusing(request: web.Request, handler: Handler) -> web.StreamRespons
 class InterzoneHandlers:
     """What other zones can ask for."""
 
-    def __init__(self, own: OwnStores, reader: Reader, uploads: RemoteUploads, limits: Limits) -> None:
+    def __init__(
+        self, own: OwnStores, reader: Reader, uploads: RemoteUploads, limits: Limits, traffic: Traffic
+    ) -> None:
         self._own = own
+        self._traffic = traffic
         self._reader = reader
         self._uploads = uploads
         self._limits = limits
@@ -113,21 +127,54 @@ class InterzoneHandlers:
         return [
             web.get(READY_PATH, self.ready, allow_head=False),
             web.get(DATA_PATH + "/{key}", self.read, allow_head=False),
+            web.post(RANGES_PATH + "/{key}", self.read_ranges),
             web.put(DATA_PATH + "/{key}", self.put),
             web.delete(DATA_PATH + "/{key}", self.withdraw),
         ]
 
     async def ready(self, request: web.Request) -> web.Response:
-        body = {"zone": self._own.zone, "stores": self._own.offered}
+        body = {"zone": self._own.zone, "stores": self._own.offered, "takes_frames": True}
         return web.Response(body=orjson.dumps(body), content_type="application/json")
 
-    async def read(self, request: web.Request) -> web.StreamResponse:
+    async def _data(self, request: web.Request) -> Data:
         key = request.match_info["key"]
         found = await self._reader.for_zone(key) if keys.is_valid(key) else None
         if found is None:
             raise web.HTTPNotFound(text="no such data here")
+        return found
+
+    async def read(self, request: web.Request) -> web.StreamResponse:
+        """The data or one range, as frames unless the gateway that asks has an earlier release."""
+        data = await self._data(request)
         with self._stream(request):
-            return await send_data(request, found, self._limits)
+            if request.headers.get("Accept") == frames.CONTENT_TYPE and data.size:
+                part = requested_range(request, data.size)
+                return await self._send_frames(request, data, [part or (0, data.size)], 206 if part else 200)
+            response = await send_data(request, data, self._limits)
+            self._traffic.count_sent(request[CALLER], response.content_length or 0)
+            return response
+
+    async def read_ranges(self, request: web.Request) -> web.StreamResponse:
+        """The ranges that the body lists, one after the other, as frames."""
+        data = await self._data(request)
+        with self._stream(request):
+            try:
+                async with asyncio.timeout(self._limits.fetch_idle_max_s):
+                    body = await request.read()
+                wanted = msgspec.msgpack.decode(body, type=list[Range])
+            except (TimeoutError, msgspec.DecodeError):
+                raise BadRequest("the body must be a list of [START, END] in MessagePack") from None
+            self._traffic.received[request[CALLER]] += len(body)
+            ranges.check(wanted, data.size)
+            return await self._send_frames(request, data, wanted, 200)
+
+    async def _send_frames(
+        self, request: web.Request, data: Data, wanted: list[Range], status: int
+    ) -> web.StreamResponse:
+        response = web.StreamResponse(status=status, headers={"Content-Type": frames.CONTENT_TYPE})
+        async with aclosing(ranges.read(data, wanted, min(_PIECE_BYTES, self._limits.data_chunk_bytes))) as body:
+            packed = frames.packed(body, partial(self._traffic.count_sent, request[CALLER]))
+            return await send_pieces(request, response, packed, self._limits)
 
     @in_steps(Body.DATA)
     async def put(self, request: web.Request) -> web.Response:
@@ -153,8 +200,10 @@ class InterzoneHandlers:
     async def _received(self, request: web.Request) -> AsyncIterator[bytes]:
         """The body. Its sender may itself wait for a slow client, so the deadline is longer than a client's."""
         idle_s = self._limits.upload_idle_max_s + self._limits.fetch_idle_max_s
+        pieces = frames.unpacked if request.content_type == frames.CONTENT_TYPE else incoming
         try:
-            async for piece in incoming(request.content.readany, idle_s, self._limits.transfer_bytes_per_s_min):
+            async for piece in pieces(request.content.readany, idle_s, self._limits.transfer_bytes_per_s_min):
+                self._traffic.received[request[CALLER]] += link_bytes(piece)
                 yield piece
         except TimeoutError:
             raise DataUnavailable("the data came too slowly; nothing was kept") from None

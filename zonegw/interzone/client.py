@@ -20,13 +20,16 @@ from raftreg.causes import cause_of
 from raftreg.credentials.holder import Holder
 from raftreg.listeners import request_log
 from raftreg.listeners.pace import incoming
+from zonegw.cache.bandwidth import link_bytes
 from zonegw.cache.fetch import ZoneBusy, ZoneFails
 from zonegw.config.limits import Limits
 from zonegw.config.stores import StoreName
 from zonegw.errors import BadRequest, DataUnavailable, StorageFull, ZoneAway, ZoneDown
 from zonegw.fair_queue import PROJECT, FairQueue
-from zonegw.interzone import tls
-from zonegw.interzone.app import BUSY, DATA_PATH, IMAGE_HEADER, READY_PATH, STORE_HEADER
+from zonegw.interzone import frames, tls
+from zonegw.interzone.app import BUSY, DATA_PATH, IMAGE_HEADER, RANGES_PATH, READY_PATH, STORE_HEADER
+from zonegw.interzone.ranges import Range
+from zonegw.interzone.traffic import Traffic
 from zonegw.remote_answers import whole_body
 from zonegw.stores.interface import DEFAULT_STORE, Digests, Stored
 
@@ -40,11 +43,16 @@ _TEXT_CHARS_MAX = 500
 STORE_NAMES_MAX = 32
 
 
+class NotThere(DataUnavailable):
+    """The gateway lacks the data, or has an earlier release that lacks the route."""
+
+
 class _Ready(msgspec.Struct):
     """Releases with a single store per zone don't name it, here and in `_Taken`."""
 
     zone: str
     stores: tuple[StoreName, ...] = (DEFAULT_STORE,)
+    takes_frames: bool = False
 
 
 class _Taken(msgspec.Struct):
@@ -70,10 +78,18 @@ class InterzoneClient:
         self._answer_max_s = 2 * limits.fetch_idle_max_s
         # Store names by zone, from its last answer.
         self.store_names: dict[str, list[str]] = {}
+        self.traffic = Traffic()
 
-    async def read(self, zone: str, key: str, offset: int) -> AsyncGenerator[bytes]:
+    def read(self, zone: str, key: str, offset: int) -> AsyncGenerator[bytes]:
         """The data of `key` from `offset` on, from the first gateway of the zone that has them. Raises DataUnavailable,
         and ZoneAway if the last gateway does not answer."""
+        return self._read(zone, f"{DATA_PATH}/{key}", offset)
+
+    def read_ranges(self, zone: str, key: str, wanted: list[Range]) -> AsyncGenerator[bytes]:
+        """The same for several ranges, one after the other. Raises NotThere if the zone has an earlier release."""
+        return self._read(zone, f"{RANGES_PATH}/{key}", body=msgspec.msgpack.encode(wanted))
+
+    async def _read(self, zone: str, path: str, offset: int = 0, body: bytes | None = None) -> AsyncGenerator[bytes]:
         problem = DataUnavailable(f"zone {zone} has registered no endpoint for its data")
         endpoints, limits = self._endpoints(zone), self._limits
         for endpoint in endpoints:
@@ -82,7 +98,7 @@ class InterzoneClient:
                 async with asyncio.timeout(
                     self._answer_max_s if endpoint == endpoints[-1] else limits.store_probe_max_s
                 ):
-                    response = await self._get(endpoint, zone, key, offset)
+                    response = await self._get(endpoint, zone, path, offset, body)
             except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable) as error:
                 reached = type(error) if isinstance(error, DataUnavailable) else ZoneDown
                 kind = ZoneAway if isinstance(error, TimeoutError) else reached
@@ -91,25 +107,30 @@ class InterzoneClient:
                 continue
             async with response:
                 read = partial(response.content.read, limits.data_chunk_bytes)
+                pieces = frames.unpacked if response.content_type == frames.CONTENT_TYPE else incoming
                 try:
-                    async for piece in incoming(read, limits.fetch_idle_max_s, limits.transfer_bytes_per_s_min):
+                    async for piece in pieces(read, limits.fetch_idle_max_s, limits.transfer_bytes_per_s_min):
+                        self.traffic.received[zone] += link_bytes(piece)
                         yield piece
-                except (TimeoutError, aiohttp.ClientError) as error:
+                except (TimeoutError, aiohttp.ClientError, OSError) as error:
                     raise DataUnavailable(f"zone {zone} interrupted the transfer", cause=error) from error
             return
         raise problem
 
-    async def _get(self, endpoint: str, zone: str, key: str, offset: int) -> aiohttp.ClientResponse:
-        headers = {"Range": f"bytes={offset}-"} if offset else {}
-        url = f"{endpoint.rstrip('/')}{DATA_PATH}/{key}"
-        response = await self._request(zone, "GET", url, headers=headers)
+    async def _get(
+        self, endpoint: str, zone: str, path: str, offset: int, body: bytes | None
+    ) -> aiohttp.ClientResponse:
+        headers = {"Accept": frames.CONTENT_TYPE} | ({"Range": f"bytes={offset}-"} if offset else {})
+        method = "GET" if body is None else "POST"
+        response = await self._request(zone, method, endpoint.rstrip("/") + path, headers=headers, data=body)
+        self.traffic.count_sent(zone, len(body or b""))
         if response.status >= 500:
             async with response:
                 text = _text(await whole_body(response, ANSWER_BYTES_MAX))
             raise (ZoneBusy if text == BUSY else ZoneFails)(f"it answered {response.status}: {text}")
         if response.status not in (200, 206) or (offset and response.status != 206):
             response.release()
-            raise DataUnavailable(f"zone {zone} has no such data", cause=f"{endpoint} answered {response.status}")
+            raise NotThere(f"zone {zone} has no such data", cause=f"{endpoint} answered {response.status}")
         return response
 
     # Uploads to other zones.
@@ -124,25 +145,31 @@ class InterzoneClient:
             return await self._write(zone, key, uuid, body, store)
 
     async def _write(self, zone: str, key: str, uuid: str, body: AsyncIterator[bytes], store: str | None) -> Stored:
-        endpoint = await self._first_ready(zone)  # the body can be sent only once
+        endpoint, ready = await self._first_ready(zone)  # the body can be sent only once
         sent = _Sent(key, body)
         try:
             async with asyncio.timeout(None) as watch:
                 url = f"{endpoint}{DATA_PATH}/{key}"
                 headers = {IMAGE_HEADER: uuid} | ({STORE_HEADER: store} if store else {})
-                found = await self._put(url, zone, headers, self._watched(sent, watch))
+                pieces = self._watched(sent, watch)
+                if ready.takes_frames:
+                    headers["Content-Type"] = frames.CONTENT_TYPE
+                    pieces = frames.packed(pieces, partial(self.traffic.count_sent, zone))
+                found = await self._put(url, zone, headers, pieces)
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             if sent.problem is not None:
                 raise sent.problem from None
             raise DataUnavailable(f"zone {zone} did not take the data", cause=error) from error
         if found != sent.stored(found.store):
             raise DataUnavailable(f"zone {zone} stored other data than were sent: they are discarded")
+        if not ready.takes_frames:
+            self.traffic.count_sent(zone, found.size)
         return found
 
     async def _put(self, url: str, zone: str, headers: dict[str, str], body: AsyncIterator[bytes]) -> Stored:
         wait = self._limits.interzone_put_wait_max_s
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=self._limits.fetch_idle_max_s, sock_read=wait)
-        headers = headers | {"Content-Type": "application/octet-stream"}
+        headers = {"Content-Type": "application/octet-stream"} | headers
         status, answer = await self._ask(zone, "PUT", url, data=body, headers=headers, timeout=timeout)
         if status == StorageFull.http_status:
             raise StorageFull(f"zone {zone} has no room for the data", cause=_text(answer))
@@ -165,7 +192,7 @@ class InterzoneClient:
 
     async def withdraw(self, zone: str, key: str) -> None:
         """Withdraw uploaded data. It is no error if they are gone, or are not this zone's to withdraw any more."""
-        endpoint = await self._first_ready(zone)
+        endpoint, _ = await self._first_ready(zone)
         try:
             async with asyncio.timeout(self._answer_max_s):
                 status, answer = await self._ask(zone, "DELETE", f"{endpoint}{DATA_PATH}/{key}")
@@ -183,7 +210,7 @@ class InterzoneClient:
             return False
         return True
 
-    async def _first_ready(self, zone: str) -> str:
+    async def _first_ready(self, zone: str) -> tuple[str, _Ready]:
         problem = DataUnavailable(f"zone {zone} has registered no endpoint for its data")
         for endpoint in self._endpoints(zone):
             try:
@@ -193,13 +220,13 @@ class InterzoneClient:
                 problem = DataUnavailable(f"zone {zone} can't be reached", cause=cause)
         raise problem
 
-    async def _ready(self, endpoint: str, zone: str) -> str:
+    async def _ready(self, endpoint: str, zone: str) -> tuple[str, _Ready]:
         async with asyncio.timeout(self._answer_max_s):
             status, answer = await self._ask(zone, "GET", endpoint + READY_PATH)
         if status != 200 or (found := _decoded(zone, answer, _Ready)).zone != zone:
             raise DataUnavailable(f"zone {zone} is not ready", cause=endpoint)
         self.store_names[zone] = list(found.stores[:STORE_NAMES_MAX])
-        return endpoint
+        return endpoint, found
 
     async def _ask(self, zone: str, method: str, url: str, **options: Any) -> tuple[int, bytes]:
         """Status and body of a short answer."""

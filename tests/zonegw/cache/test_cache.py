@@ -331,7 +331,7 @@ async def _cut(zone: Zone) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("limits", [{"data_cache_max_bytes": 1000}])
-async def test_imports_of_other_zones_data_use_the_cache_within_its_limits(fra: Zone, ams: Zone) -> None:
+async def test_imports_of_other_zones_data_leave_the_cache_alone(fra: Zone, ams: Zone) -> None:
     small = await ams.create_active(b"x" * 100, name="small", **PUBLIC)
     large = await ams.create_active(b"x" * 2000, name="large", **PUBLIC)
     for image in (small, large):
@@ -340,11 +340,10 @@ async def test_imports_of_other_zones_data_use_the_cache_within_its_limits(fra: 
     async with fra.ask("POST", f"{small['self']}/import", json=copy, user="root") as answer:
         assert answer.status == 202, await answer.text()
     await fra.seen(small, stores={"ams", "fra"})
-    assert fra.gateway.cache.misses == 1
     async with fra.ask("POST", f"{large['self']}/import", json=copy, user="root") as answer:
         assert answer.status == 202, await answer.text()
     job = fra.gateway.activity.jobs.latest(large["id"])
     assert job is not None
     await until(lambda: job.done, "the import to end")
     assert len(files(fra)) == 2
-    assert fra.gateway.cache.used_bytes <= 100
+    assert fra.gateway.cache.used_bytes == 0

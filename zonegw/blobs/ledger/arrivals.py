@@ -59,9 +59,16 @@ class Arrivals:
         return uuid in self._keys
 
     def of_image(self, txn: Txn, uuid: str) -> dict[str, UploadRow]:
-        """The image's arrivals that this zone has begun, by key."""
+        """The image's arrivals that this zone's uploads and imports have begun, by key."""
         rows = ((key, txn.row(TABLE, key)) for key in sorted(self._keys.get(uuid, ())))
-        return {key.decode(): row for key, row in rows if row is not None and "from" not in row}
+        return {
+            key.decode(): row for key, row in rows if row is not None and "from" not in row and "is_copy" not in row
+        }
+
+    def is_writing(self, txn: Txn, uuid: str, store: str) -> bool:
+        """Whether this zone has begun to write data of the image into this store of its own."""
+        rows = (txn.row(TABLE, key) for key in self._keys.get(uuid, ()))
+        return any(row is not None and "from" not in row and row.get("store") == store for row in rows)
 
     @staticmethod
     def holders(txn: Txn) -> Iterator[Ticket]:

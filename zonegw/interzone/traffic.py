@@ -1,0 +1,28 @@
+"""What this process has exchanged with other zones."""
+
+from collections import Counter
+from collections.abc import Iterator
+
+from prometheus_client.metrics_core import Metric
+
+from raftreg.listeners.metrics import readings
+
+
+class Traffic:
+    """Bytes by zone. `received` and `sent` are bodies as they cross the link, `copied` the sizes of images."""
+
+    def __init__(self) -> None:
+        self.received: Counter[str] = Counter()
+        self.sent: Counter[str] = Counter()
+        self.copied: Counter[str] = Counter()
+
+    def count_sent(self, zone: str, size: int) -> None:
+        self.sent[zone] += size
+
+    def metrics(self) -> Iterator[Metric]:
+        for name, text, values in (
+            ("zonegw_interzone_received_bytes_total", "Image data and lists of chunks, as received", self.received),
+            ("zonegw_interzone_sent_bytes_total", "Image data and lists of chunks, as sent", self.sent),
+            ("zonegw_interzone_copied_bytes_total", "Size of the images that were copied from a zone", self.copied),
+        ):
+            yield readings(name, text, "other_zone", values)

@@ -57,6 +57,7 @@ from zonegw.imports.imports import Imports
 from zonegw.imports.job_steps import JobSteps
 from zonegw.imports.runner import Runner
 from zonegw.imports.web_download import WebDownload
+from zonegw.imports.workspace import Workshop
 from zonegw.interzone.copier import Copier
 from zonegw.interzone.copy_steps import CopySteps
 from zonegw.interzone.remote_uploads import RemoteUploads
@@ -179,6 +180,7 @@ class Core:
         self.images = Images(
             self.store, self.queue, self.ids, self.catalogue, self.drainer, lifecycle, self.activity, quotas,
             zone=zone, gateway=config.gateway, limits=limits, policy=config.policy, protections=config.protections,
+            disk_formats=config.disk_formats,
         )  # fmt: skip
         self.cache_management = CacheManagement(self.images, self.cache, self.cached, self.prefetch)
         self.metadefs = Metadefs(
@@ -193,8 +195,9 @@ class Core:
             self.images, self.activity, self.image_data, self.ingest, self.stores, web, config.imports, limits
         )
         self.runner = Runner(
-            self.store, self.images, jobs, self.ingest, self.reader, self.image_data, web, limits, self.copier
-        )
+            self.store, self.images, jobs, self.ingest, self.reader, self.image_data, web, limits, self.copier,
+            Workshop(config.imports, config.inspection, limits, config.data_dir, self.cache.give_way),
+        )  # fmt: skip
         self.remote_uploads = RemoteUploads(
             self.store, self.catalogue, self.own_stores, self.ingest, ledger, self.quarantine, limits, uplink,
             config.deletion,
@@ -203,7 +206,7 @@ class Core:
             self.store, zone, self.leases, self.checks, self.scrub, self.held, self.imports, self.remote_uploads,
             UploadSteps(self.store, self.images, quotas, ledger, self.leases, self.stores),
             CopySteps(self.images, ledger.arrivals),
-            JobSteps(self.store, self.images, quotas, ledger, jobs, self.stores),
+            JobSteps(self.store, self.images, quotas, ledger, jobs, self.stores, config.imports),
         )  # fmt: skip
         self.undelete = Undelete(self.images, self.trash, self.deletions, self.own_stores, self.garbage)
         self.orphans = Audit(self.store, self.catalogue, self.own_stores.listing(), self.garbage, limits)

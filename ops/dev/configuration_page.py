@@ -38,6 +38,7 @@ _OF_GATEWAYS = """
     auth.methods auth.tokens_file auth.keystone.url auth.keystone.user auth.keystone.project auth.keystone.*_file
     auth.keystone.application_credential_id auth.keystone.offline_token_max_h
     import.methods import.web_download.allow* cache.* cors.allowed_origin deletion.* scrub.* inspection.*
+    import.unpack import.convert_to import.inject* import.*_max_* import.work_directory notifications.*
     quotas.image_* quotas.projects quotas.keystone quotas.keystone_region
     group.directory group.*_listen group.copies* group.repair_bytes_per_s group.drain_max_s stores.*
     limits.store_soft_limit_bytes limits.store_map_size_bytes limits.disk_reserve_bytes limits.queue_depth_max

@@ -131,7 +131,7 @@ _TASK = {
         "input": {"type": ["null", "object"], "description": "What the task works on"},
         "result": {"type": ["null", "object"], "description": "What the task produced"},
         "owner": {"type": "string", "description": "Project that started the task"},
-        "message": {"type": "string", "description": "Reason of a failure"},
+        "message": {"type": "string", "description": "Progress, or the reason of a failure"},
         "expires_at": {"type": ["null", "string"], "description": "When the record is removed"},
         "created_at": {"type": "string", "description": "When the task was started"},
         "updated_at": {"type": "string", "description": "When its status last changed"},

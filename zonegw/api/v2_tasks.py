@@ -88,7 +88,8 @@ class TasksV2:
             "id": job.id, "type": TYPE, "status": job.status, "owner": job.project, "user_id": job.user,
             "image_id": job.uuid, "input": {"image_id": job.uuid, "import_req": {"method": method}},
             "result": {"image_id": job.uuid} if job.status == "success" else None,
-            "message": job.message, "request_id": job.request_id, "created_at": timestamp(job.created_us),
+            "message": job.message if job.done else job.progress or job.message,
+            "request_id": job.request_id, "created_at": timestamp(job.created_us),
             "updated_at": timestamp(job.updated_us), "expires_at": timestamp(expires_us) if job.done else None,
             "self": f"/v2/tasks/{job.id}", "schema": "/v2/schemas/task",
         }  # fmt: skip

@@ -1,6 +1,7 @@
 """`zonegw config check`: finds what would keep a gateway from starting."""
 
 import argparse
+import shutil
 import socket
 import ssl
 from pathlib import Path
@@ -46,6 +47,7 @@ def require_valid(file: Path, chosen: Config | WitnessConfig | None = None) -> N
         listeners |= {"images.listen": chosen.listen, "interzone.listen": chosen.interzone_listen}
         in_files = [store for store in chosen.stores if isinstance(store, FilesystemConfig)]
         directories |= {f"{store.key}.directory": store.directory for store in in_files}
+        directories["import.work_directory"] = chosen.imports.work_directory
         problems += _gateway_problems(chosen)
     if chosen.group is not None:
         listeners |= {"group.raft_listen": chosen.group.raft_listen, "group.api_listen": chosen.group.api_listen}
@@ -63,6 +65,8 @@ def _gateway_problems(chosen: Config) -> list[str]:
     problems, keystone = [], chosen.auth.keystone
     if chosen.tls is not None:
         problems += config_check.certificate_problems(chosen.tls, chosen.gateway, "gateway", chosen.zone)
+    if chosen.imports.convert_to and shutil.which("qemu-img") is None:
+        problems.append("import.convert_to needs the program qemu-img: install it (on Debian, qemu-utils)")
     if "tokens" in chosen.auth.methods and chosen.auth.tokens_file is not None:
         try:
             read_tokens(chosen.auth.tokens_file)

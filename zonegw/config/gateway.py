@@ -37,9 +37,10 @@ from zonegw.config.cors import CorsRules
 from zonegw.config.deletion import DeletionRules
 from zonegw.config.group import Address, GroupRules
 from zonegw.config.imports import ImportRules, Network
-from zonegw.config.inspection import InspectionRules
+from zonegw.config.inspection import DiskFormat, InspectionRules
 from zonegw.config.keystone import KeystoneAuth
 from zonegw.config.limits import Limits
+from zonegw.config.notifications import NotificationRules
 from zonegw.config.quotas import QuotaRules
 from zonegw.config.scrub import ScrubRules
 from zonegw.config.stores import RbdConfig, Stores
@@ -200,6 +201,10 @@ class Config:
     stale_reads: Annotated[bool, Key("images.stale_reads")] = False
     """Whether a gateway of a group that has no majority still shows and sends the active images that it has, so that
     servers boot. It does not know of later changes, also not of deletes and withdrawn shares."""
+    disk_formats: Annotated[tuple[DiskFormat, ...], Key("images.disk_formats")] = ()
+    """Disk formats that images may get in this zone; empty: all."""
+    notifications: NotificationRules | None = None
+    """Events for billing and other listeners."""
 
     def __post_init__(self) -> None:
         auth, tenants = self.auth, frozenset(self.tenants)
@@ -212,6 +217,8 @@ class Config:
             (bool(self.endpoints), 'registry.endpoints must be a list of URLs, for example ["https://HOST:PORT"]'),
             (self.group is None or self.group.api_listen is not None,
              'group.api_listen is missing: write "HOST:PORT", or start a witness with --witness'),
+            (not self.disk_formats or self.imports.convert_to in (None, *self.disk_formats),
+             f'import.convert_to is "{self.imports.convert_to}": add that to images.disk_formats'),
             (bool(auth.methods), 'auth.methods must be a list of "tokens", "keystone" and "none", not []'),
             ("none" not in auth.methods or auth.allow_none_off_loopback or is_loopback(self.listen[0]),
              'auth.methods contains "none" but images.listen is not a loopback address, so every client would be an '

@@ -1,17 +1,18 @@
-"""[import] of zonegw.toml: which import methods clients may use, and where `web-download` may fetch."""
+"""[import] of zonegw.toml: which import methods clients may use, where `web-download` may fetch, and import steps."""
 
 from __future__ import annotations
 
 import ipaddress
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
 from msgspec import Meta
 
 from raftreg.mistakes import warn
-from raftreg.settings import Key, Parsed, parsed_text
+from raftreg.settings import Amount, Count, Key, OptionalFile, Parsed, parsed_text, require
+from zonegw.records import Attributes
 
 Method = Literal["glance-direct", "web-download", "copy-image"]
 GLANCE_DIRECT: Method = "glance-direct"
@@ -21,6 +22,7 @@ COPY_IMAGE: Method = "copy-image"
 LOCATION = "location"
 METHODS = (GLANCE_DIRECT, WEB_DOWNLOAD, COPY_IMAGE)
 Scheme = Literal["http", "https"]
+_ATTRIBUTES = {"id", "tags", "status", "size", "virtual_size", "checksum", *Attributes.__annotations__}
 
 Network = Annotated[
     ipaddress.IPv4Network | ipaddress.IPv6Network,
@@ -72,3 +74,26 @@ class ImportRules:
     """Import methods that clients may use."""
     web: Annotated[WebRules, Key("web_download")] = WebRules()
     """Where `web-download` may fetch."""
+    unpack: bool = False
+    """Unpack imported data that are compressed with gzip, xz, zstd, bzip2 or zip."""
+    convert_to: Literal["raw", "qcow2", "vmdk"] | None = None
+    """Convert imported disks to this format with `qemu-img`. Ceph clones only raw ones."""
+    inject: dict[str, str] = field(default_factory=dict)
+    """Properties that imported images get, for example { hw_disk_bus = "scsi" }."""
+    inject_ignore_roles: tuple[str, ...] = ("admin",)
+    """Imports of users with one of these roles get none."""
+    result_max_bytes: Count = 1 << 40
+    """Largest size of unpacked or converted data. Their zeros take no space, but time to hash."""
+    step_max_s: Amount = 7200
+    """Longest time for unpacking, and for converting."""
+    work_directory: OptionalFile = None
+    """Directory on a local disk for data while they are unpacked and converted; default: `data_dir`."""
+
+    def __post_init__(self) -> None:
+        require(*(
+            (0 < len(name) <= 255 and "\0" not in name + value and len(value.encode()) <= 65_535
+             and name not in _ATTRIBUTES and not name.startswith("os_glance"),
+             f"import.inject: {name!r:.80} can't be set: use a custom property of 1 to 255 characters, with a value "
+             "of less than 64 KiB")
+            for name, value in self.inject.items()
+        ))  # fmt: skip

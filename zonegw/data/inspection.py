@@ -134,6 +134,8 @@ class Inspection:
         self._problem: str | None = None
         self._first_sector = b""
         self._virtual_size: int | None = None
+        # The formats that the data have, once that is decided.
+        self.found: set[str] = set()
 
     @property
     def decided(self) -> bool:
@@ -224,10 +226,11 @@ class Inspection:
         if self._problem is not None:
             raise BadRequest(f"{self._problem}. Nothing was kept of them")
         found = {one.NAME: one for one in self._inspectors if _matches(one)}
+        self.found = set(found)
         if self._strict:
             if self._format not in found:
-                _check_unpacked(self._first_sector, self._format)
-            _check_match(self._format, set(found))
+                check_unpacked(self._first_sector, self._format)
+            _check_match(self._format, self.found)
         for inspector in found.values():
             if inspector.NAME not in UNCHECKED:
                 _check_safe(inspector, broken=inspector in self._broken)
@@ -277,7 +280,7 @@ def _vmdk_problem(head: bytes, *, is_declared: bool) -> str | None:
     return f"The data are vmdk and not safe: {REASONS['descriptor']}" if unsafe else None
 
 
-def _check_unpacked(sector: bytes, disk_format: str) -> None:
+def check_unpacked(sector: bytes, disk_format: str) -> None:
     for beginning, what, command in PACKED:
         if re.match(beginning, sector):
             raise BadRequest(

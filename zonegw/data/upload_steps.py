@@ -81,6 +81,7 @@ class UploadSteps:
         with self._store.transaction(grows=True) as txn:
             self._arrivals.take_back(txn, step.ticket)
             image = self._uploadable(txn, upload)
+            self._images.check_disk_format(image["disk_format"])
             stores = self._stores
             target = stores.staging if upload.is_staged else stores.target(stores.choose(upload.store))
             allowance = self._allowance(txn, upload, image["owner"])

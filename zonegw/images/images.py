@@ -22,7 +22,7 @@ from zonegw.database.catalogue import Catalogue
 from zonegw.database.id_pool import IdPool
 from zonegw.database.store import Store, Txn
 from zonegw.database.write_queue import WriteQueue
-from zonegw.errors import BodyTooLarge, Conflict, Degraded, Forbidden, NotFound, OutcomeUnknown, Unavailable
+from zonegw.errors import BadRequest, BodyTooLarge, Conflict, Degraded, Forbidden, NotFound, OutcomeUnknown, Unavailable
 from zonegw.images.activity import Activity
 from zonegw.images.attributes import DEFAULTS, check_attributes, metadata_bytes
 from zonegw.images.quotas import Quotas
@@ -110,7 +110,9 @@ class Images:
         limits: Limits,
         policy: Policy,
         protections: PropertyProtections,
+        disk_formats: Sequence[str] = (),
     ) -> None:
+        self._disk_formats = disk_formats
         self.quotas = quotas
         self.policy = policy
         self.protections = protections
@@ -208,8 +210,14 @@ class Images:
         complete = {**DEFAULTS, "owner": who.project} | attributes
         self._check_attributes(who, complete, properties, tags)
         checked = cast("Attributes", complete)
+        self.check_disk_format(checked["disk_format"])
         self._may_create(who, checked, properties, attributes.get("visibility", "private"))
         return checked
+
+    def check_disk_format(self, name: str | None) -> None:
+        """Raises BadRequest if this zone takes no new images of the format."""
+        if name is not None and self._disk_formats and name not in self._disk_formats:
+            raise BadRequest(f"Invalid value {name!r:.80} for disk_format: use one of {', '.join(self._disk_formats)}")
 
     def append_create(
         self, txn: Txn, request: Request, uuid: str, attributes: Attributes, properties: dict[str, str],
@@ -303,6 +311,8 @@ class Images:
         values = changes.set
         after = cast("Image", {**image, **{name: value for name, value in values.items() if name in DEFAULTS}})
         _check_formats_kept(image, after)
+        if after["disk_format"] != image["disk_format"]:
+            self.check_disk_format(after["disk_format"])
         if after["visibility"] != image["visibility"]:
             self._may_publish(who, image, after["visibility"])
         if after["owner"] != image["owner"] and not who.is_admin:

@@ -57,6 +57,8 @@ class Job:
     # Of the last write that gave data to the image: its position in the queue, and the keys.
     position: int = 0
     registered: list[str] = field(default_factory=list)
+    # What the holder is doing, for the client.
+    progress: str = ""
 
     @property
     def who(self) -> Identity:

@@ -164,6 +164,8 @@ class Imports:
         for name in ("container_format", "disk_format"):
             if not image[name]:
                 raise Conflict(f"'{name}' needs to be set before import")
+        if method != COPY_IMAGE:
+            self._images.check_disk_format(image["disk_format"])
         if method == GLANCE_DIRECT and image["uuid"] not in self._staged:
             raise Conflict("the image's data are still being staged: wait for it")
 

@@ -16,7 +16,7 @@ from zonegw.blobs.ingest import Formats, Grant, data_attributes
 from zonegw.blobs.ledger import Ledger
 from zonegw.blobs.ledger.arrivals import Ticket
 from zonegw.blobs.steps import Handlers, Step
-from zonegw.config.imports import COPY_IMAGE, LOCATION
+from zonegw.config.imports import COPY_IMAGE, GLANCE_DIRECT, LOCATION, WEB_DOWNLOAD, ImportRules
 from zonegw.config.quotas import STAGE
 from zonegw.data.store_names import StoreNames, store_name
 from zonegw.database.store import Store, Txn
@@ -27,6 +27,8 @@ from zonegw.images.quotas import Quotas
 from zonegw.records import Image, StoredLocation, UploadRow
 
 ACTIONS = {COPY_IMAGE: "copy_image", LOCATION: "add_image_location"}
+# The methods whose data pass the steps of [import].
+WITH_STEPS = (GLANCE_DIRECT, WEB_DOWNLOAD)
 # No client waits, and a failure would discard the staged data.
 _PATIENCE_S = math.inf
 
@@ -99,6 +101,16 @@ class ImportPauses(JobStep):
     has_begun: bool
 
 
+class ImportAdvances(Step[None]):
+    """Only for show: it has no number, and may get lost."""
+
+    patience_s: ClassVar[float] = 0.0
+
+    job: str
+    holder: str
+    progress: str
+
+
 class BeginImportData(Step[Grant]):
     """For a copy in `store`; None: for staged data."""
 
@@ -122,14 +134,17 @@ class JobSteps:
     """Takes the steps. Each method returns the fields of the job that change."""
 
     def __init__(
-        self, store: Store, images: Images, quotas: Quotas, ledger: Ledger, jobs: ImportJobs, stores: StoreNames
-    ) -> None:
+        self, store: Store, images: Images, quotas: Quotas, ledger: Ledger, jobs: ImportJobs, stores: StoreNames,
+        rules: ImportRules,
+    ) -> None:  # fmt: skip
+        self._rules = rules
         self._store, self._images, self._quotas, self._jobs, self._stores = store, images, quotas, jobs, stores
         self._arrivals, self._staged, self._garbage = ledger.arrivals, ledger.staged, ledger.garbage
 
     def handlers(self) -> Handlers:
         return {
             BeginImportData: self._begin_data,
+            ImportAdvances: self._advance,
             ImportBegins: partial(self._once, self._begin),
             ImportStaged: partial(self._once, self._stage),
             ImportInspected: partial(self._once, self._inspected),
@@ -177,10 +192,15 @@ class JobSteps:
             self._arrivals.begin(txn, step.ticket, target, UploadRow(uuid=job.uuid, is_staged=step.store is None))
         return Grant(target, dict(image), allowance)
 
+    async def _advance(self, step: ImportAdvances) -> None:
+        job = self._held(step.job, step.holder)
+        with self._store.transaction() as txn:
+            self._jobs.save(txn, job, progress=step.progress, updated_us=self._images.catalogue.now_us())
+
     def _begin(self, _txn: Txn, job: Job, _step: ImportBegins) -> Fields:
         if job.starts >= self._images.limits.import_starts_max:
             raise Unavailable(f"given up: the gateway ended during each of {job.starts} starts of this import")
-        return {"starts": job.starts + 1, "status": "processing"}
+        return {"starts": job.starts + 1, "status": "processing", "progress": ""}
 
     def _stage(self, txn: Txn, job: Job, step: ImportStaged) -> Fields:
         self._quotas.check_stage(txn, self._image(txn, job)["owner"], step.placed["size"])
@@ -195,6 +215,8 @@ class JobSteps:
     def _place(self, txn: Txn, job: Job, step: ImportPlaced) -> Fields:
         if self._jobs.is_cancelled(job):
             raise NotFound("the image was deleted")
+        if job.method in WITH_STEPS and job.placed and job.placed[0]["sha512"] != step.placed["sha512"]:
+            raise Conflict("the import was interrupted, and its steps gave other data the second time: import again")
         if step.placed != self._staged.get(job.uuid):
             self._arrivals.finish(txn, Ticket(step.placed["key"], job.holder))
         return {"placed": [*job.placed, step.placed], "stores": _without(job.stores, step.store)}
@@ -228,12 +250,23 @@ class JobSteps:
     def _append(self, txn: Txn, job: Job, _step: ImportRegisters) -> Fields:
         image, keys, staged = self._image(txn, job), [at["key"] for at in job.placed], self._staged.get(job.uuid)
         self._quotas.check_size(txn, image["owner"], sum(location["size"] for location in job.placed))
+        changes = _activation(job, image)
+        if changes and job.method in WITH_STEPS:
+            changes.set.update(self._injected(job))
         position = self._images.append_update(
-            txn, self._request(job), image, _activation(job, image), add_locations=job.placed, conditional=False
+            txn, self._request(job), image, changes, add_locations=job.placed, conditional=False
         )
         if staged is not None and staged["key"] in keys:
             self._staged.take(txn, job.uuid)
+        elif staged is not None and staged["sha512"] != job.placed[0]["sha512"]:  # a later start must not use them
+            self._staged.discard(txn, job.uuid)
         return {"placed": [], "owned": job.owned + len(keys), "position": position, "registered": keys}
+
+    def _injected(self, job: Job) -> Fields:
+        """They are the operator's, so property protections don't apply."""
+        if {*map(str.lower, job.roles)} & {*map(str.lower, self._rules.inject_ignore_roles)}:
+            return {}
+        return {f"properties.{name}": value for name, value in self._rules.inject.items()}
 
     def _end(self, txn: Txn, job: Job, step: ImportEnds) -> Fields:
         """Discard the data that did not get to the image."""

@@ -1,8 +1,8 @@
 """Runs the imports that this gateway holds. They go on while leaders change.
 
 A job starts from complete and inspected data: staged ones, which `web-download` fetches first, or those that the image
-has. It writes them to one store after the other. The image gets all locations at the end if every store must succeed,
-else after each store.
+has. Staged data may be unpacked and converted (`preparation`). It writes them to one store after the other. The image
+gets all locations at the end if every store must succeed, else after each store.
 """
 
 import asyncio
@@ -15,10 +15,12 @@ from typing import cast
 from raftreg.backoff import Backoff
 from raftreg.listeners.request_log import CURRENT_ID
 from raftreg.logs import Outcome, request_ended
+from zonegw.blobs.data import Data
 from zonegw.blobs.ingest import Ingest
 from zonegw.blobs.reader import Reader
 from zonegw.config.imports import COPY_IMAGE, WEB_DOWNLOAD
 from zonegw.config.limits import Limits
+from zonegw.config.quotas import SIZE
 from zonegw.data.image_data import ImageData
 from zonegw.data.store_names import named, store_name
 from zonegw.database.store import Store
@@ -35,12 +37,18 @@ from zonegw.errors import (
 from zonegw.images.images import Images, Request
 from zonegw.images.import_jobs import ImportJobs, Job
 from zonegw.imports import job_steps as steps
+from zonegw.imports.meter import Meter
+from zonegw.imports.preparation import Preparation
 from zonegw.imports.web_download import WebDownload
+from zonegw.imports.workspace import Workshop
 from zonegw.interzone.copier import Copier
 from zonegw.interzone.copy_steps import check_copy
 from zonegw.records import Image
 
 logger = logging.getLogger(__name__)
+
+# How often a task shows new progress. Each time is a write to the zone's database.
+PROGRESS_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +64,7 @@ class Runner:
     web: WebDownload
     limits: Limits
     copier: Copier
+    workshop: Workshop
 
     async def run(self) -> None:
         """Start each job that is given to this process; never returns. The jobs outlive this task."""
@@ -85,6 +94,10 @@ class Import:
         self._runner, self._ingest, self._limits = runner, runner.ingest, runner.limits
         self._progress = steps.Progress(job, None, None)
         self._number, self._has_begun = job.steps, False
+        self._meter = Meter(self._check_wanted)
+        self._preparation: Preparation | None = None
+        # What the steps have made of the staged data.
+        self._changed: Data | None = None
 
     @property
     def job(self) -> Job:
@@ -119,6 +132,7 @@ class Import:
     async def _problem(self) -> str:
         """Carry the job out; returns what its client is told of a failure."""
         message = reason = ""
+        showing = asyncio.create_task(self._show_progress())
         try:
             await self._report(steps.ImportBegins(self._turn()))
             self._has_begun = True
@@ -131,8 +145,21 @@ class Import:
             logger.exception("import %s of image %s failed", self.job.id, self.job.uuid)
             message = "the gateway failed to import; its log has the reason"
             reason = f"{type(error).__name__}: {error}"
+        finally:
+            showing.cancel()
+            if self._preparation is not None:
+                self._preparation.close()
         _log(self.job, "failed" if message else "changed", reason=reason or None)
         return message
+
+    async def _show_progress(self) -> None:
+        shown = ""
+        while True:
+            await asyncio.sleep(PROGRESS_S)
+            if (progress := str(self._meter)) != shown:
+                with suppress(GatewayError):
+                    await self._ingest.ask(steps.ImportAdvances(self.job.id, self._ingest.holder.name, progress))
+                    shown = progress
 
     async def _finish(self, problem: str) -> None:
         while True:
@@ -160,7 +187,7 @@ class Import:
     async def _carry_out(self) -> None:
         if self.job.uri is not None and not (self._progress.staged or self._image["locations"]):
             await self._download(self.job.uri)
-        await self._inspect()
+        await self._prepare()
         problem: GatewayError | None = None
         for store in list(self.job.stores):
             try:
@@ -181,13 +208,12 @@ class Import:
         if self._runner.images.catalogue.shared(self._runner.store.committed(), self.job.uuid) is None:
             raise NotFound("the image was deleted")
 
-    async def _while_wanted(self, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-        async for piece in body:
-            self._check_wanted()
-            yield piece
+    def _while_wanted(self, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+        return self._meter.counted(body)
 
     async def _download(self, uri: str) -> None:
         """Stage the data at the job's URL."""
+        self._meter.begin("downloading")
         async with self._ingest.arrival() as arrival:
             await arrival.begin(steps.BeginImportData(arrival.ticket, self.job.id, None))
             async with aclosing(await self._at(uri)) as body:
@@ -202,32 +228,35 @@ class Import:
         return data.whole(self._limits.data_chunk_bytes)
 
     async def _source(self, image: Image) -> AsyncGenerator[bytes]:
-        """The staged data, or else those of the image."""
+        """The changed data, the staged data, or else those of the image."""
         reader, staged = self._runner.reader, self._progress.staged
-        data = await (reader.open(image) if staged is None else reader.find(staged))
+        data = self._changed or await (reader.open(image) if staged is None else reader.find(staged))
         if data is None:
             raise NotFound("the image's data are gone")
         return data.whole(self._limits.data_chunk_bytes)
 
-    async def _inspect(self) -> None:
-        """Inspect staged data. The image's formats may have changed since the data were staged."""
-        staged = self._progress.staged
-        if staged is None:
+    async def _prepare(self) -> None:
+        """Take staged data through the steps. The image's formats may have changed since the data were staged."""
+        runner, job, staged = self._runner, self.job, self._progress.staged
+        if staged is None or self._changed is not None or job.owned or (job.placed and not job.stores):
             return
-        if self.job.sha512 not in (None, staged["sha512"]):
+        if job.sha512 not in (None, staged["sha512"]):
             raise BadRequest(f"the data have the sha512 {staged['sha512']}, not the one in validation_data")
-        inspection = self._runner.data.inspection(self._image)
-        async with aclosing(await self._source(self._image)) as pieces:
-            async for _ in inspection.of(self._while_wanted(pieces)):
-                if inspection.decided:
-                    break
-        virtual_size = inspection.virtual_size(staged["size"])
-        await self._report(steps.ImportInspected(self._turn(), inspection.formats, virtual_size))
+        if (data := await runner.reader.find(staged)) is None:
+            raise NotFound("the image's data are gone")
+        quota = runner.images.quotas.allowance(runner.store.committed(), self._image["owner"], SIZE)
+        if self._preparation is not None:
+            self._preparation.close()
+        self._preparation = Preparation(runner.workshop, quota, self._meter, data)
+        formats = self._image["disk_format"], self._image["container_format"]
+        prepared = await self._preparation.run(formats, may_change=job.method in steps.WITH_STEPS)
+        await self._report(steps.ImportInspected(self._turn(), prepared.formats, prepared.virtual_size))
+        self._changed = prepared.changed
 
     async def _place(self, store: str) -> None:
         """Write the data to one store."""
         staged = self._progress.staged
-        if staged is not None and store == store_name(staged):
+        if staged is not None and self._changed is None and store == store_name(staged):
             await self._report(steps.ImportPlaced(self._turn(), store, staged))
             return
         if self.job.method == COPY_IMAGE and await self._copy(store):
@@ -235,12 +264,13 @@ class Import:
         async with self._ingest.arrival() as arrival:
             grant = await arrival.begin(steps.BeginImportData(arrival.ticket, self.job.id, store))
             image = cast("Image", grant.image)
-            size = staged["size"] if staged else image["size"]
+            size = self._changed.size if self._changed else staged["size"] if staged else image["size"]
+            self._meter.begin(f"writing to store {store}", size)
             async with aclosing(await self._source(image)) as body:
                 placed = await arrival.write(self._while_wanted(body), f"project {image['owner']}", size)
             if staged is None:
                 check_copy(image, placed)
-            elif staged["sha512"] != placed["sha512"]:
+            elif self._changed is None and staged["sha512"] != placed["sha512"]:
                 raise DataUnavailable("the source's bytes do not match their sha512: the copy is dropped")
             self._progress = await arrival.finish(steps.ImportPlaced(self._turn(), store, placed))
 
@@ -251,6 +281,7 @@ class Import:
         name = next((name for name in own.offered if named(own.zone, name) == store), None)
         if name is None or (job.must_succeed and len(job.stores) + len(job.placed) > 1):
             return False
+        self._meter.begin(f"copying to store {store}")
         try:
             await runner.copier.bring(job.uuid, name, Request(runner.images.policy.recognise(job.who), job.request_id))
         except UnknownStep:

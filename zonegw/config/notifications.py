@@ -1,0 +1,51 @@
+"""[notifications] of zonegw.toml: the RabbitMQ that gets the events which Glance would send."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated
+
+from msgspec import Meta
+
+from raftreg.settings import ExistingFile, Text, require
+
+Name = Annotated[
+    str, Meta(pattern=r"\A[A-Za-z0-9_.:@#/-]{1,120}\Z", description="1 to 120 letters, digits or one of _.:@#/-")
+]
+
+
+@dataclass(frozen=True, slots=True)
+class NotificationRules:
+    """Notifications in the format of oslo.messaging. An exchange or a queue that exists is used as it is."""
+
+    transport_url_file: ExistingFile
+    """File with Glance's `transport_url`: rabbit://USER:PASSWORD@HOST:PORT,USER:PASSWORD@HOST:PORT/VHOST."""
+    exchange: Name = "glance"
+    """Glance's `control_exchange`."""
+    topics: tuple[Name, ...] = ("notifications",)
+    """Each gets all events, in the queue TOPIC.info."""
+    publisher_id: Text = "image.localhost"
+    """The sender that messages name."""
+    disabled: tuple[Text, ...] = ()
+    """Events that are not sent, or whole groups, for example ["image.send", "task"]."""
+    durable: bool = False
+    """Create the exchange and queues durable, as `amqp_durable_queues` does."""
+    quorum: bool = False
+    """Create quorum queues, as `rabbit_quorum_queue` does."""
+    auto_delete: bool = False
+    """Create them as `amqp_auto_delete` does."""
+    tls: bool = False
+    """Connect with TLS. The broker's certificate must have its name in the URL."""
+    ca_file: ExistingFile | None = None
+    """Certificate authority of the broker; default: those of the system."""
+    cert_file: ExistingFile | None = None
+    """Certificate of this gateway, for a broker that asks for one."""
+    key_file: ExistingFile | None = None
+    """Its private key."""
+
+    def __post_init__(self) -> None:
+        require(
+            (bool(self.topics), 'notifications.topics must name a topic, for example ["notifications"]'),
+            (self.key_file is None or self.cert_file is not None, "notifications.key_file needs cert_file"),
+            (not (self.quorum and self.auto_delete), "notifications.auto_delete is not possible with quorum queues"),
+        )

@@ -1,0 +1,148 @@
+"""Import steps: staged data are unpacked, inspected, converted and inspected again before a store gets them.
+
+The staged data stay as they are, so an import that is interrupted begins its steps again, at any gateway.
+"""
+
+import json
+import re
+import shutil
+from contextlib import aclosing
+from dataclasses import dataclass
+
+from zonegw.blobs.data import Data
+from zonegw.blobs.ingest import Allowance, Formats
+from zonegw.config.inspection import InspectionRules
+from zonegw.data.inspection import PACKED, SECTOR_BYTES, Inspection, check_unpacked
+from zonegw.errors import BadRequest, BodyTooLarge, Unavailable
+from zonegw.imports.meter import Meter
+from zonegw.imports.worker import UNPACKERS
+from zonegw.imports.workspace import Ended, Workshop, Workspace
+
+# The disk formats that are converted, with QEMU's names. An ISO is no disk, and ploop has no inspector.
+DRIVERS = {"raw": "raw", "qcow2": "qcow2", "vmdk": "vmdk", "vdi": "vdi", "vhd": "vpc", "vhdx": "vhdx"}
+# Of `qemu-img check`: no errors, only unused clusters, a format without checks.
+_SOUND = (0, 3, 63)
+# What qemu-img reads and writes is inspected whatever [inspection] excepts.
+_STRICT = InspectionRules()
+
+
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """Inspected data for the stores. `changed` is None if those are the staged ones."""
+
+    changed: Data | None
+    formats: Formats
+    virtual_size: int | None
+
+
+class Preparation:
+    """The steps of one import. `quota` is what its project may still store. Changed data last until `close`."""
+
+    def __init__(self, shop: Workshop, quota: Allowance | None, meter: Meter, staged: Data) -> None:
+        self._shop, self._rules, self._meter = shop, shop.rules, meter
+        self._space = Workspace(shop, _largest(shop, quota), meter)
+        self._staged = self._data = staged
+        self._path = None if staged.file is None else str(staged.file.path.absolute())
+
+    def close(self) -> None:
+        self._space.free()
+
+    async def run(self, formats: Formats, *, may_change: bool) -> Prepared:
+        """Raises BadRequest for data that are damaged or unsafe, and what `Workspace.run` does."""
+        disk, wanted, rules = str(formats[0]), self._rules.convert_to, self._shop.inspection
+        # Kernels, ramdisks and containers are used packed.
+        if may_change and formats[1] in ("bare", "ovf") and disk not in ("aki", "ari"):
+            if self._rules.unpack:
+                await self._unpack(disk)
+            if wanted and disk == "raw":
+                await self._check_raw()
+            if wanted and disk != wanted and disk in DRIVERS:
+                await self._inspect(_STRICT, (disk, "bare"))
+                await self._convert(disk, wanted)
+                formats, rules = (wanted, "bare"), _STRICT
+        virtual_size = (await self._inspect(rules, formats)).virtual_size(self._data.size)
+        return Prepared(None if self._data is self._staged else self._data, formats, virtual_size)
+
+    async def _inspect(self, rules: InspectionRules, formats: Formats) -> Inspection:
+        self._meter.begin("inspecting")
+        inspection = Inspection(rules, {"disk_format": formats[0], "container_format": formats[1]})
+        async with aclosing(self._data.whole(self._shop.limits.data_chunk_bytes)) as pieces:
+            async for _ in inspection.of(self._meter.counted(pieces)):
+                if inspection.decided:
+                    break
+        return inspection
+
+    async def _check_raw(self) -> None:
+        """`raw` is what clients say by default. Such a qcow2 would escape its conversion, and never boot."""
+        rules = self._shop.inspection
+        if not rules.allow_mismatch and (found := (await self._inspect(rules, ("raw", "bare"))).found & {*DRIVERS}):
+            raise BadRequest(f"The data are {min(found)}, but disk_format is raw: set it to that, and import again")
+
+    async def _first_sector(self) -> bytes:
+        size = min(SECTOR_BYTES, self._data.size)
+        return b"".join([piece async for piece in self._data.read(0, size, SECTOR_BYTES)])
+
+    async def _file(self) -> str:
+        """In a group, other gateways may have the staged data."""
+        if self._path is None:
+            self._meter.begin("fetching the staged data", self._data.size)
+            async with aclosing(self._data.whole(self._shop.limits.data_chunk_bytes)) as pieces:
+                self._path = await self._space.copy_of(self._meter.counted(pieces))
+        return self._path
+
+    def _go_on_with(self, path: str) -> None:
+        self._path, self._data = path, self._space.data(path)
+        self._space.free(but=path)
+
+    async def _unpack(self, disk: str) -> None:
+        sector = await self._first_sector()
+        for beginning, what, kind in PACKED:
+            if kind in UNPACKERS and re.match(beginning, sector):
+                source, target = await self._file(), self._space.new()
+                self._meter.begin("unpacking", 100)
+                ended = await self._space.run("unpack", kind, source, target)
+                if ended.status:
+                    raise self._refusal(f"are {what}, and can't be unpacked", ended, kind)
+                self._go_on_with(target)
+        check_unpacked(await self._first_sector(), disk)
+
+    async def _convert(self, disk: str, wanted: str) -> None:
+        if shutil.which("qemu-img") is None:
+            raise Unavailable("the data can't be converted: ask the operator to install qemu-img on the gateways")
+        source, target = await self._file(), self._space.new()
+        self._meter.begin(f"converting from {disk} to {wanted}", 100)
+        found = json.loads(await self._qemu("info", disk, "--output=json", source))
+        details = found.get("format-specific", {}).get("data", {})
+        is_split = any(extent["filename"] != source for extent in details.get("extents", ()))
+        # QEMU would read a differencing VHD as if its parent were empty.
+        has_parent = disk == "vhd" and re.match(rb"(?s)conectix.{52}\0\0\0\x04", await self._first_sector())
+        if "backing-filename" in found or "data-file" in details or is_split or has_parent:
+            raise BadRequest(f"The data are {disk} and refer to other files: merge them into one, and import that")
+        if found.get("encrypted"):
+            raise BadRequest(f"The data are encrypted {disk}, which can't be converted: upload them without an import")
+        if wanted == "raw" and found["virtual-size"] > self._space.largest.size:
+            raise BodyTooLarge(self._space.largest.refusal)
+        await self._qemu("check", disk, source)  # `convert` reads zeros where a file was cut off
+        await self._qemu("convert", disk, "-p", "-O", DRIVERS[wanted], source, target)
+        self._go_on_with(target)
+
+    async def _qemu(self, command: str, disk: str, *arguments: str) -> bytes:
+        """QEMU never guesses a format."""
+        ended = await self._space.run("run", "qemu-img", command, "-f", DRIVERS[disk], *arguments)
+        if ended.status not in (_SOUND if command == "check" else (0,)):
+            raise self._refusal(f"can't be converted from {disk}", ended, f"qemu-img {command}")
+        return ended.output
+
+    def _refusal(self, what: str, ended: Ended, command: str) -> BadRequest:
+        complaint = "".join(filter(str.isprintable, ended.complaint.replace(str(self._path), "FILE")))[:200]
+        return BadRequest(f"The data {what}: {complaint.rstrip('.')}. Try `{command}` on the file; nothing was kept")
+
+
+def _largest(shop: Workshop, quota: Allowance | None) -> Allowance:
+    size, key = min(
+        (shop.rules.result_max_bytes, "import.result_max_bytes"),
+        (shop.limits.image_max_bytes, "limits.image_max_bytes"),
+    )
+    if quota is not None and quota.size < size:
+        return Allowance(max(quota.size, 0), quota.refusal)
+    return Allowance(size, f"unpacked or converted, the data have more than {size} bytes ({key}): use a smaller disk")

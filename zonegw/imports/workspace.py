@@ -1,0 +1,160 @@
+"""The files and child processes of one import's steps, within bounds.
+
+The files have no names, so the system frees them however the gateway ends.
+"""
+
+import asyncio
+import errno
+import os
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import IO
+
+from zonegw.blobs.data import Data
+from zonegw.blobs.ingest import Allowance
+from zonegw.config.imports import ImportRules
+from zonegw.config.inspection import InspectionRules
+from zonegw.config.limits import Limits
+from zonegw.database.store import free_bytes
+from zonegw.errors import BodyTooLarge, StorageFull, Unavailable
+from zonegw.imports import worker
+from zonegw.imports.meter import Meter
+from zonegw.stores.sparse import write_sparse
+
+# No disk fills its reserve between two looks.
+_LOOK_S = 0.05
+# What is kept of a child's output: its end.
+_OUTPUT_MAX_BYTES = 64 << 10
+_NO_ROOM = "the gateway has no room to unpack or convert the data (import.work_directory): try again later"
+
+
+@dataclass(frozen=True, slots=True)
+class Workshop:
+    """What the steps of all imports share. `make_room(directory, size)` frees space on that disk, if it can."""
+
+    rules: ImportRules
+    inspection: InspectionRules
+    limits: Limits
+    data_dir: Path
+    make_room: Callable[[Path, int], object]
+
+    @property
+    def directory(self) -> Path:
+        return self.rules.work_directory or self.data_dir
+
+
+@dataclass(frozen=True, slots=True)
+class Ended:
+    """A child's exit status, its output, and the last line of its errors."""
+
+    status: int
+    output: bytes
+    complaint: str
+
+
+class Workspace:
+    """No file grows beyond `largest`. Files go by the paths under which a child opens them. Methods raise OSError."""
+
+    def __init__(self, shop: Workshop, largest: Allowance, meter: Meter) -> None:
+        self._shop, self.largest, self.meter = shop, largest, meter
+        self._files: dict[str, IO[bytes]] = {}
+
+    def new(self) -> str:
+        self._shop.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        file = tempfile.TemporaryFile(dir=self._shop.directory, buffering=0)  # noqa: SIM115
+        self._files[path := f"/dev/fd/{file.fileno()}"] = file
+        return path
+
+    async def copy_of(self, pieces: AsyncIterator[bytes]) -> str:
+        file = self._files[path := self.new()]
+        async for piece in pieces:
+            self._check_room()
+            # With a descriptor of its own, since the thread may outlive the file.
+            await asyncio.shield(asyncio.to_thread(_append, os.dup(file.fileno()), piece))
+        return path
+
+    def data(self, path: str) -> Data:
+        file = self._files[path]
+
+        async def read(start: int, end: int, chunk_bytes: int) -> AsyncGenerator[bytes]:
+            for at in range(start, end, chunk_bytes):
+                yield await asyncio.to_thread(os.pread, file.fileno(), min(chunk_bytes, end - at), at)
+
+        return Data(os.fstat(file.fileno()).st_size, read)
+
+    def free(self, *, but: str | None = None) -> None:
+        """In the background: a large file takes seconds."""
+        for path in self._files.keys() - {but}:
+            asyncio.get_running_loop().run_in_executor(None, self._files.pop(path).close)
+
+    def _check_room(self) -> None:
+        """Steps fail well before the gateway refuses other writes."""
+        directory, wanted = self._shop.directory, 2 * self._shop.limits.disk_reserve_bytes
+        if free_bytes(directory) < wanted:
+            self._shop.make_room(directory, 2 * wanted)
+            if free_bytes(directory) < wanted:
+                raise StorageFull(_NO_ROOM)
+
+    async def run(self, *arguments: str) -> Ended:
+        """Run `worker`. Raises BodyTooLarge, StorageFull and Unavailable at the bounds, and what the meter does."""
+        child = self._start(arguments)
+        try:
+            async with asyncio.timeout(self._shop.rules.step_max_s):
+                ended = await self._watch(child)
+        except TimeoutError:
+            raise Unavailable(
+                f"{self.meter.activity} took more than {self._shop.rules.step_max_s:g} s (import.step_max_s): do it "
+                "before the import"
+            ) from None
+        finally:
+            if child.returncode is None:
+                with suppress(ProcessLookupError):
+                    os.killpg(child.pid, signal.SIGKILL)
+            asyncio.get_running_loop().run_in_executor(None, child.__exit__, None, None, None)
+        if ended.status and os.strerror(errno.EFBIG) in ended.complaint:
+            raise BodyTooLarge(self.largest.refusal)
+        if ended.status and any(os.strerror(code) in ended.complaint for code in (errno.ENOSPC, errno.EDQUOT)):
+            raise StorageFull(_NO_ROOM)
+        return ended
+
+    def _start(self, arguments: tuple[str, ...]) -> subprocess.Popen[bytes]:
+        """The gateway's environment may have secrets."""
+        kept = {name: os.environ[name] for name in ("PATH", "LD_LIBRARY_PATH", "PYTHONHOME") if name in os.environ}
+        return subprocess.Popen(
+            [sys.executable, "-BPS", worker.__file__, str(self.largest.size), *arguments], bufsize=0,
+            stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, start_new_session=True,
+            pass_fds=[file.fileno() for file in self._files.values()],
+            env=kept | {"PYTHONPATH": os.pathsep.join(sys.path)},
+        )  # fmt: skip
+
+    async def _watch(self, child: subprocess.Popen[bytes]) -> Ended:
+        output = errors = b""
+        while True:
+            status = child.poll()
+            output, errors = _with_more(output, child.stdout), _with_more(errors, child.stderr)
+            if status is not None:
+                complaint = errors.decode(errors="replace").strip().rpartition("\n")[2]
+                return Ended(status, output, complaint or "the program ended without a message")
+            self._check_room()
+            self.meter.reach(max(map(int, re.findall(rb"\((\d{1,3})\.\d+/100%\)", output[-64:])), default=0))
+            await asyncio.sleep(_LOOK_S)
+
+
+def _with_more(earlier: bytes, pipe: IO[bytes] | None) -> bytes:
+    assert pipe is not None
+    os.set_blocking(pipe.fileno(), False)
+    return (earlier + (pipe.read(_OUTPUT_MAX_BYTES) or b""))[-_OUTPUT_MAX_BYTES:]
+
+
+def _append(handle: int, piece: bytes) -> None:
+    try:
+        write_sparse(handle, [piece])
+    finally:
+        os.close(handle)

@@ -109,8 +109,10 @@ def _make(env: Environment) -> None:
     if not runs or _made_for(env) != str(ROOT):
         _create(env)
         wanted = _stamp(env, str(env.python))
+    # Compiling takes half of the time, and most modules are never imported.
+    options = ("--require-hashes", "--no-deps", "--no-build-isolation", "--no-compile")
     for lock in env.locks:
-        _pip(env, "install", "--require-hashes", "--no-deps", "--no-build-isolation", "-r", str(LOCKS / lock))
+        _pip(env, "install", *options, "-r", str(LOCKS / lock))
     _remove_strays(env)
     if env.with_product:
         _pip(env, "install", "--no-deps", "--no-build-isolation", "--no-index", "--editable", str(ROOT))

@@ -47,7 +47,7 @@ def _passes(name: str, tests: Sequence[str]) -> bool:
         print(f"{name}: there is no python{version} in PATH; make deps installs only the newest Python")
         return False
     pytest = [str(environment_of(name).python), "-m", "pytest", "-q", "-p", "no:cacheprovider", *tests]
-    for_pip = environment.for_pip(os.environ) | {"PIP_COMPILE": "0"}  # most modules are never imported
+    for_pip = environment.for_pip(os.environ)
     for command, env in (([python, "-c", _PREPARE, name], for_pip), (pytest, environment.clean(os.environ))):
         done = subprocess.run(
             command, cwd=setup.ROOT, env=env, stdout=subprocess.PIPE, text=True, timeout=TIMEOUT_S,

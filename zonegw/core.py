@@ -62,6 +62,7 @@ from zonegw.interzone.copier import Copier
 from zonegw.interzone.copy_steps import CopySteps
 from zonegw.interzone.remote_uploads import RemoteUploads
 from zonegw.machine import Machine, wall_clock_us
+from zonegw.replication.replicator import Replicator
 from zonegw.status import Status
 from zonegw.sync.damaged_rows import DamagedRows
 from zonegw.sync.drainer import Drainer
@@ -149,8 +150,9 @@ class Core:
             config.deletion,
         )  # fmt: skip
         reclaim = Reclaim(zone, self.catalogue, self.garbage, self.activity.staged)
+        self.replicator = Replicator(self.store, self.catalogue, uplink, zone, self._bring)
         lifecycle = DataLifecycle(
-            zone, self.garbage, self.deletions, reclaim, self.activity, self.cache, self.prefetch
+            zone, self.garbage, self.deletions, reclaim, self.activity, self.cache, self.prefetch, self.replicator
         )  # fmt: skip
 
         # The registry: writes go up through the drainer, changes come down through the feed.
@@ -220,7 +222,7 @@ class Core:
             config, self.store, self.queue, self.ids, self.catalogue, self.feed, uplink, self.sessions,
             self.drainer, self.own_stores, self.cache, machine.authenticator, self.quarantine, self.background,
             self.lost_data, self.unified_limits, machine.holder, self.revocations, self.scrub, self.collector,
-            self.held,
+            self.held, self.replicator,
         )  # fmt: skip
 
         if self.store.is_writable:
@@ -230,7 +232,7 @@ class Core:
         """A single gateway is its own leader."""
         return await self.steps.take(step)
 
-    async def _bring(self, uuid: str, store: str) -> None:
+    async def _bring(self, uuid: str, store: str | None) -> None:
         await self.copier.bring(uuid, store)
 
     def _begin(self) -> None:
@@ -304,6 +306,7 @@ class Core:
             "receipts": self.leases.drop_receipts,
             "held data": self.held.run,
             "deletions": self.deletions.run,
+            "replicator": self.replicator.run,
             "retries": self.retries.run,
             "late hashes": self.late_hashes.run,
             "lost data": self.lost_data.run,

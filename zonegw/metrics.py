@@ -37,6 +37,8 @@ _GAUGES = {
     "deposits": "Remote uploads that no image owns yet",
     "far_garbage": "Data without an owner that other zones still have to remove",
     "unseen_images": "Images with data here that a resync did not find and whose deletion is not confirmed",
+    "copied_image_bytes": "Size of all images that this zone has copied from others",
+    "copied_link_bytes": "Bytes on the link for the images that this zone has copied",
     "deletions_to_confirm": "Deletions that are still to be confirmed to the registry",
     "deleted_images_kept": "Deleted images in the trash",
     "deleted_data_held_bytes": "Data of deleted images that a cut-off zone keeps until it reaches the registry",

@@ -89,6 +89,19 @@ class Attributes(TypedDict):
     os_hidden: bool
 
 
+class Replica(TypedDict, total=False):
+    """A zone's copy by rule: its data `store`, and for how long it outlives the delete of its image."""
+
+    store: str
+    keep_s: int
+
+
+class Replication(TypedDict):
+    """What replication rules want of an image, as far as gateways use it."""
+
+    zones: dict[str, Replica]
+
+
 class Image(Attributes):
     """An image as the catalogue has it, or as readers see it. `number` is None until the registry has issued one."""
 
@@ -113,6 +126,7 @@ class Image(Attributes):
     attribute_versions: dict[str, int]
     # The version that the image had when the epoch began, once it changed in that epoch.
     epoch_version: NotRequired[int]
+    replication: NotRequired[Replication]
     # For readers only: the create is in the dead-letter queue; stores of an import.
     parked: NotRequired[bool]
     os_glance_importing_to_stores: NotRequired[str]

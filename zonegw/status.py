@@ -26,6 +26,8 @@ from zonegw.database.write_queue import WriteQueue
 from zonegw.errors import BadRequest, GatewayError, Unavailable
 from zonegw.identity.authenticator import Authenticator
 from zonegw.identity.unified_limits import UnifiedLimits
+from zonegw.interzone.copy_steps import totals
+from zonegw.replication.replicator import Replicator
 from zonegw.sync.drainer import Drainer
 from zonegw.sync.feed_consumer import FeedConsumer
 from zonegw.sync.revocations import Revocations
@@ -61,6 +63,7 @@ class Status:
     scrub: Scrub
     collector: Collector
     held: HeldData
+    replicator: Replicator
     started: float = field(default_factory=time.monotonic)
 
     # State.
@@ -112,6 +115,7 @@ class Status:
         live = next((b for b in self.ids.blocks(read) if not b["sealed"]), None)
         session = self.queue.session(read)
         losses = read.row("meta", b"losses") or []
+        copied = totals(read)
         return {
             "zone": self.config.zone, "gateway": self.config.gateway, "state": self.state,
             "staleness_s": self.staleness_s(), "feed_position": self.cursor(), "feed_resyncs": self.feed.resyncs,
@@ -131,6 +135,7 @@ class Status:
             "disk_free_bytes": free_bytes(self.store.directory), "store_used_bytes": self.store.used_bytes(),
             "data_used_bytes": self.stores.local.used_bytes,
             "cache_used_bytes": self.cache.used_bytes, "cache_pinned_bytes": self.cache.pinned_bytes,
+            "copied_image_bytes": copied.image_bytes, "copied_link_bytes": copied.link_bytes,
             "staged_images": read.count("staged"),
             "deposits": read.count("deposits"), "far_garbage": read.count("far_garbage"),
             "unseen_images": read.count("unseen"), "deletions_to_confirm": read.count("confirmations"),
@@ -150,7 +155,7 @@ class Status:
                     ("data", self.lost_data.problem), ("disk", self.store.hanging()),
                     ("metadata room", self.store.problem()), ("data room", self.stores.local.problem()),
                     ("damage", self.scrub.problem), ("removal", self.collector.problem),
-                    ("held data", self.held.problem),
+                    ("held data", self.held.problem), ("replication", self.replicator.problem),
                     ("quarantine", self.quarantine.problem(read)), *self.background.failures().items(),
                     *self.stores.checks.problems.items(),
                 )

@@ -44,8 +44,9 @@ def add(commands: Commands) -> None:
         "usage",
         "the projects with the most image data",
         _usage,
-        description="`bytes` counts each copy. With --zone, all images that have data in that zone are read, and only "
-        "these images and copies count. Caches and staged data are not included: `zonegw status --json` has them.",
+        description="`bytes` counts each copy but those of replication rules. With --zone, all images that have data "
+        "in that zone are read, and all their copies there count. "
+        "Caches and staged data are not included: `zonegw status --json` has them.",
     )
     usage.add_argument("--zone", metavar="ZONE", help="default: all zones")
     usage.add_argument("--limit", type=count, default=20, metavar="N", help="the most projects to show; default 20")

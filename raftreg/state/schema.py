@@ -325,7 +325,7 @@ class Epoch(TypedDict):
 
 
 class Project(TypedDict):
-    """What a project owns, and its quota; None: no limit. `bytes` counts each copy of an image."""
+    """What a project owns, and its quota; None: no limit. `bytes` counts each copy that no rule has added."""
 
     project: str
     images: int

@@ -121,6 +121,11 @@ CASES: list[tuple[str, Case]] = [
         [f'{LEADER}; b raftreg_images_lost{{reason="zone_away"}} 9; b raftreg_images_lost{{reason="no_copy"}} 0',
          f'{LEADER}; a raftreg_images_lost{{reason="no_copy"}} 1'],
     )),
+    ("ReplicationLags", Case(
+        REGISTRY | {"rule": "r"}, [f'{LEADER}; b raftreg_rule_oldest_missing_seconds{{rule="r"}} 22000'],
+        [f'{LEADER}; b raftreg_rule_oldest_missing_seconds{{rule="r"}} 21000',
+         f'{LEADER}; a raftreg_rule_oldest_missing_seconds{{rule="r"}} 22000'],
+    )),
     ("ZoneAway", Case(
         FRA, [f'{LEADER}; b raftreg_zone_away_since_timestamp_seconds{{zone="fra"}} 1'],
         [f'{LEADER}; a raftreg_zone_away_since_timestamp_seconds{{zone="fra"}} 1'],

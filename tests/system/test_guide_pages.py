@@ -19,9 +19,10 @@ AMS, FRA = "10.0.1.1", "10.0.2.1"
 CURL = 'curl -fsS -H "X-Auth-Token: $TOKEN"'
 
 
-def upload(guide: Guide, machine: str, text: str) -> str:
+def upload(guide: Guide, machine: str, text: str, **properties: str) -> str:
     """Create an image with these data at a gateway; returns its UUID."""
-    url, formats = f"http://{machine}:9292/v2/images", '{"disk_format": "raw", "container_format": "bare"}'
+    url = f"http://{machine}:9292/v2/images"
+    formats = json.dumps({"disk_format": "raw", "container_format": "bare", **properties})
     uuid = json.loads(guide.sh(f"{CURL} {url} -H 'Content-Type: application/json' -d '{formats}'", on=machine))["id"]
     guide.sh(f"{CURL} -X PUT {url}/{uuid}/file -H 'Content-Type: application/octet-stream' -d {text}", on=machine)
     return str(uuid)
@@ -53,6 +54,13 @@ def test_users_image_data_and_the_life_of_a_zone(tmp_path: Path) -> None:
 
         guide.run("zones.md", "Add a zone")
         guide.until("raftreg zone show lon --json | jq -e .live")
+
+        guide.run("server-backups.md", "Keep a copy in another zone")
+        guide.values["UUID"] = backup = upload(guide, FRA, "backup", image_type="backup")
+        guide.until("raftreg rule list --json | jq -e '.rules.backups | .images == 1 and .missing == 0'")
+        assert re.search("backups +1 +6 bytes +0", guide.run("server-backups.md", "See what is safe"))
+        guide.sh(f"{CURL} -X DELETE http://{AMS}:9292/v2/images/{backup}", on=AMS)
+        guide.run("server-backups.md", "Get a deleted backup back")
 
         guide.sh("systemctl stop raftreg@a")
         guide.values["UUID"] = only_there = upload(guide, FRA, "salvaged")

@@ -16,6 +16,7 @@ from zonegw.blobs.ledger import fates, owners
 from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.blobs.ledger.trash import Trash
 from zonegw.config.limits import Limits
+from zonegw.database import replicas
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.quarantine import Quarantine, concerns_record
 from zonegw.database.store import Store, Txn
@@ -71,7 +72,8 @@ class Deletions:
         if here and not own:  # they are of an image that was made of this one, or this one never had them
             logger.info("image %s was deleted; the data that it named here are not its own", image["uuid"])
             self.confirm(txn, image["number"])
-        if own and not self._trash.put(txn, image, own, self._now_us(), by_stranger=by_stranger):
+        keep_s = replicas.keep_s(image, self._zone)
+        if own and not self._trash.put(txn, image, own, self._now_us(), by_stranger=by_stranger, keep_s=keep_s):
             self.discard(txn, image, own)
 
     def purge(self, txn: Txn, trashed: TrashRow) -> None:

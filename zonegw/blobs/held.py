@@ -19,7 +19,7 @@ from zonegw.blobs.ledger import Ledger, owners
 from zonegw.blobs.steps import Ask, Handlers, Step
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.deletion import DeletionRules
-from zonegw.database import overlay
+from zonegw.database import overlay, replicas
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.quarantine import skipped
 from zonegw.database.store import Store, Txn, uuid_text
@@ -113,7 +113,8 @@ class HeldData:
 
     def _goes_by_itself(self, held: Held) -> bool:
         """What the operator wants in the trash for a while stays."""
-        return self._rules.release_unconfirmed or (held.is_safe and (held.is_in_trash or not self._rules.delay_h))
+        has_delay = self._rules.delay_h or replicas.keep_s(held.image, self._own.zone)
+        return self._rules.release_unconfirmed or (held.is_safe and (held.is_in_trash or not has_delay))
 
     async def release(self, is_chosen: Callable[[Held], bool]) -> tuple[list[Held], list[Held]]:
         """Have the chosen data removed without the registry. Returns them, and those that are still held."""

@@ -15,6 +15,7 @@ from zonegw.cache.prefetch import Prefetch
 from zonegw.database.store import Txn
 from zonegw.images.activity import Activity
 from zonegw.records import Actor, Image, Location
+from zonegw.replication.replicator import Replicator
 
 
 class DataLifecycle:
@@ -22,7 +23,7 @@ class DataLifecycle:
 
     def __init__(
         self, zone: str, garbage: Garbage, deletions: Deletions, reclaim: Reclaim, activity: Activity,
-        cache: DataCache, prefetch: Prefetch,
+        cache: DataCache, prefetch: Prefetch, replicator: Replicator,
     ) -> None:  # fmt: skip
         self._zone = zone
         self._garbage = garbage
@@ -31,6 +32,7 @@ class DataLifecycle:
         self._activity = activity
         self._cache = cache
         self._prefetch = prefetch
+        self._replicator = replicator
 
     # This zone's own writes.
 
@@ -73,6 +75,7 @@ class DataLifecycle:
     def image_arrived(self, txn: Txn, uuid: str) -> None:
         """The changefeed or a bootstrap has brought a version of the image."""
         self._reclaim.image_arrived(txn, uuid)
+        self._replicator.image_arrived(txn, uuid)
 
     def image_changed(self, txn: Txn, image: Image) -> None:
         """The changefeed has a new version of the image."""

@@ -27,7 +27,7 @@ from zonegw.blobs.ledger import owners
 from zonegw.blobs.mounts import Mounts
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
-from zonegw.database import listing
+from zonegw.database import listing, replicas
 from zonegw.database.quarantine import skipped
 from zonegw.errors import DataUnavailable, GatewayError
 from zonegw.images.images import Changes, Images, Request
@@ -162,7 +162,9 @@ class LostData:
         self._untold[kind] = not (missing and back)
         for uuid, location in lost:
             with skipped(f"lost data of image {uuid}"):
-                if await self._fetch(uuid, location):
+                if replicas.owed(self._images.catalogue.registered(self._images.store.read(), uuid), self._own.zone):
+                    self._lost[kind] -= 1  # the replicator makes a new copy, and the rule reports it until then
+                elif await self._fetch(uuid, location):
                     self._lost[kind] -= 1
                     await self._tell([(uuid, location)], "active")
 
@@ -293,6 +295,8 @@ class LostData:
             or (sha512_of(image) if image else None)
             or owners.measured(self._images.store.read(), key)
         )
+        if image is not None and all(at["key"] != key for at in image["locations"]):
+            return True  # replaced since
         if image is None or sha512 is None or size is None or is_borrowed(key):
             return False
         is_damaged = owners.is_damaged(self._images.store.read(), key)

@@ -1,12 +1,14 @@
 """Usage by project: number and size of the images that readers see, updated in the transaction that changes an image.
 
-A quota check reads one row. An image with several copies counts its size for each.
+A quota check reads one row. An image with several copies counts its size for each, but not for those that
+replication rules have added.
 """
 
 from collections.abc import Iterable
 from dataclasses import dataclass
 from hashlib import blake2b
 
+from zonegw.database import replicas
 from zonegw.database.store import Txn
 from zonegw.records import Image
 
@@ -61,7 +63,10 @@ def _share(image: Image | None) -> tuple[str | None, int, int]:
     """Owner of the image, and what it adds to the sums."""
     if image is None or image["owner"] is None:
         return None, 0, 0
-    return image["owner"], 1, (image["size"] or 0) * len(image["locations"])
+    copies = len(image["locations"])
+    if copies > 1:
+        copies = max(1, copies - len(replicas.of(image).keys() & {at["zone"] for at in image["locations"]}))
+    return image["owner"], 1, (image["size"] or 0) * copies
 
 
 def _add(txn: Txn, project: str | None, images: int, size_bytes: int, *, sign: int) -> None:

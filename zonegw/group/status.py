@@ -25,7 +25,7 @@ _ASK_EVERY_S = 0.5
 _VALID_S = 3.0
 # Of the leader's status document, and of its errors: what is about the zone, and not in the database.
 _OF_ZONE = ("feed_resyncs", "images_lacking_data", "runway_s", "id_rate_per_s", "ids_low", "copies_missing")
-_ERRORS_OF_ZONE = ("uplink", "drain", "feed", "ids", "unified limits", "copies", "removal", "held data")
+_ERRORS_OF_ZONE = ("uplink", "drain", "feed", "ids", "unified limits", "copies", "removal", "held data", "replication")
 
 
 def checks_of_peer(replica: Replica) -> dict[str, Check]:

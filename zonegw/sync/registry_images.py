@@ -35,6 +35,15 @@ class _Location(msgspec.Struct):
     status: Literal["active", "pending", "deleted"]
 
 
+class _Replica(msgspec.Struct):
+    store: str = ""
+    keep_s: Annotated[int, Meta(ge=0, le=2**32)] = 0
+
+
+class _Replication(msgspec.Struct):
+    zones: dict[str, _Replica]
+
+
 class _Access(msgspec.Struct):
     """What decides who sees an image."""
 
@@ -69,6 +78,7 @@ class _Image(_Access):
     locations: list[_Location]
     attribute_versions: dict[str, Whole]
     epoch_version: Whole = 0
+    replication: _Replication | msgspec.UnsetType = msgspec.UNSET
 
 
 class _Refusal(msgspec.Struct):

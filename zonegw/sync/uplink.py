@@ -19,7 +19,7 @@ from raftreg.credentials.holder import Holder
 from raftreg.credentials.revocations import Revocation
 from raftreg.logs import STATE_CHANGE
 from raftreg.protocol import wire
-from raftreg.protocol.zone_report import ERRORS_CHARS_MAX, FIGURE_MAX, ZoneReport
+from raftreg.protocol.zone_report import BYTES_MAX, ERRORS_CHARS_MAX, FIGURE_MAX, ZoneReport
 from zonegw.config.gateway import Config
 from zonegw.errors import AnswerUnreadable, FeedGone, RegistryAway, RegistryFull, RegistryRefused
 from zonegw.records import (
@@ -50,6 +50,7 @@ _VERDICTS = (errors.BadRequest, errors.TooLarge, errors.Forbidden, errors.NotFou
 _MALFORMED = (errors.BadRequest, errors.TooLarge)
 
 _REPORTED = ("staleness_s", "queue_depth", "parked", "runway_s", "ids_on_hand")
+_REPORTED_BYTES = ("dedup_uploaded_bytes", "dedup_stored_bytes", "copied_image_bytes", "copied_link_bytes")
 
 StatusSource = Callable[[], dict[str, Any]]
 """Returns the gateway's status document."""
@@ -83,6 +84,7 @@ def _report(status: StatusSource, every_s: float) -> ZoneReport | None:
             for name in _REPORTED
             if (value := document[name]) is not None
         }
+        figures |= {name: min(max(document.get(name, 0), 0), BYTES_MAX) for name in _REPORTED_BYTES}
         group = {name: document["group"][name] for name in ("voters", "voters_connected") if "group" in document}
         names = ",".join(document["errors"])[:ERRORS_CHARS_MAX]
         return msgspec.convert(
@@ -104,7 +106,7 @@ class Uplink:
         self._limits = config.limits
         self._client = client or _registry_client(config, holder)
         self._holder = holder
-        self._wanted = FeedFilter(tenants=frozenset(config.tenants))
+        self._wanted = FeedFilter(tenants=frozenset(config.tenants), replica_zone=config.zone)
         self._failures = config.limits.heartbeat_failures_max - was_up
         self._registered = False
         self._round_trip_s = 0.0
@@ -331,7 +333,7 @@ class Uplink:
                 yield {"images": cast("list[Image]", chunk["images"]), "start": _position(chunk["start"])}
 
     def shows(self, image: Access) -> bool:
-        """Whether the image belongs to the configured tenants, so that bootstrap and feed contain it."""
+        """Whether the image belongs to the configured tenants or is replicated here, so that the feed has it."""
         return self._wanted.shows(image)
 
     async def changes(

@@ -122,6 +122,17 @@ groups:
           summary: "There are images whose data no zone has."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#imageslost
 
+      # A night's backups may take hours over a slow link. Lower it to the loss that you can bear.
+      - alert: ReplicationLags
+        expr: |
+          max by (job, rule) (raftreg_rule_oldest_missing_seconds and on (job, instance) raftreg_is_leader == 1)
+            > 6 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Images of rule {{ $labels.rule }} have lacked a copy for more than six hours."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#replicationlags
+
   - name: raftreg-zones
     rules:
       # The registry's view: it needs no link between Prometheus and the zone.

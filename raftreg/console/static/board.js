@@ -3,7 +3,8 @@
 //   title, caller   the heading, and a line beside it
 //   problems        [tone, sentence] each; without any, `fine` is shown. Tones: good, lead, idle, warn, bad
 //   tiles           {label, value, note, tone, trend}; `trend` is the next point of a small chart
-//   groups          {title, cards, empty}; a card is {name, aside, badge, tone, facts: [label, value] each, note}
+//   groups          {title, cards, empty}; a card is {name, aside, badge, tone, facts: [label, value] each, note,
+//                   bars: {label, share: 0 to 1, value, tone} each}
 //   changes         {key, time, subject, verb, detail} each, unless the source has `changes()`
 //   lateInS         seconds after which a zone will have no contact, unless its heartbeat gets through
 //   parked          the number of parked writes, if the caller may decide on them
@@ -61,7 +62,7 @@ function group({ title, cards, empty }) {
   );
 }
 
-function card({ name, aside, badge, tone, facts, note }) {
+function card({ name, aside, badge, tone, facts, bars, note }) {
   return h(
     "li",
     { class: `card ${tone}`, "data-key": name },
@@ -73,8 +74,16 @@ function card({ name, aside, badge, tone, facts, note }) {
       h("span", { class: `badge ${tone}` }, badge),
     ),
     facts.length > 0 && h("dl", {}, facts.map(([label, value]) => h("div", {}, h("dt", {}, label), h("dd", {}, value)))),
+    bars && h("dl", { class: "bars" }, bars.map(bar)),
     note && h("p", { class: "quiet" }, foreign(note)),
   );
+}
+
+function bar({ label, share, value, tone }) {
+  const end = share > 0 ? Math.max(1, 100 * share).toFixed(1) : 0; // a small part stays visible
+  const box = { class: tone, viewBox: "0 0 100 1", preserveAspectRatio: "none", "aria-hidden": "true" };
+  const filled = h("polygon", { points: `0,0 ${end},0 ${end},1 0,1` });
+  return h("div", {}, h("dt", {}, label), h("dd", {}, h("svg", box, filled), h("span", {}, value)));
 }
 
 export function showChanges(changes) {

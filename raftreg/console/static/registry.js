@@ -2,6 +2,7 @@
 
 import { ask } from "./api.js";
 import { bytes, count, counted, duration, LATE_S, moment, STALE_S } from "./format.js";
+import { costCards, ruleCard } from "./replication.js";
 
 const API = "registry/v1";
 
@@ -17,7 +18,10 @@ export async function overview() {
   const { leader, peers, activity } = await ask(`${API}/overview`);
   const peerCards = peers.map((peer) => peerCard(peer, leader));
   const zoneCards = activity?.zones.map(zoneCard) ?? [];
-  const problems = [...peerCards, ...zoneCards].flatMap((card) => card.problems);
+  const { rules = {}, applying } = activity?.replication ?? {};
+  const ruleCards = Object.entries(rules).map(([name, sums]) => ruleCard(name, sums, applying));
+  const replicationCards = [...ruleCards, ...costCards(activity?.zones ?? [])];
+  const problems = [...peerCards, ...zoneCards, ...ruleCards].flatMap((card) => card.problems);
   if (!leader) problems.unshift(["bad", "The registry has no leader: it accepts no writes, and its data may be old"]);
   if (!activity) problems.push(["warn", "Zones and changes are unknown: the peer that was asked for them gave none"]);
   const voters = peers.filter((peer) => peer.kind === "voter");
@@ -55,6 +59,7 @@ export async function overview() {
     groups: [
       { title: "Peers", cards: peerCards },
       { title: "Zones", cards: zoneCards, empty: activity ? "No gateway has connected yet." : "Unknown." },
+      ...(replicationCards.length ? [{ title: "Copies", cards: replicationCards }] : []),
     ],
     changes: activity?.changes.map(change) ?? [],
   };

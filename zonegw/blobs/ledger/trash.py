@@ -23,12 +23,15 @@ class Trash:
         self._delay_ms = int(rules.delay_h * HOUR_MS)
         self._strangers_delay_ms = max(self._delay_ms, int(rules.strangers_delay_h * HOUR_MS))
 
-    def put(self, txn: Txn, image: Image, own: list[Location], now_us: int, *, by_stranger: bool = False) -> bool:
+    def put(
+        self, txn: Txn, image: Image, own: list[Location], now_us: int, *, by_stranger: bool = False, keep_s: int = 0
+    ) -> bool:
         """Keep the data of a deleted image; False if no delay is configured. A second delete of the image does not
-        extend the delay, but may know of more data. `by_stranger`: see `DeletionRules`."""
+        extend the delay, but may know of more data. `by_stranger`: see `DeletionRules`. `keep_s` is the delay of a
+        replication rule."""
         key = UUID(image["uuid"]).bytes
         trashed: TrashRow | None = txn.row("graves", key)
-        delay_ms = self._strangers_delay_ms if by_stranger else self._delay_ms
+        delay_ms = max(self._strangers_delay_ms if by_stranger else self._delay_ms, keep_s * 1000)
         if trashed is None and not delay_ms:
             return False
         if trashed is None:

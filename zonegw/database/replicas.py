@@ -1,0 +1,55 @@
+"""Replicas: the copies that this zone owes under the registry's replication rules, and the backlog of them.
+
+The registry names the zones in each image (`raftreg.state.replication`). The backlog is rows of `meta`, written in the
+transaction that brings the image. A key is: *source*, the zones that have the data; *series*, the backups of one
+server; creation time; UUID. A row is only a reminder: the catalogue says whether the copy is still owed.
+"""
+
+from hashlib import blake2b
+from typing import Any
+
+from zonegw.database.listing import successor
+from zonegw.database.store import Txn, pack, u64
+from zonegw.records import Image, Replica
+
+BACKLOG = b"replicate."
+SOURCE_BYTES = len(BACKLOG) + 8
+SERIES_BYTES = SOURCE_BYTES + 8
+_FIELD = pack("replication")
+
+
+def of(image: Image) -> dict[str, Replica]:
+    """The zones that have a copy by rule, or are to get one."""
+    return image["replication"]["zones"] if "replication" in image else {}
+
+
+def keep_s(image: Image, zone: str) -> int:
+    """For how long the zone's copy outlives the delete of the image."""
+    return of(image).get(zone, {}).get("keep_s", 0)
+
+
+def may_have_any(row: bytes | None) -> bool:
+    """Whether a row of the catalogue is worth decoding."""
+    return row is not None and _FIELD in row
+
+
+def owed(image: Image | None, zone: str) -> bytes | None:
+    """The image's key in the backlog, if the zone lacks its copy and another one has the data."""
+    if image is None or zone not in of(image):
+        return None
+    sources = sorted({at["zone"] for at in image["locations"] if at["zone"] and at["status"] == "active"})
+    if not sources or zone in sources:
+        return None
+    series = image["owner"], image["properties"].get("instance_uuid")
+    uuid = bytes.fromhex(image["uuid"].replace("-", ""))
+    return BACKLOG + _hashed(sources) + _hashed(series) + u64(image["created_at"]) + uuid
+
+
+def _hashed(value: Any) -> bytes:
+    return blake2b(pack(value), digest_size=8).digest()
+
+
+def first(txn: Txn, prefix: bytes, after: bytes | None = None) -> bytes | None:
+    """The first key of the backlog with this prefix; beyond all that begin with `after`."""
+    start, end = prefix if after is None else successor(after), successor(prefix)
+    return next((key for key, _ in txn.scan("meta", start, end)), None)

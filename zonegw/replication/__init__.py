@@ -1,0 +1,1 @@
+"""Makes the copies that replication rules want in this zone."""

@@ -51,7 +51,7 @@ class Cluster:
     With `proxied`, every link passes a proxy process that can cut it. All methods block: call them in a thread.
 
     `groups={"fra": 3}` makes that zone three gateways behind a balancer, with `group_rules` in their table [group].
-    After `prepare`, `self.groups` has a `Group` for each such zone.
+    After `prepare`, `self.groups` has a `Group` for each such zone. `stores` are the [[stores]] of every gateway.
     """
 
     def __init__(
@@ -68,6 +68,7 @@ class Cluster:
         observers: Sequence[str] = (),
         groups: Mapping[str, int] | None = None,
         group_rules: Mapping[str, Any] | None = None,
+        stores: Sequence[Mapping[str, Any]] = (),
     ) -> None:
         self.base = base
         self.wiring = Wiring(
@@ -80,6 +81,7 @@ class Cluster:
             tuple(observers),
             groups or {},
             group_rules or {},
+            stores,
         )
         self.state_file = state_file or base / "cluster.json"
         self.processes: dict[str, Process] = {}

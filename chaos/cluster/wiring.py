@@ -30,6 +30,7 @@ from chaos.cluster.ports import HOST, Reservation
 from chaos.cluster.processes import ProcessError, run_module
 from chaos.cluster.state_file import write_private
 from raftreg import config as registry_config
+from raftreg.settings import to_toml
 from zonegw.config import gateway as gateway_config
 from zonegw.identity import static_tokens as auth
 
@@ -68,6 +69,7 @@ class Wiring:
     observers: Sequence[str] = ()
     groups: Mapping[str, int] = field(default_factory=dict)
     group_rules: Mapping[str, Any] = field(default_factory=dict)
+    stores: Sequence[Mapping[str, Any]] = ()
     _ports: dict[str, Reservation] = field(default_factory=dict)
 
     def processes_of(self, gateway: str) -> list[str]:
@@ -254,6 +256,7 @@ class Wiring:
             trusted_proxies=[HOST] if in_group else None,
             group=self._group_table(name) if in_group else None,
         )
+        text += "".join(f"\n[[stores]]\n{to_toml(store)}" for store in self.stores)
         write_private(path / "zonegw.toml", text)
 
     def _group_table(self, peer: str) -> dict[str, Any]:

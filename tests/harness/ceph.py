@@ -3,6 +3,12 @@
 import pytest
 
 from chaos.cluster.ceph import running, why_not
+from raftreg.settings import literal
+
+
+def entry(ceph, name="ceph", pool="images"):
+    """TOML of one store."""
+    return "[[stores]]\n" + "".join(f"{key} = {literal(value)}\n" for key, value in ceph.store(name, pool).items())
 
 
 def _cluster(tmp_path_factory):

@@ -5,6 +5,7 @@ DIGITS.owned.NAME, or DIGITS.borrowed.NAME if they remain another service's: tho
 says it, so that it still holds after the zone's database is lost. Earlier releases neither serve nor delete such data.
 """
 
+import hashlib
 import re
 
 from zonegw.errors import BadRequest
@@ -13,12 +14,18 @@ from zonegw.stores.interface import NAME_PATTERN, is_key, mint_key
 _ADOPTED = re.compile(rf"[0-9a-f]{{32}}\.(owned|borrowed)\.({NAME_PATTERN})")
 
 
-def adopted(name: str, *, is_borrowed: bool) -> str:
-    """A new key for an object that is in a store already. Raises BadRequest."""
-    key = f"{mint_key()}.{'borrowed' if is_borrowed else 'owned'}.{name}"
+def adopted(name: str, *, is_borrowed: bool, seed: str | None = None) -> str:
+    """A key for an object that is in a store already: a new one, or the same for each `seed`. Raises BadRequest."""
+    digits = mint_key() if seed is None else hashlib.sha256(seed.encode()).hexdigest()[:32]
+    key = f"{digits}.{'borrowed' if is_borrowed else 'owned'}.{name}"
     if not is_adopted(key):
         raise BadRequest(f"{name!r:.100} can't be adopted: it must be a plain name, such as a UUID with its dashes")
     return key
+
+
+def owned(key: str) -> str:
+    """The key under which borrowed data are deleted with their image. Nothing else may name their object."""
+    return key.replace(".borrowed.", ".owned.", 1) if is_borrowed(key) else key
 
 
 def is_adopted(key: str) -> bool:

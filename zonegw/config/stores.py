@@ -84,6 +84,8 @@ class FilesystemConfig(StoreConfig):
     """Size of all files; default: limits.data_store_max_bytes."""
     shared: bool = False
     """Whether all gateways of a group have this one directory, by NFS for example. Otherwise they keep copies."""
+    more_directories: tuple[File, ...] = ()
+    """Further directories in which Glance has put files. They get no new data. Keep their order: locations name it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -163,9 +165,9 @@ class RbdConfig(StoreConfig):
     pool: CephName = "images"
     """Name of the pool. Glance's images may be in it too."""
     user: CephName = "glance"
-    """Ceph user, without `client.`."""
+    """Ceph user: `glance` means `client.glance`."""
     ceph_conf: ExistingFile = Path("/etc/ceph/ceph.conf")
-    """Ceph's configuration, with the addresses of the monitors."""
+    """Ceph's configuration, with the addresses of the monitors; default: /etc/ceph/ceph.conf."""
     keyring_file: ExistingFile | None = None
     """Keyring of the user; default: where Ceph looks for it, such as /etc/ceph/ceph.client.USER.keyring."""
 

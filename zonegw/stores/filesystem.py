@@ -13,9 +13,10 @@ import re
 import shutil
 import threading
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from os.path import realpath
 from pathlib import Path
 from stat import S_ISREG
 from typing import Any
@@ -25,7 +26,7 @@ from zonegw.database.store import free_bytes
 from zonegw.errors import DataUnavailable, StorageFull
 from zonegw.stores.disk import Disk, DiskHangs, File
 from zonegw.stores.file_writer import FileWriter, fsync_directory
-from zonegw.stores.interface import DEFAULT_STORE, NAME_PATTERN, Stored, is_key
+from zonegw.stores.interface import DEFAULT_STORE, NAME_PATTERN, Stored, is_key, is_plain, mint_key, placed, split_place
 
 logger = logging.getLogger(__name__)
 
@@ -46,10 +47,13 @@ class FilesystemStore:
     def __init__(
         self, directory: Path, *, max_bytes: int, disk_reserve_bytes: int, chunk_bytes: int,
         name: str = DEFAULT_STORE, limits: Limits | None = None, is_shared: bool = False,
+        more_directories: Sequence[Path] = (),
     ) -> None:  # fmt: skip
         self.name = name
         self.is_shared = is_shared
         self.directory = directory
+        # Where Glance has put files, by their place.
+        self._flat = {"": directory} | {str(number): more for number, more in enumerate(more_directories, 1)}
         self._incoming = directory / "incoming"
         self.max_bytes = max_bytes
         self._disk_reserve_bytes = disk_reserve_bytes
@@ -118,10 +122,25 @@ class FilesystemStore:
         """Objects that other services have named are in the directory itself, where Glance keeps them."""
         if not _is_name(key):
             raise ValueError(f"{key!r} is not a data key")
+        plain, place = split_place(key)
+        if place and place in self._flat:
+            return self._flat[place] / plain
         return self.directory / key[:2] / key if is_key(key) else self.directory / key
 
     def url(self, name: str) -> str:
         return self.path(name).absolute().as_uri()
+
+    async def glance_names(self, url: str) -> list[str]:
+        """Glance does not quote the path."""
+        found = re.fullmatch(r"file(?:system)?://(/[^\0]*)/([^/]+)", url)
+        if found is None or not is_plain(found[2]):
+            return []
+        wanted, *ours = await self.disk.call(lambda: [realpath(one) for one in (found[1], *self._flat.values())])
+        return [placed(found[2], place) for place, one in zip(self._flat, ours, strict=True) if one == wanted]
+
+    def _temporary(self, key: str) -> Path:
+        """A further directory may be another file system."""
+        return self.path(key).with_name(f".{key}.{mint_key()}") if split_place(key)[1] else self._incoming / key
 
     async def names(self) -> AsyncGenerator[tuple[str, int, float]]:
         """Of the files that gateways have written. Raises DiskHangs."""
@@ -184,7 +203,7 @@ class FilesystemStore:
         if key in self._writing:  # in a group: a new leader repeats a copy that the old one has begun
             raise DataUnavailable(f"data store {self.name} is still busy with an earlier attempt to write these data")
         self._writing.add(key)
-        writer = FileWriter(self._incoming / key, self.path(key), self.disk, self._measure_free)
+        writer = FileWriter(self._temporary(key), self.path(key), self.disk, self._measure_free)
         taken = 0
         try:
             with self._translated():

@@ -143,8 +143,8 @@ def is_key(text: str) -> bool:
 
 
 def is_plain(name: str) -> bool:
-    """Whether another service's name can be that of an object, and is neither like a key nor `placed`."""
-    return re.fullmatch(NAME_PATTERN, name) is not None and ".." not in f"{name}." and not is_key(name.lower())
+    """Whether another service's name can be that of an object, and is not `placed`, nor begins with a key."""
+    return re.fullmatch(NAME_PATTERN, name) is not None and ".." not in f"{name}." and not is_key(name[:32].lower())
 
 
 def placed(name: str, place: str) -> str:

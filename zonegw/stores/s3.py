@@ -6,6 +6,7 @@ parts of an interrupted upload are found by its key (`s3_uploads`), which was re
 """
 
 import asyncio
+import re
 from base64 import b64encode
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, suppress
@@ -19,7 +20,7 @@ from zonegw.config.limits import GIB, MIB, Limits
 from zonegw.config.stores import S3Config
 from zonegw.errors import BodyTooLarge, DataUnavailable, NotFound
 from zonegw.stores.connection import PROBE, Request, unix_time
-from zonegw.stores.interface import Digests, Stored, gather
+from zonegw.stores.interface import Digests, Stored, gather, is_plain
 from zonegw.stores.part_memory import Part, PartMemory, new_part
 from zonegw.stores.retries import Temporary
 from zonegw.stores.s3_connection import FULL, SHA256, S3Connection
@@ -147,6 +148,14 @@ class S3Store:
 
     def read(self, key: str, start: int, end: int) -> AsyncGenerator[bytes]:
         return self._s3.read(key, start, end)
+
+    async def glance_names(self, url: str) -> list[str]:
+        found, config = re.fullmatch(r"s3(?:\+https?)?://(.+)/([^/]+)/([^/]+)", url), self._config
+        if found is None or found[2] != config.bucket or not is_plain(found[3]):
+            return []
+        service = f"{config.bucket}.{found[1]}" if config.virtual_hosted else found[1]
+        theirs, ours = (re.sub(r"^https?://|:(80|443)$", "", one.lower()) for one in (service, config.endpoint))
+        return [found[3]] if theirs == ours else []
 
     async def names(self) -> AsyncGenerator[tuple[str, int, float]]:
         """Name, size and Unix time of every complete object in the bucket. For an object of several parts that may be

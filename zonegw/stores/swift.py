@@ -3,7 +3,7 @@
 An object appears when it is complete. Data that are larger than `swift_segment_bytes`, or of unknown size, are written
 as segments KEY/00000000 and so on to the container CONTAINER_segments, and appear with their manifest (a static large
 object). Segments without a manifest belong to an interrupted upload: `delete` finds them by the key, which was recorded
-before the upload began.
+before the upload began. Glance's large objects are dynamic ones, with the segments UUID-00001 and so on beside them.
 """
 
 import hashlib
@@ -21,7 +21,7 @@ from zonegw.config.limits import GIB, MIB, Limits
 from zonegw.config.stores import SwiftConfig
 from zonegw.errors import BodyTooLarge, DataUnavailable
 from zonegw.stores.connection import PROBE, Request, unix_time
-from zonegw.stores.interface import Digests, Stored, gather
+from zonegw.stores.interface import Digests, Stored, gather, is_plain, placed, split_place
 from zonegw.stores.part_memory import PartMemory, new_part
 from zonegw.stores.sending import PIECE_BYTES, Body, Pieces, with_pauses
 from zonegw.stores.swift_connection import SwiftConnection
@@ -35,6 +35,8 @@ KEPT_MAX_BYTES = 256 * MIB
 PAUSE_S = 20
 # Names in one page of a list.
 PAGE_NAMES = 1000
+_GLANCE_SEGMENTS_MAX = 99_999
+_is_uuid = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE).fullmatch
 _OCTETS = {"Content-Type": "application/octet-stream"}
 
 
@@ -61,6 +63,17 @@ class SwiftStore:
     def path(self, key: str) -> Path | None:
         return None
 
+    def _place(self, key: str) -> tuple[str, str]:
+        """Container and object."""
+        name, suffix = split_place(key)
+        return (f"{self._container}_{suffix}", name) if suffix else (self._container, key)
+
+    async def glance_names(self, url: str) -> list[str]:
+        """Glance may add the beginning of the name to that of the container. Its URL does not tell the account."""
+        found = re.fullmatch(rf"swift(?:\+\w+)?://.+/{re.escape(self._container)}(?:_([0-9a-f-]+))?/([^/]+)", url)
+        suffix, name = found.groups("") if found else ("", "")
+        return [placed(name, suffix)] if is_plain(name) and name.lower().startswith(suffix) else []
+
     # Writing.
 
     async def write(self, key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
@@ -73,9 +86,9 @@ class SwiftStore:
             pieces = Pieces(pausing if size is None else passing, size)
             if not await pieces.more():
                 await pieces.check_end()
-                await self._create(self._container, key, _OCTETS)
+                await self._create(*self._place(key), _OCTETS)
             elif size is not None and size <= segment_bytes:
-                await self._put(self._container, key, pieces, size)
+                await self._put(*self._place(key), pieces, size)
             else:
                 await self._put_segments(key, pieces, segment_bytes)
         return digests.stored(key, self.name)
@@ -115,10 +128,10 @@ class SwiftStore:
             rows.append(await self._put(self._segments, _segment(key, len(rows)), pieces, segment_bytes, may_be_short))
         await pieces.check_end()
         manifest, params = json.dumps(rows).encode(), {"multipart-manifest": "put"}
-        found = await self._create(self._container, key, _OCTETS, params=params, data=manifest)
+        found = await self._create(*self._place(key), _OCTETS, params=params, data=manifest)
         as_plain_object = hashlib.md5(manifest, usedforsecurity=False).hexdigest()
         if found == as_plain_object and await self.size(key) != sum(row["size_bytes"] for row in rows):
-            await self._remove(f"{self._container}/{key}")
+            await self._remove("/".join(self._place(key)))
             raise DataUnavailable(f"store {self.name} can't join segments", cause="add `slo` to Swift's pipeline")
 
     async def _create(
@@ -141,10 +154,10 @@ class SwiftStore:
     # Reading.
 
     async def size(self, key: str) -> int | None:
-        return await self._swift.size(f"{self._container}/{key}")
+        return await self._swift.size("/".join(self._place(key)))
 
     def read(self, key: str, start: int, end: int) -> AsyncGenerator[bytes]:
-        return self._swift.read(f"{self._container}/{key}", start, end)
+        return self._swift.read("/".join(self._place(key)), start, end)
 
     async def names(self) -> AsyncGenerator[tuple[str, int, float]]:
         """Name, size and Unix time of every complete object in the container. Swift's lists lag: ask `size` before an
@@ -170,20 +183,26 @@ class SwiftStore:
     # Removal.
 
     async def delete(self, key: str) -> None:
-        """Delete the object first: without a manifest its segments are unreadable, but still found by the key.
+        """Delete the object first: without a manifest its segments are unreadable, but still found by the key."""
+        container, name = self._place(key)
+        await self._remove(f"{container}/{name}")
+        await self._remove_segments(self._segments, f"{key}/", 8, range(self._limits.swift_segments_max))
+        if _is_uuid(name):
+            await self._remove_segments(container, f"{name}-", 5, range(1, _GLANCE_SEGMENTS_MAX + 1))
 
-        Swift's lists lag, and may lack any segment. But segments are numbered without gaps, and stay so if this is
+    async def _remove_segments(self, container: str, prefix: str, digits: int, numbers: range) -> None:
+        """Swift's lists lag, and may lack any segment. But segments are numbered without gaps, and stay so if this is
         interrupted, because the last one is deleted first."""
-        await self._remove(f"{self._container}/{key}")
         # Other names are left out, or a wrong list would get other images' data deleted.
-        rows = await self._listed(self._segments, prefix=f"{key}/")
-        listed = {int(row.name[-8:]) for row in rows if re.fullmatch(rf"{re.escape(key)}/[0-9]{{8}}", row.name)}
-        most = self._limits.swift_segments_max
-        count = min(max(listed, default=-1) + 1, most)
-        while count < most and await self._exists(f"{self._segments}/{_segment(key, count)}"):
-            count += 1
-        for index in sorted(listed.union(range(count)), reverse=True):
-            await self._remove(f"{self._segments}/{_segment(key, index)}")
+        is_segment = re.compile(rf"{re.escape(prefix)}[0-9]{{{digits}}}").fullmatch
+        listed = {
+            int(row.name[-digits:]) for row in await self._listed(container, prefix=prefix) if is_segment(row.name)
+        }
+        end = min(max(listed, default=numbers.start - 1) + 1, numbers.stop)
+        while end in numbers and await self._exists(f"{container}/{prefix}{end:0{digits}}"):
+            end += 1
+        for number in sorted(listed.union(range(numbers.start, end)), reverse=True):
+            await self._remove(f"{container}/{prefix}{number:0{digits}}")
 
     async def _exists(self, path: str) -> bool:
         async with self._swift.ask("HEAD", path, also=(404,)) as answer:

@@ -1,0 +1,59 @@
+"""Finds the object that a location of Glance's names in this zone's stores, so that it can be borrowed."""
+
+import re
+from dataclasses import dataclass
+
+from zonegw.blobs.stores import OwnStores
+from zonegw.stores.interface import NAME_PATTERN, GlanceLayout
+
+
+@dataclass(frozen=True, slots=True)
+class InPlace:
+    """An object that the gateway can read; `name` is for `keys.adopted`. All URLs of one object give the same."""
+
+    store: str
+    name: str
+    size: int
+
+
+@dataclass(frozen=True, slots=True)
+class MustCopy:
+    """The data must be downloaded from Glance. The reason has no secret."""
+
+    reason: str
+
+
+def without_secrets(url: str) -> str:
+    """The URL without user, password and query. Glance does not quote S3's secret keys, so they may have slashes."""
+    if (found := re.fullmatch(r"([A-Za-z][A-Za-z0-9+.-]*)://(.*)", url, re.DOTALL)) is None:
+        return "invalid://"
+    scheme, rest = found.groups()
+    if scheme in ("file", "filesystem") and rest.startswith("/"):
+        return url
+    credentials, _, rest = rest.rpartition("@")
+    if re.search("[?#]", credentials):  # there is no telling whether the rest is part of a query
+        return f"{scheme}://"
+    return f"{scheme}://{re.split('[?#]', rest)[0]}"
+
+
+async def locate(own: OwnStores, url: str, store_hint: str | None = None) -> InPlace | MustCopy:
+    """Ask the stores that the URL fits, first the one named `store_hint`. Nothing but a configured store is contacted.
+    Raises DataUnavailable if such a store does not answer, or does not let the gateway read the object."""
+    url = without_secrets(url)
+    kind = url.partition(":")[0]
+    # The path of another kind of URL may be its secret.
+    shown = url if re.match(r"(file|filesystem|rbd|swift|s3)\b", kind) else f"{kind}://..."
+    reason = f"no store of zone {own.zone} holds {shown!r:.200}"
+    for store in map(own.get, sorted(own.offered, key=lambda name: name != store_hint)):
+        for name in await store.glance_names(url) if isinstance(store, GlanceLayout) else ():
+            if not re.fullmatch(NAME_PATTERN, name):
+                reason = f"the name of {shown!r:.200} is too long"
+            elif not own.is_shared(store.name):
+                reason = f"store {store.name} lacks shared = true, so not all gateways of the group have its files"
+            elif (size := await store.size(name)) is None:
+                reason = f"store {store.name} has nothing at {shown!r:.200}"
+            else:
+                async for _ in store.read(name, 0, min(1, size)):  # a file shows its size also to those who can't read
+                    pass
+                return InPlace(store.name, name, size)
+    return MustCopy(reason)

@@ -39,7 +39,7 @@ from zonegw.data.lost_data import LostData
 from zonegw.data.store_names import StoreNames
 from zonegw.data.undelete import Undelete
 from zonegw.data.upload_steps import UploadSteps
-from zonegw.database import adoption, usage
+from zonegw.database import adoption, level, usage
 from zonegw.database.catalogue import POSITION_ROW, Catalogue
 from zonegw.database.id_pool import IdPool
 from zonegw.database.quarantine import Quarantine, skipped
@@ -103,7 +103,7 @@ class Core:
         self.store = store or machine.store
         self.store.on_commit(self.metrics.commits.observe)
         self.store.on_lack(machine.cache.give_way)
-        self.catalogue = Catalogue(shows=uplink.shows, now_us=now_us)
+        self.catalogue = Catalogue(zone=zone, shows=uplink.shows, now_us=now_us)
         self.quarantine = Quarantine(self.store, limits, now_us)
         self.queue = WriteQueue(limits, now_us=now_us, clock=clock)
         self.ids = IdPool(limits, clock=clock)
@@ -113,7 +113,7 @@ class Core:
         keystone, self.keystone_tokens = config.auth.keystone, machine.keystone_tokens
         self.unified_limits = UnifiedLimits(
             config.quotas, self.keystone_tokens.keystone if self.keystone_tokens else None,
-            keystone.service_type if keystone else "", self.store,
+            keystone.service_type if keystone else "", self.store, config.projects,
         )  # fmt: skip
 
         # Image data: this zone's data stores, those of other zones, and the cache of their data.
@@ -158,6 +158,7 @@ class Core:
         # The registry: writes go up through the drainer, changes come down through the feed.
         self.retirement = Retirement(self.store, uplink, limits, now_us)
         self.revocations = Revocations(self.store, uplink, machine.holder, limits) if machine.holder else None
+        self.level = level.Keeper(self.store, uplink)
         history = History(self.store, self.catalogue, uplink, clock=clock)
         uplink.on_position(history.compare)
         self.sessions = Sessions(
@@ -182,7 +183,8 @@ class Core:
         self.images = Images(
             self.store, self.queue, self.ids, self.catalogue, self.drainer, lifecycle, self.activity, quotas,
             zone=zone, gateway=config.gateway, limits=limits, policy=config.policy, protections=config.protections,
-            disk_formats=config.disk_formats,
+            disk_formats=config.disk_formats, container_formats=config.container_formats,
+            projects=config.projects, list_new_here=config.list_new == "here",
         )  # fmt: skip
         self.cache_management = CacheManagement(self.images, self.cache, self.cached, self.prefetch)
         self.metadefs = Metadefs(
@@ -296,6 +298,7 @@ class Core:
         tasks["uplink"] = partial(self.uplink.probe, status)  # no writer: a slow disk must not look like a lost link
         writers: dict[str, Run] = {
             "feed": self.feed.run,
+            "feature level": self.level.run,
             "drainer": self.drainer.run,
             "zones": partial(self.zones.run, lambda: self.feed.current),
             "remote uploads": self.remote_uploads.run,

@@ -23,8 +23,9 @@ else:
 
 Visibility = Literal["private", "shared", "community", "public"]
 MemberStatus = Literal["pending", "accepted", "rejected"]
-ImageStatus = Literal["queued", "saving", "uploading", "importing", "active", "deactivated"]
-"""`uploading` and `importing` are known to this gateway only: the registry has such an image as `queued`."""
+ImageStatus = Literal["queued", "saving", "uploading", "importing", "active", "deactivated", "killed"]
+"""The registry has an image as `queued` while it is `uploading` or `importing` here. It has these two, and `killed`,
+only of images that were so in a Glance."""
 Position = tuple[int, int]
 """Of the changefeed: epoch and revision."""
 
@@ -73,6 +74,7 @@ class Access(TypedDict):
     owner: str | None
     visibility: Visibility
     members: dict[str, Member]
+    ownerless: NotRequired[bool]
 
 
 class Attributes(TypedDict):
@@ -122,6 +124,14 @@ class Image(Attributes):
     properties: dict[str, str]
     locations: list[Location]
     members: dict[str, Member]
+    # The zones whose lists have the image; missing: all.
+    listed_in: NotRequired[list[str]]
+    # Of an image from a Glance (`raftreg.state.schema.Image`).
+    spelling: NotRequired[str]
+    ownerless: NotRequired[bool]
+    without_data: NotRequired[bool]
+    imported: NotRequired[dict[str, str]]
+    changed_here: NotRequired[bool]
     # The version in which each attribute changed last; "*" is the highest one of all that are not listed.
     attribute_versions: dict[str, int]
     # The version that the image had when the epoch began, once it changed in that epoch.
@@ -166,6 +176,7 @@ class CreateImage(TypedDict):
     home_zone: str
     created_at: int
     number: NotRequired[int]
+    listed_in: NotRequired[list[str]]
 
 
 class UpdateImage(TypedDict):
@@ -461,6 +472,8 @@ class ImageChange(TypedDict):
     changed: list[str]
     image: NotRequired[Image]
     deleted: NotRequired[Literal[True]]
+    # With `deleted`: its import was undone, and it has no tombstone.
+    withdrawn: NotRequired[Literal[True]]
     actor: NotRequired[Actor]
 
 

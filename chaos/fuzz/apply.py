@@ -25,6 +25,7 @@ from chaos.simulation.state import CHAIN_START, START_US, Document, Life, a_stat
 from raftreg.protocol.wire import pack
 from raftreg.state import commands, machine, queries
 from raftreg.state.commands import EPOCH_IDS, NUMBER_MAX
+from raftreg.state.image_rules import IMPORTED_STATUSES
 from raftreg.state.scrub import Pass
 from raftreg.state.tables import FEATURE_LEVEL, View, hash16, read_head
 
@@ -175,10 +176,36 @@ class Fuzzer:
         }  # fmt: skip
         if self.maybe(0.5):
             command["set"] = {"name": self.random.choice("abc")}
+        elif self.maybe(0.1):
+            command["set"] = {"listed_in": self.random.choice((None, ["fra"], ["ams", "ber"]))}
         return command if self.maybe(0.7) else {**command, "base_version": self.random.randrange(1, 9)}
 
     def delete_image(self) -> Document:
         return {"op": "delete_image", "image": self.reference()}
+
+    def imported(self) -> Document:
+        """Few UUIDs, so that passes, zones and users meet."""
+        return {"zone": self.random.choice(ZONES[:2]), "uuid": uuid_of(f"i{self.random.randrange(1, 6)}")}
+
+    def import_image(self) -> Document:
+        zone, uuid = self.imported().values()
+        times = {name: self.random.choice((0, START_US)) for name in ("created_at", "updated_at")}
+        image = {
+            "uuid": uuid.upper() if self.maybe(0.2) else uuid, **times, "size": self.image_size, "checksum": "c" * 32,
+            "status": "active" if self.maybe(0.8) else self.random.choice(IMPORTED_STATUSES), "tags": [self.text()],
+            "members": {project: member | times for project, member in self.members().items()},
+            "locations": [{"zone": zone, "store": "s", "key": f"{zone:032}.borrowed.{uuid}"}] * self.maybe(0.9),
+            "properties": self.properties(), **(self.attributes() if self.maybe(0.3) else {}),
+        }  # fmt: skip
+        return {"op": "import_image", "zone": zone, "image": image, "mark": self.random.choice("ab")}
+
+    def withdraw_import(self) -> Document:
+        return {"op": "withdraw_import", **self.imported(), "force": self.maybe(0.7)}
+
+    def finish_import(self) -> Document:
+        zone, uuid = self.imported().values()
+        keys = {f"{zone:032}.borrowed.{uuid}": f"{zone:032}.owned.{uuid}"}
+        return {"op": "finish_import", "zone": zone, "uuid": uuid, "keys": keys}
 
     def confirm_deletions(self) -> Document:
         numbers = [self.number() for _ in range(self.some(1, 9, 512))]
@@ -345,7 +372,7 @@ class Fuzzer:
             session.blocks.append((ok["first"], ok["last"]))
         elif command["op"] == "begin_epoch":
             self.epoch = (ok["epoch"], time_us)
-        if "number" in ok:
+        if ok.get("number"):
             self.numbers.append(ok["number"])
 
 

@@ -28,6 +28,7 @@ from raftreg.api.deletions import Deletions
 from raftreg.api.forward import Forwarder
 from raftreg.api.heartbeats import Heartbeats
 from raftreg.api.images import Images
+from raftreg.api.imports import Imports
 from raftreg.api.integrity import Integrity, StateChecks
 from raftreg.api.joins import Joins
 from raftreg.api.leader import Leader
@@ -121,6 +122,7 @@ def build_app(
     console = Console(context, holder.api_client_context(observers=False) if config.api_tls else None)
     for handlers in (
         Images(context), Deletions(context), Projects(context), Metadefs(context), Zones(context), Changes(context),
+        Imports(context),
         Leader(context), Voters(context, voters), Joins(context), Level(context, levels), Integrity(context, integrity),
         Retirement(context), Certificates(context), Heartbeats(context), OpenApi(context), Status(context, checks),
         Rules(context), console,

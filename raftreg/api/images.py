@@ -52,6 +52,7 @@ class CreateBody(Body):
     home_zone: str | None = None
     number: int | None = None
     locations: list[Any] | None = None
+    listed_in: list[Any] | None = None
 
 
 class UpdateBody(Body):

@@ -71,6 +71,8 @@ ROUTES: Mapping[str, Rights] = {
     f"POST {_V1}/zones/{{zone}}/heartbeat": _GATEWAY,
     f"GET {_V1}/zones/{{zone}}/heartbeat": _GATEWAY,
     f"POST {_V1}/zones/{{zone}}/deletions": _GATEWAY,
+    f"GET {_V1}/zones/{{zone}}/imports": _GATEWAY,
+    f"POST {_V1}/zones/{{zone}}/imports": _GATEWAY,
     f"PUT {_V1}/metadefs/{{namespace}}": _GATEWAY,
     f"DELETE {_V1}/metadefs/{{namespace}}": _GATEWAY,
     f"POST {_V1}/blocks": _GATEWAY,
@@ -109,6 +111,9 @@ COMMANDS: Mapping[str, Rights] = {
     "register_gateway": _GATEWAY,
     "heartbeat": _GATEWAY,  # not a command of the log: the leader keeps leases in memory
     "confirm_deletions": _GATEWAY,
+    "import_image": _GATEWAY,
+    "withdraw_import": _GATEWAY,
+    "finish_import": _GATEWAY,
     "set_metadef": _GATEWAY,
     "open_session": _GATEWAY,
     "session_operation": _GATEWAY,

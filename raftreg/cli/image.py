@@ -6,7 +6,7 @@ import argparse
 from typing import Any
 
 from raftreg import errors
-from raftreg.cli import history
+from raftreg.cli import globalize, history
 from raftreg.cli.connection import (
     DONE,
     Commands,
@@ -35,6 +35,7 @@ _EXAMPLES = """\
   raftreg image create --name cirros --disk-format qcow2 --container-format bare --property os_distro=cirros --tag test
   raftreg image update 4711 --name cirros-0.6 --remove-property os_distro --tag stable --remove-tag test
   raftreg image update 4711 --unprotected
+  raftreg image globalize --zone fra --visibility private
   raftreg image delete 0b1c2d3e-0000-4000-8000-00000000000a
   raftreg image lost --owner demo
 """
@@ -52,6 +53,7 @@ def add(commands: Commands) -> None:
     history.add(verbs)
     _add_create(verbs)
     _add_update(verbs)
+    globalize.add(verbs)
     _add_delete(verbs)
     lost = add_command(
         verbs,
@@ -116,6 +118,7 @@ def _add_update(verbs: Commands) -> None:
     update.add_argument("--remove-property", action="append", default=[], metavar="NAME", help="may be repeated")
     update.add_argument("--tag", action="append", default=[], metavar="TAG", help="add this tag; may be repeated")
     update.add_argument("--remove-tag", action="append", default=[], metavar="TAG", help="may be repeated")
+    update.add_argument("--listed-in", action="append", metavar="ZONE", help="list it only there; may be repeated")
     status = update.add_mutually_exclusive_group()
     status.add_argument("--deactivate", dest="status", action="store_const", const="deactivated", help="no downloads")
     status.add_argument("--reactivate", dest="status", action="store_const", const="active")
@@ -222,6 +225,8 @@ def _update(arguments: argparse.Namespace) -> int:
     wanted |= {PROPERTY_PREFIX + name: value for name, value in arguments.property}
     if arguments.status is not None:
         wanted["status"] = arguments.status
+    if arguments.listed_in:
+        wanted["listed_in"] = arguments.listed_in
     unset = [PROPERTY_PREFIX + name for name in arguments.remove_property]
     if not (wanted or unset or arguments.tag or arguments.remove_tag):
         raise WrongUsage("there is nothing to change; use for example --name NAME (raftreg image update --help)")

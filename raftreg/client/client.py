@@ -58,10 +58,14 @@ from raftreg.state.schema import (
     RulesReport,
     Session,
     SessionOpened,
+    UnfinishedImport,
     Zone,
 )
 
 __all__ = ["Client", "Document", "FeedFilter", "Ref", "client_ssl_context", "new_key"]
+
+# Of one request: few enough to delay other writes by some milliseconds only, and room for the largest image.
+_IMPORTS_MAX, _IMPORTS_BYTES_MAX = 256, 640 * 1024
 
 Ref = int | str | Mapping[str, int | str]
 """Names an image by number, by UUID, or by {"number", "uuid"}, which must belong to the same image."""
@@ -226,6 +230,37 @@ class Client(FeedRequests):
         answer = await self.request("POST", "batch", body=body, key=(key or new_key()) if atomic else None, safe=safe)
         results: list[Result] = answer["results"]
         return results
+
+    async def import_batch(
+        self, zone: str, operations: Sequence[Mapping[str, Any]], *, dry_run: bool = False
+    ) -> list[Result]:
+        """Apply any number of `import_image`, `withdraw_import` and `finish_import` for a zone; return a result for
+        each. All can be repeated. Raises LevelNotInForce."""
+        if not operations:
+            return []
+        body = {"operations": list(operations), "dry_run": dry_run}
+        try:
+            if len(operations) > _IMPORTS_MAX or len(wire.pack(body)) > _IMPORTS_BYTES_MAX:
+                raise errors.TooLarge(f"the record is larger than {_IMPORTS_BYTES_MAX} bytes; remove properties")
+            answer = await self.request("POST", _path("zones", zone, "imports"), body=body, safe=True)
+        except (errors.TooLarge, UnicodeEncodeError, OverflowError) as error:
+            if len(operations) == 1:
+                return [{"error": {"code": "invalid", "message": str(error)}}]
+            halves = operations[: len(operations) // 2], operations[len(operations) // 2 :]
+            return [result for half in halves for result in await self.import_batch(zone, half, dry_run=dry_run)]
+        results: list[Result] = answer["results"]
+        return results
+
+    async def unfinished_imports(self, zone: str, after: str | None = None) -> AsyncIterator[UnfinishedImport]:
+        """Yield the images whose import the zone has neither finished nor withdrawn, by UUID."""
+        params = {"limit": _IMPORTS_MAX, "after": after}
+        while True:
+            page = await self.request("GET", _path("zones", zone, "imports"), params=params)
+            for one in page["imports"]:
+                yield one
+            if page["next"] is None:
+                return
+            params["after"] = page["next"]
 
     # -- zones, gateways, sessions --------------------------------------------------------------------------------
 

@@ -13,6 +13,7 @@ from raftreg import errors
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.peer.peer import Peer
 from raftreg.state import commands, tables
+from raftreg.state.image_rules import WIDE_LEVEL
 from raftreg.state.schema import Command
 from raftreg.state.tables import View, read_head
 
@@ -22,12 +23,23 @@ Document = dict[str, Any]
 def admit(view: View, proposed: Sequence[Command]) -> None:
     """Raises LevelNotInForce when a command belongs to a feature level that is not in force yet."""
     needed = max(map(commands.level_of, proposed), default=1)
-    if needed > 1 and needed > (level := read_head(view).level):
+    level = read_head(view).level
+    if needed <= level < WIDE_LEVEL and any(not _is_valid(one, level) and _is_valid(one, None) for one in proposed):
+        needed = WIDE_LEVEL
+    if needed > level:
         raise errors.LevelNotInForce(
             f"this needs feature level {needed}, and {level} is in force; `raftreg level raise` puts it in force if "
             "`raftreg level show` names nobody who holds it back",
             level=level,
         )
+
+
+def _is_valid(command: Command, level: int | None) -> bool:
+    try:
+        commands.validate(command, level)
+    except commands.Invalid:
+        return False
+    return True
 
 
 class Levels:

@@ -55,7 +55,7 @@ class FeedFilter:
             return True
         if "replication" in image and self.replica_zone in image["replication"]["zones"]:
             return True
-        return visibility == "shared" and not self.tenants.isdisjoint(image["members"])
+        return visibility == "shared" and ("ownerless" in image or not self.tenants.isdisjoint(image["members"]))
 
     def shows_project(self, project: str) -> bool:
         return not self.tenants or project in self.tenants

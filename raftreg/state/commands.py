@@ -14,8 +14,39 @@ from typing import Any, cast
 
 from raftreg.state import tables
 from raftreg.state.definitions import check_definition, check_name
+from raftreg.state.image_rules import ATTRIBUTES as ATTRIBUTES
+from raftreg.state.image_rules import CONTAINER_FORMATS as CONTAINER_FORMATS
+from raftreg.state.image_rules import DEFAULTS as DEFAULTS
+from raftreg.state.image_rules import DISK_FORMATS as DISK_FORMATS
+from raftreg.state.image_rules import IMAGE_BYTES_MAX as IMAGE_BYTES_MAX
+from raftreg.state.image_rules import LOCATION_STATUSES as LOCATION_STATUSES
+from raftreg.state.image_rules import LOCATIONS_MAX as LOCATIONS_MAX
+from raftreg.state.image_rules import MEMBER_CHARS_MAX as MEMBER_CHARS_MAX
+from raftreg.state.image_rules import MEMBER_PREFIX as MEMBER_PREFIX
+from raftreg.state.image_rules import MEMBER_STATUSES as MEMBER_STATUSES
+from raftreg.state.image_rules import MEMBERS_MAX as MEMBERS_MAX
+from raftreg.state.image_rules import METADATA_BYTES_MAX as METADATA_BYTES_MAX
+from raftreg.state.image_rules import NAME_CHARS_MAX as NAME_CHARS_MAX
+from raftreg.state.image_rules import (
+    NARROW,
+    ImageRules,
+    check_listed_in,
+    check_location_keys,
+    check_locations,
+    check_new_keys,
+    check_record,
+    rules_at,
+)
+from raftreg.state.image_rules import PROPERTIES_MAX as PROPERTIES_MAX
+from raftreg.state.image_rules import PROPERTY_NAME_CHARS_MAX as PROPERTY_NAME_CHARS_MAX
+from raftreg.state.image_rules import PROPERTY_PREFIX as PROPERTY_PREFIX
+from raftreg.state.image_rules import STATUSES as STATUSES
+from raftreg.state.image_rules import TAG_CHARS_MAX as TAG_CHARS_MAX
+from raftreg.state.image_rules import TAGS_MAX as TAGS_MAX
+from raftreg.state.image_rules import TIME_US_MAX as TIME_US_MAX
+from raftreg.state.image_rules import VISIBILITIES as VISIBILITIES
 from raftreg.state.rule_format import check_rule
-from raftreg.state.schema import Attributes, Command, CreateImage
+from raftreg.state.schema import Command, CreateImage
 from raftreg.state.values import IDENTIFIER_CHARS_MAX as IDENTIFIER_CHARS_MAX
 from raftreg.state.values import NUMBER_MAX as NUMBER_MAX
 from raftreg.state.values import (
@@ -25,7 +56,6 @@ from raftreg.state.values import (
     check_list,
     check_map,
     check_unicode,
-    hexadecimal,
     identifier,
     integer,
     octets,
@@ -37,25 +67,9 @@ from raftreg.state.values import (
 )
 from raftreg.state.values import Invalid as Invalid
 
-# -- strings, with the limits of the Images API --
-NAME_CHARS_MAX = 255
+# -- strings --
 ACTOR_CHARS_MAX = 255
 ACTOR_ROLES_MAX = 64
-TAGS_MAX = 128
-TAG_CHARS_MAX = 255
-PROPERTIES_MAX = 128
-PROPERTY_NAME_CHARS_MAX = 255
-# Properties and tags of one image together: changes, results and listings contain whole images.
-METADATA_BYTES_MAX = 64 * 1024
-# A whole image as it is stored. Each change writes it twice, so this bounds what an entry of small commands can write.
-# An image with all else at its limit and names of usual length has 150 KiB. Changes that add no content, such as a
-# deactivation, may exceed it by the few bytes of numbers and states.
-IMAGE_BYTES_MAX = 192 * 1024
-# One for each data store that has the data.
-LOCATIONS_MAX = 128
-# Projects that one image is shared with; the default of Glance.
-MEMBERS_MAX = 128
-MEMBER_CHARS_MAX = 255
 ENDPOINT_CHARS_MAX = 255
 CAPABILITIES_BYTES_MAX = 4096
 
@@ -70,6 +84,7 @@ PAYLOAD_BYTES_MAX = 512 * 1024
 # Levels of lists and maps in a payload. A valid one has 3; msgpack gives up at about 1000, depending on its build.
 PAYLOAD_DEPTH_MAX = 32
 HASH_BYTES = 16
+MARK_CHARS_MAX = 200
 # Each epoch has a range of this many numbers, so that no two epochs issue the same one. 2^53 numbers are enough for
 # EPOCH_MAX epochs, and nobody uses up 4 * 10^12 numbers.
 EPOCH_IDS = 1 << 42
@@ -86,8 +101,6 @@ FLOOR_RAISE_MAX = 1 << 26
 CLOCK_BACK_IGNORED_US = 10 * 1_000_000
 # The most by which one entry makes idempotency keys older, whatever its time. Without entries, no key needs to expire.
 CLOCK_STEP_MAX_US = 600 * 1_000_000
-# The end of the year 9999, after which programs can't represent a date.
-TIME_US_MAX = 253_402_300_799 * 1_000_000
 SESSION_WINDOW = 256
 ZONES_MAX = 10_000
 GATEWAYS_PER_ZONE_MAX = 64
@@ -120,131 +133,10 @@ RETIREMENT_BYTES_MAX = 1024 * 1024
 # Entries in the attribute versions of one image. The oldest are merged beyond that, and when the image is too large.
 ATTRIBUTE_VERSIONS_MAX = 256
 
-VISIBILITIES = ("private", "shared", "community", "public")
-"""From the narrowest to the widest."""
-STATUSES = ("queued", "saving", "active", "deactivated")
-DISK_FORMATS = frozenset(("ami", "ari", "aki", "vhd", "vhdx", "vmdk", "raw", "qcow2", "vdi", "iso", "ploop"))
-CONTAINER_FORMATS = frozenset(("ami", "ari", "aki", "bare", "ovf", "ova", "docker", "compressed"))
-LOCATION_STATUSES = frozenset(("active", "pending", "deleted"))
-MEMBER_STATUSES = ("pending", "accepted", "rejected")
-
-
 # -- images -------------------------------------------------------------------------------------------------------
 
+check_attributes, check_metadata_size = NARROW.check_attributes, NARROW.check_metadata_size
 _short = text(NAME_CHARS_MAX)
-_tag = text(TAG_CHARS_MAX, empty=False)
-_property_name = text(PROPERTY_NAME_CHARS_MAX, empty=False)
-_property_value = text(METADATA_BYTES_MAX)
-
-ATTRIBUTES: Mapping[str, Check] = {
-    "name": or_null(_short),
-    "owner": or_null(_short),
-    "status": one_of(STATUSES),
-    "visibility": one_of(VISIBILITIES),
-    "disk_format": or_null(one_of(DISK_FORMATS)),
-    "container_format": or_null(one_of(CONTAINER_FORMATS)),
-    "min_disk": integer(0),
-    "min_ram": integer(0),
-    "size": or_null(integer(0)),
-    "virtual_size": or_null(integer(0)),
-    "checksum": or_null(hexadecimal(32)),
-    "os_hash_algo": or_null(one_of(frozenset(("sha512", "sha256")))),
-    "os_hash_value": or_null(text(128)),
-    "protected": boolean,
-    "os_hidden": boolean,
-}
-"""Core attributes that clients set, with the check of each value."""
-
-DEFAULTS: Attributes = {
-    "owner": None, "name": None, "status": "queued", "visibility": "shared", "disk_format": None,
-    "container_format": None, "min_disk": 0, "min_ram": 0, "size": None, "virtual_size": None, "checksum": None,
-    "os_hash_algo": None, "os_hash_value": None, "protected": False, "os_hidden": False,
-}  # fmt: skip
-
-PROPERTY_PREFIX = "properties."
-MEMBER_PREFIX = "members."
-
-
-def check_attributes(attributes: Any, name: str) -> None:
-    """Check a map of core attributes. Raises Invalid."""
-    check_map(attributes, name)
-    for attribute, value in attributes.items():
-        check = ATTRIBUTES.get(attribute)
-        if check is None:
-            raise Invalid(f"{name} has the unknown attribute {shown(attribute)}; known are {', '.join(ATTRIBUTES)}")
-        check(value, attribute)
-
-
-def _tags(value: Any, name: str) -> None:
-    check_list(value, name, TAGS_MAX)
-    for tag in value:
-        _tag(tag, "a tag")
-    if len(set(value)) != len(value):
-        raise Invalid(f"{name} names a tag twice")
-
-
-def _properties(value: Any, name: str) -> None:
-    check_map(value, name)
-    if len(value) > PROPERTIES_MAX:
-        raise Invalid(f"{name} has {len(value)} items; at most {PROPERTIES_MAX} are allowed")
-    for key, item in value.items():
-        _property_name(key, "the name of a property")
-        _property_value(item, f"property {key}")
-
-
-def check_metadata_size(properties: Mapping[str, str], tags: list[str]) -> None:
-    """Check the size of an image's properties and tags together. Raises Invalid."""
-    size = sum(len(key.encode()) + len(value.encode()) for key, value in properties.items())
-    size += sum(len(tag.encode()) for tag in tags)
-    if size > METADATA_BYTES_MAX:
-        raise Invalid(f"properties and tags have {size} bytes; an image may have {METADATA_BYTES_MAX}")
-
-
-_LOCATION: Mapping[str, Check] = {
-    "zone": or_null(identifier),
-    "store": text(NAME_CHARS_MAX, empty=False),
-    "key": text(NAME_CHARS_MAX, empty=False),
-    "size": or_null(integer(0)),
-    "md5": or_null(hexadecimal(32)),
-    "sha512": or_null(hexadecimal(128)),
-    "status": one_of(LOCATION_STATUSES),
-    "placed_by": identifier,  # as clients read it; apply sets it
-}
-
-
-def _locations(value: Any, name: str) -> None:
-    check_list(value, name, LOCATIONS_MAX)
-    for location in value:
-        check_fields(location, "a location", _LOCATION, ("zone", "store", "key"))
-    if len({location["key"] for location in value}) != len(value):
-        raise Invalid(f"{name} names a key twice; every location has a key of its own")
-
-
-def _location_keys(value: Any, name: str) -> None:
-    check_list(value, name, LOCATIONS_MAX)
-    for key in value:
-        _short(key, "the key of a location")
-
-
-_member = text(MEMBER_CHARS_MAX, empty=False)
-_MEMBER: Mapping[str, Check] = {"status": one_of(MEMBER_STATUSES), "can_share": boolean}
-
-
-def _members(value: Any, name: str) -> None:
-    check_map(value, name)
-    if len(value) > MEMBERS_MAX:
-        raise Invalid(f"{name} has {len(value)} items; at most {MEMBERS_MAX} are allowed")
-    for project, fields in value.items():
-        _member(project, f"a project in {name}")
-        check_fields(fields, f"member {project}", _MEMBER, ())
-
-
-def _member_names(value: Any, name: str) -> None:
-    check_list(value, name, MEMBERS_MAX)
-    for project in value:
-        _member(project, f"a project in {name}")
-
-
 _number = integer(1)
 
 
@@ -252,33 +144,6 @@ def _numbers(value: Any, name: str) -> None:
     check_list(value, name, CONFIRMATIONS_MAX)
     for number in value:
         _number(number, f"a number in {name}")
-
-
-def _set(value: Any, name: str) -> None:
-    check_map(value, name)
-    for attribute, item in value.items():
-        if type(attribute) is not str:
-            raise Invalid(f"{name}: the name of an attribute must be a string, not {shown(attribute)}")
-        if attribute.startswith(PROPERTY_PREFIX):
-            _property_name(attribute[len(PROPERTY_PREFIX) :], "the name of a property")
-            _property_value(item, attribute)
-        elif attribute == "tags":
-            _tags(item, attribute)
-        elif (check := ATTRIBUTES.get(attribute)) is not None:
-            check(item, attribute)
-        else:
-            raise Invalid(
-                f"{name}: {shown(attribute)} cannot be changed; known are {', '.join(ATTRIBUTES)}, tags and "
-                f"{PROPERTY_PREFIX}NAME"
-            )
-
-
-def _unset(value: Any, name: str) -> None:
-    check_list(value, name, PROPERTIES_MAX)
-    for attribute in value:
-        if type(attribute) is not str or not attribute.startswith(PROPERTY_PREFIX):
-            raise Invalid(f"{name}: only {PROPERTY_PREFIX}NAME can be removed, not {shown(attribute)}")
-        _property_name(attribute[len(PROPERTY_PREFIX) :], "the name of a property")
 
 
 def check_reference(value: Any, name: str) -> None:
@@ -371,21 +236,26 @@ _SESSION: Mapping[str, Check] = {"gateway": identifier, "session": uuid}
 _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
     "create_image": (
         {
-            "uuid": uuid, "attributes": check_attributes, "properties": _properties, "tags": _tags,
-            "home_zone": or_null(identifier), "number": or_null(integer(1)), "locations": _locations,
-            "created_at": integer(1),
+            "uuid": uuid, "attributes": check_attributes, "properties": NARROW.properties, "tags": NARROW.tags,
+            "home_zone": or_null(identifier), "number": or_null(integer(1)), "locations": check_locations,
+            "created_at": integer(1), "listed_in": check_listed_in,
         },
         ("uuid", "attributes"),
     ),
     "update_image": (
         {
-            **_UPDATE_REFERENCE, "set": _set, "unset": _unset,
-            "add_locations": _locations, "remove_locations": _location_keys,
-            "set_members": _members, "remove_members": _member_names, "late_hashes": boolean,
+            **_UPDATE_REFERENCE, "set": NARROW.changes, "unset": NARROW.removals,
+            "add_locations": check_locations, "remove_locations": check_location_keys,
+            "set_members": NARROW.members, "remove_members": NARROW.member_names, "late_hashes": boolean,
         },
         ("image",),
     ),
     "delete_image": (_UPDATE_REFERENCE, ("image",)),
+    "import_image": (
+        {"zone": identifier, "image": check_record, "mark": text(MARK_CHARS_MAX)}, ("zone", "image", "mark"),
+    ),
+    "withdraw_import": ({"zone": identifier, "uuid": uuid, "force": boolean}, ("zone", "uuid")),
+    "finish_import": ({"zone": identifier, "uuid": uuid, "keys": check_new_keys}, ("zone", "uuid")),
     "confirm_deletions": ({"zone": identifier, "numbers": _numbers}, ("zone", "numbers")),
     "allocate_ids": ({"count": integer(1, IDS_PER_COMMAND_MAX)}, ("count",)),
     "open_session": (
@@ -453,7 +323,9 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
     "atomic": ({}, ("operations",)),  # `_checks` adds the check of its operations
 }  # fmt: skip
 
+IMPORT_OPS = ("import_image", "withdraw_import", "finish_import")
 NEWER: Mapping[str, int] = {
+    **dict.fromkeys((*IMPORT_OPS, "create_image.listed_in"), 4),
     "set_metadef": 2,
     "retire_zone": 2,
     "revoke_certificates": 3,
@@ -473,13 +345,14 @@ SESSION_OPS = frozenset(("create_image", "update_image", "delete_image"))
 
 
 @cache
-def _checks(level: int) -> Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]]:
+def _checks(level: int, in_session: bool = False) -> Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]]:
     """Return the fields of all commands at a feature level, without those of higher levels."""
     known = {}
+    of_images = rules_at(level, in_session=in_session).fields()
     for op, (own, required) in _OPS.items():
         if NEWER.get(op, 1) <= level:
             fields = {name: check for name, check in own.items() if NEWER.get(f"{op}.{name}", 1) <= level}
-            known[op] = ({**_COMMON, **fields}, required)
+            known[op] = ({**_COMMON, **fields, **of_images.get(op, {})}, required)
     atomic, required = known["atomic"]
     return known | {"atomic": ({**atomic, "operations": _operations(level)}, required)}
 
@@ -494,7 +367,7 @@ def level_of(command: Command) -> int:
     return level
 
 
-def validate(command: Any, level: int | None = None) -> Command:
+def validate(command: Any, level: int | None = None, *, in_session: bool = False) -> Command:
     """Return the command after checking types, lengths, enumerations and ranges, but not the state.
 
     `level` is a feature level; the default is the highest that this release supports. Raises Invalid.
@@ -502,23 +375,24 @@ def validate(command: Any, level: int | None = None) -> Command:
     if type(command) is not dict:
         raise Invalid(f"a command must be a map, not {shown(command)}")
     op: Any = command.get("op")
-    known = _checks(tables.FEATURE_LEVEL if level is None else level)
+    level = tables.FEATURE_LEVEL if level is None else level
+    known = _checks(level, in_session)
     checks = known.get(op) if type(op) is str else None
     if checks is None:
         raise Invalid(f"op {shown(op)} is not known; known are {', '.join(sorted(known))}")
     check_fields(command, op, *checks)
     valid = cast(Command, command)
     if valid["op"] == "create_image":
-        _check_create(valid)
+        _check_create(valid, rules_at(level))
     if valid["op"] == "begin_epoch" and (valid.get("id_floor") or 0) >= valid["epoch"] * EPOCH_IDS:
         raise Invalid(f"id_floor must be below {valid['epoch'] * EPOCH_IDS}, where the numbers of the next epoch begin")
     return valid
 
 
-def _check_create(command: CreateImage) -> None:
+def _check_create(command: CreateImage, rules: ImageRules) -> None:
     properties, tags = command.get("properties"), command.get("tags")
     if properties or tags:
-        check_metadata_size(properties or {}, tags or [])
+        rules.check_metadata_size(properties or {}, tags or [])
     status = command["attributes"].get("status", "queued")
     if status not in ("queued", "active"):
         raise Invalid(f"status of a new image must be queued or active, not {status}")

@@ -24,7 +24,9 @@ from raftreg.state.tables import (
     history_key,
     pack,
     prefix_end,
+    u64,
     unpack,
+    uuid_key,
 )
 
 LEVEL = 3
@@ -74,7 +76,7 @@ def _notable(change: ImageChange) -> Iterator[tuple[ActKind, str | None]]:
         yield "deleted", None
         return
     image, changed = change["image"], change["changed"]
-    if change["version"] == 1:
+    if change["version"] == 1 or (change["op"] == "import_image" and not changed):
         yield "created", image["visibility"]
     if "status" in changed and image["status"] == "active":
         yield "uploaded" if "locations" in changed else "reactivated", None
@@ -148,6 +150,8 @@ class Keeper:
             return 0
         number, packed = change["number"], None
         if number not in self._histories:
+            if ctx.get(uuid_key(change["uuid"])) != u64(number):  # its import was undone
+                return 0
             packed = ctx.get(history_key(number))
             self._histories[number] = _History(packed)
         for act in acts:
@@ -193,5 +197,5 @@ def page(view: View, image: Image | DeletedImage, after: int) -> tuple[list[Act]
             break
         size += len(packed)
         if packed.find(name, 0, _HEAD_BYTES) >= 0 and (change := unpack(packed))["kind"] == "image":
-            acts += acts_of(change)
+            acts += acts_of(change) if change["number"] == image["number"] else []
     return [cast(Act, act._asdict()) for act in acts], following

@@ -9,19 +9,17 @@ from raftreg.state import late_hashes, locations, replication
 from raftreg.state.commands import (
     ATTRIBUTE_VERSIONS_MAX,
     DEFAULTS,
-    IMAGE_BYTES_MAX,
+    IMPORT_OPS,
     LOCATIONS_MAX,
     MEMBER_PREFIX,
-    MEMBERS_MAX,
     NUMBER_MAX,
-    PROPERTIES_MAX,
     PROPERTY_PREFIX,
     VISIBILITIES,
     Invalid,
-    check_metadata_size,
 )
 from raftreg.state.context import Context, Refused
 from raftreg.state.deletions import holders
+from raftreg.state.image_rules import is_borrowed, rules_at
 from raftreg.state.numbers import claim
 from raftreg.state.projects import charges
 from raftreg.state.schema import (
@@ -33,6 +31,7 @@ from raftreg.state.schema import (
     ImageRef,
     ImageRemoved,
     ImageWritten,
+    ImportImage,
     Member,
     Result,
     Session,
@@ -61,6 +60,9 @@ _TRANSITIONS = {
     "saving": ("queued", "active"),
     "active": ("deactivated",),
     "deactivated": ("active",),
+    "uploading": ("queued", "active"),
+    "importing": ("queued", "active"),
+    "killed": (),
 }
 # They describe the image's data, and are fixed once it has data.
 _DATA_ATTRIBUTES = ("size", "checksum", "os_hash_algo", "os_hash_value")
@@ -73,9 +75,8 @@ _CONTENT = ("name", "owner", "os_hash_value", "tags", "properties", "locations",
 
 def create_image(ctx: Context, command: CreateImage, session: Session | None = None) -> ImageWritten:
     """Create an image. `session` is the gateway session that the command came in, if any."""
-    uuid, home_zone, number = command["uuid"], command.get("home_zone"), command.get("number")
-    by_uuid = uuid_key(uuid)
-    taken = ctx.get(by_uuid)
+    uuid, home_zone = command["uuid"], command.get("home_zone")
+    taken = ctx.get(uuid_key(uuid))
     if taken is not None:
         raise Refused("uuid_taken", f"UUID {uuid} was used already", uuid=uuid, number=int.from_bytes(taken, "big"))
     if home_zone is not None:
@@ -87,26 +88,45 @@ def create_image(ctx: Context, command: CreateImage, session: Session | None = N
     image["locations"] = locations.added(ctx, image, command.get("locations") or (), command.get("actor"))
     if not ctx.head.is_first_release:
         locations.check_data(None, image)
+    _list_in(ctx, image, command.get("listed_in"))
+    save_new(ctx, command, image, command.get("number"), session)
+    return _written(image)
+
+
+def save_new(
+    ctx: Context, command: CreateImage | ImportImage, image: Image, number: int | None = None,
+    session: Session | None = None,
+) -> None:  # fmt: skip
+    """Store a new image under this number, or under the next one. Raises Refused before anything is written."""
     replication.plan(ctx, None, image)
-    charged = charges(ctx, None, image)
+    charged = charges(ctx, None, image, by_quota=command["op"] == "create_image")
     if number is not None:
         claim(ctx, command, number, session)
     image["number"] = ctx.head.next_id if number is None else number
-    packed = _packed(ctx, image)
+    packed = packed_row(ctx, image)
     number = ctx.issue(1) if number is None else number
     ctx.next_revision()
     ctx.insert(image_key(number), packed)
-    ctx.put_derived(by_uuid, u64(number))
+    ctx.put_derived(uuid_key(image["uuid"]), u64(number))
     ctx.put_index_keys(index_keys(image))
     for project in charged:
         ctx.charge(project)
     replication.count(ctx, None, image)
     ctx.head.images += 1
     _record(ctx, command, image, packed, [], None)
-    return {"number": number, "uuid": uuid, "version": 1, "revision": image["revision"], "image": image}
 
 
-def _packed(ctx: Context, image: Image, before: Image | None = None) -> bytes:
+def _list_in(ctx: Context, image: Image, zones: list[str] | None) -> None:
+    """Have these zones list the image; None: all."""
+    for zone in zones or ():
+        require_zone(ctx, zone)
+    if zones is None:
+        image.pop("listed_in", None)
+    else:
+        image["listed_in"] = zones
+
+
+def packed_row(ctx: Context, image: Image, before: Image | None = None) -> bytes:
     """Return the image as it is stored with the next revision. Raises Refused if it is too large.
 
     Its history gives way to its content. A change that adds no content is never too large, so that a full image can be
@@ -116,14 +136,14 @@ def _packed(ctx: Context, image: Image, before: Image | None = None) -> bytes:
     packed = pack(image)
     if ctx.head.is_first_release:
         return packed
-    while len(packed) > IMAGE_BYTES_MAX and (listed := len(image["attribute_versions"].keys() - {OTHERS})):
+    most = rules_at(ctx.head.level).image_bytes_max
+    while len(packed) > most and (listed := len(image["attribute_versions"].keys() - {OTHERS})):
         _merge_attribute_versions(image, kept=listed // 2)
         packed = pack(image)
-    if len(packed) > IMAGE_BYTES_MAX and (before is None or _content_bytes(image) > _content_bytes(before)):
+    if len(packed) > most and (before is None or _content_bytes(image) > _content_bytes(before)):
         raise Refused(
             "invalid",
-            f"the image would have {len(packed)} bytes; {IMAGE_BYTES_MAX} are allowed: remove properties, members or "
-            "locations",
+            f"the image would have {len(packed)} bytes; {most} are allowed: remove properties, members or locations",
         )
     return packed
 
@@ -278,7 +298,7 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
     packed, image = find_image(ctx, command["image"], session)
     if command.get("late_hashes"):
         hashed, names = late_hashes.filled(image, command)
-        save_changed(ctx, command, packed, image, hashed, names)
+        save_changed(ctx, command, packed, image, hashed, names, keeps_date=True)
         return _written(hashed)
     check_home_zone(ctx, command, image)
     wanted = dict(command.get("set") or {})
@@ -292,6 +312,8 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
         "members": dict(image["members"]),
         "attribute_versions": dict(image["attribute_versions"]),
     }
+    if "listed_in" in wanted:
+        _list_in(ctx, image, wanted.pop("listed_in"))
     changed = _set(image, wanted) + _unset(image, unset, wanted) + _move_locations(ctx, image, command)
     changed += _change_members(image["members"], command, ctx.time_us)
     if "locations" in changed and any(location["status"] == "active" for location in image["locations"]):
@@ -299,8 +321,24 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
     _check_whole(ctx, before, image)
     if ctx.head.level >= 2 and command.get("remove_locations"):
         _check_last_copy(before, image)
-    save_changed(ctx, command, packed, before, image, changed)
+    if image.get("listed_in") != before.get("listed_in"):
+        changed.append("listed_in")
+    _note_change(before, image, changed)
+    keeps_date = changed == ["listed_in"] or ("imported" in image and "changed_here" not in image)
+    save_changed(ctx, command, packed, before, image, changed, keeps_date=keeps_date)
     return _written(image)
+
+
+def _note_change(before: Image, image: Image, changed: list[str]) -> None:
+    """Update what the image has from its import. Further copies and its listing are no user's change."""
+    if "owner" in changed:
+        image.pop("ownerless", None)
+    if image["locations"]:
+        image.pop("without_data", None)
+    if "imported" in image:
+        gone = {at["key"] for at in before["locations"]} - {at["key"] for at in image["locations"]}
+        if any(map(is_borrowed, gone)) or set(changed) - {"locations", "listed_in"}:
+            image["changed_here"] = True
 
 
 def _written(image: Image) -> ImageWritten:
@@ -311,23 +349,26 @@ def _written(image: Image) -> ImageWritten:
 
 
 def save_changed(
-    ctx: Context, command: Command, packed: bytes, before: Image, image: Image, changed: list[str]
-) -> None:
+    ctx: Context, command: Command, packed: bytes, before: Image, image: Image, changed: list[str],
+    *, keeps_date: bool = False,
+) -> None:  # fmt: skip
     """Make `image` the next version of `before`, whose row is `packed`. `changed` names the attributes that differ.
 
     Raises Refused, before anything is written, if the image grows beyond its limit or its owner's quota.
     """
     replication.plan(ctx, before, image)
-    charged = charges(ctx, before, image)
+    is_import = command["op"] in IMPORT_OPS
+    charged = charges(ctx, before, image, by_quota=not is_import)
     if image["revision"] <= ctx.epoch()["revision"]:
         image["epoch_version"] = image["version"]
     image["version"] += 1
-    if not command.get("late_hashes"):  # images keep the dates that they had in Glance
+    if not keeps_date:
         image["updated_at"] = ctx.time_us
-    image["attribute_versions"].update(dict.fromkeys(changed, image["version"]))
+    if not is_import:  # a user's change that is still on its way must not conflict with a pass
+        image["attribute_versions"].update(dict.fromkeys(changed, image["version"]))
     if len(image["attribute_versions"]) > ATTRIBUTE_VERSIONS_MAX:
         _merge_attribute_versions(image, kept=ATTRIBUTE_VERSIONS_MAX // 2)
-    new = _packed(ctx, image, before)
+    new = packed_row(ctx, image, before)
     ctx.next_revision()
     ctx.replace(image_key(image["number"]), packed, new)
     for project in charged:
@@ -423,7 +464,7 @@ def _check_last_copy(before: Image, image: Image) -> None:
 
 def _check_whole(ctx: Context, before: Image, image: Image) -> None:
     """Check the rules that concern the whole image."""
-    was, status = before["status"], image["status"]
+    was, status, rules = before["status"], image["status"], rules_at(ctx.head.level)
     if status != was and status not in _TRANSITIONS[was]:
         raise Refused("invalid_transition", f"status cannot change from {was} to {status}", status=was)
     if was in ("active", "deactivated") and _data_differ(before, image):
@@ -436,20 +477,20 @@ def _check_whole(ctx: Context, before: Image, image: Image) -> None:
         locations.check_data(before, image)
     if was != "queued" and _formats(before) != _formats(image) and not ctx.head.is_first_release:
         raise Refused("data_already_there", f"formats change only while an image is queued; it is {was}", status=was)
-    if status == "active" and not image["locations"] and "lost_with" not in image:
+    if status == "active" and not image["locations"] and "lost_with" not in image and "without_data" not in image:
         raise Refused("invalid", "an active image needs data: keep or add a location, or delete the image")
-    if len(image["properties"]) > PROPERTIES_MAX:
+    if len(image["properties"]) > rules.items_max:
         raise Refused(
-            "invalid", f"the image would have {len(image['properties'])} properties; {PROPERTIES_MAX} are allowed"
+            "invalid", f"the image would have {len(image['properties'])} properties; {rules.items_max} are allowed"
         )
     if len(image["locations"]) > LOCATIONS_MAX:
         raise Refused(
             "invalid", f"the image would have {len(image['locations'])} locations; {LOCATIONS_MAX} are allowed"
         )
-    if len(image["members"]) > MEMBERS_MAX:
-        raise Refused("invalid", f"the image would have {len(image['members'])} members; {MEMBERS_MAX} are allowed")
+    if len(image["members"]) > rules.items_max:
+        raise Refused("invalid", f"the image would have {len(image['members'])} members; {rules.items_max} are allowed")
     try:
-        check_metadata_size(image["properties"], image["tags"])
+        rules.check_metadata_size(image["properties"], image["tags"])
     except Invalid as invalid:
         raise Refused("invalid", str(invalid)) from None
 
@@ -491,16 +532,10 @@ def delete_image(ctx: Context, command: DeleteImage, session: Session | None = N
     if image["protected"]:
         raise Refused("protected", f"image {image['number']} is protected; unprotect it first", number=image["number"])
     number = image["number"]
-    for project in charges(ctx, image, None):
-        ctx.charge(project)
-    replication.count(ctx, image, None)
-    ctx.delete(image_key(number))
-    for key in index_keys(image):
-        ctx.delete_derived(key)
+    remove(ctx, image)
     image["version"] += 1
     image["revision"] = ctx.next_revision()
     ctx.insert(tombstone_key(number), pack(_tombstone(image, ctx.time_us)))
-    ctx.head.images -= 1
     ctx.head.tombstones += 1
     _record(ctx, command, image, None, ["status"], audience(image))
     return {
@@ -508,12 +543,26 @@ def delete_image(ctx: Context, command: DeleteImage, session: Session | None = N
     }  # fmt: skip
 
 
+def remove(ctx: Context, image: Image) -> None:
+    """Remove an image from its table, the indexes and all sums."""
+    for project in charges(ctx, image, None):
+        ctx.charge(project)
+    replication.count(ctx, image, None)
+    ctx.delete(image_key(image["number"]))
+    for key in index_keys(image):
+        ctx.delete_derived(key)
+    ctx.head.images -= 1
+
+
 def _tombstone(image: Image, now_us: int) -> Tombstone:
     """It keeps what listings sort by, so that a listing can continue after an image that was deleted meanwhile."""
-    return {
+    tombstone: Tombstone = {
         "number": image["number"], "uuid": image["uuid"], "owner": image["owner"], "visibility": image["visibility"],
         "home_zone": image["home_zone"], "locations": image["locations"], "created_at": image["created_at"],
         "name": image["name"], "status": image["status"], "disk_format": image["disk_format"],
         "container_format": image["container_format"], "size": image["size"], "updated_at": image["updated_at"],
         "version": image["version"], "revision": image["revision"], "deleted_at": now_us, "holders": holders(image),
     }  # fmt: skip
+    if "imported" in image and "outlives_import" not in image:
+        tombstone["imported"] = list(image["imported"])
+    return tombstone

@@ -45,9 +45,9 @@ RARE_ROWS_MAX = 100
 
 SORT_KEYS = (*SORTS, "uuid", "number")
 EQUAL = (
-    "name", "member", "member_status", "tag", "owner", "home_zone", "data_zone", "size", "status", "container_format",
-    "disk_format", "visibility", "checksum", "os_hash_algo", "os_hash_value", "min_disk", "min_ram", "protected",
-    "os_hidden",
+    "name", "member", "member_status", "tag", "owner", "home_zone", "data_zone", "listed_in", "size", "status",
+    "container_format", "disk_format", "visibility", "checksum", "os_hash_algo", "os_hash_value", "min_disk", "min_ram",
+    "protected", "os_hidden",
 )  # fmt: skip
 """Filters by one value, starting with the most selective. Those with an index come first."""
 BETWEEN = ("size", "created_at", "updated_at")
@@ -108,7 +108,7 @@ def list_images(
 
     `filters` are:
     - the names in EQUAL. `data_zone` is a zone that has the data; `member` is a project that the image is shared with,
-      `member_status` the status of that member;
+      `member_status` the status of that member; `listed_in` is a zone that lists an image which is not global;
     - NAME_min and NAME_max, inclusive, for the names in BETWEEN;
     - `tags`, a list of tags that the image must have;
     - `properties`, a map of properties that the image must have;

@@ -23,6 +23,7 @@ from raftreg.state.deletions import confirm_deletions
 from raftreg.state.epochs import begin_epoch
 from raftreg.state.idempotency import once
 from raftreg.state.images import create_image, delete_image, update_image
+from raftreg.state.imports import finish_import, import_image, withdraw_import
 from raftreg.state.levels import raise_level
 from raftreg.state.metadefs import set_metadef
 from raftreg.state.numbers import allocate_ids, grant_block, seal_blocks
@@ -216,6 +217,9 @@ _OPS: dict[str, Callable[[Context, Any], Ok]] = {
     "create_image": create_image,
     "update_image": update_image,
     "delete_image": delete_image,
+    "import_image": import_image,
+    "withdraw_import": withdraw_import,
+    "finish_import": finish_import,
     "confirm_deletions": confirm_deletions,
     "allocate_ids": allocate_ids,
     "open_session": open_session,

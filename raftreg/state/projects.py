@@ -15,7 +15,7 @@ SUM_MAX = 2**63 - 1
 """The largest sum of a project that can be stored and represented in JSON."""
 
 
-def charges(ctx: Context, before: Image | None, after: Image | None) -> list[Project]:
+def charges(ctx: Context, before: Image | None, after: Image | None, *, by_quota: bool = True) -> list[Project]:
     """Return the changed rows of projects when an image changes from `before` to `after`, for `Context.charge`.
 
     None means that the image does not exist. Raises Refused with `quota_exceeded` if a sum would rise above its quota.
@@ -28,8 +28,8 @@ def charges(ctx: Context, before: Image | None, after: Image | None) -> list[Pro
         images = (project in new) - (project in old)
         size = new.get(project, 0) - old.get(project, 0)
         row = ctx.project(project).copy()
-        _add(row, "images", images, row["images_max"])
-        _add(row, "bytes", size, row["bytes_max"])
+        _add(row, "images", images, row["images_max"] if by_quota else None)
+        _add(row, "bytes", size, row["bytes_max"] if by_quota else None)
         rows.append(row)
     return rows
 

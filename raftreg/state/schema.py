@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Any, Literal, NamedTuple, NotRequired, TypedDict, final
 
-ImageStatus = Literal["queued", "saving", "active", "deactivated"]
+ImageStatus = Literal["queued", "saving", "active", "deactivated", "uploading", "importing", "killed"]
 Visibility = Literal["private", "shared", "community", "public"]
 LocationStatus = Literal["active", "pending", "deleted"]
 MemberStatus = Literal["pending", "accepted", "rejected"]
@@ -97,6 +97,11 @@ class Image(_Attributes):
     `attribute_versions`: the version at which each attribute last changed. `epoch_version`: the version at the start of
     the epoch in which the image was last changed; missing in the first epoch. `lost_with`: the zone whose retirement
     took the last copy of its data.
+
+    `listed_in`: the zones whose lists have it; missing: all. Of an image from a Glance: `spelling` is its UUID there,
+    if that has capitals; `ownerless`: it had no owner there, so all projects get it by ID while it is `shared`;
+    `without_data`: it was active without a location. Until its import is finished: `imported` has the mark of the last
+    pass by zone; `changed_here`: a user has changed it; `outlives_import`: a zone that does not import it has it too.
     """
 
     number: int
@@ -111,13 +116,21 @@ class Image(_Attributes):
     locations: list[Location]
     members: dict[str, Member]
     attribute_versions: dict[str, int]
+    listed_in: NotRequired[list[str]]
+    spelling: NotRequired[str]
+    ownerless: NotRequired[bool]
+    without_data: NotRequired[bool]
+    imported: NotRequired[dict[str, str]]
+    changed_here: NotRequired[bool]
+    outlives_import: NotRequired[bool]
     epoch_version: NotRequired[int]
     lost_with: NotRequired[str]
     replication: NotRequired[Replication]
 
 
 class Tombstone(TypedDict):
-    """What remains of a deleted image. `holders` are the zones that may still have its data."""
+    """What remains of a deleted image. `holders` are the zones that may still have its data. If all zones in
+    `imported` undo their import, it is removed."""
 
     number: int
     uuid: str
@@ -136,6 +149,17 @@ class Tombstone(TypedDict):
     revision: int
     deleted_at: int
     holders: list[str]
+    imported: NotRequired[list[str]]
+
+
+class UnfinishedImport(TypedDict):
+    """An image that a zone has imported, with its locations there. `state` says what users have done with it since."""
+
+    uuid: str
+    number: int
+    mark: str | None
+    state: Literal["imported", "changed", "deleted"]
+    locations: list[Location]
 
 
 @final
@@ -187,6 +211,7 @@ class Audience(TypedDict):
     visibility: Visibility
     members: list[str]
     replication: NotRequired[dict[str, list[str]]]
+    ownerless: NotRequired[bool]
 
 
 class DataOwner(TypedDict):
@@ -464,10 +489,11 @@ class CreateImage(_Command):
     number: NotRequired[int | None]
     locations: NotRequired[list[NewLocation]]
     created_at: NotRequired[int]
+    listed_in: NotRequired[list[str] | None]
 
 
 class UpdateImage(_Command):
-    """`set` has core attributes, `tags` and `properties.NAME`; `unset` has `properties.NAME`."""
+    """`set` has core attributes, `tags`, `listed_in` and `properties.NAME`; `unset` has `properties.NAME`."""
 
     op: Literal["update_image"]
     image: ImageRef
@@ -487,6 +513,33 @@ class DeleteImage(_Command):
     image: ImageRef
     base_version: NotRequired[int | None]
     force: NotRequired[bool]
+
+
+class ImportImage(_Command):
+    """`image` is a record of the zone's Glance (`image_rules.check_record`). `mark` changes whenever that does."""
+
+    op: Literal["import_image"]
+    zone: str
+    image: dict[str, Any]
+    mark: str
+
+
+class WithdrawImport(_Command):
+    """`force`: also if a user has changed or deleted the image."""
+
+    op: Literal["withdraw_import"]
+    zone: str
+    uuid: str
+    force: NotRequired[bool]
+
+
+class FinishImport(_Command):
+    """`keys` maps those of borrowed data to their new ones."""
+
+    op: Literal["finish_import"]
+    zone: str
+    uuid: str
+    keys: NotRequired[dict[str, str]]
 
 
 class ConfirmDeletions(_Command):
@@ -640,6 +693,9 @@ Command = (
     CreateImage
     | UpdateImage
     | DeleteImage
+    | ImportImage
+    | WithdrawImport
+    | FinishImport
     | ConfirmDeletions
     | AllocateIds
     | OpenSession
@@ -687,6 +743,19 @@ class ImageRemoved(_Revised):
     number: int
     uuid: str
     version: int
+
+
+ImportOutcome = Literal["created", "updated", "unchanged", "merged", "exists", "withdrawn", "finished"]
+
+
+@final
+class ImportStep(_Revised):
+    """`differs` names what a merged or existing image has otherwise than the record."""
+
+    uuid: str
+    number: int | None
+    outcome: ImportOutcome
+    differs: list[str]
 
 
 @final
@@ -821,6 +890,7 @@ class AtomicDone(_Revised):
 Ok = (
     ImageWritten
     | ImageRemoved
+    | ImportStep
     | DeletionsConfirmed
     | IdsAllocated
     | BlockGranted
@@ -894,7 +964,8 @@ class _Change(TypedDict):
 
 
 class ImageChange(_Change):
-    """`changed` names attributes. `before` is who saw the image until now, where that is different afterwards."""
+    """`changed` names attributes. `before` is who saw the image until now, where that is different afterwards.
+    `withdrawn` comes with `deleted`: the image has no tombstone, its data stay, and its UUID may return."""
 
     kind: Literal["image"]
     number: int
@@ -903,6 +974,7 @@ class ImageChange(_Change):
     changed: list[str]
     before: NotRequired[Audience]
     deleted: NotRequired[Literal[True]]
+    withdrawn: NotRequired[Literal[True]]
     image: NotRequired[Image]
 
 

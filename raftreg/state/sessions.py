@@ -293,7 +293,7 @@ def _perform(ctx: Context, command: SessionOperation, session: Session) -> Resul
     except ValueError:  # its text differs between releases of Python and msgpack
         return Refused("invalid", _UNREADABLE).result()
     try:
-        validate(inner, ctx.head.level)
+        validate(inner, ctx.head.level, in_session=True)
         if ctx.head.is_first_release:
             first_release.validate(inner)
         if inner["op"] not in SESSION_OPS:

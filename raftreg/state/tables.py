@@ -10,6 +10,7 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 | `T` | number | tombstone of a deleted image |
 | `U` | UUID (16 bytes) | number of the image or tombstone |
 | `L` | index, scope, sort value, number | nothing: a listing index |
+| `A` | zone, 0, UUID (16 bytes) | number of an image or tombstone whose import the zone has not finished |
 | `C` | revision | change record |
 | `B` | first number | ID block, or the numbers that a new epoch skipped |
 | `Z` | zone | zone |
@@ -63,6 +64,7 @@ SCOPE_BYTES_MAX = 64
 
 HEAD = b"!"
 IMAGES, TOMBSTONES, UUIDS, LISTING, CHANGES = b"I", b"T", b"U", b"L", b"C"
+IMPORTS = b"A"
 BLOCKS, ZONES, GATEWAYS, SESSIONS, RESULTS = b"B", b"Z", b"G", b"S", b"R"
 KEYS, KEYS_BY_AGE = b"K", b"E"
 EPOCHS, PROJECTS, METADEFS = b"P", b"O", b"D"
@@ -70,7 +72,7 @@ MIGRATION, CLOCK_JUMPS, REVOCATIONS = b"M", b"J", b"V"
 HISTORIES, ENDED_HISTORIES = b"H", b"X"
 REPLICATION = b"Q"
 
-DIGESTED = frozenset(b"ITCBZGSRKPODMJVHXQ")
+DIGESTED = frozenset(b"AITCBZGSRKPODMJVHXQ")
 """Prefixes of canonical rows. `U`, `L` and `E` are derived from them. The digest also covers the head's counters."""
 
 DIGEST_MODULUS = 1 << 128
@@ -116,6 +118,11 @@ def tombstone_key(number: int) -> bytes:
 
 def uuid_key(uuid: str) -> bytes:
     return UUIDS + bytes.fromhex(uuid.replace("-", ""))
+
+
+def import_key(zone: str, uuid: str = "") -> bytes:
+    """Without a UUID, the prefix of the zone's rows."""
+    return IMPORTS + zone.encode() + b"\x00" + uuid_bytes(uuid)
 
 
 def change_key(revision: int) -> bytes:
@@ -328,7 +335,9 @@ def text_sort_value(text: str | None) -> bytes:
 
     No encoded value is a prefix of another.
     """
-    return b"\x00" if text is None else b"\x01" + text.encode()[:TEXT_SORT_BYTES_MAX] + b"\x00"
+    return (
+        b"\x00" if text is None else b"\x01" + text.encode()[:TEXT_SORT_BYTES_MAX].replace(b"\x00", b"\x01") + b"\x00"
+    )
 
 
 def number_sort_value(number: int | None) -> bytes:
@@ -339,7 +348,7 @@ def number_sort_value(number: int | None) -> bytes:
 def scope_value(value: str) -> bytes:
     """Encode the scope's value in an index key. UTF-8 never starts with 0xff, so hashed and plain values differ.
 
-    No encoded value is a prefix of another. So one with U+0000, which only a query can have, is hashed too.
+    No encoded value is a prefix of another. So one with U+0000 is hashed too.
     """
     encoded = value.encode()
     is_plain = len(encoded) <= SCOPE_BYTES_MAX and "\x00" not in value
@@ -383,6 +392,8 @@ def audience(image: Image) -> Audience:
     found: Audience = {"owner": image["owner"], "visibility": image["visibility"], "members": _members(image)}
     if "replication" in image:
         found["replication"] = {"zones": sorted(image["replication"]["zones"])}
+    if "ownerless" in image:
+        found["ownerless"] = True
     return found
 
 
@@ -391,6 +402,7 @@ MANY_VALUED: dict[str, Callable[[Image], list[str]]] = {
     "data_zone": _data_zones,
     "data_key": lambda image: [location["key"] for location in image["locations"]],
     "member": _members,
+    "listed_in": lambda image: image.get("listed_in", []),
     "member_status": lambda image: [member_scope(name, image["members"][name]["status"]) for name in _members(image)],
 }
 """Scopes for which an image can have several values."""
@@ -444,6 +456,7 @@ INDEXES = (
     Index(17, "member", "created_at"),
     Index(18, "member_status", "created_at"),
     Index(19, "data_key", "created_at"),
+    Index(20, "listed_in", "created_at"),
 )
 
 _Prefixes = tuple[tuple[bytes, int], ...]
@@ -490,7 +503,7 @@ def index_keys(image: Image, plan: IndexPlan = _ALL_INDEXES) -> list[bytes]:
             between = b"" if scope is None else scope_value(fields[scope])
             for prefix, sort in prefixes:
                 keys.append(prefix + between + ends[sort])
-    if not (image["tags"] or image["locations"] or image["members"]):  # of which all MANY_VALUED scopes are made
+    if not (image["tags"] or image["locations"] or image["members"] or "listed_in" in image):  # all MANY_VALUED scopes
         return keys
     for values, prefixes in plan.by_values:
         for value in values(image):
@@ -513,6 +526,8 @@ def plan_of_changed(changed: frozenset[str], members: bool) -> IndexPlan:
     def moves(index: Index) -> bool:
         scope = index.scope or index.sort
         of_members = scope in ("member", "member_status")
+        if "created_at" in changed:  # by an import; every key has it
+            return True
         return index.sort in changed or _MADE_OF.get(scope, scope) in changed or (members and of_members)
 
     return IndexPlan.of(filter(moves, INDEXES))
@@ -525,7 +540,7 @@ def data_key_prefix(key: str) -> bytes:
 
 DATA_KEYS = next(index for index in INDEXES if index.scope == "data_key")
 
-INDEXED = frozenset(SORTS) | {"owner", "visibility", "home_zone", "tags", "locations"}
+INDEXED = frozenset(SORTS) | {"owner", "visibility", "home_zone", "tags", "locations", "listed_in"}
 """Attributes whose change can change the index keys of an image. Any change of members can, too."""
 
 

@@ -21,6 +21,7 @@ from raftreg.state.tables import (
     GATEWAYS,
     HISTORIES,
     IMAGES,
+    IMPORTS,
     KEYS,
     KEYS_BY_AGE,
     LISTING,
@@ -37,6 +38,7 @@ from raftreg.state.tables import (
     block_key,
     gateway_key,
     head_hash,
+    import_key,
     index_keys,
     metadef_key,
     prefix_end,
@@ -77,6 +79,7 @@ def validate_state(view: View, *, data_keys: bool = True) -> None:
     images, tombstones = _check_images(view, data_keys and not head.is_first_release)
     _check_counters(view, head, images, tombstones)
     _check_projects(view, images)
+    _check_imports(view, images, tombstones)
     _check_changes(view, head)
     _check_histories(view, head, images, tombstones)
     _check_numbers(view, head, [*images, *tombstones])
@@ -133,6 +136,14 @@ def _check_counters(view: View, head: Head, images: list[Image], tombstones: lis
         assert getattr(head, name) == count, f"counter {name} is {getattr(head, name)}, there are {count} rows"
     for row in (*images, *tombstones):
         assert row["revision"] <= head.revision, f"image {row['number']} has a revision above the current one"
+
+
+def _check_imports(view: View, images: list[Image], tombstones: list[Tombstone]) -> None:
+    found = {IMPORTS + key: number for key, number in rows(view, IMPORTS)}
+    for row in (*images, *tombstones):
+        for zone in row.get("imported", ()):
+            assert found.pop(import_key(zone, row["uuid"]), None) == row["number"], f"import of {row['number']}"
+    assert set(found.values()) <= {row["number"] for row in tombstones}, "an unfinished import has no image"
 
 
 def _check_projects(view: View, images: list[Image]) -> None:

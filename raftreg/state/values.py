@@ -45,7 +45,7 @@ def _beginning(value: Any, chars: int) -> Any:
     return value if value is None or type(value) in (str, bytes, int, float, bool) else "<extension type>"
 
 
-def text(chars_max: int, *, empty: bool = True) -> Check:
+def text(chars_max: int, *, empty: bool = True, nul: bool = False) -> Check:
     def check(value: Any, name: str) -> None:
         if type(value) is not str:
             raise Invalid(f"{name} must be a string, not {shown(value)}")
@@ -53,7 +53,7 @@ def text(chars_max: int, *, empty: bool = True) -> Check:
             raise Invalid(f"{name} has {len(value)} characters; {0 if empty else 1} to {chars_max} are allowed")
         if not value.isascii():
             check_unicode(value, name)
-        if "\x00" in value:
+        if "\x00" in value and not nul:
             raise Invalid(f"{name} contains the character U+0000; remove it")
 
     return check

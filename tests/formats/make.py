@@ -36,7 +36,7 @@ from raftreg.stored_peer import Configured
 from tests.harness.gateway import Zone, running
 from tests.harness.gateway import until as until_so
 from tests.harness.registry import registry, until
-from tests.harness.state_life import location, uuid_of
+from tests.harness.state_life import imported, location, uuid_of
 from zonegw.database.store import Txn, u64
 from zonegw.main import Gateway
 
@@ -83,6 +83,9 @@ async def fill(client: Client, peer: Peer) -> None:
     await client.batch([inside, {"op": "allocate_ids", "count": 1}], atomic=True)
     await peer.proposer.propose([{"op": "delete_image", "image": {"number": 999}, "key": "refused", "actor": {}}])
     await drain(client)
+    imports = [imported(alias) for alias in ("unfinished", "withdraw", "finish")]
+    imports += [{"op": f"{verb}_import", "uuid": uuid_of(verb)} for verb in ("withdraw", "finish")]
+    await client.import_batch("fra", imports)
     await client.register_zone("lon")
     await client.create_image(attributes={"status": "active"}, home_zone="lon", locations=[location("k5", "lon")])
     for _ in range(2):  # the zone, then its images

@@ -34,6 +34,17 @@ def location(key: str, zone: str = "fra") -> Document:
     return {"zone": zone, "store": zone, "key": key, "size": 1, "md5": None, "sha512": None, "status": "active"}
 
 
+def imported(alias: str, zone: str = "fra", **fields: Any) -> Document:
+    """A command that imports an active image with borrowed data. `fields` replace those of its record."""
+    uuid = uuid_of(alias)
+    record = {
+        "uuid": uuid, "name": alias, "owner": "demo", "status": "active", "size": 1, "checksum": "c" * 32,
+        "created_at": 1_000_000, "updated_at": 2_000_000,
+        "locations": [{"zone": zone, "store": "default", "key": f"{hash16(zone.encode()).hex()}.borrowed.{uuid}"}],
+    } | fields  # fmt: skip
+    return {"op": "import_image", "zone": zone, "image": record, "mark": hash16(pack(record)).hex()}
+
+
 class Gateway:
     """The gateway's side of one session: sequence numbers and hash chain."""
 

@@ -32,6 +32,7 @@ from zonegw.api.discovery import CURRENT, SUPPORTED, Discovery
 from zonegw.api.metadefs import MetadefsV2
 from zonegw.api.monitoring import OPERATORS_ROUTES, Monitored, Monitoring, is_from_this_machine
 from zonegw.api.retired import refusing_when_retired
+from zonegw.api.schema import schemas_for
 from zonegw.api.v1 import ImagesV1
 from zonegw.api.v2 import ImagesV2
 from zonegw.api.v2_cache import CacheV2
@@ -105,7 +106,7 @@ def images_routes(
         *TasksV2(images, imports).routes(),
         *SharingV2(images, Members(images, shared_only=True)).routes(),
         *(ImagesV1(images, data, members, limits, stores, downloads, metrics).routes() if config.v1 else ()),
-        *MetadefsV2(metadefs, limits).routes(),
+        *MetadefsV2(metadefs, limits, config.projects).routes(),
     ]
 
 
@@ -133,7 +134,8 @@ def build_images_app(
     app.on_response_prepare.extend([stamp, cors.stamp] if config.cors.allowed_origin else [stamp])
     app.add_routes(routes)
     app.add_routes(Console(config, status).routes())
-    app.add_routes(Discovery(links, v1.VERSIONS if config.v1 else ()).routes())
+    schemas = schemas_for(config.disk_formats, config.container_formats)
+    app.add_routes(Discovery(links, v1.VERSIONS if config.v1 else (), schemas=schemas).routes())
     monitoring = Monitoring(status, metrics)
     app.add_routes([*monitoring.routes(), *monitoring.healthcheck_routes()])
     return app

@@ -32,6 +32,7 @@ class Discovery:
     versions_v1: tuple[str, ...] = field(default=())
     # Read at start, since an upgrade may replace the file while this release still runs.
     document: bytes = field(default_factory=OPENAPI.read_bytes)
+    schemas: dict[str, dict[str, Any]] = field(default_factory=SCHEMAS.copy)
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -72,7 +73,7 @@ class Discovery:
 
     async def schema(self, request: web.Request) -> web.Response:
         name = request.match_info["name"]
-        schemas = SCHEMAS | METADEF_SCHEMAS
+        schemas = self.schemas | METADEF_SCHEMAS
         if name not in schemas:
             raise NotFound(f"No schema {name}: the schemas are {', '.join(schemas)}")
         return json_response(schemas[name])

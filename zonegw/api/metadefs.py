@@ -11,6 +11,7 @@ from urllib.parse import quote
 from aiohttp import web
 
 from raftreg import property_schemas
+from zonegw.access.project_map import UNMAPPED, ProjectMap
 from zonegw.api.context import identity, json_body, json_response, page
 from zonegw.api.schema import timestamp
 from zonegw.config.limits import Limits
@@ -42,6 +43,7 @@ class MetadefsV2:
 
     metadefs: Metadefs
     limits: Limits
+    projects: ProjectMap = UNMAPPED
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -77,7 +79,7 @@ class MetadefsV2:
         found = [metadef for metadef in await self.metadefs.visible(who) if _matches(metadef, query)]
         found.sort(key=lambda metadef: (_sort_value(metadef, key), metadef["namespace"]), reverse=direction == "desc")
         shown, more = page(found, query, self.limits.page_images_default, lambda metadef: metadef["namespace"])
-        outlines = [_shown(metadef, (_ASSOCIATIONS,)) for metadef in shown]
+        outlines = [self.projects.shown(_shown(metadef, (_ASSOCIATIONS,))) for metadef in shown]
         body: Document = {"namespaces": outlines, "first": _NAMESPACES, "schema": "/v2/schemas/metadefs/namespaces"}
         if more:
             body["next"] = str(request.rel_url.update_query(marker=shown[-1]["namespace"]))
@@ -86,13 +88,15 @@ class MetadefsV2:
     async def create(self, request: web.Request) -> web.Response:
         body = await self._body(request, "namespace")
         metadef = await self.metadefs.create(identity(request), body.pop("namespace"), body)
-        shown = _shown(metadef, _PARTS)
+        shown = self.projects.shown(_shown(metadef, _PARTS))
         return json_response(shown, status=201, headers={"Location": shown["self"]})
 
     async def show(self, request: web.Request) -> web.Response:
         actions = ("list_metadef_resource_types", *(f"get_metadef_{part}" for part in _ONE))
         metadef = self._found(request, *actions)
-        return json_response(_shown(metadef, _PARTS, _prefix(metadef, request.query.get("resource_type"))))
+        return json_response(
+            self.projects.shown(_shown(metadef, _PARTS, _prefix(metadef, request.query.get("resource_type"))))
+        )
 
     async def update(self, request: web.Request) -> web.Response:
         """Replace what describes the namespace. What is in it stays."""
@@ -108,7 +112,7 @@ class MetadefsV2:
             definition.update({"visibility": "private", **owner, **body, **parts})
 
         metadef = await self.metadefs.change(identity(request), name, "modify_metadef_namespace", edit)
-        return json_response(_shown(metadef, ()))
+        return json_response(self.projects.shown(_shown(metadef, ())))
 
     async def delete(self, request: web.Request) -> web.Response:
         await self.metadefs.delete(identity(request), request.match_info["namespace"])
@@ -239,7 +243,7 @@ class MetadefsV2:
         for part in _PARTS:
             if isinstance(body.get(part), list):
                 body[part] = [_written(one) if isinstance(one, dict) else one for one in body[part]]
-        return _written(body)
+        return self.projects.taken(_written(body))
 
 
 def _written(body: Document) -> Document:

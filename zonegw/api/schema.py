@@ -59,6 +59,7 @@ IMAGE_PROPERTIES: dict[str, dict[str, Any]] = {
     "locations": {"type": "array", "items": {"type": "object"}, "description": "Locations of the data, for services"},
     "os_glance_v1_id": read_only(["null", "integer"], "The image number: the integer ID of the Images API v1"),
     "os_glance_home_zone": read_only(["null", "string"], "Zone that can change the image while the registry is away"),
+    "os_glance_listed_in": read_only("string", "Zones that list the image, separated by commas; missing: all"),
     "os_glance_importing_to_stores": read_only("string", "Stores to which the data are being imported"),
     "os_glance_failed_import": read_only("string", "Stores for which the last import failed"),
     "os_glance_parked": read_only("boolean", "True if the registry refused the image: only this zone has it"),
@@ -76,6 +77,8 @@ USUAL_PROPERTIES: dict[str, dict[str, Any]] = {
         ("ramdisk_id", {"type": ["null", "string"], "pattern": _UUID}, "Image with the ramdisk of an AMI"),
     )
 }
+# Glance keeps the state of imports as properties, and its images come with them.
+_ATTRIBUTES = IMAGE_PROPERTIES.keys() - IMPORT_STATE
 # Names that clients can't set, in addition to all with the reserved prefix.
 READ_ONLY = frozenset(n for n, p in IMAGE_PROPERTIES.items() if p.get("readOnly")) | {
     "id", "locations", "location", "deleted", "deleted_at",
@@ -150,6 +153,15 @@ SCHEMAS: dict[str, dict[str, Any]] = {
 }
 
 
+def schemas_for(disk_formats: tuple[str, ...], container_formats: tuple[str, ...]) -> dict[str, dict[str, Any]]:
+    """The schemas with the zone's own formats. The usual ones stay: clients check other zones' images against them."""
+    properties = IMAGE_PROPERTIES | USUAL_PROPERTIES
+    for name, formats in (("disk_format", disk_formats), ("container_format", container_formats)):
+        properties[name] = properties[name] | {"enum": [*dict.fromkeys([*properties[name]["enum"], *formats])]}
+    image = _IMAGE | {"properties": properties}
+    return SCHEMAS | {"image": image, "images": many("images", image)}
+
+
 def timestamp(microseconds: int) -> str:
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(microseconds // 1_000_000))
 
@@ -157,21 +169,24 @@ def timestamp(microseconds: int) -> str:
 def present(image: Image, plain_in: str | None = None) -> dict[str, Any]:
     """The image as the API shows it. Custom properties are top-level fields; one with the name of an attribute is left
     out. With `plain_in`, a zone, so are attributes that Glance lacks, unless they say something unusual there."""
-    path = f"/v2/images/{image['uuid']}"
-    shown: dict[str, Any] = {name: value for name, value in image["properties"].items() if name not in IMAGE_PROPERTIES}
+    uuid = image.get("spelling") or image["uuid"]
+    path = f"/v2/images/{uuid}"
+    shown: dict[str, Any] = {name: value for name, value in image["properties"].items() if name not in _ATTRIBUTES}
     for name in (
         "name", "disk_format", "container_format", "visibility", "size", "virtual_size", "status", "checksum",
         "protected", "min_ram", "min_disk", "owner", "os_hidden", "os_hash_algo", "os_hash_value",
     ):  # fmt: skip
         shown[name] = image[name]
     shown |= {
-        "id": image["uuid"], "created_at": timestamp(image["created_at"]), "updated_at": timestamp(image["updated_at"]),
+        "id": uuid, "created_at": timestamp(image["created_at"]), "updated_at": timestamp(image["updated_at"]),
         "tags": image["tags"], "self": path, "file": f"{path}/file", "schema": "/v2/schemas/image",
     }  # fmt: skip
     if plain_in is None:
         shown["os_glance_v1_id"] = image["number"]
     if plain_in is None or image["home_zone"] != plain_in:
         shown["os_glance_home_zone"] = image["home_zone"]
+    if "listed_in" in image and plain_in not in image["listed_in"]:
+        shown["os_glance_listed_in"] = ",".join(image["listed_in"])
     if plain_in is None or image.get("parked"):
         shown["os_glance_parked"] = bool(image.get("parked"))
     shown |= {name: image[name] for name in IMPORT_STATE if name in image}

@@ -83,21 +83,21 @@ class ImagesV1:
         return await self._listed(request, v1_headers.document)
 
     async def _listed(self, request: web.Request, shown: Callable[[Image], dict[str, Any]]) -> web.StreamResponse:
-        query = v1_query.parse(request.query.items(), identity(request), self.limits)
+        query = v1_query.parse(self.images.projects.query(request.query.items()), identity(request), self.limits)
         async with self.images.turns.listing(identity(request).project):
-            found = await read_full_page(self.images, identity(request), query)
+            found = [*map(self.images.projects.shown, await read_full_page(self.images, identity(request), query))]
             return await images_response(request, self.images.turns, lambda image: orjson.dumps(shown(image)), found)
 
     # One image.
 
     async def head(self, request: web.Request) -> web.StreamResponse:
         image = await self._image(request)
-        return web.Response(headers=v1_headers.to_headers(image) | _place(image))
+        return web.Response(headers=self._headers(image))
 
     async def download(self, request: web.Request) -> web.StreamResponse:
         image = await self._image(request)
         source = partial(self.data.source, identity(request), image["uuid"])
-        if (response := await self.downloads.send(request, source, _data_headers)) is None:
+        if (response := await self.downloads.send(request, source, self._data_headers)) is None:
             raise NotFound(f"Image {image['number']} has no data yet: its status is {image['status']}")
         return response
 
@@ -112,7 +112,7 @@ class ImagesV1:
             size, new = _announced_size(request, meta), NewImage(attributes, properties)
             upload = Upload(caller(request), str(uuid4()), size, meta.checksum, meta.store, new=new)
             image = await self._uploaded(upload, body)
-        return _answer(image, status=201)
+        return self._answer(image, status=201)
 
     @in_steps(Body.DATA_OR_NONE)
     async def update(self, request: web.Request) -> web.StreamResponse:
@@ -124,10 +124,10 @@ class ImagesV1:
         if body is not None and image["status"] not in ("queued", "saving"):
             raise Conflict("Cannot upload to an unqueued image")
         if body is None:
-            return _answer(await self.images.update(caller(request), image["uuid"], changes))
+            return self._answer(await self.images.update(caller(request), image["uuid"], changes))
         size = _announced_size(request, meta)
         upload = Upload(caller(request), image["uuid"], size, meta.checksum, meta.store, changes)
-        return _answer(await self._uploaded(upload, body))
+        return self._answer(await self._uploaded(upload, body))
 
     async def _uploaded(self, upload: Upload, body: AsyncIterator[bytes]) -> Image:
         if (image := await self.data.upload(upload, body)) is None:
@@ -149,7 +149,18 @@ class ImagesV1:
         if meta.source is not None:
             raise BadRequest(f"{meta.source} is not supported: send the data in the body, or use the Images API v2")
         self.stores.choose(meta.store)  # an unknown store is refused without data too
+        meta.attributes = self.images.projects.taken(meta.attributes)
         return meta
+
+    def _headers(self, image: Image) -> dict[str, str]:
+        return v1_headers.to_headers(self.images.projects.shown(image)) | _place(image)
+
+    def _data_headers(self, image: Image) -> dict[str, str]:
+        return self._headers(image) | {"Content-Type": OCTETS}
+
+    def _answer(self, image: Image, *, status: int = 200) -> web.Response:
+        shown = v1_headers.document(self.images.projects.shown(image))
+        return json_response({"image": shown}, status=status, headers=_place(image))
 
     async def _body(self, request: web.Request) -> AsyncIterator[bytes] | None:
         """The image data of the request, or None."""
@@ -161,17 +172,22 @@ class ImagesV1:
 
     # Members.
 
+    def _member(self, request: web.Request) -> str:
+        return self.images.projects.inward(request.match_info["member"])
+
     async def list_members(self, request: web.Request) -> web.StreamResponse:
         image = await self._image(request)
         sees = self.images.policy.allows("get_members", identity(request), image)
         found = await self.members.of(identity(request), image["uuid"]) if sees else []
+        outward = self.images.projects.outward
         return json_response(
-            {"members": [{"member_id": one["member_id"], "can_share": one["can_share"]} for one in found]}
+            {"members": [{"member_id": outward(one["member_id"]), "can_share": one["can_share"]} for one in found]}
         )
 
     async def replace_members(self, request: web.Request) -> web.StreamResponse:
         image = await self._image(request)
         wanted = _memberships(await json_body(request, self.limits, any_type=True))
+        wanted = {self.images.projects.inward(project): can_share for project, can_share in wanted.items()}
         await self.members.replace(caller(request), image["uuid"], wanted)
         return web.Response(status=204)
 
@@ -179,30 +195,22 @@ class ImagesV1:
         image = await self._image(request)
         body = await json_body(request, self.limits, any_type=True) if request.body_exists else {}
         member = _object(body).get("member", {})
-        await self.members.put(caller(request), image["uuid"], request.match_info["member"], _can_share(member))
+        await self.members.put(caller(request), image["uuid"], self._member(request), _can_share(member))
         return web.Response(status=204)
 
     async def remove_member(self, request: web.Request) -> web.StreamResponse:
         image = await self._image(request)
-        await self.members.remove(caller(request), image["uuid"], request.match_info["member"])
+        await self.members.remove(caller(request), image["uuid"], self._member(request))
         return web.Response(status=204)
 
     async def shared_images(self, request: web.Request) -> web.StreamResponse:
-        found = await self.members.shared_with(identity(request), request.match_info["member"])
+        found = await self.members.shared_with(identity(request), self._member(request))
         return json_response({"shared_images": [{"image_id": number, "can_share": can} for number, can in found]})
 
 
 def _place(image: Image) -> dict[str, str]:
     headers = {"Location": f"/v1/images/{image['number']}"}
     return headers | {"ETag": image["checksum"]} if image["checksum"] else headers
-
-
-def _data_headers(image: Image) -> dict[str, str]:
-    return v1_headers.to_headers(image) | _place(image) | {"Content-Type": OCTETS}
-
-
-def _answer(image: Image, *, status: int = 200) -> web.Response:
-    return json_response({"image": v1_headers.document(image)}, status=status, headers=_place(image))
 
 
 def _announced_size(request: web.Request, meta: Meta) -> int | None:

@@ -1,7 +1,7 @@
 """Images API v2: images and their data."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from urllib.parse import urlencode
 
@@ -65,7 +65,7 @@ class ImagesV2:
     # Metadata.
 
     async def list(self, request: web.Request) -> web.StreamResponse:
-        query = parse_query(request.query.items(), self.limits)
+        query = parse_query(self.images.projects.query(request.query.items()), self.limits)
         pairs = [(name, value) for name, value in request.query.items() if name != "marker"]
         others = {"first": _link(pairs), "schema": "/v2/schemas/images"}
         async with self.images.turns.listing(identity(request).project):
@@ -76,6 +76,7 @@ class ImagesV2:
 
     async def create(self, request: web.Request) -> web.Response:
         uuid, attributes, properties, tags = parse_create(await json_body(request, self.limits), self.limits)
+        attributes = self.images.projects.taken(attributes)
         image = await self.images.create(caller(request), uuid, attributes, properties, tags)
         headers = {"Location": f"{self.links.base(request)}/v2/images/{image['uuid']}", **self.import_headers()}
         return encoded_response(self._encoder(request)(image), status=201, headers=headers)
@@ -89,6 +90,7 @@ class ImagesV2:
         current = self.images.show(identity(request), uuid)
         body = await json_body(request, self.limits, any_type=True)
         changes = parse_patch(content_type(request), body, current, self.limits)
+        changes = replace(changes, set=self.images.projects.taken(changes.set))
         image = await self.images.update(caller(request), current["uuid"], changes)
         return encoded_response(self._encoder(request)(image))
 
@@ -99,10 +101,10 @@ class ImagesV2:
 
         def encode(image: Image) -> bytes:
             if not (self.show_locations and image["locations"] and policy.allows("get_image_location", who, image)):
-                return text_of(image, _without_locations, plain_in)
+                return text_of(self.images.projects.shown(image), _without_locations, plain_in)
             locations = self.data.by_reference(image)
             more = {"locations": locations, **({"direct_url": locations[0]["url"]} if locations else {})}
-            return orjson.dumps(present(image, plain_in) | more)
+            return orjson.dumps(present(self.images.projects.shown(image), plain_in) | more)
 
         return encode
 

@@ -1,6 +1,7 @@
 """Images API v2: the bodies of create and update, translated to attributes, properties and tags."""
 
 import re
+from collections.abc import Sequence
 from typing import Any
 from uuid import UUID
 
@@ -53,10 +54,10 @@ def _uuid(value: Any) -> str | None:
     raise BadRequest(f"Invalid image id format: {value!r} is not a UUID")
 
 
-def _tags(value: Any) -> list[str]:
+def _tags(value: Any, present: Sequence[str] = ()) -> list[str]:
     if not isinstance(value, list) or not all(isinstance(tag, str) for tag in value):
         raise BadRequest("tags must be a list of strings")
-    return [tag for tag in dict.fromkeys(value) if tag]  # an empty field of a form becomes [""]
+    return [tag for tag in dict.fromkeys(value) if tag or tag in present]  # an empty field of a form becomes [""]
 
 
 def _refuse_read_only(name: str) -> None:
@@ -126,6 +127,7 @@ class _Editor:
     def __init__(self, image: Image) -> None:
         self._present = frozenset(image["properties"])
         self._properties = dict(image["properties"])
+        self._present_tags = image["tags"]
         self.set: dict[str, Any] = {}
         self.unset: set[str] = set()
 
@@ -141,7 +143,7 @@ class _Editor:
             self._property(verb, name, value)
 
     def _tags(self, verb: str, value: Any) -> None:
-        self.set["tags"] = [] if verb == "remove" else _tags(value)
+        self.set["tags"] = [] if verb == "remove" else _tags(value, self._present_tags)
 
     def _property(self, verb: str, name: str, value: Any) -> None:
         attribute = f"properties.{name}"

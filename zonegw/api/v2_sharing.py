@@ -37,26 +37,31 @@ class SharingV2:
 
     async def list(self, request: web.Request) -> web.Response:
         found = await self.members.of(identity(request), request.match_info["id"])
-        return json_response({"members": [present(member) for member in found], "schema": "/v2/schemas/members"})
+        return json_response({"members": [self._present(member) for member in found], "schema": "/v2/schemas/members"})
 
     async def add(self, request: web.Request) -> web.Response:
-        project = _string(await json_body(request, self.images.limits), "member")
-        return json_response(present(await self.members.add(caller(request), request.match_info["id"], project)))
+        project = self.images.projects.inward(_string(await json_body(request, self.images.limits), "member"))
+        return json_response(self._present(await self.members.add(caller(request), request.match_info["id"], project)))
 
     async def show(self, request: web.Request) -> web.Response:
-        where = request.match_info
-        return json_response(present(await self.members.show(identity(request), where["id"], where["member"])))
+        return json_response(
+            self._present(await self.members.show(identity(request), request.match_info["id"], self._member(request)))
+        )
 
     async def answer(self, request: web.Request) -> web.Response:
         status = _string(await json_body(request, self.images.limits), "status")
-        where = request.match_info
-        member = await self.members.answer(caller(request), where["id"], where["member"], status)
-        return json_response(present(member))
+        member = await self.members.answer(caller(request), request.match_info["id"], self._member(request), status)
+        return json_response(self._present(member))
 
     async def remove(self, request: web.Request) -> web.Response:
-        where = request.match_info
-        await self.members.remove(caller(request), where["id"], where["member"])
+        await self.members.remove(caller(request), request.match_info["id"], self._member(request))
         return web.Response(status=204)
+
+    def _member(self, request: web.Request) -> str:
+        return self.images.projects.inward(request.match_info["member"])
+
+    def _present(self, member: SharedMember) -> dict[str, Any]:
+        return present(member) | {"member_id": self.images.projects.outward(member["member_id"])}
 
     async def add_tag(self, request: web.Request) -> web.Response:
         await self.images.add_tag(caller(request), request.match_info["id"], request.match_info["tag"])

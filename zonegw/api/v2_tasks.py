@@ -56,6 +56,7 @@ class TasksV2:
         self.images.policy.require("tasks_api_access", identity(request))
         uri, described = parse_task(await json_body(request, self.images.limits))
         uuid, attributes, properties, tags = parse_create(described, self.images.limits)
+        attributes = self.images.projects.taken(attributes)
         wanted = Wanted(WEB_DOWNLOAD, uri)
         checked = self.images.check_create(identity(request), attributes, properties, tags)
         self.imports.check_new(caller(request), checked, wanted)
@@ -84,8 +85,9 @@ class TasksV2:
     def _task(self, job: Job) -> dict[str, Any]:
         expires_us = job.updated_us + int(self.images.limits.import_results_keep_h * HOUR_US)
         method = {"name": job.method} | ({"uri": job.uri} if job.uri else {})
+        owner = self.images.projects.outward(job.project)
         return {
-            "id": job.id, "type": TYPE, "status": job.status, "owner": job.project, "user_id": job.user,
+            "id": job.id, "type": TYPE, "status": job.status, "owner": owner, "user_id": job.user,
             "image_id": job.uuid, "input": {"image_id": job.uuid, "import_req": {"method": method}},
             "result": {"image_id": job.uuid} if job.status == "success" else None,
             "message": job.message if job.done else job.progress or job.message,

@@ -90,7 +90,10 @@ class Prefetch:
             return False
         places = {(at["zone"], at["store"]) for at in image["locations"]}
         is_elsewhere = any(zone != self._zone for zone, _ in places)
-        return is_elsewhere and (self._zone, self._into) not in places and self._rules.match(image)
+        return is_elsewhere and (self._zone, self._into) not in places and self._matches(image)
+
+    def _matches(self, image: Image) -> bool:
+        return self._rules is not None and self._rules.match(image) and listing.is_listed(image, self._zone)
 
     def _is_far(self, image: Image) -> bool:
         zones = [location["zone"] for location in image["locations"]]
@@ -101,7 +104,7 @@ class Prefetch:
 
     def _by_policy(self, image: Image, known: CachedImage | None) -> bool:
         rules = self._rules
-        if rules is None or self._into is not None or not rules.match(image):
+        if rules is None or self._into is not None or not self._matches(image):
             return False
         return known is None or not known.prefetched or (rules.again and not self._cache.has(image["locations"]))
 
@@ -153,7 +156,7 @@ class Prefetch:
             return self._cache.forget(known.uuid, [])
         if image is not None and known.key is not None and not self._cached.has_data(known.uuid, known.key):
             self._cache.evict(known.key)
-        matches = image is not None and self._rules is not None and self._rules.pin and self._rules.match(image)
+        matches = image is not None and self._rules is not None and self._rules.pin and self._matches(image)
         is_stored = self._into is not None and image is not None and not self._is_far(image)
         if known.pinned == POLICY and (is_stored or not matches):
             self._cache.unpin(known.uuid)

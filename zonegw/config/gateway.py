@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import re
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -31,13 +33,14 @@ from raftreg.settings import (
 from raftreg.typed_files import check_value, plain
 from zonegw import aliases
 from zonegw.access.policy import Policy
+from zonegw.access.project_map import ProjectMap
 from zonegw.access.property_protection import PropertyProtections
 from zonegw.config.cache import CacheRules
 from zonegw.config.cors import CorsRules
 from zonegw.config.deletion import DeletionRules
 from zonegw.config.group import Address, GroupRules
 from zonegw.config.imports import ImportRules, Network
-from zonegw.config.inspection import DiskFormat, InspectionRules
+from zonegw.config.inspection import InspectionRules
 from zonegw.config.keystone import KeystoneAuth
 from zonegw.config.limits import Limits
 from zonegw.config.notifications import NotificationRules
@@ -55,6 +58,7 @@ Name = Annotated[
 ]
 # The registry accepts no longer project IDs.
 Project = Annotated[str, Meta(min_length=1, max_length=255, description="a project ID of 1 to 255 characters")]
+Format = Annotated[str, Meta(pattern=r"\A[!-~]{1,64}\Z", description="the name of a format, without spaces")]
 Endpoint = Annotated[str, Meta(pattern="://", description='a URL, for example "https://HOST:PORT"')]
 _HOST = r"(?:[\w-]{1,63}\.)*[\w-]{1,63}\.?|\[[0-9A-Fa-f:.]+\]"
 INTERZONE_URL = re.compile(rf"https://(?:{_HOST})(?::\d{{1,5}})?/?", re.ASCII)
@@ -116,7 +120,7 @@ class Tls:
     """Private key of the certificate."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Auth:
     """How clients are authenticated."""
 
@@ -130,6 +134,17 @@ class Auth:
     """Project of clients with the method "none"."""
     allow_none_off_loopback: bool = False
     """Allow the method "none" although other machines can connect."""
+    projects: dict[str, Project] = field(default_factory=dict)
+    """For a zone with a Keystone of its own: the IDs of its projects in the catalogue, by their local IDs."""
+
+    def __post_init__(self) -> None:
+        ids = Counter(one for pair in self.projects.items() for one in set(pair))
+        twice = sorted(one for one, count in ids.items() if count > 1)
+        require((not twice, f"auth.projects names {', '.join(twice[:5])} twice: each ID can be in one line only"))
+
+    @cached_property
+    def project_map(self) -> ProjectMap:
+        return ProjectMap(self.projects)
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,10 +216,18 @@ class Config:
     stale_reads: Annotated[bool, Key("images.stale_reads")] = False
     """Whether a gateway of a group that has no majority still shows and sends the active images that it has, so that
     servers boot. It does not know of later changes, also not of deletes and withdrawn shares."""
-    disk_formats: Annotated[tuple[DiskFormat, ...], Key("images.disk_formats")] = ()
-    """Disk formats that images may get in this zone; empty: all."""
+    disk_formats: Annotated[tuple[Format, ...], Key("images.disk_formats")] = ()
+    """Disk formats that images may get in this zone; empty: Glance's usual ones. Others need feature level 4."""
+    container_formats: Annotated[tuple[Format, ...], Key("images.container_formats")] = ()
+    """The same for container formats."""
     notifications: NotificationRules | None = None
     """Events for billing and other listeners."""
+    list_new: Annotated[Literal["everywhere", "here"], Key("images.list_new")] = "everywhere"
+    """Which zones list the images that are created in this one. All find them by ID. "here" needs feature level 4."""
+
+    @property
+    def projects(self) -> ProjectMap:
+        return self.auth.project_map
 
     def __post_init__(self) -> None:
         auth, tenants = self.auth, frozenset(self.tenants)

@@ -18,6 +18,8 @@ SESSION_WINDOW_MAX = 255
 # What the registry accepts of an image: characters of a name or tag; tags, properties, members and locations, each; and
 # bytes of properties and tags together.
 NAME_MAX_CHARS, ITEMS_MAX, METADATA_MAX_BYTES = 255, 128, 64 * KIB
+# From this feature level on it accepts more, but for locations.
+WIDE_LEVEL, WIDE_ITEMS_MAX, WIDE_METADATA_MAX_BYTES = 4, 1024, 256 * KIB
 
 
 def _at_most(most: int) -> Meta:
@@ -202,16 +204,17 @@ class Limits(ListenerLimits):
     """Length of an image's name."""
     tag_max_chars: Annotated[int, _at_most(NAME_MAX_CHARS)] = NAME_MAX_CHARS
     """Length of a tag."""
-    tags_max: Annotated[int, _at_most(ITEMS_MAX)] = ITEMS_MAX
+    tags_max: Annotated[int, _at_most(WIDE_ITEMS_MAX)] = ITEMS_MAX
     """Tags of an image."""
-    members_max: Annotated[int, _at_most(ITEMS_MAX)] = ITEMS_MAX
-    """Members of an image. The registry accepts no more."""
-    properties_max: Annotated[int, _at_most(ITEMS_MAX)] = ITEMS_MAX
+    members_max: Annotated[int, _at_most(WIDE_ITEMS_MAX)] = ITEMS_MAX
+    """Members of an image."""
+    properties_max: Annotated[int, _at_most(WIDE_ITEMS_MAX)] = ITEMS_MAX
     """Custom properties of an image."""
     property_value_max_bytes: Count = 64 * KIB
     """Size of a custom property."""
-    metadata_max_bytes: Annotated[int, _at_most(METADATA_MAX_BYTES)] = METADATA_MAX_BYTES
-    """Size of all metadata of an image."""
+    metadata_max_bytes: Annotated[int, _at_most(WIDE_METADATA_MAX_BYTES)] = WIDE_METADATA_MAX_BYTES
+    """Size of all metadata of an image. Below feature level 4 the registry accepts 64 KiB, and 128 each of tags,
+    members and properties."""
     patch_operations_max: Count = 300
     """Operations in one JSON patch: enough to replace all properties of an image by others."""
     requests_max: Count = 1024

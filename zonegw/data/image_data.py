@@ -79,7 +79,7 @@ class ImageData:
         image = self._images.show(who, uuid)
         self._images.policy.require("download_image", who, image)
         self._check_active(who, image)
-        if image["status"] in ("active", "deactivated") and not image["locations"]:
+        if image["status"] in ("active", "deactivated") and not image["locations"] and "without_data" not in image:
             raise DataUnavailable("the image's data are lost: no zone has a copy; ask an operator, or delete the image")
         if preferred:
             self._images.policy.require("download_from_store", who, image)

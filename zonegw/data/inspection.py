@@ -33,6 +33,7 @@ from oslo_utils.imageutils.format_inspector import (
 
 from zonegw.config.inspection import InspectionRules
 from zonegw.errors import BadRequest, Conflict
+from zonegw.images.attributes import DISK_FORMATS
 
 # Contains the descriptor of any VMDK; other inspectors need far less.
 HEAD_BYTES = (1 << 20) + 512
@@ -128,6 +129,7 @@ class Inspection:
         self.formats = image["disk_format"], image["container_format"]
         self._format, self._bare = str(image["disk_format"]), image["container_format"] == "bare"
         self._strict = self._bare and not rules.allow_mismatch and self._format not in ANY_DATA
+        self._strict &= image["disk_format"] in (None, *DISK_FORMATS, *ALL_FORMATS)  # not a format of the site's own
         self._inspectors = [] if self._format in rules.off else _inspectors(self._format)
         self._open = list(self._inspectors)
         self._broken: set[FileInspector] = set()

@@ -7,6 +7,7 @@ remove data that an image still owns. Removal itself happens after the commit, i
 from functools import partial
 
 from zonegw.blobs.deletions import Deletions
+from zonegw.blobs.keys import is_borrowed
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.blobs.ledger.reclaim import Reclaim
@@ -70,6 +71,17 @@ class DataLifecycle:
         self._deletions.image_deleted(txn, image, by_stranger=not known)
         if not has_namesake:
             self._activity.image_deleted(txn, image["uuid"])
+        txn.after_commit(partial(self._cache.forget, image["uuid"], image["locations"]))
+
+    def import_undone(self, txn: Txn, image: Image) -> None:
+        """The image is gone without a tombstone. Borrowed data are Glance's alone again; others stay as orphans."""
+        here = [location for location in image["locations"] if location["zone"] == self._zone]
+        for location in here:
+            if is_borrowed(location["key"]) and owners.owns(txn, image, location):
+                owners.forget(txn, location["key"])
+        self._deletions.image_missing(txn, image | {"locations": [at for at in here if not is_borrowed(at["key"])]})
+        self._activity.image_deleted(txn, image["uuid"])
+        txn.after_commit(self._deletions.ask)
         txn.after_commit(partial(self._cache.forget, image["uuid"], image["locations"]))
 
     def image_arrived(self, txn: Txn, uuid: str) -> None:

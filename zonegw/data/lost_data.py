@@ -234,7 +234,7 @@ class LostData:
     def _copies(self, after: bytes | None, stores: Collection[str]) -> list[tuple[bytes, str, list[Location]]]:
         """The next images with their locations in these stores; each with its place in the order."""
         read, catalogue = self._images.store.read(), self._images.catalogue
-        walker = listing.walk(read, [listing.ALL], "created_at", reverse=False, after=after)
+        walker = listing.walk(read, listing.EVERY, "created_at", reverse=False, after=after)
         rows: list[tuple[bytes, str, list[Location]]] = []
         for place, uuid in islice(walker, self._limits.list_chunk_rows):
             rows.append((place, uuid, []))

@@ -15,8 +15,9 @@ from zonegw.blobs.ledger.trash import Trash
 from zonegw.blobs.stores import OwnStores
 from zonegw.database.store import Txn
 from zonegw.errors import Conflict, Degraded, NotFound
-from zonegw.images.attributes import DEFAULTS, check_attributes
+from zonegw.images.attributes import DEFAULTS
 from zonegw.images.images import Changes, Images, Request
+from zonegw.images.sizes import check_growth
 from zonegw.records import Attributes, Image, Location, MemberChange, TrashRow
 
 PROPERTY = "undeleted_from"
@@ -76,9 +77,9 @@ class Undelete:
         fields = cast("dict[str, Any]", deleted)
         attributes = cast("Attributes", {name: fields[name] for name in DEFAULTS})
         properties = deleted["properties"] | {PROPERTY: deleted["uuid"]}
-        check_attributes(attributes, properties, deleted["tags"], images.limits)
+        check_growth(deleted, deleted | {"properties": properties}, is_wide=images.is_wide(txn))
         request = Request(Identity("operator", deleted["owner"] or "", frozenset({"admin"})))
-        image = images.append_create(txn, request, str(uuid4()), attributes, properties, deleted["tags"])
+        image = images.append_create(txn, request, str(uuid4()), attributes, properties, deleted["tags"], like=deleted)
         position = images.append_update(
             txn, request, image, self._changes(deleted), add_locations=own, conditional=False
         )

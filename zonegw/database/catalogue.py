@@ -28,17 +28,28 @@ def key_of(uuid: str) -> bytes:
     return UUID(uuid).bytes
 
 
+def _succeeds(image: Image, other: Image | ImageChange) -> bool:
+    """Whether the image got its UUID after the import of the other one was undone."""
+    return image["number"] != other["number"] and image["revision"] > other["revision"]
+
+
+def _is_as_new(image: Image, known: Image) -> bool:
+    return _succeeds(image, known) or (image["version"] >= known["version"] and not _succeeds(known, image))
+
+
 class Catalogue:
     """Reads and changes, each inside the caller's transaction."""
 
     def __init__(
         self,
         *,
+        zone: str | None = None,
         shows: Callable[[Access], bool] = lambda image: True,
         now_us: Callable[[], int] = lambda: time.time_ns() // 1000,
     ) -> None:
         """`shows` returns whether an image belongs to the configured tenants. Other images are in the catalogue only
-        while this zone's own writes to them are pending."""
+        while this zone's own writes to them are pending. Only changes need the `zone`, for the indexes."""
+        self._zone = zone
         self.shows = shows
         self.now_us = now_us
         self._decoded = DecodedImages()
@@ -81,6 +92,15 @@ class Catalogue:
         txn.put("deleted", key_of(uuid), b"")
         if txn.count("deleted") > rows_max:
             txn.delete("deleted", next(txn.scan("deleted"))[0])
+
+    def forget_deleted(self, txn: Txn, uuid: str) -> None:
+        """The UUID is free again, since its import was undone."""
+        txn.delete("deleted", key_of(uuid))
+
+    def has_successor(self, txn: Txn, change: ImageChange) -> bool:
+        """Whether a bootstrap has brought a later image with the UUID of the changed one."""
+        known = self._registered(txn, key_of(change["uuid"]))
+        return known is not None and _succeeds(known, change)
 
     def registered(self, txn: Txn, uuid: str) -> Image | None:
         """The image as the registry has it: the newer of the catalogue's and the one that the last ack returned."""
@@ -167,7 +187,7 @@ class Catalogue:
 
     def all(self, txn: Txn) -> Iterator[Image]:
         """Every image that readers see. Don't change images meanwhile."""
-        for _, uuid in listing.walk(txn, [listing.ALL], "created_at", reverse=False):
+        for _, uuid in listing.walk(txn, listing.EVERY, "created_at", reverse=False):
             image = self.get(txn, uuid)
             if image is not None:
                 yield image
@@ -308,7 +328,7 @@ class Catalogue:
         txn.delete(table, key)
         for entry in [entry for entry, _ in txn.scan("listing") if entry.endswith(key)]:
             txn.delete("listing", entry)
-        listing.reindex(txn, None, self.get(txn, uuid_text(key)))
+        listing.reindex(txn, None, self.get(txn, uuid_text(key)), self._zone)
 
     def leave_tenant_set(self, txn: Txn, uuid: str, revision: int) -> list[Image]:
         """The image is outside the tenant set since `revision`: drop it, and return it as it was last known.
@@ -349,6 +369,8 @@ class Catalogue:
         known = self._registered(txn, key)
         if known is None or known["version"] >= image["version"] or self.is_of_another_epoch(txn, key):
             return []
+        if known["number"] != image["number"]:  # its import was undone, which deletes no data
+            return []
         kept = {location["key"] for location in image["locations"]}
         return [location for location in known["locations"] if location["key"] not in kept]
 
@@ -361,7 +383,7 @@ class Catalogue:
         self._index(txn, before, listing_after)
 
     def _put_newer(self, txn: Txn, key: bytes, known: Image | None, image: Image) -> None:
-        if known is None or image["version"] >= known["version"] or self.is_of_another_epoch(txn, key):
+        if known is None or _is_as_new(image, known) or self.is_of_another_epoch(txn, key):
             known = image
         txn.put_row("catalogue", key, [self._pass(txn), known])
 
@@ -495,9 +517,8 @@ class Catalogue:
         self._index(txn, before, after)
         return after
 
-    @staticmethod
-    def _index(txn: Txn, before: Image | None, after: Image | None) -> None:
-        listing.reindex(txn, before, after)
+    def _index(self, txn: Txn, before: Image | None, after: Image | None) -> None:
+        listing.reindex(txn, before, after, self._zone)
         usage.update(txn, before, after)
         if before is not None and after is None:
             markers.remember(txn, before)

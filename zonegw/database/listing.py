@@ -3,6 +3,8 @@
 A scope is a set of images that a client may list: all, public, community, those of an owner, and those shared with a
 project by its answer. A key is scope · sort code · value · created_at · UUID. The part after the sort code is the
 image's *place* in that order. It is the same in every scope, so that scopes can be merged.
+
+Images that this zone does not list are in a second set of scopes, so that they cost ordinary lists nothing.
 """
 
 import heapq
@@ -20,6 +22,9 @@ SortKey = Literal[
 ]  # fmt: skip
 
 ALL, PUBLIC, COMMUNITY = b"a", b"p", b"c"
+_UNLISTED = b"x"
+EVERY = [ALL, _UNLISTED + ALL]
+"""The scopes of the whole catalogue. ALL has only what this zone lists."""
 _MEMBER_CODES: dict[MemberStatus, bytes] = {"accepted": b"m", "pending": b"w", "rejected": b"r"}
 # Bytes of a string that take part in the order; an LMDB key has at most 511.
 TEXT_BYTES = 200
@@ -40,8 +45,18 @@ def member_scope(project: str, status: MemberStatus) -> bytes:
     return _MEMBER_CODES[status] + blake2b(project.encode(), digest_size=16).digest()
 
 
-def image_scopes(image: Image) -> list[bytes]:
-    """The scopes that contain the image."""
+def is_listed(image: Image, zone: str | None) -> bool:
+    """Whether the zone's lists have the image. Without a zone, they have all."""
+    return "listed_in" not in image or zone is None or zone in image["listed_in"]
+
+
+def of_all_zones(scopes: list[bytes]) -> list[bytes]:
+    """The scopes, and their counterparts with the images that this zone does not list."""
+    return [*scopes, *(_UNLISTED + scope for scope in scopes)]
+
+
+def image_scopes(image: Image, zone: str | None = None) -> list[bytes]:
+    """The scopes that contain the image in this zone."""
     found = [ALL]
     if image["owner"] is not None:
         found.append(owner_scope(image["owner"]))
@@ -49,7 +64,7 @@ def image_scopes(image: Image) -> list[bytes]:
         found.append(PUBLIC if image["visibility"] == "public" else COMMUNITY)
     if image["visibility"] == "shared":
         found += [member_scope(project, member["status"]) for project, member in image["members"].items()]
-    return found
+    return found if is_listed(image, zone) else [_UNLISTED + scope for scope in found]
 
 
 def sort_value(image: Image, sort: SortKey) -> bytes:
@@ -76,23 +91,31 @@ def _tie_breaker(image: Image) -> bytes:
     return u64(image["created_at"]) + bytes.fromhex(image["uuid"].replace("-", ""))
 
 
-def keys(image: Image | None, sorts: Iterable[SortKey] = SORT_CODES) -> set[bytes]:
+def keys(image: Image | None, sorts: Iterable[SortKey] = SORT_CODES, zone: str | None = None) -> set[bytes]:
     """The image's keys in the indexes for `sorts`."""
     if image is None:
         return set()
-    scopes, last = image_scopes(image), _tie_breaker(image)
+    scopes, last = image_scopes(image, zone), _tie_breaker(image)
     places = [SORT_CODES[sort] + sort_value(image, sort) + last for sort in sorts]
     return {scope + at for scope in scopes for at in places}
 
 
-def reindex(txn: Txn, before: Image | None, after: Image | None) -> None:
+def reindex(txn: Txn, before: Image | None, after: Image | None, zone: str | None = None) -> None:
     """Replace the keys of `before` by those of `after`."""
     sorts = [*SORT_CODES]
-    if before is not None and after is not None and _in_all_keys(before) == _in_all_keys(after):
+    if (
+        before
+        and after
+        and _in_all_keys(before) == _in_all_keys(after)
+        and is_listed(before, zone)
+        and is_listed(after, zone)
+    ):
         sorts = [sort for sort in sorts if sort != "id" and before[sort] != after[sort]]
         if not sorts:
             return
-    old, new = keys(before, sorts), keys(after, sorts)
+    old, new = keys(before, sorts, zone), keys(after, sorts, zone)
+    if before and not is_listed(before, zone) and txn.get("listing", min(old)) is None:
+        old = keys(before)  # as an earlier release has indexed it
     for key in old - new:
         txn.delete("listing", key)
     for key in new - old:

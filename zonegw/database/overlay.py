@@ -41,7 +41,7 @@ def empty() -> OverlayRow:
 def initial(create: CreateImage) -> Image:
     """The image that `create` makes, as this zone shows it until the registry has it."""
     attributes = create["attributes"]
-    return {
+    image: Image = {
         "name": attributes["name"], "disk_format": attributes["disk_format"],
         "container_format": attributes["container_format"], "visibility": attributes["visibility"],
         "owner": attributes["owner"], "min_disk": attributes["min_disk"], "min_ram": attributes["min_ram"],
@@ -52,6 +52,9 @@ def initial(create: CreateImage) -> Image:
         "updated_at": create["created_at"], "tags": create["tags"], "properties": create["properties"],
         "locations": [], "members": {}, "attribute_versions": {},
     }  # fmt: skip
+    if "listed_in" in create:
+        image["listed_in"] = create["listed_in"]
+    return image
 
 
 def patch_of(position: int, time_us: int, command: Command, state: PatchState = "pending") -> Patch:
@@ -123,6 +126,8 @@ def patched(image: Image, patch: UpdatePatch) -> Image:
             image["properties"].pop(name.removeprefix("properties."), None)
         else:
             attributes[name] = None
+    if image["owner"] is not None:
+        image.pop("ownerless", None)
     gone = {*patch["remove_locations"], *(location["key"] for location in patch["add_locations"])}
     kept = [location for location in image["locations"] if location["key"] not in gone]
     return image | {"locations": kept + patch["add_locations"], "members": _members(image["members"], patch)}

@@ -58,6 +58,7 @@ class Authenticator:
     def __init__(self, auth: Auth, keystone: "KeystoneTokens | None" = None) -> None:
         self._tokens = TokenFile(auth.tokens_file) if "tokens" in auth.methods and auth.tokens_file else None
         self._keystone = keystone
+        self._projects = auth.projects
         self._everyone: Client | None = None
         if "none" in auth.methods:
             self._everyone = Client(static_identity("anonymous", auth.none_project, ["admin"]))
@@ -73,11 +74,13 @@ class Authenticator:
     async def identify(self, shown: Credentials) -> Client:
         """The client. Raises Unauthenticated, Forbidden, and Unavailable if Keystone must be asked and can't be."""
         try:
-            return await self._identify(shown)
+            client = await self._identify(shown)
         except Unauthenticated as error:
             if self._keystone is not None:
                 error.challenge = self._keystone.challenge
             raise
+        project = self._projects.get(client.identity.project)
+        return client if project is None else replace(client, identity=replace(client.identity, project=project))
 
     async def _identify(self, shown: Credentials) -> Client:
         token = shown.token

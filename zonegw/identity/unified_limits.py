@@ -10,6 +10,7 @@ from urllib.parse import urlencode
 import msgspec
 
 from raftreg.mistakes import advice
+from zonegw.access.project_map import UNMAPPED, ProjectMap
 from zonegw.config.quotas import NAMES, UNBOUNDED, QuotaRules
 from zonegw.database.store import Store
 from zonegw.identity.keystone import Keystone, KeystoneAway
@@ -55,7 +56,15 @@ class _List(msgspec.Struct):
 class UnifiedLimits:
     """The quotas of all projects: those of Keystone, and those of `rules` where it has none."""
 
-    def __init__(self, rules: QuotaRules, keystone: Keystone | None, service_type: str, store: Store) -> None:
+    def __init__(
+        self,
+        rules: QuotaRules,
+        keystone: Keystone | None,
+        service_type: str,
+        store: Store,
+        projects: ProjectMap = UNMAPPED,
+    ) -> None:
+        self._projects = projects
         self._rules, self._keystone, self._service_type, self._store = rules, keystone, service_type, store
         self._known: Limits = (store.read().row("meta", _KEY) or {}) if rules.keystone else {}
         self._is_away = False
@@ -63,6 +72,7 @@ class UnifiedLimits:
 
     def bound(self, project: str, name: str) -> int:
         """The quota `name` of a project; UNBOUNDED where there is none."""
+        project = self._projects.outward(project)
         for limits in (self._known.get(project, {}), self._known.get(EVERY, {})):
             if name in limits:
                 return limits[name]

@@ -1,14 +1,18 @@
 """The attributes that clients set: their defaults, and the checks of values, properties and tags."""
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
-from zonegw.config.limits import Limits
+from zonegw.config.limits import ITEMS_MAX, METADATA_MAX_BYTES, WIDE_LEVEL, Limits
 from zonegw.database.store import pack
 from zonegw.errors import BadRequest, BodyTooLarge
+from zonegw.records import Image
 
 DISK_FORMATS = ("ami", "ari", "aki", "vhd", "vhdx", "vmdk", "raw", "qcow2", "vdi", "ploop", "iso")
 CONTAINER_FORMATS = ("ami", "ari", "aki", "bare", "ovf", "ova", "docker", "compressed")
+Formats = Mapping[str, tuple[str, ...]]
+USUAL_FORMATS: Formats = {"disk_format": DISK_FORMATS, "container_format": CONTAINER_FORMATS}
 VISIBILITIES = ("community", "public", "private", "shared")
 DEFAULTS: Mapping[str, Any] = {
     "name": None, "disk_format": None, "container_format": None, "visibility": "shared", "owner": None, "min_disk": 0,
@@ -16,16 +20,21 @@ DEFAULTS: Mapping[str, Any] = {
 }  # fmt: skip
 """All attributes that clients can set, with the values of an image that is created without them."""
 INT32_MAX = 2**31 - 1
+OR_RAISE = f"or have an operator run `raftreg level raise` for feature level {WIDE_LEVEL}"
 
 
 def check_attributes(
-    attributes: Mapping[str, Any], properties: Mapping[str, Any], tags: list[str], limits: Limits
-) -> None:
-    """Check what a client sets. Raises BadRequest or BodyTooLarge."""
-    for name in ("name", "owner"):
-        check_string(name, attributes[name], limits.name_max_chars)
-    _check_choice("disk_format", attributes["disk_format"], (None, *DISK_FORMATS))
-    _check_choice("container_format", attributes["container_format"], (None, *CONTAINER_FORMATS))
+    attributes: Mapping[str, Any], properties: Mapping[str, Any], tags: list[str], limits: Limits,
+    before: Mapping[str, Any] | None = None, formats: Formats = USUAL_FORMATS,
+) -> None:  # fmt: skip
+    """Check what a client sets. Formats that the image had `before` can stay: it may be from another zone or a Glance.
+    Raises BadRequest or BodyTooLarge."""
+    _check_length("name", attributes["name"], limits.name_max_chars)
+    check_string("owner", attributes["owner"], limits.name_max_chars)
+    for name, allowed in formats.items():
+        if before is None or attributes[name] != before[name]:
+            _check_choice(name, attributes[name], (None, *allowed))
+            _check_formats_match(attributes)
     _check_choice("visibility", attributes["visibility"], VISIBILITIES)
     for name in ("min_disk", "min_ram"):
         value = attributes[name]
@@ -34,7 +43,6 @@ def check_attributes(
     for name in ("protected", "os_hidden"):
         if not isinstance(attributes[name], bool):
             raise BadRequest(f"Invalid value '{attributes[name]}' for {name}: it must be true or false")
-    _check_formats_match(attributes)
     _check_properties(properties, limits)
     check_tags(tags, limits)
     if metadata_bytes(attributes["name"], properties, tags) > limits.metadata_max_bytes:
@@ -54,15 +62,25 @@ def _check_formats_match(attributes: Mapping[str, Any]) -> None:
 
 def check_string(name: str, value: Any, chars: int) -> None:
     """Raises BadRequest unless `value` is None or a string of at most `chars` characters without U+0000."""
+    _check_length(name, value, chars)
+    if "\x00" in (value or ""):  # the registry would refuse the write after it was acknowledged here
+        raise BadRequest(f"{name} contains the character U+0000: remove it")
+
+
+def _check_length(name: str, value: Any, chars: int) -> None:
     if value is not None and (not isinstance(value, str) or len(value) > chars):
         raise BadRequest(f"Invalid value for {name}: it must be a string of at most {chars} characters")
-    _check_no_nul(name, value or "")
 
 
-def _check_no_nul(what: str, text: str) -> None:
-    """The registry refuses U+0000, so a write with one would be acknowledged here and then parked."""
-    if "\x00" in text:
-        raise BadRequest(f"{what} contains the character U+0000: remove it")
+def check_narrow(attributes: Mapping[str, Any], properties: Mapping[str, str], tags: list[str]) -> None:
+    """Raises BadRequest for checked values that the registry accepts only from WIDE_LEVEL on."""
+    if "\x00" in "".join([attributes["name"] or "", *properties, *properties.values(), *tags]):
+        raise BadRequest(f"the name, a property or a tag contains the character U+0000: remove it, {OR_RAISE}")
+    if "" in properties or "" in tags:
+        raise BadRequest(f"a tag or the name of a property is empty: remove it, {OR_RAISE}")
+    for name, formats in USUAL_FORMATS.items():
+        if attributes[name] not in (None, *formats):
+            raise BadRequest(f"Invalid value '{attributes[name]}' for {name}: use a usual format, {OR_RAISE}")
 
 
 def _check_choice(name: str, value: Any, choices: tuple[str | None, ...]) -> None:
@@ -74,13 +92,12 @@ def _check_properties(properties: Mapping[str, Any], limits: Limits) -> None:
     if len(properties) > limits.properties_max:
         raise BodyTooLarge(f"an image can have at most {limits.properties_max} properties")
     for name, value in properties.items():
-        if not name or len(name) > limits.name_max_chars:
-            raise BadRequest(f"the name of a property must have 1 to {limits.name_max_chars} characters")
+        if len(name) > limits.name_max_chars:
+            raise BadRequest(f"the name of a property can have at most {limits.name_max_chars} characters")
         if not isinstance(value, str):
             raise BadRequest(f"Invalid value {value!r} for property {name}: it must be a string")
         if len(value.encode("utf-8", "surrogatepass")) > limits.property_value_max_bytes:
             raise BodyTooLarge(f"property {name} is larger than {limits.property_value_max_bytes} bytes")
-        _check_no_nul("a property", name + value)
 
 
 def check_tags(tags: list[str], limits: Limits) -> None:
@@ -88,6 +105,46 @@ def check_tags(tags: list[str], limits: Limits) -> None:
     if len(tags) > limits.tags_max:
         raise BodyTooLarge(f"an image can have at most {limits.tags_max} tags")
     for tag in tags:
-        if not tag or len(tag) > limits.tag_max_chars:
-            raise BadRequest(f"a tag must have 1 to {limits.tag_max_chars} characters")
-        _check_no_nul("a tag", tag)
+        if len(tag) > limits.tag_max_chars:
+            raise BadRequest(f"a tag can have at most {limits.tag_max_chars} characters")
+
+
+def check_within(
+    limits: Limits, attributes: Mapping[str, Any], properties: Mapping[str, Any], tags: list[str], before: Image | None,
+    formats: Formats, *, hides: bool,
+) -> None:  # fmt: skip
+    """As `check_attributes`, but what was above a limit `before` only must not grow. With `hides`, a quarter of the
+    room is kept for hidden properties."""
+    if hides:
+        limits = replace(
+            limits, properties_max=limits.properties_max * 3 // 4, metadata_max_bytes=limits.metadata_max_bytes * 3 // 4
+        )
+    try:
+        check_attributes(attributes, properties, tags, limits, before, formats)
+    except BodyTooLarge:
+        if before is None:
+            raise
+        check_attributes(attributes, properties, tags, _widened(limits, before), before, formats)
+
+
+def _widened(limits: Limits, image: Image) -> Limits:
+    """Limits that `image` just meets. A client with higher ones may have written it."""
+    size = metadata_bytes(image["name"], image["properties"], image["tags"])
+    values = [len(value.encode()) for value in image["properties"].values()]
+    return replace(
+        limits,
+        properties_max=max(limits.properties_max, len(image["properties"])),
+        tags_max=max(limits.tags_max, len(image["tags"])),
+        metadata_max_bytes=max(limits.metadata_max_bytes, size),
+        property_value_max_bytes=max([limits.property_value_max_bytes, *values]),
+    )
+
+
+def narrowed(limits: Limits) -> Limits:
+    """The limits below WIDE_LEVEL."""
+    return replace(
+        limits,
+        properties_max=min(limits.properties_max, ITEMS_MAX),
+        tags_max=min(limits.tags_max, ITEMS_MAX),
+        metadata_max_bytes=min(limits.metadata_max_bytes, METADATA_MAX_BYTES),
+    )

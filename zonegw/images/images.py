@@ -6,7 +6,7 @@ of another zone is acknowledged by the registry, and refused while the uplink is
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any, Protocol, cast
 from uuid import uuid4
 
@@ -14,17 +14,26 @@ from zonegw.access import visibility
 from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
 from zonegw.access.policy import Policy
+from zonegw.access.project_map import UNMAPPED, ProjectMap
 from zonegw.access.property_protection import PropertyProtections
 from zonegw.blobs.ledger import owners
-from zonegw.config.limits import Limits
-from zonegw.database import overlay
+from zonegw.config.limits import WIDE_LEVEL, Limits
+from zonegw.database import level, overlay
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.id_pool import IdPool
 from zonegw.database.store import Store, Txn
 from zonegw.database.write_queue import WriteQueue
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, Degraded, Forbidden, NotFound, OutcomeUnknown, Unavailable
 from zonegw.images.activity import Activity
-from zonegw.images.attributes import DEFAULTS, check_attributes, metadata_bytes
+from zonegw.images.attributes import (
+    CONTAINER_FORMATS,
+    DEFAULTS,
+    DISK_FORMATS,
+    OR_RAISE,
+    check_narrow,
+    check_within,
+    narrowed,
+)
 from zonegw.images.quotas import Quotas
 from zonegw.images.sizes import check_growth
 from zonegw.images.turns import Turns
@@ -45,7 +54,7 @@ from zonegw.records import (
     Visibility,
 )
 
-_is_uuid = re.compile("[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}").fullmatch
+is_uuid = re.compile("[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}").fullmatch
 
 
 class Registry(Protocol):
@@ -111,8 +120,15 @@ class Images:
         policy: Policy,
         protections: PropertyProtections,
         disk_formats: Sequence[str] = (),
+        container_formats: Sequence[str] = (),
+        projects: ProjectMap = UNMAPPED,
+        list_new_here: bool = False,
     ) -> None:
         self._disk_formats = disk_formats
+        self._formats = {
+            "disk_format": tuple(disk_formats or DISK_FORMATS),
+            "container_format": tuple(container_formats or CONTAINER_FORMATS),
+        }
         self.quotas = quotas
         self.policy = policy
         self.protections = protections
@@ -124,6 +140,9 @@ class Images:
         self.zone = zone
         self.gateway = gateway
         self.limits = limits
+        self._narrow_limits = narrowed(limits)
+        self.projects = projects
+        self._list_new_here = list_new_here
         self.turns = Turns(limits)
         self._registry = registry
         self._data = data
@@ -151,7 +170,7 @@ class Images:
         return self.present(self._visible(self.store.committed(), who, uuid))
 
     def _visible(self, txn: Txn, who: Identity, uuid: str) -> Image:
-        image = self.catalogue.shared(txn, uuid) if _is_uuid(uuid) else None
+        image = self.catalogue.shared(txn, uuid) if is_uuid(uuid) else None
         if image is None:
             self.require_catalogue(txn)
         if image is None or not visibility.may_see(who, image):
@@ -210,20 +229,19 @@ class Images:
         complete = {**DEFAULTS, "owner": who.project} | attributes
         self._check_attributes(who, complete, properties, tags)
         checked = cast("Attributes", complete)
-        self.check_disk_format(checked["disk_format"])
         self._may_create(who, checked, properties, attributes.get("visibility", "private"))
         return checked
 
     def check_disk_format(self, name: str | None) -> None:
-        """Raises BadRequest if this zone takes no new images of the format."""
+        """Raises BadRequest if this zone takes no new data of the format."""
         if name is not None and self._disk_formats and name not in self._disk_formats:
             raise BadRequest(f"Invalid value {name!r:.80} for disk_format: use one of {', '.join(self._disk_formats)}")
 
     def append_create(
         self, txn: Txn, request: Request, uuid: str, attributes: Attributes, properties: dict[str, str],
-        tags: list[str], *, numbered: bool = False,
+        tags: list[str], *, numbered: bool = False, like: Image | None = None,
     ) -> Image:  # fmt: skip
-        """Queue the create of an image that was checked; returns the image."""
+        """Queue the create of an image that was checked; returns the image. `like` is the one that it replaces."""
         if self.catalogue.is_used(txn, uuid):
             raise Conflict(f"Image ID {uuid} already exists!")
         self.quotas.check_create(txn, attributes["owner"])
@@ -233,6 +251,11 @@ class Images:
             "op": "create_image", "actor": self._actor(request), "uuid": uuid, "attributes": attributes,
             "properties": properties, "tags": tags, "home_zone": self.zone, "created_at": self.catalogue.now_us(),
         }  # fmt: skip
+        if self._list_new_here if like is None else "listed_in" in like:
+            if not self.is_wide(txn):
+                self.require_catalogue(txn)
+                raise Conflict(f'images.list_new = "here" needs feature level {WIDE_LEVEL}: run `raftreg level raise`')
+            command["listed_in"] = [self.zone]
         if numbered:
             self.check_numbers(txn)
         number = self.ids.take(txn)
@@ -311,8 +334,6 @@ class Images:
         values = changes.set
         after = cast("Image", {**image, **{name: value for name, value in values.items() if name in DEFAULTS}})
         _check_formats_kept(image, after)
-        if after["disk_format"] != image["disk_format"]:
-            self.check_disk_format(after["disk_format"])
         if after["visibility"] != image["visibility"]:
             self._may_publish(who, image, after["visibility"])
         if after["owner"] != image["owner"] and not who.is_admin:
@@ -331,19 +352,18 @@ class Images:
     ) -> None:  # fmt: skip
         """Check what `who` sees and sets of an image. Room is kept for properties that are hidden from this client:
         their number and size must not show in refusals. What was above a limit `before` an update must not grow."""
-        limits = self.limits
-        if not self.protections.reads_all(who):
-            limits = replace(
-                limits,
-                properties_max=limits.properties_max * 3 // 4,
-                metadata_max_bytes=limits.metadata_max_bytes * 3 // 4,
-            )
-        try:
-            check_attributes(attributes, properties, tags, limits)
-        except BodyTooLarge:
-            if before is None:
-                raise
-            check_attributes(attributes, properties, tags, _widened(limits, before))
+        hides = not self.protections.reads_all(who)
+        check_within(self.limits, attributes, properties, tags, before, self._formats, hides=hides)
+        if not self.is_wide(self.store.read()):
+            check_narrow(attributes, properties, tags)
+            try:
+                check_within(self._narrow_limits, attributes, properties, tags, before, self._formats, hides=hides)
+            except BodyTooLarge as error:
+                raise BodyTooLarge(f"{error.message}: remove some, {OR_RAISE}") from None
+
+    @staticmethod
+    def is_wide(txn: Txn) -> bool:
+        return level.in_force(txn) >= WIDE_LEVEL
 
     async def activate(self, request: Request, uuid: str, *, active: bool) -> None:
         """Reactivate or deactivate the image. Only administrators can download the data of a deactivated one."""
@@ -390,7 +410,8 @@ class Images:
             command["set_members"], command["remove_members"] = changes.set_members, changes.remove_members
         if conditional:
             command["base_version"] = image["version"]
-        check_growth(image, overlay.patched(image, cast("UpdatePatch", overlay.patch_of(0, 0, command))))
+        after = overlay.patched(image, cast("UpdatePatch", overlay.patch_of(0, 0, command)))
+        check_growth(image, after, is_wide=self.is_wide(txn))
         if self.catalogue.undecided(txn, image["uuid"]) >= self.limits.image_writes_max:
             raise Unavailable(
                 f"image {image['uuid']} has {self.limits.image_writes_max} changes that the registry has yet to decide "
@@ -530,17 +551,6 @@ class Images:
     @staticmethod
     def _reference(image: Image) -> ImageReference:
         return {"number": image["number"], "uuid": image["uuid"]}
-
-
-def _widened(limits: Limits, image: Image) -> Limits:
-    """Limits that `image` just meets. A client with higher ones may have written it."""
-    size = metadata_bytes(image["name"], image["properties"], image["tags"])
-    return replace(
-        limits,
-        properties_max=max(limits.properties_max, len(image["properties"])),
-        tags_max=max(limits.tags_max, len(image["tags"])),
-        metadata_max_bytes=max(limits.metadata_max_bytes, size),
-    )
 
 
 def _check_formats_kept(image: Image, after: Image) -> None:

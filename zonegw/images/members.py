@@ -7,6 +7,7 @@ shared one, and lets clients prepare the members of a public one.
 
 from zonegw.access import visibility
 from zonegw.access.identity import Identity
+from zonegw.config.limits import ITEMS_MAX
 from zonegw.database import listing
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, Forbidden, NotFound
 from zonegw.images.attributes import check_string
@@ -153,10 +154,12 @@ class Members:
                 raise BadRequest("the member must be the ID of a project")
             check_string("member", project, self._images.limits.name_max_chars)
         after = set(projects) if replacing else {*image["members"], *projects}
-        if len(after) > max(self._images.limits.members_max, len(image["members"])):
-            raise BodyTooLarge(f"an image can be shared with at most {self._images.limits.members_max} projects")
-        if text_bytes(after) > max(MEMBER_NAMES_MAX_BYTES, text_bytes(image["members"])):
-            raise BodyTooLarge(f"the IDs of an image's members can have at most {MEMBER_NAMES_MAX_BYTES} bytes in all")
+        most = self._images.limits.members_max
+        if len(after) > max(most, len(image["members"])):
+            raise BodyTooLarge(f"an image can be shared with at most {most} projects")
+        bytes_max = MEMBER_NAMES_MAX_BYTES * max(most, ITEMS_MAX) // ITEMS_MAX
+        if text_bytes(after) > max(bytes_max, text_bytes(image["members"])):
+            raise BodyTooLarge(f"the IDs of an image's members can have at most {bytes_max} bytes in all")
 
     @staticmethod
     def _knows(who: Identity, image: Image, project: str) -> bool:
@@ -164,4 +167,4 @@ class Members:
 
 
 def _member(image: Image, project: str) -> SharedMember:
-    return {"member_id": project, "image_id": image["uuid"], **image["members"][project]}
+    return {"member_id": project, "image_id": image.get("spelling") or image["uuid"], **image["members"][project]}

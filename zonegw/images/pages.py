@@ -16,7 +16,7 @@ from zonegw.database import listing, markers
 from zonegw.database.listing import SortKey
 from zonegw.database.store import Txn, u64
 from zonegw.errors import BadRequest
-from zonegw.images.images import Images
+from zonegw.images.images import Images, is_uuid
 from zonegw.images.query import ListKey, ListQuery
 from zonegw.images.turns import Turn
 from zonegw.records import Image
@@ -82,6 +82,8 @@ async def _collect(images: Images, who: Identity, query: ListQuery, turn: Turn) 
     if query.number is not None:
         return _numbered_page(images, who, query)
     scopes = scopes_for(who, query)
+    if query.uuids is not None:
+        return await _named_page(images, who, query, scopes, turn)
     index = index_for(query)
     if index is None:
         return await _sorted_page(images, who, query, scopes, turn)
@@ -94,6 +96,19 @@ def _numbered_page(images: Images, who: Identity, query: ListQuery) -> Page:
     image = images.catalogue.by_number(txn, query.number or 0)
     found = None if image is None else _listed(images, txn, who, query, image["uuid"], scopes_for(who, query))
     return Page([found] if found and found["uuid"] != query.marker else [], None)
+
+
+async def _named_page(images: Images, who: Identity, query: ListQuery, scopes: list[bytes], turn: Turn) -> Page:
+    """A page of the images that the query names by UUID, as `openstack server list` does."""
+    best = _Candidates(query, _marked(images, images.store.committed(), who, query), images.limits)
+    for uuid in filter(is_uuid, query.uuids or ()):
+        txn = images.store.committed()
+        if (shown := _listed(images, txn, who, query, uuid, scopes)) is not None:
+            await best.add(images.catalogue.shared(txn, uuid) or shown, shown, turn)
+        if turn.is_over():
+            await turn.give_way()
+    found = await best.page(turn)
+    return Page(found, found[-1]["uuid"] if best.fill_a_page() else None, size=best.size)
 
 
 def index_for(query: ListQuery) -> tuple[ListKey, bytes, bool] | None:
@@ -118,6 +133,11 @@ def index_for(query: ListQuery) -> tuple[ListKey, bytes, bool] | None:
 
 def scopes_for(who: Identity, query: ListQuery) -> list[bytes]:
     """Scopes that contain every image that may be listed."""
+    scopes = _scopes_here(who, query)
+    return listing.of_all_zones(scopes) if query.all_zones else scopes
+
+
+def _scopes_here(who: Identity, query: ListQuery) -> list[bytes]:
     if who.is_admin and not query.as_project:
         return [listing.ALL] if query.owner is None else [listing.owner_scope(query.owner)]
     own = listing.owner_scope(who.project)
@@ -210,7 +230,7 @@ def _listed(
     image = images.catalogue.shared(txn, uuid)
     if image is None or not query.matches(shown := images.present(image)) or not images.lists(who, image):
         return None
-    return shown if scopes is None or set(scopes) & set(listing.image_scopes(image)) else None
+    return shown if scopes is None or set(scopes) & set(listing.image_scopes(image, images.zone)) else None
 
 
 async def _sorted_page(images: Images, who: Identity, query: ListQuery, scopes: list[bytes], turn: Turn) -> Page:

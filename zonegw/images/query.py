@@ -59,6 +59,10 @@ class ListQuery:
     # Custom properties with the values that they must have; `zonegw.images.pages` checks who may read them.
     properties: list[tuple[str, str]] = field(default_factory=list)
     predicates: list[Predicate] = field(default_factory=list)
+    # Also images that only other zones list.
+    all_zones: bool = False
+    # Only the images with these UUIDs, whichever zones list them.
+    uuids: frozenset[str] | None = None
 
     def matches(self, image: Image) -> bool:
         for predicate in self.predicates:
@@ -86,7 +90,7 @@ def parse_query(pairs: Iterable[tuple[str, str]], limits: Limits) -> ListQuery:
         else:
             _PARAMETERS.get(name, _property)(query, name, value, limits)
     query.sort = _sort(sorts)
-    query.predicates.append(lambda image: image["os_hidden"] == hidden)
+    query.predicates.append(lambda image: image["os_hidden"] == hidden and image["status"] != "killed")
     return query
 
 
@@ -125,19 +129,22 @@ def _owner(query: ListQuery, name: str, value: str, limits: Limits) -> None:
 
 def _choice(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     """Filter by equality, or with `in:` by one of several values."""
-    value_of = itemgetter("uuid" if name == "id" else name)
+    value_of = itemgetter(name)
     operator, colon, rest = value.partition(":")
     if colon and operator == "in":
         wanted = _values(name, rest)
-        query.predicates.append(lambda image: value_of(image) in wanted)
-        return
-    if colon and operator == "eq":
-        value = rest
-    elif colon and operator in (*OPERATORS, "nin"):
+    elif colon and operator != "eq" and operator in (*OPERATORS, "nin"):
         raise BadRequest(f"Unable to filter by unknown operator '{operator}' on {name}")
-    if name == "name":
-        query.name = value
-    query.predicates.append(lambda image: value_of(image) == value)
+    else:
+        wanted = frozenset([rest if colon and operator == "eq" else value])
+        if name == "name":
+            (query.name,) = wanted
+    if name == "id":
+        query.uuids = uuids = frozenset(map(str.lower, wanted))
+        query.all_zones = True
+        query.predicates.append(lambda image: image["uuid"] in uuids)
+    else:
+        query.predicates.append(lambda image: value_of(image) in wanted)
 
 
 def _values(name: str, text: str) -> frozenset[str]:
@@ -205,7 +212,13 @@ def _property(query: ListQuery, name: str, value: str, limits: Limits) -> None:
 
 
 def _number(query: ListQuery, name: str, value: str, limits: Limits) -> None:
-    query.number = _natural(name, value)
+    query.number, query.all_zones = _natural(name, value), True
+
+
+def _zones(query: ListQuery, name: str, value: str, limits: Limits) -> None:
+    if value != "all":
+        raise BadRequest(f"{name} must be all, not {value!r:.60}; without it, the list is that of this zone")
+    query.all_zones = True
 
 
 def _home_zone(query: ListQuery, name: str, value: str, limits: Limits) -> None:
@@ -244,6 +257,7 @@ _PARAMETERS: dict[str, Callable[[ListQuery, str, str, Limits], None]] = {
     **dict.fromkeys(EQUAL, _equal),
     "store": _store,
     "os_glance_home_zone": _home_zone,
+    "os_glance_zones": _zones,
     "os_glance_v1_id": _number,
     "deleted": _ignored,
     "changes-since": _changes_since,

@@ -5,13 +5,14 @@ Only what grows is refused, so that an image which is too large already can stil
 
 from collections.abc import Iterable
 
-from zonegw.config.limits import ITEMS_MAX, KIB, METADATA_MAX_BYTES
+from zonegw.config.limits import ITEMS_MAX, KIB, METADATA_MAX_BYTES, WIDE_ITEMS_MAX, WIDE_METADATA_MAX_BYTES
 from zonegw.database.store import pack
 from zonegw.errors import BodyTooLarge
+from zonegw.images.attributes import OR_RAISE
 from zonegw.records import Image
 
 # An image as the registry stores it.
-ROW_MAX_BYTES = 192 * KIB
+ROW_MAX_BYTES, WIDE_ROW_MAX_BYTES = 192 * KIB, 512 * KIB
 # The part of it that only locations may take, so that an upload can always finish: about twenty of them.
 DATA_ROOM_BYTES = 8 * KIB
 # Names of an image's members together: ITEMS_MAX of Keystone's longest IDs, and some more. With the largest metadata
@@ -22,16 +23,20 @@ MEMBER_NAMES_MAX_BYTES = 10 * KIB
 _IMAGE_BYTES, _PROPERTY_BYTES, _MEMBER_BYTES, _LOCATION_BYTES = 2 * KIB, 24, 96, 272
 
 
-def check_growth(before: Image, after: Image) -> None:
+def check_growth(before: Image, after: Image, *, is_wide: bool = False) -> None:
     """Raises BodyTooLarge if the registry has no room for the image `after` an update."""
+    items_max, metadata_max, row_max, hint = (
+        (WIDE_ITEMS_MAX, WIDE_METADATA_MAX_BYTES, WIDE_ROW_MAX_BYTES, "") if is_wide
+        else (ITEMS_MAX, METADATA_MAX_BYTES, ROW_MAX_BYTES, f": remove some, {OR_RAISE}")
+    )  # fmt: skip
     for name in ("properties", "tags", "members"):
-        if len(after[name]) > max(ITEMS_MAX, len(before[name])):
-            raise BodyTooLarge(f"an image can have at most {ITEMS_MAX} {name}")
+        if len(after[name]) > max(items_max, len(before[name])):
+            raise BodyTooLarge(f"an image can have at most {items_max} {name}{hint}")
     if len(after["locations"]) > len(before["locations"]):
         check_locations(len(after["locations"]))
-    if (size := _metadata_bytes(after)) > METADATA_MAX_BYTES and size > _metadata_bytes(before):
-        raise BodyTooLarge(f"the image's metadata are larger than {METADATA_MAX_BYTES} bytes")
-    most = ROW_MAX_BYTES - (0 if len(after["locations"]) > len(before["locations"]) else DATA_ROOM_BYTES)
+    if (size := _metadata_bytes(after)) > metadata_max and size > _metadata_bytes(before):
+        raise BodyTooLarge(f"the image's metadata are larger than {metadata_max} bytes{hint}")
+    most = row_max - (0 if len(after["locations"]) > len(before["locations"]) else DATA_ROOM_BYTES)
     if (size := row_bytes(after)) > most and size > row_bytes(before):
         raise BodyTooLarge("the image's metadata would be too large: remove properties, members or copies of its data")
 
@@ -49,6 +54,7 @@ def row_bytes(image: Image) -> int:
     places = [[at["zone"], at.get("placed_by", image["home_zone"]), at["store"], at["key"]] for at in locations]
     named = pack([image["name"], image["owner"], image["tags"], properties, [*properties], members, members, places])
     fixed = len(properties) * _PROPERTY_BYTES + len(members) * _MEMBER_BYTES + len(locations) * _LOCATION_BYTES
+    fixed += len(pack([image.get("listed_in"), image.get("imported")]))
     return len(named) + fixed + _IMAGE_BYTES
 
 

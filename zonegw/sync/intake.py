@@ -27,6 +27,8 @@ class DataLifecycle(Protocol):
 
     def image_deleted(self, txn: Txn, image: Image, by: Actor, *, has_namesake: bool) -> None: ...
 
+    def import_undone(self, txn: Txn, image: Image) -> None: ...
+
     def image_arrived(self, txn: Txn, uuid: str) -> None: ...
 
     def image_changed(self, txn: Txn, image: Image) -> None: ...
@@ -139,14 +141,20 @@ class Intake:
 
     def _apply(self, txn: Txn, change: ImageChange) -> None:
         is_deleted = change.get("deleted", False)
-        if is_deleted:
+        if is_deleted and self._catalogue.has_successor(txn, change):
+            return
+        if change.get("withdrawn"):
+            self._catalogue.forget_deleted(txn, change["uuid"])
+        elif is_deleted:
             self._catalogue.remember_deleted(txn, change["uuid"], self._limits.deleted_uuids_max)
         else:
             registry_images.check(change["image"])
             if "locations" in change["changed"]:
                 self._remove_locations(txn, change["image"])
         deleted = self._catalogue.apply_change(txn, change)
-        if deleted is not None:
+        if deleted is not None and change.get("withdrawn"):
+            self._data.import_undone(txn, deleted)
+        elif deleted is not None:
             create = self._catalogue.pending_create(txn, change["uuid"])
             has_namesake = create is not None and not overlay.same_create(create["image"], deleted)
             self._data.image_deleted(txn, deleted, change.get("actor") or {}, has_namesake=has_namesake)

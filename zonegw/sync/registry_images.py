@@ -59,7 +59,7 @@ class _Image(_Access):
     revision: Whole
     home_zone: str | None
     name: str | None
-    status: Literal["queued", "saving", "active", "deactivated"]
+    status: Literal["queued", "saving", "active", "deactivated", "uploading", "importing", "killed"]
     disk_format: str | None
     container_format: str | None
     min_disk: Whole
@@ -77,6 +77,9 @@ class _Image(_Access):
     properties: dict[str, str]
     locations: list[_Location]
     attribute_versions: dict[str, Whole]
+    listed_in: list[str] = []
+    spelling: Annotated[str, Meta(pattern="^[0-9a-fA-F-]{36}$")] = ""
+    imported: dict[str, str] = {}
     epoch_version: Whole = 0
     replication: _Replication | msgspec.UnsetType = msgspec.UNSET
 
@@ -142,6 +145,7 @@ def restricted(known: Image, record: Any, revision: int) -> Image:
     version = max(known["version"], fields["version"] if _fits(fields.get("version"), Whole) else 0)
     # All attributes count as changed, so that no update overwrites a change that its client has not seen.
     image: Image = known | {"revision": revision, "version": version, "attribute_versions": {"*": version}}
+    image.pop("ownerless", None)
     if _fits(fields, _Access):
         image |= {"owner": record["owner"], "visibility": record["visibility"], "members": record["members"]}
     else:

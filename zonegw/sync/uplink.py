@@ -38,6 +38,7 @@ from zonegw.records import (
     Position,
     SessionOperation,
 )
+from zonegw.sync.takeover import Takeover
 
 logger = logging.getLogger(__name__)
 
@@ -107,6 +108,7 @@ class Uplink:
         self._client = client or _registry_client(config, holder)
         self._holder = holder
         self._wanted = FeedFilter(tenants=frozenset(config.tenants), replica_zone=config.zone)
+        self.takeover = Takeover(self._client, config.zone, _translated)
         self._failures = config.limits.heartbeat_failures_max - was_up
         self._registered = False
         self._round_trip_s = 0.0

@@ -40,7 +40,7 @@ from raftreg.certificates import load_authority
 from raftreg.console import page
 from raftreg.credentials.revocations import Revocation
 from raftreg.protocol import feed_filter, wire
-from raftreg.state import commands, definitions, listing, tables
+from raftreg.state import commands, definitions, image_rules, listing, tables
 from tests.harness.openapi_document import Document
 from tests.harness.registry import Answer, Http, registry
 from tests.raftreg.api.test_app import SESSION, UUID, image, session
@@ -163,7 +163,7 @@ def properties(name: str) -> dict[str, Any]:
 @pytest.mark.slow
 def test_enumerations_are_those_of_the_code() -> None:
     assert tuple(enum("Visibility")) == commands.VISIBILITIES
-    assert tuple(enum("ImageStatus")) == commands.STATUSES
+    assert tuple(enum("ImageStatus")) == image_rules.IMPORTED_STATUSES
     assert set(enum("DiskFormat")) == commands.DISK_FORMATS
     assert set(enum("ContainerFormat")) == commands.CONTAINER_FORMATS
     assert set(enum("LocationStatus")) == commands.LOCATION_STATUSES
@@ -180,7 +180,7 @@ def test_enumerations_are_those_of_the_code() -> None:
         ("ImageCreate", images.CreateBody.__struct_fields__),
         ("ImageUpdate", images.UpdateBody.__struct_fields__),
         ("Attributes", commands.ATTRIBUTES),
-        ("Location", commands._LOCATION),
+        ("Location", image_rules._LOCATION),
         ("Actor", commands._ACTOR),
         ("Batch", images.BatchBody.__struct_fields__),
         ("IdsRequest", zones.IdsBody.__struct_fields__),
@@ -195,7 +195,7 @@ def test_enumerations_are_those_of_the_code() -> None:
         ("SessionRequest", zones.SessionBody.__struct_fields__),
         ("SessionOperations", zones.OperationsBody.__struct_fields__),
         ("SessionOperation", zones.OperationBody.__struct_fields__),
-        ("MemberChange", commands._MEMBER),
+        ("MemberChange", image_rules._MEMBER),
         ("QuotaRequest", projects.QuotaBody.__struct_fields__),
         ("MetadefRequest", metadefs.MetadefBody.__struct_fields__),
         ("Definition", definitions._DEFINITION),
@@ -295,6 +295,11 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
     await checked("PATCH", f"images/{UUID}", {"set": {"name": "y"}, "unset": ["properties.a"]}, accept=accept)
     await checked("PATCH", f"images/{UUID}", {"set_members": {"p2": {"status": "accepted"}}}, accept=accept)
     await checked("GET", "images?member=p2&member_status=accepted&tag=t&tag=t&data_zone=ams", accept=accept)
+    record = {"uuid": "A" + UUID[1:], "status": "active", "disk_format": "own", "created_at": 1, "updated_at": 1}
+    imports = [{"op": "import_image", "image": record, "mark": ""}, {"op": "finish_import"}]
+    await checked("POST", "zones/ams/imports", {"operations": imports}, accept=accept)
+    await checked("GET", "zones/ams/imports?limit=1", accept=accept)
+    await checked("GET", "images?listed_in=ams", accept=accept)
     await checked("PUT", "projects/p", {"images_max": 0}, accept=accept)
     await checked("GET", "projects/p", accept=accept)
     await checked("GET", "projects?limit=1", accept=accept)

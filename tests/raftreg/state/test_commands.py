@@ -42,6 +42,9 @@ GOOD: list[dict[str, Any]] = [
     CREATE | {"actor": None, "home_zone": None, "number": None},
     UPDATE | {"set": {"name": "x", "properties.a.b": "c", "tags": []}, "unset": ["properties.d"], "base_version": 3},
     UPDATE | {"image": {"number": 1, "uuid": UUID}, "add_locations": [LOCATION], "remove_locations": ["k"]},
+    {"op": "import_image", "zone": "fra", "mark": "m", "image": {"uuid": UUID, "created_at": 0, "updated_at": 1}},
+    {"op": "withdraw_import", "zone": "fra", "uuid": UUID, "force": True},
+    {"op": "finish_import", "zone": "fra", "uuid": UUID, "keys": {f"{0:032}.borrowed.a": f"{0:032}.owned.a"}},
     {"op": "confirm_deletions", "zone": "fra", "numbers": [1, 2]},
     {"op": "delete_image", "image": {"sequence": 3}, "force": True},
     {"op": "allocate_ids", "count": commands.IDS_PER_COMMAND_MAX},
@@ -76,7 +79,22 @@ NESTED: Any = []
 for _ in range(16):
     NESTED = [NESTED]
 
+WIDE: list[tuple[Any, str]] = [
+    (CREATE | {"attributes": {"name": "a\x00b"}}, r"U\+0000"),
+    (CREATE | {"properties": {"": "x"}}, "name of a property has 0 characters"),
+    (CREATE | {"properties": {f"p{n}": "" for n in range(129)}}, "properties has 129 items; at most 128"),
+    (CREATE | {"properties": {"a": "x" * 65_536}}, "properties and tags have 65537 bytes"),
+    (CREATE | {"tags": [str(n) for n in range(129)]}, "tags has 129 items"),
+    (CREATE | {"tags": [""]}, "a tag has 0 characters"),
+    (UPDATE | {"set": {"properties.": "x"}}, "name of a property has 0 characters"),
+    (UPDATE | {"set_members": {f"p{n}": {} for n in range(129)}}, "set_members has 129 items; at most 128"),
+    (UPDATE | {"set": {"listed_in": None}}, "'listed_in' cannot be changed"),
+]
 BAD: list[tuple[Any, str]] = [
+    (CREATE | {"tags": [str(n) for n in range(1025)]}, "tags has 1025 items"),
+    (CREATE | {"properties": {"a": "x" * 262_144}}, "properties and tags have 262145 bytes"),
+    (CREATE | {"listed_in": []}, "must name at least one zone"),
+    ({"op": "finish_import", "zone": "fra", "uuid": UUID, "keys": {f"{0:032}.borrowed.a": "b"}}, "can only turn"),
     ([], "a command must be a map"),
     ({}, "op None is not known; known are"),
     ({"op": ["create_image"]}, "is not known"),
@@ -90,7 +108,6 @@ BAD: list[tuple[Any, str]] = [
     (CREATE | {"attributes": {"nmae": "x"}}, "unknown attribute 'nmae'"),
     (CREATE | {"attributes": {"name": 5}}, "name must be a string, not 5"),
     (CREATE | {"attributes": {"name": "x" * 256}}, "name has 256 characters; 0 to 255"),
-    (CREATE | {"attributes": {"name": "a\x00b"}}, r"U\+0000"),
     (CREATE | {"attributes": {"name": "\ud800"}}, "half a surrogate pair"),
     (CREATE | {"attributes": {"min_ram": True}}, "min_ram must be a whole number"),
     (CREATE | {"attributes": {"min_ram": -1}}, "min_ram must be 0 to"),
@@ -109,12 +126,7 @@ BAD: list[tuple[Any, str]] = [
     (CREATE | {"number": 2**53}, "number must be 1 to"),
     (CREATE | {"home_zone": ".fra"}, "home_zone must be 1 to 63 of"),
     (CREATE | {"properties": {"a": 1}}, "property a must be a string"),
-    (CREATE | {"properties": {"": "x"}}, "name of a property has 0 characters"),
-    (CREATE | {"properties": {f"p{n}": "" for n in range(129)}}, "properties has 129 items; at most 128"),
-    (CREATE | {"properties": {"a": "x" * 65_536}}, "properties and tags have 65537 bytes"),
     (CREATE | {"tags": ["a", "a"]}, "names a tag twice"),
-    (CREATE | {"tags": [str(n) for n in range(129)]}, "tags has 129 items"),
-    (CREATE | {"tags": [""]}, "a tag has 0 characters"),
     (CREATE | {"tags": "a"}, "tags must be a list"),
     (CREATE | {"locations": [{"zone": "fra"}]}, "a location needs store"),
     (CREATE | {"locations": [LOCATION, LOCATION]}, "names a key twice"),
@@ -129,7 +141,6 @@ BAD: list[tuple[Any, str]] = [
     (UPDATE | {"set": {"home_zone": "fra"}}, "'home_zone' cannot be changed"),
     (UPDATE | {"set": {"number": 1}}, "'number' cannot be changed"),
     (UPDATE | {"set": {1: 1}}, "name of an attribute must be a string"),
-    (UPDATE | {"set": {"properties.": "x"}}, "name of a property has 0 characters"),
     (UPDATE | {"set": {"properties.a": None}}, "properties.a must be a string"),
     (UPDATE | {"unset": ["name"]}, "only properties.NAME can be removed"),
     (UPDATE | {"base_version": 0}, "base_version must be 1 to"),
@@ -145,7 +156,6 @@ BAD: list[tuple[Any, str]] = [
     ({"op": "set_quota", "project": ""}, "project has 0 characters"),
     ({"op": "set_quota", "project": "demo", "bytes_max": -1}, "bytes_max must be 0 to"),
     (UPDATE | {"set_members": {"p" * 256: {}}}, "a project in set_members has 256 characters"),
-    (UPDATE | {"set_members": {f"p{n}": {} for n in range(129)}}, "set_members has 129 items; at most 128"),
     (UPDATE | {"set_members": {"p": {"status": "maybe"}}}, "status must be one of accepted, pending, rejected"),
     (UPDATE | {"remove_members": "p"}, "remove_members must be a list"),
     ({"op": "begin_epoch", "epoch": 1}, "epoch must be 2 to"),
@@ -179,6 +189,13 @@ def test_a_good_command_passes(command: dict[str, Any]) -> None:
 def test_a_bad_command_is_refused_with_a_sentence_that_names_field_and_remedy(command: Any, sentence: str) -> None:
     with pytest.raises(Invalid, match=sentence):
         validate(command)
+
+
+@pytest.mark.parametrize(("command", "sentence"), WIDE, ids=[sentence for _, sentence in WIDE])
+def test_what_level_4_accepts_is_refused_below_it_as_before(command: Any, sentence: str) -> None:
+    validate(command, 4)
+    with pytest.raises(Invalid, match=sentence):
+        validate(command, 3)
 
 
 def test_every_op_has_a_good_example_here() -> None:

@@ -7,6 +7,7 @@ import pytest
 
 from raftreg.client.client import Client
 from raftreg.state import commands
+from raftreg.state.image_rules import WIDE as WIDE_RULES
 from tests.harness.gateway import FORMATS, Zone, queued_commands, running, settings
 from tests.zonegw.images.test_agreement import valid_for_the_registry
 from tests.zonegw.images.test_hidden_properties import rules
@@ -42,6 +43,7 @@ def test_the_bounds_are_those_of_the_registry() -> None:
     assert {commands.TAGS_MAX, commands.PROPERTIES_MAX, commands.MEMBERS_MAX, commands.LOCATIONS_MAX} == {ITEMS_MAX}
     assert {commands.NAME_CHARS_MAX, commands.TAG_CHARS_MAX, commands.MEMBER_CHARS_MAX} == {NAME_MAX_CHARS}
     assert (commands.METADATA_BYTES_MAX, commands.IMAGE_BYTES_MAX) == (METADATA_MAX_BYTES, sizes.ROW_MAX_BYTES)
+    assert WIDE_RULES.image_bytes_max == sizes.WIDE_ROW_MAX_BYTES
     assert commands.ACTOR_ROLES_MAX == ACTOR_ROLES_MAX
 
 
@@ -49,8 +51,9 @@ def test_the_bounds_are_those_of_the_registry() -> None:
     "name", ["name_max_chars", "tag_max_chars", "tags_max", "members_max", "properties_max", "metadata_max_bytes"]
 )
 def test_a_limit_above_that_of_the_registry_counts_as_that_of_the_registry(tmp_path: Path, name: str) -> None:
-    limits: dict[str, Any] = {name: METADATA_MAX_BYTES + 1}
-    assert getattr(settings(tmp_path, **limits).limits, name) == getattr(settings(tmp_path).limits, name)
+    limits: dict[str, Any] = {name: 1 << 30}
+    most = {"chars": NAME_MAX_CHARS, "max": WIDE_RULES.items_max, "bytes": WIDE_RULES.metadata_bytes_max}
+    assert getattr(settings(tmp_path, **limits).limits, name) == most[name.rpartition("_")[2]]
 
 
 async def test_tags_are_refused_before_the_registry_would_refuse_them(fra: Zone) -> None:

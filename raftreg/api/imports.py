@@ -1,0 +1,77 @@
+"""Taking over a Glance over HTTP: a zone's unfinished imports, and batches of the commands that change them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from aiohttp import web
+
+from raftreg import errors
+from raftreg.api.bodies import Body
+from raftreg.api.context import Context, refuse_unknown
+from raftreg.peer.levels import admit
+from raftreg.protocol import wire
+from raftreg.state import imports
+from raftreg.state.commands import IMPORT_OPS, validate
+from raftreg.state.context import Refused, outcome
+from raftreg.state.schema import Command, Result
+from raftreg.state.values import Invalid, identifier, uuid
+
+
+class ImportsBody(Body):
+    """`dry_run` is for `import_image` only."""
+
+    operations: list[Any]
+    dry_run: bool | None = None
+
+
+class Imports:
+    """Handlers of /registry/v1/zones/{zone}/imports."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+
+    def routes(self) -> list[web.RouteDef]:
+        path = f"{wire.PREFIX}/zones/{{zone}}/imports"
+        return [web.get(path, self.unfinished, allow_head=False), web.post(path, self.batch)]
+
+    async def unfinished(self, request: web.Request) -> web.Response:
+        """{"imports": [...], "next": the `after` of the next page, or null}"""
+        context, zone, after = self._context, request.match_info["zone"], request.query.get("after")
+        refuse_unknown(request.query, ("after", "limit", "consistency", "max_staleness"))
+        try:
+            identifier(zone, "the zone")
+            if after is not None:
+                uuid(after, "after")
+        except Invalid as invalid:
+            raise errors.BadRequest(str(invalid)) from None
+        view = await context.view(request)
+        page, after = imports.unfinished(view, zone, after, context.page_rows(request), context.limits.page_bytes_max)
+        return context.answer(request, {"imports": page, "next": after})
+
+    async def batch(self, request: web.Request) -> web.Response:
+        """{"results": [{"ok"} or {"error"}...]}, in order. An invalid record holds up no other. May be repeated."""
+        context = self._context
+        own = {"zone": request.match_info["zone"], "actor": context.caller(request).actor}
+        body = await context.body(request, ImportsBody)
+        if not 0 < len(body.operations) <= context.limits.batch_operations_max:
+            raise errors.TooLarge(f"a batch has 1 to {context.limits.batch_operations_max} operations")
+        ops = ("import_image",) if body.dry_run else IMPORT_OPS
+        valid: list[Command] = []
+        refused: dict[int, Result] = {}
+        for position, operation in enumerate(body.operations):
+            if not isinstance(operation, dict) or operation.get("op") not in ops:
+                raise errors.BadRequest(f"operation {position}: `op` must be one of {', '.join(ops)}")
+            try:
+                valid.append(validate(operation | own))
+            except Invalid as invalid:
+                refused[position] = Refused("invalid", str(invalid)).result()
+        if body.dry_run:
+            view = await context.view(request)
+            admit(view, valid)
+            results = [outcome(imports.try_import, view, command) for command in valid]
+        else:
+            results = await context.propose_all(request, valid) if valid else []
+        for position, refusal in refused.items():
+            results.insert(position, refusal)
+        return context.answer(request, {"results": results})

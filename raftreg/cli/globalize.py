@@ -1,0 +1,75 @@
+"""`raftreg image globalize`: have all zones list images that only some list."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import AsyncIterator
+from typing import Any
+
+from raftreg import errors
+from raftreg.cli.connection import DONE, Commands, WrongUsage, add_command, ask, print_json
+from raftreg.client.client import Client, new_key
+from raftreg.state.commands import VISIBILITIES
+from raftreg.state.schema import Image
+
+_BATCH_IMAGES = 100
+
+
+def add(verbs: Commands) -> None:
+    parser = add_command(
+        verbs,
+        "globalize",
+        "have all zones list images that only some list",
+        _run,
+        description="Look-ups by name then find them everywhere, and zones may prefetch the public ones. The command "
+        "can be repeated. `raftreg image list --filter listed_in=ZONE` shows the images beforehand, and `raftreg image "
+        "update --listed-in ZONE` takes it back.",
+    )
+    parser.add_argument("images", nargs="*", metavar="IMAGE", help="number or UUID")
+    parser.add_argument("--zone", help="in place of IMAGE: all images that this zone lists")
+    parser.add_argument("--owner", metavar="PROJECT", help="with --zone: only those of this project")
+    parser.add_argument("--visibility", choices=VISIBILITIES, help="with --zone: only those with this visibility")
+
+
+def _run(arguments: argparse.Namespace) -> int:
+    if bool(arguments.images) == bool(arguments.zone):
+        raise WrongUsage("name either images or --zone ZONE")
+    if arguments.images and (arguments.owner or arguments.visibility):
+        raise WrongUsage("--owner and --visibility go with --zone")
+    count = ask(arguments, lambda client: _globalize(client, arguments))
+    if arguments.json:
+        print_json({"images": count})
+    else:
+        print(f"{count} more {'image is' if count == 1 else 'images are'} listed in all zones")
+    return DONE
+
+
+async def _globalize(client: Client, arguments: argparse.Namespace) -> int:
+    count = 0
+    async for images in _chosen(client, arguments):
+        operations: list[dict[str, Any]] = [
+            {"op": "update_image", "image": {"number": image["number"]}, "set": {"listed_in": None}, "key": new_key()}
+            for image in images
+            if "listed_in" in image
+        ]
+        for result in await client.batch(operations) if operations else ():
+            if "ok" in result:
+                count += 1
+            elif result["error"]["code"] != errors.ImageDeleted.code:
+                raise errors.refusal(result["error"])
+    return count
+
+
+async def _chosen(client: Client, arguments: argparse.Namespace) -> AsyncIterator[list[Image]]:
+    if arguments.images:
+        for image in [await client.get_image(name) for name in arguments.images]:
+            yield [image]
+        return
+    await client.zone(arguments.zone)  # a misspelt one has no images
+    filters = {"listed_in": arguments.zone, "owner": arguments.owner, "visibility": arguments.visibility}
+    while True:
+        page = await client.list_images(**filters, limit=_BATCH_IMAGES)
+        yield page["images"]
+        if page["next"] is None:
+            return
+        filters["marker"] = page["next"]

@@ -1,0 +1,280 @@
+"""What an image may contain at each feature level. Like all of `raftreg.state.commands`, it is part of the format."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from raftreg.state.schema import Attributes
+from raftreg.state.values import (
+    Check,
+    Invalid,
+    boolean,
+    check_fields,
+    check_list,
+    check_map,
+    hexadecimal,
+    identifier,
+    integer,
+    one_of,
+    or_null,
+    shown,
+    text,
+    uuid,
+)
+
+NAME_CHARS_MAX = 255
+TAG_CHARS_MAX = 255
+PROPERTY_NAME_CHARS_MAX = 255
+MEMBER_CHARS_MAX = 255
+# One for each data store that has the data.
+LOCATIONS_MAX = 128
+# Zones that list an image which is not global, and that import the same one.
+LISTING_ZONES_MAX = 128
+# The end of the year 9999, after which programs can't represent a date.
+TIME_US_MAX = 253_402_300_799 * 1_000_000
+
+WIDE_LEVEL = 4
+"""From this feature level on, `WIDE` holds in place of the following limits."""
+# The defaults of Glance.
+TAGS_MAX = PROPERTIES_MAX = MEMBERS_MAX = 128
+# Properties and tags of one image together: changes, results and listings contain whole images.
+METADATA_BYTES_MAX = 64 * 1024
+# A whole image as it is stored. Each change writes it twice, so this bounds what an entry of small commands can write.
+# An image with all else at its limit and names of usual length has 150 KiB. Changes that add no content, such as a
+# deactivation, may exceed it by the few bytes of numbers and states.
+IMAGE_BYTES_MAX = 192 * 1024
+
+VISIBILITIES = ("private", "shared", "community", "public")
+"""From the narrowest to the widest."""
+STATUSES = ("queued", "saving", "active", "deactivated")
+IMPORTED_STATUSES = (*STATUSES, "uploading", "importing", "killed")
+"""An image has the further ones only if it had them in a Glance."""
+DISK_FORMATS = frozenset(("ami", "ari", "aki", "vhd", "vhdx", "vmdk", "raw", "qcow2", "vdi", "iso", "ploop"))
+CONTAINER_FORMATS = frozenset(("ami", "ari", "aki", "bare", "ovf", "ova", "docker", "compressed"))
+LOCATION_STATUSES = frozenset(("active", "pending", "deleted"))
+MEMBER_STATUSES = ("pending", "accepted", "rejected")
+
+
+_short = text(NAME_CHARS_MAX)
+
+ATTRIBUTES: Mapping[str, Check] = {
+    "name": or_null(_short),
+    "owner": or_null(_short),
+    "status": one_of(STATUSES),
+    "visibility": one_of(VISIBILITIES),
+    "disk_format": or_null(one_of(DISK_FORMATS)),
+    "container_format": or_null(one_of(CONTAINER_FORMATS)),
+    "min_disk": integer(0),
+    "min_ram": integer(0),
+    "size": or_null(integer(0)),
+    "virtual_size": or_null(integer(0)),
+    "checksum": or_null(hexadecimal(32)),
+    "os_hash_algo": or_null(one_of(frozenset(("sha512", "sha256")))),
+    "os_hash_value": or_null(text(128)),
+    "protected": boolean,
+    "os_hidden": boolean,
+}
+"""Core attributes that clients set, with the check of each value."""
+
+DEFAULTS: Attributes = {
+    "owner": None, "name": None, "status": "queued", "visibility": "shared", "disk_format": None,
+    "container_format": None, "min_disk": 0, "min_ram": 0, "size": None, "virtual_size": None, "checksum": None,
+    "os_hash_algo": None, "os_hash_value": None, "protected": False, "os_hidden": False,
+}  # fmt: skip
+
+PROPERTY_PREFIX = "properties."
+MEMBER_PREFIX = "members."
+
+
+_LOCATION: Mapping[str, Check] = {
+    "zone": or_null(identifier),
+    "store": text(NAME_CHARS_MAX, empty=False),
+    "key": text(NAME_CHARS_MAX, empty=False),
+    "size": or_null(integer(0)),
+    "md5": or_null(hexadecimal(32)),
+    "sha512": or_null(hexadecimal(128)),
+    "status": one_of(LOCATION_STATUSES),
+    "placed_by": identifier,  # as clients read it; apply sets it
+}
+
+
+def check_locations(value: Any, name: str) -> None:
+    check_list(value, name, LOCATIONS_MAX)
+    for location in value:
+        check_fields(location, "a location", _LOCATION, ("zone", "store", "key"))
+    if len({location["key"] for location in value}) != len(value):
+        raise Invalid(f"{name} names a key twice; every location has a key of its own")
+
+
+def check_location_keys(value: Any, name: str) -> None:
+    check_list(value, name, LOCATIONS_MAX)
+    for key in value:
+        _short(key, "the key of a location")
+
+
+def check_listed_in(value: Any, name: str) -> None:
+    if value is None:
+        return
+    check_list(value, name, LISTING_ZONES_MAX)
+    for zone in value:
+        identifier(zone, f"a zone in {name}")
+    if not value or len(set(value)) != len(value):
+        raise Invalid(f"{name} must name at least one zone, and each once; null lists the image in all zones")
+
+
+_member = text(MEMBER_CHARS_MAX, empty=False)
+_MEMBER: Mapping[str, Check] = {"status": one_of(MEMBER_STATUSES), "can_share": boolean}
+
+
+@dataclass(frozen=True, slots=True)
+class ImageRules:
+    """Limits of an image, and the checks that depend on them, which raise Invalid. `items_max` holds for each of
+    properties, tags and members; `label` checks a tag or the name of a property."""
+
+    items_max: int
+    metadata_bytes_max: int
+    image_bytes_max: int
+    attributes: Mapping[str, Check]
+    label: Check
+    value: Check
+    has_listed_in: bool
+
+    def check_attributes(self, attributes: Any, name: str) -> None:
+        """Check a map of core attributes."""
+        check_map(attributes, name)
+        for attribute, value in attributes.items():
+            check = self.attributes.get(attribute)
+            if check is None:
+                raise Invalid(f"{name} has the unknown attribute {shown(attribute)}; known are {', '.join(ATTRIBUTES)}")
+            check(value, attribute)
+
+    def check_metadata_size(self, properties: Mapping[str, str], tags: list[str]) -> None:
+        """Check the size of an image's properties and tags together."""
+        size = sum(len(key.encode()) + len(value.encode()) for key, value in properties.items())
+        size += sum(len(tag.encode()) for tag in tags)
+        if size > self.metadata_bytes_max:
+            raise Invalid(f"properties and tags have {size} bytes; an image may have {self.metadata_bytes_max}")
+
+    def _check_items(self, value: Any, name: str) -> None:
+        check_map(value, name)
+        if len(value) > self.items_max:
+            raise Invalid(f"{name} has {len(value)} items; at most {self.items_max} are allowed")
+
+    def tags(self, value: Any, name: str) -> None:
+        check_list(value, name, self.items_max)
+        for tag in value:
+            self.label(tag, "a tag")
+        if len(set(value)) != len(value):
+            raise Invalid(f"{name} names a tag twice")
+
+    def properties(self, value: Any, name: str) -> None:
+        self._check_items(value, name)
+        for key, item in value.items():
+            self.label(key, "the name of a property")
+            self.value(item, f"property {key}")
+
+    def members(
+        self, value: Any, name: str, known: Mapping[str, Check] = _MEMBER, required: tuple[str, ...] = ()
+    ) -> None:
+        self._check_items(value, name)
+        for project, fields in value.items():
+            _member(project, f"a project in {name}")
+            check_fields(fields, f"member {project}", known, required)
+
+    def member_names(self, value: Any, name: str) -> None:
+        check_list(value, name, self.items_max)
+        for project in value:
+            _member(project, f"a project in {name}")
+
+    def changes(self, value: Any, name: str) -> None:
+        check_map(value, name)
+        for attribute, item in value.items():
+            if type(attribute) is not str:
+                raise Invalid(f"{name}: the name of an attribute must be a string, not {shown(attribute)}")
+            if attribute.startswith(PROPERTY_PREFIX):
+                self.label(attribute[len(PROPERTY_PREFIX) :], "the name of a property")
+                self.value(item, attribute)
+            elif attribute == "tags":
+                self.tags(item, attribute)
+            elif (check := self.attributes.get(attribute)) is not None:
+                check(item, attribute)
+            elif attribute == "listed_in" and self.has_listed_in:
+                check_listed_in(item, attribute)
+            else:
+                raise Invalid(
+                    f"{name}: {shown(attribute)} cannot be changed; known are {', '.join(ATTRIBUTES)}, tags and "
+                    f"{PROPERTY_PREFIX}NAME"
+                )
+
+    def removals(self, value: Any, name: str) -> None:
+        check_list(value, name, self.items_max)
+        for attribute in value:
+            if type(attribute) is not str or not attribute.startswith(PROPERTY_PREFIX):
+                raise Invalid(f"{name}: only {PROPERTY_PREFIX}NAME can be removed, not {shown(attribute)}")
+            self.label(attribute[len(PROPERTY_PREFIX) :], "the name of a property")
+
+    def fields(self) -> Mapping[str, Mapping[str, Check]]:
+        """Return these checks by op and field."""
+        return {
+            "create_image": {"attributes": self.check_attributes, "properties": self.properties, "tags": self.tags},
+            "update_image": {
+                "set": self.changes, "unset": self.removals, "set_members": self.members,
+                "remove_members": self.member_names,
+            },
+        }  # fmt: skip
+
+
+NARROW = ImageRules(
+    PROPERTIES_MAX, METADATA_BYTES_MAX, IMAGE_BYTES_MAX, ATTRIBUTES, text(TAG_CHARS_MAX, empty=False),
+    text(METADATA_BYTES_MAX), has_listed_in=False,
+)  # fmt: skip
+_any_short = text(NAME_CHARS_MAX, nul=True)
+WIDE = ImageRules(
+    1024, 256 * 1024, 512 * 1024, {**ATTRIBUTES, "name": or_null(_any_short)}, _any_short, text(256 * 1024, nul=True),
+    has_listed_in=True,
+)  # fmt: skip
+"""For what Glance accepts. The largest image takes half of a log entry."""
+_OF_ZONES = replace(
+    WIDE,
+    attributes={
+        **WIDE.attributes, **dict.fromkeys(("disk_format", "container_format", "os_hash_algo"), or_null(text(64))),
+    },
+)  # fmt: skip
+
+
+def rules_at(level: int, *, in_session: bool = False) -> ImageRules:
+    """A zone may have formats of its own, which its gateways check. From other clients they would be typing errors."""
+    if level < WIDE_LEVEL:
+        return NARROW
+    return _OF_ZONES if in_session else WIDE
+
+
+_TIMES = dict.fromkeys(("created_at", "updated_at"), integer(0, TIME_US_MAX))
+_RECORD: Mapping[str, Check] = {
+    "uuid": lambda value, name: uuid(value.lower() if type(value) is str and value.isascii() else value, name),
+    **_OF_ZONES.attributes, "status": one_of(IMPORTED_STATUSES), **_TIMES, "tags": WIDE.tags,
+    "properties": WIDE.properties, "locations": check_locations,
+    "members": lambda value, name: WIDE.members(value, name, {**_MEMBER, **_TIMES}, ("status", *_TIMES)),
+}  # fmt: skip
+
+
+def check_record(value: Any, name: str) -> None:
+    """Check an image of a Glance."""
+    check_fields(value, name, _RECORD, ("uuid", *_TIMES))
+    WIDE.check_metadata_size(value.get("properties", {}), value.get("tags", []))
+
+
+def check_new_keys(value: Any, name: str) -> None:
+    """Check a map from the keys of borrowed data to their keys as owned data."""
+    check_map(value, name)
+    check_location_keys(list(value), name)
+    for old, new in value.items():
+        if not is_borrowed(old) or new != old.replace(".borrowed.", ".owned.", 1):
+            raise Invalid(f"{name} can only turn DIGITS.borrowed.NAME into DIGITS.owned.NAME, not {shown(old)}")
+
+
+def is_borrowed(key: str) -> bool:
+    """Whether the data with this key are another service's, so that no gateway deletes them."""
+    return key.startswith(".borrowed.", 32)

@@ -1,0 +1,371 @@
+"""Taking over a Glance: a zone imports its records in passes, and then finishes or withdraws each import.
+
+Every command can be repeated. Until its import is finished, an image follows the Glance of its home zone, unless a user
+has changed it here. Another zone with the same image only adds its copies and its listing. A withdrawn image leaves
+nothing but its change records, so its UUID is free again. Its number is not: it was issued singly, outside any block.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple, cast
+
+from raftreg.state import images, locations
+from raftreg.state.context import Context, Refused
+from raftreg.state.image_rules import (
+    ATTRIBUTES,
+    DEFAULTS,
+    LISTING_ZONES_MAX,
+    LOCATIONS_MAX,
+    MEMBER_PREFIX,
+    PROPERTY_PREFIX,
+    is_borrowed,
+)
+from raftreg.state.projects import charges
+from raftreg.state.queries import is_retired
+from raftreg.state.schema import (
+    Audience,
+    FinishImport,
+    Image,
+    ImportImage,
+    ImportOutcome,
+    ImportStep,
+    Location,
+    NewLocation,
+    Tombstone,
+    UnfinishedImport,
+    WithdrawImport,
+)
+from raftreg.state.tables import (
+    View,
+    audience,
+    ended_history_key,
+    history_key,
+    image_key,
+    import_key,
+    number_with_data,
+    pack,
+    prefix_end,
+    tombstone_key,
+    unpack,
+    uuid_key,
+)
+from raftreg.state.zones import refuse_retired, require_zone
+
+_WITH_DATA = ("active", "deactivated")
+_HASHES = ("checksum", "os_hash_algo", "os_hash_value")
+_PECULIAR = ("spelling", "ownerless", "without_data")
+_COMPARED = (*ATTRIBUTES, "created_at", "updated_at", "tags")
+
+
+class _Plan(NamedTuple):
+    """What an import does: `image` replaces `before`."""
+
+    outcome: ImportOutcome
+    before: Image | None
+    image: Image
+    differs: list[str]
+
+
+# -- import -------------------------------------------------------------------------------------------------------
+
+
+def import_image(ctx: Context, command: ImportImage) -> ImportStep:
+    """Create, update or merge an image. Quotas don't hold: the image exists already."""
+    outcome, before, image, differs = _plan(ctx, command)
+    if before is None:
+        images.save_new(ctx, command, image)
+    elif image != before:
+        _save(ctx, command, before, image)
+    if outcome in ("created", "merged"):
+        ctx.insert(import_key(command["zone"], image["uuid"]), pack(image["number"]))
+    return _step(ctx, image["uuid"], image["number"], outcome, differs)
+
+
+def try_import(view: View, command: ImportImage) -> ImportStep:
+    """Return what `import_image` would, or raise Refused; it changes nothing."""
+    ctx = Context(view)
+    outcome, before, image, differs = _plan(ctx, command)
+    charges(ctx, before, image, by_quota=False)
+    images.packed_row(ctx, image, before)
+    return _step(ctx, image["uuid"], image["number"] or None, outcome, differs)
+
+
+def _plan(ctx: Context, command: ImportImage) -> _Plan:
+    zone, given = command["zone"], command["image"].get("locations", [])
+    require_zone(ctx, zone)
+    if any(location["zone"] != zone for location in given):
+        raise Refused("forbidden", f"an import of zone {zone} can name data in that zone only")
+    record = _image_of(ctx, command)
+    taken = ctx.get(uuid_key(record["uuid"]))
+    if taken is None:
+        return _Plan("created", None, _with_copies(ctx, None, record, given), [])
+    _, before = images.find_image(ctx, {"uuid": record["uuid"]}, None)
+    mark = before.get("imported", {}).get(zone)
+    if mark is None or before["home_zone"] != zone:
+        return _merge(ctx, command, before, record)
+    if "changed_here" in before:
+        if mark != command["mark"]:
+            raise Refused(
+                "changed_here", "the image was changed both in Glance and here; it stays as it is here",
+                attributes=_differences(before, record),
+            )  # fmt: skip
+        return _Plan("unchanged", before, before, [])
+    image = _with_copies(ctx, before, _marked(_following(before, record), command), given)
+    return _Plan("unchanged" if image == before else "updated", before, image, [])
+
+
+def _image_of(ctx: Context, command: ImportImage) -> Image:
+    """Return the record as a new image, without number and locations."""
+    given, zone = command["image"], command["zone"]
+    members = {project: {"can_share": False, **member} for project, member in given.get("members", {}).items()}
+    # Consumers of the feed keep the highest version of a UUID. That of a withdrawn image was below this one.
+    version = ctx.head.revision + 1
+    image = {
+        "number": 0, "version": version, "revision": 0, "home_zone": zone, **DEFAULTS, "tags": [], "properties": {},
+        **given, "uuid": given["uuid"].lower(), "locations": [], "members": members, "attribute_versions": {},
+        "listed_in": [zone], "imported": {zone: command["mark"]},
+    }  # fmt: skip
+    if image["uuid"] != given["uuid"]:
+        image["spelling"] = given["uuid"]
+    if image["owner"] is None:
+        image["ownerless"] = True
+    return cast(Image, image)
+
+
+def _following(before: Image, record: Image) -> Image:
+    """Return the image with all that the record says. Hashes that Glance lacks may have been computed here."""
+    fields: Mapping[str, Any] = record
+    taken = {name: fields[name] for name in (*_COMPARED, "properties", "members", *_PECULIAR) if name in fields}
+    if before["status"] in _WITH_DATA and before["locations"]:
+        if record["status"] not in _WITH_DATA or record["size"] != before["size"] or not all(_hashes(before, record)):
+            raise Refused("data_already_there", "the image has other data in Glance now; withdraw it, and import again")
+        if record["checksum"] is None:
+            del taken["checksum"]
+        if record["os_hash_value"] is None:
+            del taken["os_hash_algo"], taken["os_hash_value"]
+    if len(before["imported"]) > 1 and record["owner"] != before["owner"]:
+        raise Refused("uuid_taken", "the image has another owner in Glance now, and another zone has imported it too")
+    return cast(Image, {name: value for name, value in before.items() if name not in _PECULIAR} | taken)
+
+
+def _merge(ctx: Context, command: ImportImage, before: Image, record: Image) -> _Plan:
+    """The UUID is that of an image which does not follow this zone's Glance."""
+    zone, given = command["zone"], command["image"].get("locations", [])
+    is_new = zone not in before.get("imported", ())
+    here = {_place(location) for location in before["locations"] if location["zone"] == zone}
+    exists = is_new and (before["home_zone"] == zone or any(_place(location) in here for location in given))
+    differs, hashes = _differences(before, record), list(_hashes(before, record))
+    wrong = [name for name in ("owner", "size", "disk_format", "container_format") if name in differs]
+    wrong += [] if all(hashes) else ["hash"]
+    is_proven = hashes and before["status"] in _WITH_DATA and record["status"] in _WITH_DATA
+    if wrong or not (exists or is_proven):
+        why = f"another {' and '.join(wrong)}" if wrong else "no hash shows that both have the same data"
+        raise Refused(
+            "uuid_taken", f"image {before['number']} has this UUID too, and {why}; give one of them a new UUID",
+            uuid=before["uuid"], number=before["number"],
+        )  # fmt: skip
+    differs = [name for name in differs if name not in _HASHES]
+    if exists:
+        return _Plan("exists", before, before, differs)
+    image = _marked(before, command)
+    if "imported" not in before:
+        image["outlives_import"] = True
+    if is_new and zone not in image.get("listed_in", [zone]):
+        image["listed_in"] = [*image["listed_in"], zone]
+    if max(len(image["imported"]), len(image.get("listed_in", ()))) > LISTING_ZONES_MAX:
+        raise Refused("invalid", f"{LISTING_ZONES_MAX} zones have this image; finish their imports and make it global")
+    image = _with_copies(ctx, before, image, given)
+    return _Plan("merged" if is_new else "unchanged" if image == before else "updated", before, image, differs)
+
+
+def _marked(image: Image, command: ImportImage) -> Image:
+    """Return a copy with the command's mark, and without the borrowed data that the zone's Glance no longer names."""
+    zone, named = command["zone"], {location["key"] for location in command["image"].get("locations", ())}
+    kept = [one for one in image["locations"] if one["key"] in named or not _is_borrowed_in(zone, one)]
+    return {**image, "imported": {**image.get("imported", {}), zone: command["mark"]}, "locations": kept}
+
+
+def _with_copies(ctx: Context, before: Image | None, image: Image, given: list[NewLocation]) -> Image:
+    """Add the locations that the image lacks. What these don't say of the data is as the image says."""
+    had_data = before is not None and before["status"] in _WITH_DATA
+    present = {location["key"]: location["zone"] for location in image["locations"]}
+    if any(present.get(location["key"], location["zone"]) != location["zone"] for location in given):
+        raise Refused("data_key_taken", "another zone has a copy under the same key; each needs a key of its own")
+    known = {"size": image["size"], "md5": image["checksum"], "sha512": locations.sha512_of(image)}
+    new = [
+        cast(NewLocation, known | {name: value for name, value in location.items() if value is not None})
+        for location in given
+        if not (had_data and location["key"] in present)
+    ]
+    image["locations"] = locations.added(ctx, image, new, None)
+    if len(image["locations"]) > LOCATIONS_MAX:
+        raise Refused("invalid", f"the image would have more than {LOCATIONS_MAX} locations")
+    locations.check_data(before, image)
+    image.pop("without_data", None)
+    if new:
+        image.pop("lost_with", None)
+    elif image["status"] in _WITH_DATA and not image["locations"] and "lost_with" not in image:
+        image["without_data"] = True
+    return image
+
+
+def _hashes(one: Image, other: Image) -> Iterator[bool]:
+    """Yield for each algorithm of which both have a hash, whether these are equal."""
+    pairs = [(one["checksum"], other["checksum"]), (locations.sha512_of(one), locations.sha512_of(other))]
+    if one["os_hash_algo"] == other["os_hash_algo"]:
+        pairs.append((one["os_hash_value"], other["os_hash_value"]))
+    return (first == second for first, second in pairs if first and second)
+
+
+def _place(location: Location | NewLocation) -> tuple[str, str]:
+    """Return the store and the name there, which are the same for borrowed and for owned data."""
+    return location["store"], location["key"].split(".", 2)[-1]
+
+
+def _is_borrowed_in(zone: str, location: Location) -> bool:
+    return location["zone"] == zone and is_borrowed(location["key"])
+
+
+def _differences(one: Mapping[str, Any], other: Mapping[str, Any], more: tuple[str, ...] = ()) -> list[str]:
+    """Return the names of what differs, as change records have them."""
+    names = [name for name in (*_COMPARED, *more) if one.get(name) != other.get(name)]
+    for prefix, part in ((PROPERTY_PREFIX, "properties"), (MEMBER_PREFIX, "members")):
+        names += [prefix + name for name in one[part] | other[part] if one[part].get(name) != other[part].get(name)]
+    return names
+
+
+def _save(ctx: Context, command: ImportImage | WithdrawImport | FinishImport, before: Image, image: Image) -> None:
+    packed = ctx.get(image_key(before["number"]))
+    assert packed is not None
+    changed = _differences(before, image, ("home_zone", "locations", "listed_in", "imported", *_PECULIAR))
+    images.save_changed(ctx, command, packed, before, image, changed, keeps_date=True)
+
+
+def _step(
+    ctx: Context, uuid: str, number: int | None, outcome: ImportOutcome, differs: list[str] | None = None
+) -> ImportStep:
+    return {"uuid": uuid, "number": number, "outcome": outcome, "differs": differs or [], "revision": ctx.head.revision}
+
+
+# -- the end of an import -----------------------------------------------------------------------------------------
+
+
+def finish_import(ctx: Context, command: FinishImport) -> ImportStep:
+    """The image follows the zone's Glance no more, and can't be withdrawn. Its borrowed data get their new keys."""
+    zone, uuid = command["zone"], command["uuid"]
+    number: int | None = ctx.row(import_key(zone, uuid))
+    if number is None:
+        return _step(ctx, uuid, None, "unchanged")
+    before: Image | None = ctx.row(image_key(number))
+    if before is None:
+        tombstone: Tombstone = ctx.row(tombstone_key(number))
+        tombstone.pop("imported", None)
+        ctx.put(tombstone_key(number), pack(tombstone))
+    else:
+        image, keys = _unmarked({**before, "outlives_import": True}, zone), command.get("keys", {})
+        image["locations"] = [_renamed(ctx, one, keys) if one["zone"] == zone else one for one in image["locations"]]
+        _save(ctx, command, before, image)
+    ctx.delete(import_key(zone, uuid))
+    return _step(ctx, uuid, number, "finished")
+
+
+def _renamed(ctx: Context, location: Location, keys: Mapping[str, str]) -> Location:
+    key = keys.get(location["key"])
+    if key is None:
+        return location
+    if number_with_data(ctx.view, key) is not None:
+        raise Refused("data_key_taken", f"an image has data under key {key} already", key=key)
+    return {**location, "key": key}
+
+
+def withdraw_import(ctx: Context, command: WithdrawImport) -> ImportStep:
+    """Take the zone's part out of an image or its tombstone, and remove these if no other zone has a part."""
+    zone, uuid = command["zone"], command["uuid"]
+    refuse_retired(ctx, zone)
+    number: int | None = ctx.row(import_key(zone, uuid))
+    if number is None:
+        return _step(ctx, uuid, None, "unchanged")
+    image: Image | None = ctx.row(image_key(number))
+    if image is not None and (len(image["imported"]) > 1 or "outlives_import" in image):
+        _save(ctx, command, image, _without_part(ctx.view, image, zone))
+    elif (image is None or "changed_here" in image) and not command.get("force"):
+        done = "deleted" if image is None else "changed"
+        raise Refused("changed_here", f"a user has {done} the image here; export that first, or withdraw it by force")
+    elif image is None:
+        _withdraw_deleted(ctx, command, ctx.row(tombstone_key(number)))
+    else:
+        images.remove(ctx, image)
+        _forget(ctx, command, image, audience(image))
+    ctx.delete(import_key(zone, uuid))
+    return _step(ctx, uuid, number, "withdrawn")
+
+
+def _unmarked(before: Image, zone: str) -> Image:
+    image: Image = {**before, "imported": {name: mark for name, mark in before["imported"].items() if name != zone}}
+    if not image["imported"]:
+        del image["imported"]
+        image.pop("changed_here", None)
+        image.pop("outlives_import", None)
+    return image
+
+
+def _without_part(view: View, before: Image, zone: str) -> Image:
+    image = _unmarked(before, zone)
+    image["locations"] = [location for location in before["locations"] if not _is_borrowed_in(zone, location)]
+    if before["locations"] and not image["locations"]:
+        raise Refused("last_copy", "another zone has this image too, and no data of its own; copy them there first")
+    if others := [name for name in image.get("listed_in", ()) if name != zone]:
+        image["listed_in"] = others
+    if image["home_zone"] == zone:
+        heirs = [*image.get("imported", ()), *(location["zone"] for location in image["locations"])]
+        image["home_zone"] = next((one for one in heirs if one and one != zone and not is_retired(view, one)), zone)
+    return image
+
+
+def _withdraw_deleted(ctx: Context, command: WithdrawImport, tombstone: Tombstone) -> None:
+    if "imported" not in tombstone:
+        return
+    tombstone["imported"].remove(command["zone"])
+    if tombstone["imported"]:
+        ctx.put(tombstone_key(tombstone["number"]), pack(tombstone))
+        return
+    ctx.delete(tombstone_key(tombstone["number"]))
+    ctx.delete(ended_history_key(tombstone["revision"]))
+    ctx.head.tombstones -= 1
+    _forget(
+        ctx, command, tombstone, {"owner": tombstone["owner"], "visibility": tombstone["visibility"], "members": []}
+    )
+
+
+def _forget(ctx: Context, command: WithdrawImport, row: Image | Tombstone, seen_by: Audience) -> None:
+    ctx.delete_derived(uuid_key(row["uuid"]))
+    ctx.delete(history_key(row["number"]))
+    ctx.next_revision()
+    fields = {"number": row["number"], "uuid": row["uuid"], "version": row["version"] + 1, "changed": ["status"]}
+    ctx.record("image", command, {**fields, "before": seen_by, "deleted": True, "withdrawn": True})
+
+
+# -- reading ------------------------------------------------------------------------------------------------------
+
+
+def unfinished(
+    view: View, zone: str, after: str | None, rows_max: int, bytes_max: int
+) -> tuple[list[UnfinishedImport], str | None]:
+    """Return a page of the zone's unfinished imports by UUID, and the `after` of the next one, or None at the end."""
+    start = import_key(zone) if after is None else import_key(zone, after) + b"\x00"
+    page: list[UnfinishedImport] = []
+    size = 0
+    for _, value in view.scan(start, prefix_end(import_key(zone))):
+        if len(page) == rows_max or size >= bytes_max:
+            return page, page[-1]["uuid"]
+        live = view.get(image_key(unpack(value)))
+        packed = live or view.get(tombstone_key(unpack(value))) or b""
+        row = unpack(packed)
+        size += len(packed)
+        page.append({
+            "uuid": row["uuid"], "number": row["number"], "mark": row["imported"][zone] if live else None,
+            "state": "deleted" if not live else "changed" if "changed_here" in row else "imported",
+            "locations": [location for location in row["locations"] if location["zone"] == zone],
+        })  # fmt: skip
+    return page, None

@@ -1,0 +1,39 @@
+"""The registry's feature level as this zone last heard it. A cut-off zone must know what the registry will accept."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Protocol
+
+from zonegw.database.store import Store, Txn
+from zonegw.records import Position
+
+_ROW = b"registry.level"
+
+
+class Registry(Protocol):
+    level: int
+
+    def on_position(self, listener: Callable[[Position, float], None]) -> None: ...
+
+
+def in_force(txn: Txn) -> int:
+    """0 before the first contact."""
+    return int(txn.row("meta", _ROW) or 0)
+
+
+class Keeper:
+    """Stores the level that heartbeats report."""
+
+    def __init__(self, store: Store, registry: Registry) -> None:
+        self._store, self._registry = store, registry
+        self._heard = asyncio.Event()
+        registry.on_position(lambda _position, _age_s: self._heard.set())
+
+    async def run(self) -> None:
+        """Never returns."""
+        while True:
+            await self._heard.wait()
+            self._heard.clear()
+            if self._registry.level != in_force(self._store.read()):
+                with self._store.transaction(reserved=True) as txn:
+                    txn.put_row("meta", _ROW, self._registry.level)

@@ -16,6 +16,8 @@ from zonegw.background import Background, Run
 from zonegw.blobs.audit import Audit
 from zonegw.blobs.checks import Checks
 from zonegw.blobs.collector import Collector
+from zonegw.blobs.dedup.steps import ManifestSteps
+from zonegw.blobs.dedup.upkeep import Upkeep
 from zonegw.blobs.deletions import Deletions
 from zonegw.blobs.held import HeldData
 from zonegw.blobs.ingest import Ingest
@@ -32,6 +34,7 @@ from zonegw.blobs.steps import Result, Step, Steps
 from zonegw.cache.management import CacheManagement
 from zonegw.cache.prefetch import Prefetch
 from zonegw.config.gateway import Config
+from zonegw.data.conversion import Conversion
 from zonegw.data.image_data import ImageData
 from zonegw.data.late_hashes import LateHashes
 from zonegw.data.lifecycle import DataLifecycle
@@ -136,6 +139,9 @@ class Core:
         self.checks = Checks(self.store, self.catalogue, self.own_stores, self.cache, machine.findings, ask)
         self.reader = Reader(self.store, self.own_stores, self.cache, self.checks)
         self.scrub = Scrub(self.store, machine.store, self.own_stores, self.checks, ask, config.scrub, now_us)
+        self.upkeep = Upkeep(
+            self.store, self.own_stores, machine.findings, ask, lambda: len(self.zones.endpoints(zone)) > 1
+        )
 
         # What happens to image data when their metadata change.
         self.deletions = Deletions(
@@ -210,13 +216,16 @@ class Core:
             self.store, zone, self.leases, self.checks, self.scrub, self.held, self.imports, self.remote_uploads,
             UploadSteps(self.store, self.images, quotas, ledger, self.leases, self.stores),
             CopySteps(self.images, ledger.arrivals),
+            ManifestSteps(self.store, self.catalogue, zone),
             JobSteps(self.store, self.images, quotas, ledger, jobs, self.stores, config.imports),
         )  # fmt: skip
         self.undelete = Undelete(self.images, self.trash, self.deletions, self.own_stores, self.garbage)
         self.orphans = Audit(self.store, self.catalogue, self.own_stores.listing(), self.garbage, limits)
+        self.conversion = Conversion(self.images, self.ingest, ledger.arrivals, self.reader)
         self.lost_data = LostData(
-            self.images, self.own_stores, machine.mounts, self.interzone, self.zones, limits, lambda: self.feed.current
-        )
+            self.images, self.own_stores, machine.mounts, self.interzone, self.zones, limits, lambda: self.feed.current,
+            self.conversion.after_repair,
+        )  # fmt: skip
         self.late_hashes = LateHashes(
             self.images, self.own_stores, machine.findings, reclaim.adopted, lambda: uplink.level
         )
@@ -224,7 +233,7 @@ class Core:
             config, self.store, self.queue, self.ids, self.catalogue, self.feed, uplink, self.sessions,
             self.drainer, self.own_stores, self.cache, machine.authenticator, self.quarantine, self.background,
             self.lost_data, self.unified_limits, machine.holder, self.revocations, self.scrub, self.collector,
-            self.held, self.replicator,
+            self.held, self.upkeep, self.replicator,
         )  # fmt: skip
 
         if self.store.is_writable:
@@ -282,6 +291,7 @@ class Core:
             "lease": self.ingest.run,
             "imports": self.runner.run,
             "journals": self.copier.sweep,
+            "deduplication": self.upkeep.run,
             "scrub": self.scrub.run,
             "room": self.held.watch,
         }
@@ -312,6 +322,7 @@ class Core:
             "replicator": self.replicator.run,
             "retries": self.retries.run,
             "late hashes": self.late_hashes.run,
+            "conversion": self.conversion.run,
             "lost data": self.lost_data.run,
             "lost data in remote stores": self.lost_data.run_remote,
             "adoption": partial(adoption.run, self.store, self.catalogue, self.config.zone),

@@ -27,6 +27,7 @@ from zonegw.interzone.app import InterzoneHandlers, build_interzone_app
 from zonegw.machine import Machine
 from zonegw.operators.app import Handlers, build_operators_app
 from zonegw.operators.cache import CacheHandlers
+from zonegw.operators.conversion import ConversionHandlers
 from zonegw.operators.data import DataHandlers
 from zonegw.operators.parked import ParkedHandlers
 from zonegw.operators.parked_writes import ParkedWrites
@@ -86,6 +87,7 @@ class Listeners:
             ParkedHandlers(_parked_writes(core)), QuarantineHandlers(core.store, core.quarantine, core.feed, wake),
             QueueHandlers(core.store, core.queue, core.ids, core.retries),
             SalvageHandlers(core.store, core.catalogue, core.queue, core.own_stores, self._config.limits),
+            ConversionHandlers(core.conversion),
             CacheHandlers(core.images, core.cache, core.cached, core.cache_management),
             DataHandlers(core.images, core.orphans, core.trash, core.undelete, core.held, core.scrub),
         ]  # fmt: skip

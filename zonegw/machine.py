@@ -81,6 +81,7 @@ class Machine:
 
         # Image data: this zone's data stores, those of other zones, and the cache of their data.
         self.own_stores = own_stores or OwnStores(config)
+        self.own_stores.follow(rows)
         self.mounts = Mounts(store, self.own_stores.files(), limits)
         self.interzone = InterzoneClient(lambda zone: known_zones(rows()).get(zone, []), self.holder, limits)
         self.ask = ask

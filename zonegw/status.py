@@ -11,6 +11,7 @@ from raftreg.credentials.holder import Holder
 from raftreg.listeners.monitoring import Check, failing_if
 from zonegw.background import Background
 from zonegw.blobs.collector import Collector
+from zonegw.blobs.dedup.upkeep import Upkeep
 from zonegw.blobs.held import HeldData
 from zonegw.blobs.scrub import Scrub
 from zonegw.blobs.stores import OwnStores
@@ -63,6 +64,7 @@ class Status:
     scrub: Scrub
     collector: Collector
     held: HeldData
+    upkeep: Upkeep
     replicator: Replicator
     started: float = field(default_factory=time.monotonic)
 
@@ -140,7 +142,7 @@ class Status:
             "deposits": read.count("deposits"), "far_garbage": read.count("far_garbage"),
             "unseen_images": read.count("unseen"), "deletions_to_confirm": read.count("confirmations"),
             "deleted_images_kept": read.count("graves"), "deleted_data_held_bytes": self.held.size,
-            "data_removals_refused": self.collector.refused, **self.scrub.document(),
+            "data_removals_refused": self.collector.refused, **self.scrub.document(), **self.upkeep.document(),
             "uptime_s": time.monotonic() - self.started,
             "errors": {
                 name: error
@@ -154,6 +156,7 @@ class Status:
                     ("revocations", self.revocations and self.revocations.problem),
                     ("data", self.lost_data.problem), ("disk", self.store.hanging()),
                     ("metadata room", self.store.problem()), ("data room", self.stores.local.problem()),
+                    ("deduplication", self.upkeep.problem),
                     ("damage", self.scrub.problem), ("removal", self.collector.problem),
                     ("held data", self.held.problem), ("replication", self.replicator.problem),
                     ("quarantine", self.quarantine.problem(read)), *self.background.failures().items(),

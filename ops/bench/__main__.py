@@ -1,8 +1,9 @@
 """`make bench`: measure the registry against etcd and a gateway against Glance, and hold the figures against targets.
 
-    make bench                     everything, in eight minutes; QUICK=1: in two, with one short turn each
+    make bench                     everything, in 15 minutes; QUICK=1: in three, with one short turn each
     make bench ARGS="registry --only-ours --work create"
     make bench ARGS=data           one upload and download beside sha512 alone, Glance and nginx
+    make bench ARGS=dedup          30 daily backups in deduplicating stores, beside restic; needs 12 GB of disk
     make bench ARGS=scale          how the system grows; further arguments are those of ops.bench.scale
     make bench ARGS=ceilings       the most that changes of the state machine could save
 
@@ -40,6 +41,12 @@ def _positive(text: str) -> float:
     return float(text)
 
 
+def _at_least(least: int, text: str) -> int:
+    if not text.isdecimal() or int(text) < least:
+        raise argparse.ArgumentTypeError(f"{text} is not a whole number of at least {least}")
+    return int(text)
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m ops.bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -54,6 +61,9 @@ def _parser() -> argparse.ArgumentParser:
         "--steady", type=_positive, default=0.0, metavar="SECONDS",
         help="further load in the part registry, to count elections; the target asks for 3600",
     )  # fmt: skip
+    parser.add_argument("--days", type=partial(_at_least, 2), help="backups in the part dedup (default 30)")
+    parser.add_argument("--disk-mib", type=partial(_at_least, 32), help="size of their disk (default 1024)")
+    parser.add_argument("--compression", choices=("zstd", "zlib"), help="of their compressed qcow2 (default zstd)")
     parser.add_argument("--write", action="store_true", help="write the figures and plots into docs/performance.md")
     parser.add_argument("--install", action="store_true", help="install etcd, Glance and PostgreSQL, and end")
     return parser
@@ -76,9 +86,10 @@ def main(arguments: Sequence[str]) -> int:
         except (OSError, ValueError) as error:
             parser.error(str(error))
     plan = parts.QUICK if options.quick else parts.FULL
+    series = {name: value for name in ("days", "disk_mib", "compression") if (value := getattr(options, name))}
     plan = dataclasses.replace(
         plan, turn_s=options.seconds or plan.turn_s, steady_s=options.steady, compares=not options.only_ours,
-        works=tuple(options.work),
+        works=tuple(options.work), series=dataclasses.replace(plan.series, **series),
     )  # fmt: skip
     command = f"make bench ARGS={shlex.quote(' '.join(arguments))}" if arguments else "make bench"
     run = f"`{command}` on commit {commit()}; {report.machine()}"

@@ -10,7 +10,7 @@ import tempfile
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +18,7 @@ from chaos.cluster.cluster import Cluster
 from chaos.cluster.disturbances import Disturbances
 from chaos.cluster.readout import registry_images
 from chaos.workloads.images_api import ImagesApi
-from ops.bench import data, empty_server, etcd, glance, images_api, load, registry, targets
+from ops.bench import data, dedup, empty_server, etcd, glance, images_api, load, registry, targets
 from ops.bench.images_api import DRAINED_MAX_S, GATEWAY, LOOK_S, ZONE
 from ops.bench.load import System, Work
 from ops.bench.targets import Comparison, Figures, Target, rounded
@@ -46,10 +46,11 @@ class Plan:
     steady_s: float = 0.0
     compares: bool = True
     works: tuple[str, ...] = ()
+    series: dedup.Size = field(default_factory=dedup.Size)
 
 
 FULL = Plan(turns=3, turn_s=1.5, pending_writes=20_000, backups_s=15.0, kills=9, data_mib=512)
-QUICK = Plan(turns=1, turn_s=0.5, pending_writes=5000, backups_s=5.0, kills=3, data_mib=128)
+QUICK = Plan(turns=1, turn_s=0.5, pending_writes=5000, backups_s=5.0, kills=3, data_mib=128, series=dedup.Size(9, 64))
 
 
 async def registry_and_etcd(plan: Plan, figures: Figures) -> None:
@@ -71,6 +72,10 @@ async def gateway_and_glance(plan: Plan, figures: Figures) -> None:
 
 async def image_data(plan: Plan, figures: Figures) -> None:
     await data.measure(figures, mib=plan.data_mib, turns=plan.turns, compares=plan.compares)
+
+
+async def deduplication(plan: Plan, figures: Figures) -> None:
+    await dedup.measure(figures, plan.series)
 
 
 async def _compare(
@@ -199,6 +204,7 @@ PARTS: dict[str, Callable[[Plan, Figures], Awaitable[None]]] = {
     "registry": registry_and_etcd,
     "gateway": gateway_and_glance,
     "data": image_data,
+    "dedup": deduplication,
     "drain": drain,
     "slow-disk": slow_disk,
     "backups": backups,

@@ -116,7 +116,8 @@ class Audit:
         seen = 0
         for store in self._stores:
             async with aclosing(store.names()) as objects:
-                async for name, size, modified_s in objects:
+                async for listed, size, modified_s in objects:
+                    name = listed.removesuffix(".manifest")  # its packs go with it
                     orphan = Orphan(store.name, name, size, self._now_s() - modified_s)
                     if is_key(name) and orphan.age_s >= age_s and not self._has_image(self._store.read(), name):
                         yield orphan

@@ -14,6 +14,7 @@ from typing import Protocol
 
 from zonegw.blobs.deletions import Deletions
 from zonegw.blobs.keys import is_valid
+from zonegw.blobs.ledger import manifests
 from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
@@ -22,7 +23,7 @@ from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store
 from zonegw.errors import DataUnavailable, GatewayError, RegistryAway, RegistryRefused
 from zonegw.records import DataOwner, GarbageRow
-from zonegw.stores.interface import DEFAULT_STORE
+from zonegw.stores.interface import DEFAULT_STORE, is_key
 
 logger = logging.getLogger(__name__)
 
@@ -196,6 +197,8 @@ class Collector:
             row = txn.row("garbage", key.encode()) or row
             self._garbage.removed(txn, "garbage", key)
             self._garbage.add_copies(txn, key, name, left_at)
+            if is_key(key) and self._own.may_have_manifests(name):
+                manifests.delete(txn, name, key)
             self._deletions.data_removed(txn, key, row)
         self._refused["garbage"].pop(key, None)
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Protocol
 
+from zonegw.blobs.dedup.manifest import Manifest
 from zonegw.stores.disk import File
 from zonegw.stores.interface import Sparse
 
@@ -29,6 +30,7 @@ class Data:
     read: Callable[[int, int, int], AsyncGenerator[bytes]]
     file: File | None = None
     extents: Callable[[int, int], AsyncGenerator[tuple[int, int]]] = _everything
+    chunked: Manifest | None = None
 
     @classmethod
     def in_file(cls, file: File, size: int) -> "Data":
@@ -38,6 +40,10 @@ class Data:
     def in_store(cls, store: Readable, name: str, size: int) -> "Data":
         extents = partial(store.extents, name) if isinstance(store, Sparse) else _everything
         return cls(size, lambda start, end, _chunk_bytes: store.read(name, start, end), extents=extents)
+
+    @classmethod
+    def in_chunks(cls, manifest: Manifest) -> "Data":
+        return cls(manifest.size, manifest.read, chunked=manifest)
 
     def whole(self, chunk_bytes: int) -> AsyncGenerator[bytes]:
         return self.read(0, self.size, chunk_bytes)

@@ -16,6 +16,8 @@ from typing import Any, Protocol
 import msgspec
 
 from zonegw.blobs import leases
+from zonegw.blobs.dedup import writer
+from zonegw.blobs.dedup.steps import BeginManifest, FinishManifest
 from zonegw.blobs.ledger.arrivals import Ticket, gateway_of
 from zonegw.blobs.steps import Ask, Result, Step
 from zonegw.blobs.stores import OwnStores
@@ -102,12 +104,21 @@ class Arrival:
         check_size(size or 0, holder.limits)
         body = self._admitted(body, self.grant.allowance)
         if zone == holder.own.zone:
-            stored = await holder.own.write(holder.own.get(store or holder.own.default), key, body, size, caller)
+            stored = await self._write_here(store or holder.own.default, body, size, caller)
         else:
             pieces = gather(body, holder.limits.data_chunk_bytes)
             stored = await holder.others.write(zone, key, self.grant.image["uuid"], pieces, store)
         _check_announced(stored, size, md5)
         return location(zone, stored)
+
+    async def _write_here(self, store: str, body: AsyncIterator[bytes], size: int | None, caller: str) -> Stored:
+        own, key = self._holder.own, self.ticket.key
+        plan = await self._ask(BeginManifest(self.ticket, store)) if own.deduplicates(store) else None
+        if plan is None:
+            return await own.write(own.get(store), key, body, size, caller)
+        written = await writer.write(own.shelves[store], own.scratch, plan.description, plan.parents, body)
+        await self._ask(FinishManifest(self.ticket, store, written.size, written.stored_bytes))
+        return Stored(key, written.size, written.md5, written.sha512, store)
 
     async def _admitted(self, body: AsyncIterator[bytes], allowance: Allowance | None) -> AsyncIterator[bytes]:
         total = 0

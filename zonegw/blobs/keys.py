@@ -9,7 +9,7 @@ import hashlib
 import re
 
 from zonegw.errors import BadRequest
-from zonegw.stores.interface import NAME_PATTERN, is_key, mint_key
+from zonegw.stores.interface import NAME_PATTERN, is_container, is_key, is_own, mint_key
 
 _ADOPTED = re.compile(rf"[0-9a-f]{{32}}\.(owned|borrowed)\.({NAME_PATTERN})")
 
@@ -31,7 +31,7 @@ def owned(key: str) -> str:
 def is_adopted(key: str) -> bool:
     """No adopted name is like a key: that would be a second way to the data of another image."""
     found = _ADOPTED.fullmatch(key)
-    return found is not None and not is_key(found[2].lower())
+    return found is not None and not is_own(found[2].lower())
 
 
 def is_borrowed(key: str) -> bool:
@@ -44,5 +44,5 @@ def is_valid(key: str) -> bool:
 
 
 def name_of(key: str) -> str:
-    """The name in the store for a key that `is_valid`."""
-    return key.split(".", 2)[-1]
+    """The name in the store for a key that `is_valid`. A pack or manifest has only its name."""
+    return key if is_container(key) else key.split(".", 2)[-1]

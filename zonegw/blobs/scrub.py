@@ -14,14 +14,16 @@ from typing import Any, TypedDict
 from zonegw.blobs import keys
 from zonegw.blobs.checks import CACHE, Checks, Copy, verified
 from zonegw.blobs.data import Data
-from zonegw.blobs.ledger import owners
+from zonegw.blobs.dedup import layout, shelf
+from zonegw.blobs.ledger import manifests, owners
 from zonegw.blobs.steps import Ask, Handlers, Step
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.scrub import ScrubRules
 from zonegw.database.quarantine import skipped
 from zonegw.database.store import Store
-from zonegw.errors import GatewayError
+from zonegw.errors import GatewayError, NotFound
 from zonegw.stores.filesystem import FilesystemStore
+from zonegw.stores.interface import is_container
 
 logger = logging.getLogger(__name__)
 
@@ -84,6 +86,9 @@ class Scrub:
     async def _recheck(self, step: Recheck) -> None:
         self._own.rechecks += 1
         self._shared.is_wanted |= step.scrub
+        for store in manifests.usage(self._store.read()) if step.scrub else ():
+            with self._store.transaction() as txn:  # a sweep finds missing packs
+                manifests.count(txn, store, chores=1)
 
     async def begin(self) -> None:
         """Begin a pass now, or after the one under way."""
@@ -147,12 +152,33 @@ class Scrub:
             if abs(self._now_us() - saved_us) > _SAVE_US:
                 saved_us = self._now_us()
                 await over.save(position | {"after": after})
+        for store in sorted(filter(self._own.may_have_manifests, over.stores)):
+            with _attempt(f"the check of the packs in store {store}"):
+                await self._check_containers(store, over, position)
         for key in list(self._checks.cache.files()) if over is self._disks else ():
             await self._check(Copy(CACHE, key))
         for files in self._own.files():
             for key in sorted(files.damaged) if files.name in over.stores else ():
                 await self._acquit(files, key)
         await over.save(position | {"after": None, "ended_us": self._now_us()})
+
+    async def _check_containers(self, store: str, over: _Pass, position: _Position) -> None:
+        """Each pack once, however many images use it. Lists are ordered by the first two characters at least."""
+        found, findings, saved_us = self._own.shelves[store], self._checks.findings, self._now_us()
+        here = found.places()[0]
+        async with aclosing(here.names()) as objects:
+            async for name, size, _ in objects:
+                reached = f"~{store} {name[:2]}"  # after all keys
+                if not is_container(name) or reached < (position["after"] or ""):
+                    continue
+                await findings.pace(max(size, _LOOK_BYTES))
+                with _attempt(f"the check of {name}"), suppress(NotFound):
+                    if not await shelf.Copy(here, name, size).is_intact():
+                        found.suspect(layout.id_of(name))
+                    findings.checked_bytes += size
+                if abs(self._now_us() - saved_us) > _SAVE_US:
+                    saved_us = self._now_us()
+                    await over.save(position | {"after": reached})
 
     async def _check(self, copy: Copy) -> None:
         with _attempt(f"the check of data {copy.key}"):

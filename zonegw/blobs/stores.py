@@ -6,18 +6,26 @@ gets no new data, but its data are still read and deleted. Staged data are alway
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing
-from typing import Protocol
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from contextlib import aclosing, asynccontextmanager
+from functools import lru_cache, partial
+from typing import Any, Protocol, cast
 
 from zonegw.blobs import keys
 from zonegw.blobs.data import Data
+from zonegw.blobs.dedup.known import Known, known_from
+from zonegw.blobs.dedup.manifest import Manifest
+from zonegw.blobs.dedup.parents import parents_of
+from zonegw.blobs.dedup.shelf import KINDS, Place, Shelf
+from zonegw.blobs.ledger import manifests
 from zonegw.config.gateway import Config
-from zonegw.config.stores import STAGING, FilesystemConfig
+from zonegw.config.limits import MIB
+from zonegw.config.stores import STAGING, DeduplicableConfig, FilesystemConfig
+from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, DataUnavailable, NotFound
 from zonegw.stores.checks import StoreChecks
 from zonegw.stores.filesystem import FilesystemStore
-from zonegw.stores.interface import DEFAULT_STORE, Addressed, Buffering, DataStore, Listing, Stored
+from zonegw.stores.interface import DEFAULT_STORE, Addressed, Buffering, DataStore, Listing, Stored, is_key
 from zonegw.stores.opening import opened
 from zonegw.stores.part_memory import PartMemory
 
@@ -43,6 +51,14 @@ class OwnStores:
         self.checks = StoreChecks(made.values(), config.limits)
         # Missing copies that this gateway has yet to report to the leader; and the reports that it has got.
         self.shortfalls = self.rechecks = 0
+        self.scratch = config.data_dir
+        self._deduplicating = {one.name for one in entries if isinstance(one, DeduplicableConfig) and one.deduplicate}
+        self.shelves = {
+            name: Shelf(partial(self.places, name), partial(self.write, store, caller="packs"))
+            for name, store in self._stores.items()
+            if store.kind in KINDS and name != STAGING
+        }
+        self._rows: Callable[[], Txn] | None = None
         self.shared: dict[str, list[DataStore]] = {}
         for entry in config.stores:
             if entry.zone is not None:
@@ -98,10 +114,40 @@ class OwnStores:
             raise BadRequest(f"zone {self.zone} has no store {name!r:.80}; there are: {', '.join(self.offered)}")
         return self._stores[name or self.default]
 
+    def follow(self, rows: Callable[[], Txn]) -> None:
+        """`rows()` is the zone's database. It says where to look first for deduplicated data."""
+        self._rows = rows
+
+    def deduplicates(self, name: str) -> bool:
+        """Whether new data in this store become chunks."""
+        return name in self._deduplicating
+
+    def may_have_manifests(self, name: str) -> bool:
+        if name in self._deduplicating:
+            return True
+        return self._rows is not None and name in self.shelves and name in manifests.usage(self._rows())
+
+    def _is_chunked(self, name: str, key: str) -> bool:
+        return self._rows is not None and is_key(key) and manifests.is_written(self._rows(), name, key)
+
+    def places(self, name: str) -> list[Place]:
+        """Where the packs and manifests of one of the `shelves` are."""
+        return [cast("Place", self._stores[name])]
+
+    @asynccontextmanager
+    async def known(self, name: str, image: Mapping[str, Any]) -> AsyncIterator[Known | None]:
+        """The chunks in a store on which this image could build; None if there are none."""
+        rows = self._rows if self.may_have_manifests(name) else None
+        if rows is None or not (parents := await parents_of(rows, self.zone, name, image)):
+            yield None
+            return
+        async with known_from(self.shelves[name], self.scratch, parents) as known:
+            yield known
+
     async def write(
         self, store: DataStore, key: str, body: AsyncIterator[bytes], size: int | None, caller: str
     ) -> Stored:
-        """Write to one of these stores. Parts that it holds count towards the share of `caller`, a
+        """Write one whole object. Parts that it holds count towards the share of `caller`, a
         project or a zone. Raises what `DataStore.write` does."""
         if keys.is_borrowed(key):
             raise DataUnavailable(f"data {key} belong to another service, and are never written")
@@ -119,15 +165,45 @@ class OwnStores:
 
     async def sizes(self, store: FilesystemStore, wanted: list[str]) -> list[int | None]:
         """The size of the data under each key; None where there are none. Raises DataUnavailable."""
+        sizes = await self._whole_sizes(store, wanted)
+        for place, key in enumerate(wanted):
+            if sizes[place] is None and (found := await self._find_chunked(store.name, key, None)) is not None:
+                sizes[place] = found.size
+        return sizes
+
+    async def _whole_sizes(self, store: FilesystemStore, wanted: list[str]) -> list[int | None]:
         return await store.sizes([keys.name_of(key) for key in wanted])
 
     def url(self, store: str, key: str) -> str | None:
         """Where other services can read the data without a gateway."""
-        found: object = self._stores.get(store)
+        found: object = None if self._is_chunked(store, key) else self._stores.get(store)
         return found.url(keys.name_of(key)) if isinstance(found, Addressed) else None
 
     async def find_in(self, name: str, key: str, size: int | None = None) -> Data | None:
         """The data in this store; None only if no gateway has them. Raises DataUnavailable."""
+        problem: DataUnavailable | None = None
+        forms = [self._find_whole, self._find_chunked]
+        for find in reversed(forms) if self._is_chunked(name, key) else forms:
+            try:
+                if (found := await find(name, key, size)) is not None:
+                    return found
+            except DataUnavailable as error:
+                if self.is_shared(name):
+                    raise
+                problem = error
+        if problem is not None:
+            raise problem
+        return None
+
+    async def _find_chunked(self, name: str, key: str, size: int | None) -> Data | None:
+        if not is_key(key) or not self.may_have_manifests(name):
+            return None
+        if self._rows is not None and (row := manifests.get(self._rows(), key)) is not None and row.is_deleted:
+            return None
+        manifest = await Manifest.open(self.shelves[name], key)
+        return None if manifest is None or size not in (None, manifest.size) else Data.in_chunks(manifest)
+
+    async def _find_whole(self, name: str, key: str, size: int | None) -> Data | None:
         try:
             here = await self.find_here(name, key, size)
         except DataUnavailable:
@@ -137,7 +213,7 @@ class OwnStores:
         return here or await self.find_elsewhere(name, key, size)
 
     async def find_here(self, name: str, key: str, size: int | None = None) -> Data | None:
-        """The data as this gateway has them. Data of another `size` than expected are damaged and treated as missing,
+        """Whole data at this gateway. Data of another `size` than expected are damaged and treated as missing,
         because a client could take them for complete."""
         store, named = self.get(name), keys.name_of(key)
         there = await store.size(named)
@@ -212,10 +288,19 @@ class Origins:
                 yield piece
 
 
+# All reads of a store share the bounds of one shelf.
+_shelf_of = lru_cache(64)(Shelf.of)
+
+
 async def _rest(store: DataStore, key: str, offset: int) -> AsyncGenerator[bytes]:
     """The data from `offset` to their end, which the store is asked for; nothing if it has none."""
-    size = await store.size(key)
-    if size is not None and offset < size:
-        async with aclosing(store.read(key, offset, size)) as pieces:
+    if (size := await store.size(key)) is not None:
+        data = Data.in_store(store, key, size)
+    elif is_key(key) and (shelf := _shelf_of(store)) and (manifest := await Manifest.open(shelf, key)):
+        data = Data.in_chunks(manifest)
+    else:
+        return
+    if offset < data.size:
+        async with aclosing(data.read(offset, data.size, MIB)) as pieces:
             async for piece in pieces:
                 yield piece

@@ -6,12 +6,15 @@ from typing import Any
 from rich.filesize import decimal
 
 from raftreg.printing import PlainTable
-from zonegw.cli import verify
+from zonegw.cli import dedup, verify
 from zonegw.cli.connection import Commands, add_noun, add_verb, ask, moment, show
 
 _EXAMPLES = """\
   zonegw data verify
   zonegw data scrub
+  zonegw data convert default                                     after a change of `deduplicate`
+  zonegw data extract --directory /srv/images
+  zonegw data extract --store s3 0b1c2d3e-0000-4000-8000-00000000000a --output disk.qcow2
   zonegw data orphan list --older-than 48
   zonegw data orphan delete 0123456789abcdef0123456789abcdef
   zonegw data orphan delete --all --older-than 720
@@ -26,6 +29,7 @@ _RISK = "an image that another zone has protected meanwhile comes back without i
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "data", "image data in the stores of this zone", _EXAMPLES)
     verify.add(verbs)
+    dedup.add(verbs)
     add_verb(verbs, "scrub", "begin the search for damaged data now; they are replaced by good copies", _scrub)
     _add_orphan(verbs)
     _add_deleted(verbs)

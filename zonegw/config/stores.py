@@ -29,7 +29,7 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta
 
-from raftreg.settings import ConfigError, Count, ExistingFile, File, Parsed, Text, parsed_text, read, require
+from raftreg.settings import ConfigError, Count, ExistingFile, File, Parsed, Text, parsed_text, read, read_toml, require
 
 # Staged data are in a store of this name where the store `default` has no files.
 STAGING = "staging"
@@ -75,7 +75,15 @@ class StoreConfig:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FilesystemConfig(StoreConfig):
+class DeduplicableConfig(StoreConfig):
+    """A store whose images no other service clones."""
+
+    deduplicate: bool = False
+    """Whether new images are stored as compressed chunks, so that a backup costs only what has changed."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FilesystemConfig(DeduplicableConfig):
     """Files in a directory."""
 
     directory: File
@@ -89,7 +97,7 @@ class FilesystemConfig(StoreConfig):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SwiftConfig(StoreConfig):
+class SwiftConfig(DeduplicableConfig):
     """A container of a Swift account."""
 
     container: Container
@@ -130,7 +138,7 @@ class SwiftConfig(StoreConfig):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class S3Config(StoreConfig):
+class S3Config(DeduplicableConfig):
     """A bucket of S3 or a compatible service."""
 
     endpoint: Url
@@ -204,6 +212,11 @@ def _stores(tables: Any, key: str, base: Path) -> tuple[StoreConfig, ...]:
         (len(defaults) <= 1, f"{key}: {' and '.join(defaults)} both have default = true"),
     )  # fmt: skip
     return tuple(found)
+
+
+def stores_in(file: Path) -> tuple[StoreConfig, ...]:
+    """The entries of a configuration, whose other settings may be missing. Raises ConfigError."""
+    return _stores(read_toml(file).get("stores", []), "stores", file.resolve().parent)
 
 
 def _store(table: Mapping[str, Any], key: str, base: Path) -> StoreConfig:

@@ -12,7 +12,7 @@ container, and nothing counts as lost there.
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection
 from contextlib import aclosing
 from itertools import islice
 from typing import Literal, Protocol
@@ -22,8 +22,8 @@ from zonegw.access.identity import Identity
 from zonegw.blobs import scrub
 from zonegw.blobs.checks import verified
 from zonegw.blobs.hashes import sha512_of
-from zonegw.blobs.keys import is_borrowed, is_valid, name_of
-from zonegw.blobs.ledger import owners
+from zonegw.blobs.keys import is_borrowed, is_valid
+from zonegw.blobs.ledger import manifests, owners
 from zonegw.blobs.mounts import Mounts
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
@@ -61,7 +61,7 @@ class LostData:
 
     def __init__(
         self, images: Images, own: OwnStores, mounts: Mounts, others: OtherZones, zones: Zones, limits: Limits,
-        is_current: Callable[[], bool],
+        is_current: Callable[[], bool], on_back: Callable[[str, Location], Awaitable[None]] | None = None,
     ) -> None:  # fmt: skip
         self._images = images
         self._own = own
@@ -70,6 +70,7 @@ class LostData:
         self._zones = zones
         self._limits = limits
         self._is_current = is_current
+        self._on_back = on_back
         self._was_current = False
         self._lost = {FILES: 0, REMOTE: 0}
         self._untold = {FILES: False, REMOTE: False}  # what the registry does not know yet
@@ -167,6 +168,8 @@ class LostData:
                 elif await self._fetch(uuid, location):
                     self._lost[kind] -= 1
                     await self._tell([(uuid, location)], "active")
+                    if self._on_back is not None:
+                        await self._on_back(uuid, location)
 
     async def _compare(self) -> tuple[list[Copy], list[Copy]]:
         """Copies that are missing, and those that are here but count as missing."""
@@ -224,12 +227,12 @@ class LostData:
         if name not in stores:
             return None
         try:
-            size = await stores[name].size(name_of(location["key"]))
+            found = await self._own.find_in(name, location["key"])
         except GatewayError as error:
             logger.warning("data store %s can't be asked for its data now: %s", name, error)
             del stores[name]
             return None
-        return size is not None and location["size"] in (None, size)
+        return found is not None and location["size"] in (None, found.size)
 
     def _copies(self, after: bytes | None, stores: Collection[str]) -> list[tuple[bytes, str, list[Location]]]:
         """The next images with their locations in these stores; each with its place in the order."""
@@ -318,6 +321,8 @@ class LostData:
             logger.warning("the lost data of image %s are back, from zone %s", uuid, source["zone"])
             with self._images.store.transaction() as txn:
                 owners.note_checked(txn, key, sha512, is_damaged=False)
+                if manifests.get(txn, key) is not None:
+                    manifests.delete(txn, store.name, key)
             return await self._is_still_wanted(uuid, location, store)
         return False
 

@@ -34,9 +34,10 @@ from zonegw.group.roles import Roles
 from zonegw.group.routing import misdirected
 from zonegw.group.status import STATUS_PATH, GroupStatus
 from zonegw.stores.filesystem import FilesystemStore
+from zonegw.stores.interface import CONTAINER_PATTERN
 
 TOKENS_PATH = "/tokens"
-_KEY = "{key:[0-9a-f]{32}}"
+_KEY = "{key:[0-9a-f]{32}|" + CONTAINER_PATTERN + "}"
 # Deleted keys that are remembered. A copy that a stopped process had not written yet may come after its delete.
 _DELETED_MAX = 4096
 
@@ -98,6 +99,7 @@ class PeerHandlers:
             web.get(JOINS_PATH + "/{join}", self.join),
             web.post(TOKENS_PATH, self.tokens),
             web.post(COPIES_PATH + "/{store}", self.sizes),
+            web.get(COPIES_PATH + "/{store}/containers/{digit:[0-9a-f]}", self.containers),
             web.get(copy, self.read),
             web.put(copy, self.write),
             web.delete(copy, self.delete),
@@ -133,6 +135,9 @@ class PeerHandlers:
         # It is no failure if the caller has gone: it asks all gateways, and takes the first that has a copy.
         note(request, outcome="read")
         return web.Response(body=orjson.dumps(sizes))
+
+    async def containers(self, request: web.Request) -> web.Response:
+        return web.Response(body=orjson.dumps(await self._store(request).containers(request.match_info["digit"])))
 
     async def read(self, request: web.Request) -> web.StreamResponse:
         store, key = self._store(request), request.match_info["key"]

@@ -17,14 +17,16 @@ from raftreg.backoff import Backoff
 from raftreg.raft.clock import now
 from zonegw.api.data_transfer import PIECE_BYTES
 from zonegw.blobs.data import Data
+from zonegw.blobs.dedup.shelf import Place
 from zonegw.blobs.keys import name_of
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
 from zonegw.errors import DataUnavailable, GatewayError, GatewaysAway, NotFound, StorageFull
 from zonegw.group.peers import PeerAway, Peers
+from zonegw.group.places import AtGateway
 from zonegw.stores.filesystem import FilesystemStore
-from zonegw.stores.interface import DataStore, Digests, Stored, is_key
+from zonegw.stores.interface import DataStore, Digests, Stored, is_container, is_key
 
 logger = logging.getLogger(__name__)
 
@@ -66,7 +68,19 @@ class ReplicatedStores(OwnStores):
         return None if store in self.replicated else super().url(store, key)
 
     def _has_copies(self, store: str, key: str) -> bool:
-        return store in self.replicated and is_key(key)
+        return store in self.replicated and (is_key(key) or is_container(key))
+
+    def deduplicates(self, name: str) -> bool:
+        """Not beside a gateway of an earlier release, which could not read the result."""
+        return super().deduplicates(name) and self._peers.all_take_steps()
+
+    def places(self, name: str, without: str | None = None) -> list[Place]:
+        peers = self._peers
+        others = dict.fromkeys(peers.linked() + (peers.others() if without is None else []))
+        there = [
+            AtGateway(self, peers, other, name) for other in others if name in self.replicated and other != without
+        ]
+        return [*(super().places(name) if without != peers.name else ()), *there]
 
     # Writing.
 
@@ -208,9 +222,9 @@ class ReplicatedStores(OwnStores):
             return None
         return Data.in_store(_AtPeers(self._peers, f"{COPIES_PATH}/{store}", gateway), key, there)
 
-    async def sizes(self, store: FilesystemStore, keys: list[str]) -> Sizes:
+    async def _whole_sizes(self, store: FilesystemStore, keys: list[str]) -> Sizes:
         """Of the largest copy. Raises DataUnavailable if a gateway that may have one can't tell."""
-        found = await super().sizes(store, keys)
+        found = await super()._whole_sizes(store, keys)
         for gateway in self._peers.others() if store.name in self.replicated else ():
             if gateway not in self._peers.linked():
                 raise _may_be_elsewhere()
@@ -234,11 +248,21 @@ class ReplicatedStores(OwnStores):
             raise DataUnavailable(f"the disk of data store {store} is not mounted")
         return await self.replicated[store].sizes(keys)
 
-    def read_at(self, gateway: str, store: str, key: str, size: int) -> AsyncGenerator[bytes]:
+    async def containers_at(self, gateway: str, store: str, digit: str) -> list[tuple[str, int, float]]:
+        """`FilesystemStore.containers` at one gateway, which may be this one."""
+        if gateway == self._peers.name:
+            return await self.replicated[store].containers(digit)
+        path = f"{COPIES_PATH}/{store}/containers/{digit}"
+        answer = await self._peers.ask(gateway, "GET", path, max_s=self._limits.file_sync_max_s)
+        if answer.status != 200:
+            raise PeerAway(gateway, answer.text)
+        return msgspec.json.decode(answer.body, type=list[tuple[str, int, float]])
+
+    def read_at(self, gateway: str, store: str, key: str, size: int, start: int = 0) -> AsyncGenerator[bytes]:
         """The copy at one gateway, which may be this one."""
         if gateway == self._peers.name:
-            return self.replicated[store].read(key, 0, size)
-        return self._peers.read(gateway, f"{COPIES_PATH}/{store}/{key}", 0, size)
+            return self.replicated[store].read(key, start, size)
+        return self._peers.read(gateway, f"{COPIES_PATH}/{store}/{key}", start, size)
 
     # Deleting.
 

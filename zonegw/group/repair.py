@@ -15,6 +15,9 @@ from itertools import islice, product
 from raftreg.backoff import Backoff
 from raftreg.raft.clock import now
 from zonegw.blobs.checks import verified
+from zonegw.blobs.dedup.layout import id_of
+from zonegw.blobs.dedup.manifest import Manifest
+from zonegw.blobs.dedup.shelf import Copy, Shelf
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.ledger.garbage import COPIES_TABLE, Garbage, copy_of
 from zonegw.cache.bandwidth import Bandwidth
@@ -26,7 +29,8 @@ from zonegw.database.store import Store, unpack
 from zonegw.errors import DataUnavailable, GatewayError
 from zonegw.group.copies import ReplicatedStores, spread
 from zonegw.group.peers import Peers
-from zonegw.stores.interface import is_key
+from zonegw.group.places import AtGateway
+from zonegw.stores.interface import KEY_CHARS, is_container, is_key
 
 logger = logging.getLogger(__name__)
 
@@ -161,7 +165,7 @@ class Repair:
 
     async def _short(self, store: Store, problems: list[str]) -> AsyncIterator[_File]:
         """The files with too few copies, or with one that was cut short."""
-        async for wanted in self._wanted(store):
+        async for wanted in self._with_containers(store, problems):
             for name in self._stores.replicated:
                 sizes = {}
                 for gateway in (self._peers.name, *self._peers.linked()):
@@ -180,13 +184,16 @@ class Repair:
         """Whether data of this zone's filesystem stores are at no other connected gateway than this one, which may be
         away. Raises DataUnavailable."""
         others = [name for name in (self._peers.name, *self._peers.linked()) if name != gateway]
+        chunked = filter(self._stores.may_have_manifests, self._stores.replicated) if others else ()
+        shelves = [Shelf.at(*self._stores.places(name, without=gateway)) for name in chunked]
         async for wanted in self._wanted(store):
             elsewhere: set[str] = set()
             for name, other in product(self._stores.replicated, others):
                 sizes = await self._stores.sizes_at(other, name, list(wanted))
                 elsewhere.update(key for key, size in zip(wanted, sizes, strict=True) if size is not None)
-            if any(self._is_in_files(store, key) for key in wanted.keys() - elsewhere):
-                return True
+            for key in wanted.keys() - elsewhere:
+                if self._is_in_files(store, key) and not await _is_on(shelves, key):
+                    return True
         return False
 
     def _is_in_files(self, store: Store, key: str) -> bool:
@@ -213,6 +220,21 @@ class Repair:
                 yield {key: sha512 for key, sha512 in wanted.items() if is_key(key)}
                 await asyncio.sleep(_PAUSE_S)
 
+    async def _with_containers(self, store: Store, problems: list[str]) -> AsyncIterator[Wanted]:
+        """`_wanted`, and all packs and manifests that a gateway has: a sweep decides which of those can go."""
+        async for wanted in self._wanted(store):
+            yield wanted
+        for name, digit in product(filter(self._stores.may_have_manifests, self._stores.replicated), sorted(KEY_CHARS)):
+            found: set[str] = set()
+            for gateway in (self._peers.name, *self._peers.linked()):
+                try:
+                    found.update(row[0] for row in await self._stores.containers_at(gateway, name, digit))
+                except DataUnavailable as error:
+                    problems[:] = [str(error)]
+            rest = iter(found)
+            while some := list(islice(rest, store.limits.list_chunk_rows)):
+                yield dict.fromkeys(some)
+
     async def _complete(self, store: Store, file: _File, problems: list[str]) -> bool:
         """Bring one file to its number of copies; returns whether it has them."""
         holders, sizes, is_whole = file.holders, file.sizes, True
@@ -231,6 +253,8 @@ class Repair:
     async def _copy(self, store: Store, file: _File, target: str, problems: list[str]) -> bool:
         for source in file.holders:
             try:
+                if is_container(file.key):
+                    await self._check_container(source, file)
                 await self._stores.send(target, file.store, file.key, self._checked(source, file), file.size)
             except GatewayError as error:
                 problems[:] = [str(error)]
@@ -240,6 +264,11 @@ class Repair:
                 await self._stores.delete_at(target, file.store, file.key)
             return True
         return False
+
+    async def _check_container(self, source: str, file: _File) -> None:
+        if not await Copy(AtGateway(self._stores, self._peers, source, file.store), file.key, file.size).is_intact():
+            self._stores.shelves[file.store].suspect(id_of(file.key))
+            raise DataUnavailable(f"the copy of {file.key} at {source} is damaged")
 
     async def _checked(self, source: str, file: _File) -> AsyncIterator[bytes]:
         async with aclosing(self._stores.read_at(source, file.store, file.key, file.size)) as body:
@@ -265,8 +294,16 @@ class Repair:
                     after = gateway.encode() + b"\x01"  # its other copies wait too
 
 
+async def _is_on(shelves: list[Shelf], key: str) -> bool:
+    """Whether one of them has a manifest of the data, and its packs."""
+    found = [await Manifest.open(shelf, key) for shelf in shelves]
+    return any([await manifest.has_packs() for manifest in found if manifest is not None])
+
+
 def _is_gone(store: Store, key: str) -> bool:
     """Whether the data have become garbage, or were deleted."""
+    if is_container(key):
+        return False
     read = store.read()
     if read.get(owners.TABLE, key.encode()) is not None:
         return False

@@ -256,7 +256,8 @@ class Import:
     async def _place(self, store: str) -> None:
         """Write the data to one store."""
         staged = self._progress.staged
-        if staged is not None and self._changed is None and store == store_name(staged):
+        is_final = staged and self._changed is None and not self._ingest.holder.own.deduplicates(staged["store"])
+        if staged is not None and is_final and store == store_name(staged):
             await self._report(steps.ImportPlaced(self._turn(), store, staged))
             return
         if self.job.method == COPY_IMAGE and await self._copy(store):

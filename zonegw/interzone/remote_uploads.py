@@ -105,7 +105,8 @@ class RemoteUploads:
         if not _is_uuid(uuid):
             raise BadRequest("the request does not name the image that the data are of")
         into = self._own.chosen(store)
-        if await into.size(key) is not None:
+        names = [key, f"{key}.manifest"] if self._own.may_have_manifests(into.name) else [key]
+        if any([await into.size(name) is not None for name in names]):
             raise Conflict("there are data under this key already")
         arrived: Counter[str] = Counter()
         async with self._ingest.arrival(key) as arrival:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from zonegw.stores.disk import Call, Disk
 from zonegw.stores.hashing import Digest, digested
+from zonegw.stores.interface import is_container
 from zonegw.stores.sparse import write_sparse
 
 logger = logging.getLogger(__name__)
@@ -95,7 +96,8 @@ class FileWriter:
         self._close()
         self._target.parent.mkdir(exist_ok=True)
         self._path.rename(self._target)
-        self._made = self._target
+        # A pack may have replaced an equivalent one, on which images depend.
+        self._made = None if is_container(self._target.name) else self._target
         fsync_directory(self._target.parent)
         # Always, because the upload that made the directory may not have synced it; syncing a clean one is cheap.
         fsync_directory(self._target.parent.parent)

@@ -26,7 +26,18 @@ from zonegw.database.store import free_bytes
 from zonegw.errors import DataUnavailable, StorageFull
 from zonegw.stores.disk import Disk, DiskHangs, File
 from zonegw.stores.file_writer import FileWriter, fsync_directory
-from zonegw.stores.interface import DEFAULT_STORE, NAME_PATTERN, Stored, is_key, is_plain, mint_key, placed, split_place
+from zonegw.stores.interface import (
+    DEFAULT_STORE,
+    NAME_PATTERN,
+    Stored,
+    is_container,
+    is_key,
+    is_own,
+    is_plain,
+    mint_key,
+    placed,
+    split_place,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -36,6 +47,8 @@ PIECES_MAX = 256
 _PENDING_MAX_BYTES = 32 << 20
 # Other gateways change a shared directory too. Adding up its files takes at most this part of the time.
 _MEASURING_SHARE = 0.002
+# No row names the temporary file of a pack. Removing one that is in use only fails its write.
+_DRAFT, _DRAFT_MAX_S = ".draft", 86_400
 _is_name = re.compile(NAME_PATTERN).fullmatch
 
 
@@ -115,6 +128,7 @@ class FilesystemStore:
                 await self.disk.call(self._measure_free, lane=self._probes)
                 await self.disk.call(self._look_aside, lane=self._probes)
                 if self.is_shared and (began := time.monotonic()) > measure_at:
+                    await self.disk.call(self._remove_old_drafts)
                     await self.measure()
                     measure_at = began + (time.monotonic() - began) / _MEASURING_SHARE
 
@@ -125,7 +139,7 @@ class FilesystemStore:
         plain, place = split_place(key)
         if place and place in self._flat:
             return self._flat[place] / plain
-        return self.directory / key[:2] / key if is_key(key) else self.directory / key
+        return self.directory / key[:2] / key if is_own(key) else self.directory / key
 
     def url(self, name: str) -> str:
         return self.path(name).absolute().as_uri()
@@ -139,7 +153,9 @@ class FilesystemStore:
         return [placed(found[2], place) for place, one in zip(self._flat, ours, strict=True) if one == wanted]
 
     def _temporary(self, key: str) -> Path:
-        """A further directory may be another file system."""
+        """A further directory may be another file system. Two leaders may write one pack."""
+        if is_container(key):
+            return self._incoming / f"{key}.{mint_key()}{_DRAFT}"
         return self.path(key).with_name(f".{key}.{mint_key()}") if split_place(key)[1] else self._incoming / key
 
     async def names(self) -> AsyncGenerator[tuple[str, int, float]]:
@@ -147,6 +163,20 @@ class FilesystemStore:
         for directory in await self.disk.call(self._directories):
             for found in await self.disk.call(partial(self._files_in, directory), max_s=self._limits.file_sync_max_s):
                 yield found
+
+    async def containers(self, digit: str) -> list[tuple[str, int, float]]:
+        """Those of the `names` that are packs or manifests, and begin with this digit. Raises DataUnavailable."""
+        if self.is_absent:
+            raise DataUnavailable(f"the disk of data store {self.name} is not mounted")
+        return await self.disk.call(
+            lambda: [found for found in self._files_in(f"{digit}?") if is_container(found[0])],
+            max_s=self._limits.file_sync_max_s,
+        )
+
+    def _remove_old_drafts(self) -> None:
+        for name, _, modified_s in self._files_in("incoming"):
+            if name.endswith(_DRAFT) and time.time() - modified_s > _DRAFT_MAX_S:
+                (self._incoming / name).unlink(missing_ok=True)
 
     def _directories(self) -> list[str]:
         return sorted(path.name for path in self.directory.glob("??") if path.is_dir())
@@ -184,7 +214,7 @@ class FilesystemStore:
 
     def _size(self, key: str) -> int | None:
         try:
-            return None if key in self._discarding else self.path(key).stat().st_size
+            return None if key in self._discarding and not is_container(key) else self.path(key).stat().st_size
         except FileNotFoundError:
             return None
 
@@ -328,7 +358,7 @@ class FilesystemStore:
 
     def _remove(self, key: str) -> None:
         """Counts in its thread, because the caller may have given up."""
-        path, is_counted = self.path(key), is_key(key) and key not in self._discarding
+        path, is_counted = self.path(key), is_own(key) and key not in self._discarding
         self._remove_aside(key)
         if self.is_shared:
             (self._incoming / key).unlink(missing_ok=True)

@@ -12,6 +12,8 @@ from zonegw.stores.hashing import Digest, digested
 KEY_CHARS = frozenset("0123456789abcdef")
 # The names of objects: keys, and those that other services have given.
 NAME_PATTERN = r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}"
+# Those of deduplicated data.
+CONTAINER_PATTERN = r"[0-9a-f]{32}\.manifest|[0-9a-f]{48}\.[0-9a-f]\.pack"
 # Zone and name of a store; None is the zone's default store.
 Target = tuple[str, str | None]
 # The store of a zone without [[stores]], and of data from releases without store names.
@@ -140,6 +142,16 @@ def mint_key() -> str:
 
 def is_key(text: str) -> bool:
     return len(text) == 32 and set(text) <= KEY_CHARS
+
+
+def is_container(name: str) -> bool:
+    """Whether this is the name of a pack or a manifest."""
+    return re.fullmatch(CONTAINER_PATTERN, name) is not None
+
+
+def is_own(name: str) -> bool:
+    """Whether a gateway has given this name."""
+    return is_key(name) or is_container(name)
 
 
 def is_plain(name: str) -> bool:

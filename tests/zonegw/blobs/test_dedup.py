@@ -1,0 +1,234 @@
+"""Gateways with a deduplicating store."""
+
+import asyncio
+import contextlib
+import hashlib
+import io
+import json
+import random
+import shutil
+
+import pytest
+
+from tests.harness.gateway import FORMATS, running, until
+from tests.harness.group import group
+from tests.zonegw.imports.test_imports import imported, method
+from zonegw.blobs import scrub
+from zonegw.blobs.dedup import upkeep, writer
+from zonegw.cli import main as cli
+
+PLAIN = '[[stores]]\nname = "default"\ntype = "filesystem"\ndirectory = "images"\n'
+STORE = f"{PLAIN}deduplicate = true\n"
+SIZE = 600_000
+
+
+@pytest.fixture(autouse=True)
+def quick_and_small(monkeypatch):
+    monkeypatch.setattr(scrub, "LOOK_S", 0.02)
+    monkeypatch.setattr(upkeep, "LOOK_S", 0.02)
+    monkeypatch.setattr(upkeep, "_RETRY_S", 0.1)
+    monkeypatch.setattr(upkeep, "_REST", 0)
+    monkeypatch.setattr(writer, "PACK_BYTES", 250_000)
+
+
+def day(number):
+    """Each day replaces a further tenth of the disk."""
+    changed = number * SIZE // 10
+    return random.Random(2).randbytes(SIZE)[:changed] + random.Random(1).randbytes(SIZE)[changed:]
+
+
+async def back_up(zone, number):
+    return await zone.create_active(day(number), name=f"day {number}", instance_uuid="server")
+
+
+def objects(directory, pattern="*"):
+    return sorted(directory.glob(f"images/??/{pattern}"))
+
+
+def size_of(directory):
+    return sum(file.stat().st_size for file in objects(directory))
+
+
+def spoil(directory, data):
+    """Change a byte of these data in the pack that has them."""
+    (pack,) = (file for file in objects(directory, "*.pack") if data in file.read_bytes())
+    pack.write_bytes(pack.read_bytes().replace(data, bytes([data[0] ^ 1]) + data[1:]))
+    return pack
+
+
+async def swept(core, images):
+    wanted = {"dedup_images": images, "dedup_sweeps_due": 0}
+    await until(lambda: wanted.items() <= core.upkeep.document().items(), "a sweep", lambda: core.upkeep.problem)
+    return core.upkeep.document()["dedup_stored_bytes"]
+
+
+async def command(*arguments):
+    chosen = cli.parser().parse_args(["data", *map(str, arguments), "--json"])
+    with contextlib.redirect_stdout(io.StringIO()) as printed:
+        assert await asyncio.to_thread(chosen.run, chosen) == 0, printed.getvalue()
+    return json.loads(printed.getvalue())
+
+
+async def rotation(zone):
+    """Four backups, of which the last is left; returns it."""
+    images = [await back_up(zone, number) for number in range(4)]
+    assert await swept(zone.gateway, 4) < 1.5 * SIZE
+    for number in (1, 0, 2):
+        assert await zone.data(images[number]) == day(number)
+        assert await zone.status("DELETE", images[number]["self"]) == 204
+    assert SIZE < await swept(zone.gateway, 1) < 1.1 * SIZE
+    assert await zone.data(images[3], headers={"Range": "bytes=70001-400000"}) == day(3)[70_001:400_001]
+    return images[3]
+
+
+async def test_backups_cost_what_changed_and_the_last_is_extracted_without_a_gateway(tmp_path):
+    async with running(tmp_path, more=STORE) as zone:
+        image = await zone.get((await rotation(zone))["self"])
+        assert (image["size"], image["checksum"]) == (SIZE, hashlib.md5(day(3)).hexdigest())
+        status = await zone.get("/zonegw/v1/status")
+        assert (status["dedup_uploaded_bytes"], status["dedup_stored_bytes"]) == (SIZE, size_of(tmp_path))
+    shutil.rmtree(tmp_path / "data")
+    extract, output = ("extract", "--directory", tmp_path / "images"), tmp_path / "disk"
+    (row,) = (await command(*extract))["images"]
+    assert (row["image"], row["name"], row["sha512"]) == (image["id"], "day 3", image["os_hash_value"])
+    await command(*extract, image["id"], "--output", output)
+    assert output.read_bytes() == day(3)
+    pack = spoil(tmp_path, day(3)[-50:])
+    with pytest.raises(RuntimeError, match=pack.name[:48]):
+        await command(*extract, image["id"], "--output", tmp_path / "bad")
+    assert not (tmp_path / "bad").exists()
+
+
+async def test_chunks_of_another_project_are_used_only_if_everyone_can_download_them(tmp_path):
+    async with running(tmp_path, more=STORE) as zone:
+        private = await back_up(zone, 0)
+        await zone.create_active(day(0), user="bob", instance_uuid="server", base_image_ref=private["id"])
+        public = await zone.create_active(day(10), user="root", visibility="public", base_image_ref="no UUID")
+        assert size_of(tmp_path) > 3 * SIZE
+        await zone.create_active(day(10), user="bob", instance_uuid="new", base_image_ref=public["id"])
+        await zone.create_active(day(0), user="bob")
+        assert size_of(tmp_path) < 3.05 * SIZE
+
+
+async def test_a_damaged_pack_is_not_built_upon_and_withholds_only_the_images_that_lack_a_chunk(tmp_path, caplog):
+    async with running(tmp_path, more=STORE) as zone:
+        first, second = await back_up(zone, 0), await back_up(zone, 1)
+        pack = spoil(tmp_path, day(0)[:50])
+        again = await back_up(zone, 0)
+        await until(lambda: zone.gateway.scrub.damaged(), "the damage to be known")
+        assert f"image {first['id']} is withheld in store default: pack {pack.name[:48]}" in caplog.text
+        assert await zone.status("GET", f"{first['self']}/file") == 503
+        assert (await zone.data(second), await zone.data(again)) == (day(1), day(0))
+        assert await zone.status("DELETE", first["self"]) == 204
+        await until(lambda: not pack.exists(), "the pack to be rewritten")
+        assert await zone.data(second) == day(1)
+
+
+async def test_nothing_is_freed_while_a_manifest_is_missing(tmp_path):
+    async with running(tmp_path, more=STORE) as zone:
+        kept = await back_up(zone, 0)
+        (manifest,) = objects(tmp_path, "*.manifest")
+        other = await back_up(zone, 5)
+        manifest.rename(tmp_path / "away")
+        assert await zone.status("DELETE", other["self"]) == 204
+        await swept(zone.gateway, 1)
+        assert kept["id"] in (await zone.get("/zonegw/v1/status"))["errors"]["deduplication"]
+        (tmp_path / "away").rename(manifest)
+        await zone.gateway.scrub.begin()
+        await until(lambda: zone.gateway.upkeep.problem is None, "the next sweep")
+        assert (await zone.data(kept), size_of(tmp_path) < 1.02 * SIZE) == (day(0), True)
+
+
+@pytest.mark.slow
+async def test_a_store_is_converted_in_both_directions_and_outlives_its_database(tmp_path, cluster):
+    convert = "convert", "default", "--config", tmp_path / "zonegw.toml"
+    async with running(tmp_path, registry=cluster, more=PLAIN) as zone:
+        images = [await back_up(zone, number) for number in range(3)]
+        await zone.drained()
+    async with running(tmp_path, registry=cluster, more=STORE) as zone:
+        await zone.drained()
+        assert await zone.data(images[0]) == day(0)
+        assert [(await command(*convert))["converted"] for _ in range(2)] == [3, 0]
+        await until(lambda: not objects(tmp_path, "?" * 32), "the whole files to go")
+        assert await swept(zone.gateway, 3) == size_of(tmp_path) < 1.4 * SIZE
+    shutil.rmtree(tmp_path / "data")
+    async with running(tmp_path, registry=cluster, more=STORE) as zone:
+        await zone.drained()
+        assert await swept(zone.gateway, 3) == size_of(tmp_path)
+        images.append(await zone.create(**FORMATS))
+        headers = {"Content-Type": "application/octet-stream"}
+        assert await zone.status("PUT", f"{images[3]['self']}/stage", data=day(3), headers=headers) == 204
+        await imported(zone, images[3], method("glance-direct"))
+        assert await swept(zone.gateway, 4) < 1.5 * SIZE
+        await zone.gateway.store.writer(zone.gateway.lost_data.check)
+        assert zone.gateway.lost_data.count == 0
+    async with running(tmp_path, registry=cluster, more=PLAIN) as zone:
+        await zone.drained()
+        assert (await command(*convert))["converted"] == 4
+        assert await swept(zone.gateway, 0) == 0
+        assert {file.read_bytes() for file in objects(tmp_path)} == set(map(day, range(4)))
+        assert [await zone.data(image) for image in images] == list(map(day, range(4)))
+
+
+@pytest.mark.slow
+async def test_the_scrub_has_damaged_backups_repaired_from_another_zone(tmp_path, cluster):
+    async with (
+        running(tmp_path / "fra", registry=cluster, more=STORE) as fra,
+        running(tmp_path / "ams", zone="ams", registry=cluster, more=STORE) as ams,
+    ):
+        await until(lambda: fra.gateway.zones.endpoints("ams") and ams.gateway.zones.endpoints("fra"), "both zones")
+        images = [await back_up(fra, number) for number in range(2)]
+        for image in images:
+            await ams.seen(image, status="active")
+            await imported(ams, image, method("copy-image"))
+            await fra.seen(image, stores={"fra", "ams"})
+        old = [spoil(tmp_path / "fra", day(0)[-50:]), *objects(tmp_path / "fra", "*.manifest")]
+        await fra.gateway.scrub.begin()
+        await until(lambda: not any(file.exists() for file in old), "the repair")
+        assert await swept(fra.gateway, 2) < 1.3 * SIZE
+        await ams.close()
+        assert [await fra.data(image) for image in images] == [day(0), day(1)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_shared", [False, True])
+async def test_a_backup_outlives_the_parent_that_the_leader_deletes_during_its_upload(tmp_path, cluster, is_shared):
+    store = STORE.replace('"images"', '"../a/images"\nshared = true') if is_shared else STORE
+    async with group(tmp_path, registry=cluster, more=store) as zone:
+        core, go_on = zone.gateway("a").roles.current.core, asyncio.Event()
+        parent, other = await back_up(zone["c"], 0), await zone["a"].create_active(b"other", user="bob")
+
+        async def slowly():
+            yield day(2)[:-10]
+            await go_on.wait()
+            yield day(2)[-10:]
+
+        upload = asyncio.create_task(zone["b"].create_active(slowly(), instance_uuid="server"))
+        await until(lambda: zone.gateway("b").stores.shelves["default"].writers, "the upload")
+        before = core.upkeep.document()["dedup_stored_bytes"]
+        for image in (parent, other):
+            assert await zone["c"].status("DELETE", image["self"], user="root") == 204
+        await until(lambda: core.upkeep.document()["dedup_stored_bytes"] < before, "a sweep")
+        go_on.set()
+        image = await upload
+        assert await swept(core, 1) < 1.1 * SIZE
+        await zone.away("b")
+        assert [await zone[name].data(image) for name in "ac"] == [day(2)] * 2
+
+
+@pytest.mark.slow
+async def test_a_group_replaces_damaged_and_lost_copies_of_packs(tmp_path):
+    async with group(tmp_path, more=STORE) as zone:
+        image = await back_up(zone["b"], 0)
+        good = {file: file.read_bytes() for file in objects(tmp_path / "b")}
+        pack = spoil(tmp_path / "b", day(0)[:50])
+        assert await zone["b"].data(image) == day(0)
+        await until(lambda: pack.read_bytes() == good[pack], "the pack to be replaced")
+        await zone.away("b")
+        for file in good:
+            file.unlink()
+        await zone.start("b")
+        await until(lambda: sum(len(objects(tmp_path / name)) for name in "abc") == 2 * len(good), "two copies")
+        await zone.settled()
+        await zone.away("c")
+        assert await zone["a"].data(image) == day(0)

@@ -1,0 +1,391 @@
+"""The format of deduplicated data: whatever is interrupted, every acknowledged image can be read."""
+
+import asyncio
+import json
+import random
+import struct
+from concurrent.futures import Future
+from contextlib import closing, suppress
+
+import pytest
+import zstandard
+from blake3 import blake3
+
+from tests.harness.seeds import SEED
+from zonegw.blobs.dedup import chunks, layout, writer
+from zonegw.blobs.dedup.census import Census
+from zonegw.blobs.dedup.manifest import Manifest
+from zonegw.blobs.dedup.shelf import Shelf
+from zonegw.blobs.dedup.sweep import Sweep
+from zonegw.blobs.ledger import manifests, owners
+from zonegw.config.limits import Limits
+from zonegw.database.local_store import LocalStore
+from zonegw.errors import DataUnavailable, NotFound
+from zonegw.stores import hashing
+
+KEY = "ab" * 16
+TABLES = ("meta", "uploads", "owners")
+
+
+class Inline:
+    """Threads would make a seed unrepeatable."""
+
+    def submit(self, work, *arguments):
+        future = Future()
+        try:
+            future.set_result(work(*arguments))
+        except Exception as error:
+            future.set_exception(error)
+        return future
+
+
+@pytest.fixture(autouse=True)
+def small_and_repeatable(monkeypatch):
+    rng = random.Random(SEED)
+    monkeypatch.setattr(chunks, "_THREADS", Inline())
+    monkeypatch.setattr(hashing, "_IN_LOOP_MAX_BYTES", 1 << 30)
+    monkeypatch.setattr(layout, "new_pack", lambda key: bytes.fromhex(key) + rng.randbytes(8))
+    monkeypatch.setattr(writer, "PACK_BYTES", 50_000)
+    monkeypatch.setattr(writer, "PAGE_RUNS", 3)
+
+
+class Disk:
+    """Keeps what stores promise, and no more: a change that was not acknowledged may happen late, or be undone by a
+    power loss; a list may lack what is new."""
+
+    def __init__(self, rng):
+        self.rng, self.objects, self.late, self.unsynced, self.unlisted = rng, {}, [], [], set()
+
+    async def pause(self):
+        for _ in range(self.rng.choice([0, 0, 0, 1, 2, 12])):
+            await asyncio.sleep(0)
+
+    def set(self, name, data):
+        self.unsynced = [undo for undo in self.unsynced if undo[0] != name]
+        self.objects.pop(name, None)
+        if data is not None:
+            self.objects[name] = data
+
+    async def change(self, name, data):
+        try:
+            await self.pause()
+            await asyncio.sleep(0)
+        except asyncio.CancelledError:
+            if self.rng.random() < 0.5:
+                self.late.append((name, data))
+            else:
+                before = self.objects.get(name)
+                self.set(name, data)
+                self.unsynced.append((name, before))
+            raise
+        self.set(name, data)
+
+    async def write(self, name, body, size):
+        await self.change(name, b"".join([piece async for piece in body]))
+
+    async def delete(self, name):
+        await self.change(name, None)
+
+    async def size(self, name):
+        return len(self.objects[name]) if name in self.objects else None
+
+    async def read(self, name, start, end):
+        await self.pause()
+        if name not in self.objects:
+            raise NotFound("gone")
+        yield self.objects[name][start:end]
+
+    async def names(self):
+        for name, data in sorted(self.objects.items()):
+            await self.pause()
+            if name not in self.unlisted:
+                yield name, len(data), 0.0
+
+
+class Term:
+    """The database as a leader has it. One that is deposed notices that only when it commits."""
+
+    def __init__(self, database):
+        self.database, self.read, self.leads = database, database.read, True
+
+    def transaction(self):
+        if not self.leads:
+            raise DataUnavailable("deposed")
+        return self.database.transaction()
+
+    async def durable(self):
+        await asyncio.sleep(0)
+
+    pause = durable
+
+
+async def pieces(data, size=30_000, pause=0):
+    for at in range(0, len(data), size):
+        for _ in range(pause):
+            await asyncio.sleep(0)
+        yield data[at : at + size]
+
+
+async def read(shelf, key, start=0, end=None):
+    manifest = await Manifest.open(shelf, key)
+    if manifest is None:
+        raise DataUnavailable("no manifest")
+    return b"".join([piece async for piece in manifest.read(start, manifest.size if end is None else end, 50_000)])
+
+
+class World:
+    """A zone with one shared store, or with two copies on three disks."""
+
+    def __init__(self, rng, database, directory):
+        self.rng, self.database, self.directory = rng, database, directory
+        self.disks = [Disk(rng) for _ in range(rng.choice([1, 3]))]
+        self.images, self.deleted, self.tasks, self.backup = {}, [], [], {}
+        self.term, self.sweeping = Term(database), None
+        self.gateways = [self.shelf() for _ in range(2)]
+        self.set_rows({})
+
+    def shelf(self, disks=None):
+        async def write(name, body, size):
+            data = b"".join([piece async for piece in body])
+            for disk in self.rng.sample(self.disks, min(2, len(self.disks))):
+                if self.rng.random() < 0.2:
+                    disk.unlisted.add(name)
+                await disk.change(name, data)
+
+        order = disks or self.rng.sample(self.disks, len(self.disks))
+        return Shelf(lambda: order, write)
+
+    def start(self, work):
+        self.tasks.append(asyncio.create_task(work))
+        return self.tasks[-1]
+
+    def upload(self):
+        self.start(self._upload())
+
+    async def _upload(self):
+        rng, key = self.rng, self.rng.randbytes(16).hex()
+        parents = list(self.images)[-2:] + self.deleted[-1:]
+        data = bytearray(self.images[parents[0]] if self.images else rng.randbytes(150_000))
+        for _ in range(2):
+            at, new = rng.randrange(len(data) + 1), rng.choice([rng.randbytes(9000), bytes(70_000), data[:30_000]])
+            data[at : at + rng.choice([0, len(new)])] = new
+        data = bytes(data[:200_000])
+        with self.database.transaction() as txn:
+            txn.put_row("uploads", key.encode(), {})
+            parents = manifests.begin(txn, "s", key, parents).parents
+        body, description = pieces(data, pause=rng.choice([0, 60])), layout.Description(key, "fra")
+        done = await writer.write(rng.choice(self.gateways), self.directory, description, parents, body)
+        with self.database.transaction() as txn:
+            if txn.delete("uploads", key.encode()):
+                manifests.written(txn, "s", key, done.size, done.stored_bytes)
+                owners.record(txn, key, [{"key": key, "sha512": done.sha512}])
+                self.images[key] = data
+
+    def download(self):
+        if self.images:
+            self.start(self._download(*self.rng.choice(list(self.images.items()))))
+
+    async def _download(self, key, data):
+        start, end = sorted(self.rng.randrange(len(data) + 1) for _ in range(2))
+        try:
+            assert await read(self.rng.choice(self.gateways), key, start, end) == data[start:end]
+        except DataUnavailable:
+            assert key not in self.images
+
+    def discard(self, key):
+        self.images.pop(key, None)
+        self.deleted += [] if key in self.deleted else [key]
+        with self.database.transaction() as txn:
+            txn.delete("uploads", key.encode())
+            owners.forget(txn, key)
+            manifests.delete(txn, "s", key)
+
+    def delete(self):
+        if self.images:
+            self.discard(self.rng.choice(list(self.images)))
+        self.sweep()
+
+    def end_leases(self):
+        """Also of uploads that go on writing."""
+        for key, _ in list(self.database.read().scan("uploads")):
+            self.discard(key.decode())
+
+    def sweep(self):
+        if self.sweeping is None or self.sweeping.done():
+            self.sweeping = self.start(self._sweep(self.term))
+
+    async def _sweep(self, term):
+        with closing(Census(self.directory)) as census:
+            sweep = Sweep(term, self.rng.choice(self.gateways), census, self.directory, "fra", "s")
+            try:
+                await sweep.remove_deleted()
+                await sweep.run(doubts_listing=True)
+            except DataUnavailable:
+                assert not term.leads
+        return sweep.problem
+
+    def change_leader(self):
+        self.term.leads, self.term, self.sweeping = False, Term(self.database), None
+        self.sweep()
+
+    def kill(self):
+        if running := [task for task in self.tasks if not task.done()]:
+            self.rng.choice(running).cancel()
+
+    def catch_up(self):
+        for disk in self.disks:
+            disk.unlisted.clear()
+            while disk.late:
+                disk.set(*disk.late.pop())
+
+    def back_up(self):
+        self.backup = {table: list(self.database.read().scan(table)) for table in TABLES}
+
+    def set_rows(self, rows):
+        with self.database.transaction() as txn:
+            for table in TABLES:
+                for key, _ in list(txn.scan(table)):
+                    txn.delete(table, key)
+                for key, row in rows.get(table, ()):
+                    txn.put(table, key, row)
+
+    async def ended(self):
+        while self.tasks:
+            with suppress(asyncio.CancelledError):
+                await self.tasks.pop()
+
+    async def lose_power(self):
+        """The database comes back as it was, as an older copy, or empty; the registry then names the owners."""
+        for task in self.tasks:
+            task.cancel()
+        await self.ended()
+        self.end_leases()
+        for disk in self.disks:
+            for undo in disk.unsynced:
+                disk.set(*undo)
+        self.gateways = [self.shelf() for _ in range(2)]
+        if self.rng.random() < 0.6:
+            self.set_rows(self.rng.choice([{}, self.backup]))
+            with self.database.transaction() as txn:
+                for key in self.images:
+                    txn.delete("uploads", key.encode())
+                    owners.record(txn, key, [{"key": key, "sha512": "known"}])
+        self.sweep()
+
+    async def settle(self):
+        await self.ended()
+        self.catch_up()
+        self.end_leases()
+        for key in self.deleted:
+            self.discard(key)
+        assert await self._sweep(self.term) is None
+
+    async def check(self):
+        """Also without any one of three disks."""
+        disks = self.rng.sample(self.disks, min(2, len(self.disks)))
+        for key, data in self.images.items():
+            assert await read(self.shelf(disks), key) == data
+        assert not owners.damaged(self.database.read())
+
+
+async def lives(directory, seeds):
+    with closing(LocalStore(directory / "store", Limits(), sync=False)) as database:
+        for seed in seeds:
+            print(f"schedule {seed} of SEED={SEED}")
+            world = World(rng := random.Random(seed), database, directory)
+            events = {
+                world.upload: 9, world.delete: 5, world.download: 3, world.sweep: 2, world.kill: 3, world.catch_up: 1,
+                world.change_leader: 2, world.end_leases: 0.5, world.back_up: 1, None: 1,
+            }  # fmt: skip
+            for event in rng.choices(list(events), list(events.values()), k=50):
+                if event is None:
+                    await world.lose_power()
+                else:
+                    event()
+                for _ in range(rng.choice([1, 10, rng.randrange(300)])):
+                    await asyncio.sleep(0)
+            await world.ended()
+            await world.check()
+            await world.settle()
+            await world.check()
+            usage = manifests.usage(database.read())["s"]
+            assert (usage.images, usage.uploaded_bytes) == (len(world.images), sum(map(len, world.images.values())))
+            world.deleted += world.images
+            await world.settle()
+            assert not any(disk.objects for disk in world.disks)
+            assert manifests.usage(database.read())["s"].stored_bytes == 0
+
+
+@pytest.mark.parametrize(
+    "count", [2, pytest.param(25, marks=pytest.mark.slow), pytest.param(300, marks=pytest.mark.exhaustive)]
+)
+async def test_acknowledged_images_survive_kills_power_loss_old_leaders_and_lost_databases(tmp_path, count):
+    await lives(tmp_path, range(1000 * SEED + count, 1000 * SEED + 2 * count))
+
+
+async def stored(directory, data):
+    disk = Disk(random.Random(SEED))
+    await writer.write(Shelf.at(disk), directory, layout.Description(KEY, "fra"), [], pieces(data))
+    return disk
+
+
+def mixed():
+    rng = random.Random(5)
+    return rng.randbytes(70_000) + bytes(200_000) + rng.randbytes(30_000).hex().encode() * 2
+
+
+@pytest.mark.parametrize("data", [b"", b"\0", b"x", bytes(300_000), b"\xff" * 300_000, mixed()], ids=len)
+async def test_a_reader_written_from_the_design_page_gets_the_image(tmp_path, data):
+    disk = await stored(tmp_path, data)
+
+    def slots(name):
+        blob, found, at = disk.objects[name], [], 0
+        length, number, digest, magic = struct.unpack("<II32s8s", blob[-48:])
+        assert (number, digest, magic) == (1, blake3(blob[-48 - length : -40]).digest(), b"zonegwdd")
+        description, rows = zstandard.decompress(blob[-48 - length : -48]).split(b"\n", 1)
+        for digest, size, payload in struct.iter_unpack("<32sII", rows):
+            found.append(blob[at : at + size] if payload == size else zstandard.decompress(blob[at : at + payload]))
+            assert blake3(found[-1]).digest() == digest
+            at += payload
+        assert json.loads(description)["payloads_blake3"] == blake3(blob[:at]).hexdigest()
+        return found
+
+    image = b""
+    for pack, first, count, size in struct.iter_unpack("<24sHHI", b"".join(slots(f"{KEY}.manifest"))):
+        image += b"".join(slots(f"{pack.hex()}.0.pack")[first : first + count]) if any(pack) else bytes(size)
+    assert image == data == await read(Shelf.at(disk), KEY)
+
+
+async def test_no_change_of_an_object_gives_wrong_bytes_or_passes_a_check(tmp_path):
+    rng, data = random.Random(SEED), mixed()
+    disk = await stored(tmp_path, data)
+    good = dict(disk.objects)
+    for _ in range(40):
+        name, other = rng.sample(sorted(good), 2)
+        blob = good[name]
+        at = len(blob) - 1 - rng.randrange(rng.choice([48, 300, len(blob)]))
+        flipped = blob[:at] + bytes([blob[at] ^ 1 << rng.randrange(8)]) + blob[at + 1 :]
+        disk.objects = good | {name: rng.choice([flipped, flipped, flipped, blob[:at], blob + b"\0", good[other]])}
+        with suppress(DataUnavailable):
+            assert await read(Shelf.at(disk), KEY) == data
+        assert not await Shelf.at(disk).is_intact(layout.id_of(name))
+
+
+async def test_a_later_format_is_refused_and_not_taken_for_damage(tmp_path, monkeypatch):
+    with monkeypatch.context() as later:
+        later.setattr(layout, "FORMAT", 2)
+        shelf = Shelf.at(await stored(tmp_path, b"x"))
+    with pytest.raises(DataUnavailable, match=r"format 2.*upgrade"):
+        await read(shelf, KEY)
+    assert not shelf.suspects
+
+
+def test_cuts_do_not_depend_on_how_the_data_arrive():
+    def cuts(data, size):
+        cutter = chunks.Cutter()
+        batches = [[data[at : at + size]] for at in range(0, len(data), size)]
+        return [chunk.size for batch in [*batches, []] for chunk in cutter.take(batch)]
+
+    whole = cuts(data := mixed(), len(data))
+    assert [cuts(data, size) for size in (999, 4096, 65_537)] == [whole] * 3
+    assert cuts(data[whole[0] :], 5000) == whole[1:]

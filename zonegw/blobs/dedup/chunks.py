@@ -1,0 +1,117 @@
+"""Chunks: cutting, hashing and compression, and the threads in which they run.
+
+The libraries release the interpreter's lock for each chunk, so the event loop never waits long for it.
+"""
+
+import asyncio
+import os
+import threading
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple, TypeVar, TypeVarTuple
+
+import zstandard
+from blake3 import blake3
+from pyfastcdc import FastCDC
+
+from zonegw.errors import DataUnavailable
+from zonegw.stores.filesystem import batches
+
+Arguments = TypeVarTuple("Arguments")
+Result = TypeVar("Result")
+
+# Chunks have about 13 KiB: guests change blocks of 4 to 16 KiB. Other sizes would find none of the stored chunks.
+_CHUNK_MIN_BYTES, _CHUNK_NORMAL_BYTES, CHUNK_MAX_BYTES = 4 << 10, 12 << 10, 64 << 10
+# In place of the digest of a hole.
+ZEROS = bytes(32)
+_EMPTY = bytes(CHUNK_MAX_BYTES)
+_BATCH_BYTES = 1 << 20
+# More would mostly wait for the interpreter's lock.
+_THREADS = ThreadPoolExecutor(max(2, min(4, (os.cpu_count() or 1) - 1)), "chunks")
+
+
+class Damaged(DataUnavailable):
+    """Stored or received bytes are not what was written."""
+
+    def __init__(self, cause: str) -> None:
+        super().__init__("the image data are damaged", cause=cause)
+
+
+class Entry(NamedTuple):
+    """A chunk without its data."""
+
+    digest: bytes
+    size: int
+
+
+class Chunk(NamedTuple):
+    digest: bytes
+    size: int
+    data: memoryview
+
+
+class _Tools(threading.local):
+    def __init__(self) -> None:
+        self.cutter = FastCDC(
+            _CHUNK_NORMAL_BYTES, min_size=_CHUNK_MIN_BYTES, max_size=CHUNK_MAX_BYTES, normalized_chunking=2
+        )
+        self.compressor = zstandard.ZstdCompressor(level=1)
+        self.decompressor = zstandard.ZstdDecompressor()
+
+
+_tools = _Tools()
+
+
+async def in_thread(work: Callable[[*Arguments], Result], *arguments: *Arguments) -> Result:
+    """Do short work beside the event loop. A cancelled caller waits for its end, and can then close what it uses."""
+    call = _THREADS.submit(work, *arguments)
+    try:
+        return await asyncio.wrap_future(call)
+    except asyncio.CancelledError:
+        if not call.cancel():
+            await asyncio.gather(asyncio.wrap_future(call), return_exceptions=True)
+        raise
+
+
+class Cutter:
+    """Cuts one stream. The cuts depend only on the data since the cut before, not on how they arrive."""
+
+    def __init__(self) -> None:
+        self._tail = b""
+
+    def take(self, batch: list[bytes]) -> list[Chunk]:
+        """The chunks that these further bytes complete. An empty list ends the stream."""
+        data = b"".join([self._tail, *batch])
+        views = [found.data for found in _tools.cutter.cut_buf(data)] if data else []
+        self._tail = bytes(views.pop()) if batch and views else b""
+        return [Chunk(ZEROS if _EMPTY.startswith(view) else blake3(view).digest(), len(view), view) for view in views]
+
+
+async def cut(body: AsyncIterator[bytes]) -> AsyncGenerator[list[Chunk]]:
+    """The chunks of a stream, some at a time."""
+    cutter = Cutter()
+    async for batch in batches(body, lambda: _BATCH_BYTES):
+        if chunks := await in_thread(cutter.take, batch):
+            yield chunks
+    if chunks := await in_thread(cutter.take, list[bytes]()):
+        yield chunks
+
+
+def compress(data: bytes | memoryview) -> bytes:
+    """The payload of a chunk: a zstd frame if that is shorter, else the data."""
+    frame = _tools.compressor.compress(data)
+    return frame if len(frame) < len(data) else bytes(data)
+
+
+def expand(entry: Entry, payload: bytes) -> bytes:
+    """The verified data of a chunk that is no hole. Raises Damaged."""
+    data = payload
+    try:
+        # The library allocates what the frame announces.
+        if len(payload) < entry.size <= CHUNK_MAX_BYTES and zstandard.frame_content_size(payload) == entry.size:
+            data = _tools.decompressor.decompress(payload)
+    except zstandard.ZstdError:
+        raise Damaged("a chunk can't be decompressed") from None
+    if len(data) != entry.size or blake3(data).digest() != entry.digest:
+        raise Damaged("a chunk has another digest than recorded")
+    return data

@@ -1,0 +1,96 @@
+"""What grows with an image or a store is kept in files without names, which end with their process."""
+
+import errno
+import os
+import sqlite3
+import tempfile
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from blake3 import blake3
+
+from zonegw.blobs.dedup import layout
+from zonegw.blobs.dedup.chunks import Arguments, Result, in_thread
+from zonegw.blobs.dedup.shelf import Shelf
+from zonegw.errors import DataUnavailable, StorageFull
+
+_CACHE_KIB = 64
+_SPOOLED_BYTES = 16 << 10
+_PIECE_BYTES = 512 << 10
+
+
+async def on_disk(work: Callable[[*Arguments], Result], *arguments: *Arguments) -> Result:
+    """`in_thread` for work on these files. Raises StorageFull, DataUnavailable."""
+    try:
+        return await in_thread(work, *arguments)
+    except (OSError, sqlite3.OperationalError) as error:
+        code = error.errno if isinstance(error, OSError) else error.sqlite_errorname
+        kind = StorageFull if code in (errno.ENOSPC, errno.EDQUOT, "SQLITE_FULL") else DataUnavailable
+        raise kind("this gateway can't write temporary files to its data_dir", cause=error) from error
+
+
+class Tables:
+    """An SQLite database for one thread at a time. It is made when it is first used."""
+
+    def __init__(self, directory: Path, schema: str) -> None:
+        self._directory, self._schema = directory, schema
+        self._connection: sqlite3.Connection | None = None
+
+    def run(self, statement: str, *values: object) -> list[Any]:
+        if self._connection is None:
+            handle, path = tempfile.mkstemp(dir=self._directory, prefix="chunks-")
+            try:
+                os.close(handle)
+                self._connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+                self._connection.executescript(
+                    f"PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -{_CACHE_KIB}; "
+                    f"BEGIN; {self._schema}"
+                )
+            finally:
+                os.unlink(path)
+        return self._connection.execute(statement, values).fetchall()
+
+    def close(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+
+
+class Draft:
+    """A container that is being filled."""
+
+    def __init__(self, directory: Path, container: bytes) -> None:
+        self.id = container
+        self.slots = self.size = 0
+        self._file = tempfile.SpooledTemporaryFile(_SPOOLED_BYTES, dir=directory)  # noqa: SIM115
+        self._rows = bytearray()
+        self._digest = blake3()
+
+    def add(self, digest: bytes, size: int, payload: bytes) -> None:
+        """Fill the next slot. Call it `on_disk`."""
+        self._file.write(payload)
+        self._rows += layout.ROW.pack(digest, size, len(payload))
+        self._digest.update(payload)
+        self.slots += 1
+        self.size += len(payload)
+
+    async def store(self, shelf: Shelf, description: layout.Description, generation: int = 0) -> int:
+        """Make it durable; returns its size."""
+        description.payloads_blake3 = self._digest.hexdigest()
+        await on_disk(self._complete, description)
+        await shelf.write(layout.names_of(self.id)[generation], self._body(), self.size)
+        return self.size
+
+    def _complete(self, description: layout.Description) -> None:
+        self.size += self._file.write(layout.tail_of(description, bytes(self._rows)))
+        self._rows.clear()
+        self._file.seek(0)
+
+    async def _body(self) -> AsyncIterator[bytes]:
+        while piece := await on_disk(self._file.read, _PIECE_BYTES):
+            yield piece
+
+    def close(self) -> None:
+        with suppress(OSError):  # of writing what is no longer needed
+            self._file.close()

@@ -1,0 +1,169 @@
+"""Writes one image: the packs with its new chunks, then its manifest."""
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator
+from concurrent.futures import Future
+from contextlib import closing
+from pathlib import Path
+from typing import NamedTuple
+
+from blake3 import blake3
+
+from zonegw.blobs.dedup import layout
+from zonegw.blobs.dedup.chunks import ZEROS, Chunk, Cutter, compress
+from zonegw.blobs.dedup.known import Known, known_from
+from zonegw.blobs.dedup.layout import HOLE, RUN, Description
+from zonegw.blobs.dedup.manifest import Address
+from zonegw.blobs.dedup.scratch import Draft, on_disk
+from zonegw.blobs.dedup.shelf import Shelf, together
+from zonegw.errors import DataUnavailable
+from zonegw.stores.filesystem import batches
+from zonegw.stores.hashing import Digest, digested
+
+# One request writes a pack to S3, and its index is small enough for each download to have one.
+PACK_BYTES, _PACK_SLOTS = 8 << 20, 2048
+PAGE_RUNS, _PAGE_BYTES, _RUN_BYTES = 1024, 256 << 20, 64 << 20
+# What the uploads of a store have waiting for their digests together, unless each is down to the smallest batch.
+_PENDING_BYTES, _BATCH_MIN_BYTES, _BATCH_MAX_BYTES = 16 << 20, 64 << 10, 2 << 20
+
+
+class Written(NamedTuple):
+    """`stored_bytes` is the size of the new objects."""
+
+    size: int
+    md5: str
+    sha512: str
+    stored_bytes: int
+
+
+async def write(
+    shelf: Shelf, directory: Path, description: Description, parents: list[str], body: AsyncIterator[bytes]
+) -> Written:
+    """Store `body` under the key `description.id`. The manifests with the keys `parents` must stay until this returns.
+    What a failure leaves is collected. Raises StorageFull, DataUnavailable, and errors of `body`."""
+    async with known_from(shelf, directory, parents) as known:
+        writer = _Writer(shelf, directory, description, known)
+        shelf.writers += 1
+        try:
+            return await writer.write(body)
+        finally:
+            shelf.writers -= 1
+            await writer.close()
+
+
+class _Pages:
+    """The pages of a new manifest."""
+
+    def __init__(self, draft: Draft) -> None:
+        self.draft = draft
+        self.ends: list[int] = []
+        self._page = bytearray()
+        self._page_start = self._run_start = self._end = 0
+        self._pack, self._first, self._slots = HOLE, 0, 0
+
+    def add(self, pack: bytes, slot: int, size: int) -> None:
+        if pack != self._pack or slot != self._first + self._slots or self._end - self._run_start >= _RUN_BYTES:
+            self.end_run()
+            self._pack, self._first, self._slots = pack, slot, 0
+        self._slots += pack != HOLE
+        self._end += size
+
+    def end_run(self, is_last: bool = False) -> None:
+        if self._end > self._run_start:
+            self._page += RUN.pack(self._pack, self._first, self._slots, self._end - self._run_start)
+            self._run_start = self._end
+        is_full = len(self._page) >= PAGE_RUNS * RUN.size or self._end - self._page_start >= _PAGE_BYTES
+        if self._page and (is_last or is_full):
+            page, self._page, self._page_start = bytes(self._page), bytearray(), self._end
+            self.draft.add(blake3(page).digest(), len(page), compress(page))
+            self.ends.append(self._end)
+
+
+class _Writer:
+    def __init__(self, shelf: Shelf, directory: Path, description: Description, known: Known) -> None:
+        self._shelf, self._directory, self._description, self._known = shelf, directory, description, known
+        self._cutter = Cutter()
+        self._pages = _Pages(Draft(directory, bytes.fromhex(description.id)))
+        # The last pack is being filled. One more may be on its way to the store.
+        self._packs: deque[Draft] = deque()
+        self._storing: asyncio.Task[None] | None = None
+        self._stored_bytes = 0
+        self._is_sound: dict[bytes, bool] = {}
+        self._begin_pack()
+
+    async def write(self, body: AsyncIterator[bytes]) -> Written:
+        md5, sha512, description = Digest("md5"), Digest("sha512"), self._description
+        digesting: deque[tuple[Future[None], Future[None]]] = deque()
+        async for batch in batches(body, self._batch_bytes):
+            size = sum(map(len, batch))
+            digesting.append((sha512.add(batch), md5.add(batch)))
+            await self._known.advance(size)
+            await self._take(batch)
+            while len(digesting) > _PENDING_BYTES // self._shelf.writers // max(size, self._batch_bytes()):
+                await digested(*digesting.popleft())
+        await self._take([])
+        await self._stored()
+        if self._packs[0].slots:
+            await self._store_pack(self._packs[0])
+        await on_disk(self._pages.end_run, True)
+        while digesting:
+            await digested(*digesting.popleft())
+        description.ends, description.sha512 = self._pages.ends, sha512.hexdigest()
+        self._stored_bytes += await self._pages.draft.store(self._shelf, description)
+        return Written(description.size, md5.hexdigest(), description.sha512, self._stored_bytes)
+
+    def _batch_bytes(self) -> int:
+        return min(max(_PENDING_BYTES // 4 // self._shelf.writers, _BATCH_MIN_BYTES), _BATCH_MAX_BYTES)
+
+    async def _take(self, batch: list[bytes]) -> None:
+        chunks, found = await on_disk(self._look_up, batch)
+        await together(map(self._verify, {pack for pack, _ in found.values() if pack not in self._is_sound}))
+        await on_disk(self._append, chunks, {digest: at for digest, at in found.items() if self._is_sound[at[0]]})
+        while len(self._packs) > 1:
+            await self._stored()
+            self._storing = asyncio.create_task(self._store_pack(self._packs.popleft()))
+            await asyncio.sleep(0)  # a task that has begun closes its pack also when it is cancelled
+
+    def _look_up(self, batch: list[bytes]) -> tuple[list[Chunk], dict[bytes, Address]]:
+        chunks = self._cutter.take(batch)
+        return chunks, self._known.find(chunk.digest for chunk in chunks)
+
+    async def _verify(self, pack: bytes) -> None:
+        """A pack is read before it is built upon: otherwise damage would pass from one backup to all later ones."""
+        try:
+            self._is_sound[pack] = await self._shelf.is_intact(pack)
+        except DataUnavailable:
+            self._is_sound[pack] = False
+
+    def _append(self, chunks: list[Chunk], found: dict[bytes, Address]) -> None:
+        new: dict[bytes, Address] = {}
+        found[ZEROS] = HOLE, 0
+        for digest, size, data in chunks:
+            if digest not in found:
+                pack = self._packs[-1]
+                found[digest] = new[digest] = pack.id, pack.slots
+                pack.add(digest, size, compress(data))
+                if pack.size >= PACK_BYTES or pack.slots >= _PACK_SLOTS:
+                    self._begin_pack()
+            self._pages.add(*found[digest], size)
+        self._known.add(new)
+
+    def _begin_pack(self) -> None:
+        self._packs.append(Draft(self._directory, layout.new_pack(self._description.id)))
+        self._is_sound[self._packs[-1].id] = True
+
+    async def _store_pack(self, pack: Draft) -> None:
+        with closing(pack):
+            self._stored_bytes += await pack.store(self._shelf, Description(pack.id.hex(), self._description.zone))
+
+    async def _stored(self) -> None:
+        if self._storing is not None:
+            await self._storing
+
+    async def close(self) -> None:
+        if self._storing is not None:
+            self._storing.cancel()
+            await asyncio.gather(self._storing, return_exceptions=True)
+        for draft in (*self._packs, self._pages.draft):
+            draft.close()

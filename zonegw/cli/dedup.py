@@ -1,0 +1,153 @@
+"""`zonegw data convert` and `zonegw data extract`: the ways into deduplication, and out of it."""
+
+import argparse
+import asyncio
+import os
+import tempfile
+import time
+from collections.abc import AsyncIterator
+from contextlib import aclosing, asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+from rich.console import Console
+from rich.filesize import decimal
+from rich.progress import BarColumn, DownloadColumn, Progress, TimeRemainingColumn, TransferSpeedColumn
+
+from raftreg.causes import cause_of
+from raftreg.printing import PlainTable
+from zonegw.blobs.dedup import offline
+from zonegw.blobs.dedup.manifest import Manifest
+from zonegw.blobs.dedup.shelf import Shelf
+from zonegw.cli.connection import Commands, add_verb, ask, config_file, moment, show
+from zonegw.config.limits import Limits
+from zonegw.config.stores import FilesystemConfig, stores_in
+from zonegw.errors import GatewayError
+from zonegw.stores.opening import opened
+from zonegw.stores.sparse import write_sparse
+
+_CONVERT = """\
+Rewrite the images of a store as its setting `deduplicate` says: as chunks if it is true, otherwise whole.
+
+The gateway must be running, and reach the registry. It converts one image after the other, and goes on if this command
+is interrupted. Running it again shows the progress, or converts what is left. The exit status is 1 if an image failed.
+"""
+_EXTRACT = """\
+Write a deduplicated image to a file, from its store alone. Without IMAGE, list the images.
+
+It needs no gateway, registry or database, and changes nothing in the store. With --store, only the [[stores]] of the
+configuration are read. The file appears when it is complete and has the image's sha512.
+"""
+_LOOK_S = 0.25
+
+
+def add(verbs: Commands) -> None:
+    text = "deduplicate the images of a store, or make them whole again"
+    convert = add_verb(verbs, "convert", text, _convert, description=_CONVERT)
+    convert.add_argument("store", metavar="STORE", help="its name in [[stores]]")
+    text = "write a deduplicated image to a file, without a gateway"
+    extract = add_verb(verbs, "extract", text, _extract, description=_EXTRACT)
+    extract.add_argument("image", metavar="IMAGE", nargs="?", help="its UUID, or the key of its data")
+    extract.add_argument("--output", type=Path, metavar="FILE", help="the new file")
+    source = extract.add_mutually_exclusive_group(required=True)
+    source.add_argument("--store", metavar="NAME", help="a store of the configuration")
+    text = "the directory of a store; repeat it for the disks of a group"
+    source.add_argument("--directory", type=Path, action="append", metavar="DIR", help=text)
+
+
+def _bar() -> Progress:
+    console = Console(stderr=True)
+    columns = BarColumn(), DownloadColumn(), TransferSpeedColumn(), TimeRemainingColumn()
+    return Progress(*columns, console=console, disable=not console.is_terminal)
+
+
+def _convert(arguments: argparse.Namespace) -> int:
+    state = ask(arguments, "POST", "/data/conversion", store=arguments.store)
+    with _bar() as bar:
+        task = bar.add_task("", total=None)
+        while state["is_running"]:
+            time.sleep(_LOOK_S)
+            state = ask(arguments, "GET", "/data/conversion")
+            bar.update(task, total=state["total_bytes"], completed=state["done_bytes"])
+    form = "deduplicated" if state["deduplicate"] else "made whole, since the store lacks `deduplicate = true`"
+    failures = (f"image {image}: {reason}" for image, reason in state["failed"].items())
+    show(arguments, state, *failures, f"images {form}: {state['converted']}; failed: {len(state['failed'])}")
+    return 1 if state["failed"] else 0
+
+
+def _extract(arguments: argparse.Namespace) -> int:
+    if (arguments.image is None) != (arguments.output is None):
+        raise RuntimeError("give IMAGE and --output FILE; or neither, for a list of the images")
+    if arguments.output is not None and os.path.lexists(arguments.output):
+        raise RuntimeError(f"{arguments.output} exists: name a new file")
+    try:
+        return asyncio.run(_from_store(arguments))
+    except GatewayError as error:
+        raise RuntimeError(str(error)) from error
+    except OSError as error:
+        raise RuntimeError(f"{error.filename or arguments.output}: {error.strerror or cause_of(error)}") from error
+
+
+@asynccontextmanager
+async def _shelf(arguments: argparse.Namespace) -> AsyncIterator[Shelf]:
+    if arguments.directory:
+        yield Shelf.at(*map(offline.Directory, arguments.directory))
+        return
+    file = config_file(arguments)
+    entries = {f"{entry.zone}.{entry.name}" if entry.zone else entry.name: entry for entry in stores_in(file)}
+    if (entry := entries.get(arguments.store)) is None:
+        raise RuntimeError(f"{file} has no store {arguments.store!r}; it has: {', '.join(entries) or 'none'}")
+    if isinstance(entry, FilesystemConfig):
+        yield Shelf.at(offline.Directory(entry.directory))
+        return
+    store = opened(entry, Limits())
+    try:
+        if (shelf := Shelf.of(store)) is None:
+            raise RuntimeError(f"the images of store {arguments.store} are whole: use the tools of that service")
+        yield shelf
+    finally:
+        await store.close()
+
+
+async def _from_store(arguments: argparse.Namespace) -> int:
+    async with _shelf(arguments) as shelf:
+        found = await offline.manifests_in(shelf)
+        if arguments.image is None:
+            return _list(arguments, found)
+        wanted = arguments.image.lower()
+        chosen = [one for key, one in found.items() if one and wanted in (key, one.description.image)]
+        if not chosen:
+            raise RuntimeError(f"the store has no intact manifest of {arguments.image!r}; without IMAGE you get a list")
+        if len({one.description.sha512 for one in chosen}) > 1:
+            keys = ", ".join(one.description.id for one in chosen)
+            raise RuntimeError(f"different data were uploaded to that image; name one of their keys: {keys}")
+        await _write(chosen[0], arguments.output)
+    return show(arguments, _row(chosen[0]), f"{arguments.output}: {decimal(chosen[0].size)}, with the right sha512")
+
+
+async def _write(manifest: Manifest, output: Path) -> None:
+    with tempfile.TemporaryDirectory(dir=output.parent, prefix="extract-") as directory, _bar() as bar:
+        task = bar.add_task("", total=manifest.size)
+        with tempfile.NamedTemporaryFile(dir=directory, delete=False) as file:
+            async with aclosing(offline.verified(manifest)) as pieces:
+                async for piece in pieces:
+                    write_sparse(file.fileno(), [piece])
+                    bar.advance(task, len(piece))
+            os.fsync(file.fileno())
+        os.rename(file.name, output)
+
+
+def _row(manifest: Manifest) -> dict[str, Any]:
+    names = "image", "name", "owner", "created_us", "size", "sha512"
+    return {"key": manifest.description.id} | {name: getattr(manifest.description, name) for name in names}
+
+
+def _list(arguments: argparse.Namespace, found: dict[str, Manifest | None]) -> int:
+    rows = sorted(map(_row, filter(None, found.values())), key=lambda row: row["created_us"] or 0)
+    damaged = [key for key, manifest in found.items() if manifest is None]
+    table = PlainTable("image", "name", "owner", "created at", "size", title=f"{len(rows)} deduplicated images")
+    for row in rows:
+        created = moment(row["created_us"]) if row["created_us"] else ""
+        table.add_row(row["image"], row["name"] or "", row["owner"] or "", created, decimal(row["size"]))
+    warnings = (f"the manifest {key} is damaged" for key in damaged)
+    return show(arguments, {"images": rows, "damaged": damaged}, table, *warnings)

@@ -1,0 +1,67 @@
+"""The directory of a data store at another gateway of the group, as a place for packs and manifests."""
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator
+from dataclasses import dataclass
+from typing import Protocol
+
+from zonegw.errors import GatewaysAway
+from zonegw.group.peers import PeerAway, Peers
+from zonegw.stores.interface import KEY_CHARS
+
+_LOOK_S, _LOOKS_MAX = 0.1, 100
+_ANSWER_MAX_S = 30.0
+
+
+class Copies(Protocol):
+    """See `ReplicatedStores`."""
+
+    async def sizes_at(self, gateway: str, store: str, keys: list[str], max_s: float, /) -> list[int | None]: ...
+
+    def read_at(self, gateway: str, store: str, key: str, end: int, start: int, /) -> AsyncGenerator[bytes]: ...
+
+    async def send(
+        self, gateway: str, store: str, key: str, body: AsyncIterator[bytes], size: int | None, /
+    ) -> str: ...
+
+    async def delete_at(self, gateway: str, store: str, key: str, /) -> bool: ...
+
+    async def containers_at(self, gateway: str, store: str, digit: str, /) -> list[tuple[str, int, float]]: ...
+
+
+@dataclass(frozen=True, slots=True)
+class AtGateway:
+    copies: Copies
+    peers: Peers
+    gateway: str
+    store: str
+
+    async def _linked(self) -> None:
+        """A link that has just broken may be back in a moment."""
+        for _ in range(_LOOKS_MAX):
+            if self.gateway not in self.peers.returning():
+                break
+            await asyncio.sleep(_LOOK_S)
+        if self.gateway not in self.peers.linked():
+            raise GatewaysAway("a gateway of this zone is away", cause=self.gateway, retry_after_s=1)
+
+    async def size(self, name: str) -> int | None:
+        await self._linked()
+        return (await self.copies.sizes_at(self.gateway, self.store, [name], _ANSWER_MAX_S))[0]
+
+    def read(self, name: str, start: int, end: int) -> AsyncGenerator[bytes]:
+        return self.copies.read_at(self.gateway, self.store, name, end, start)
+
+    async def write(self, name: str, body: AsyncIterator[bytes], size: int | None) -> None:
+        await self.copies.send(self.gateway, self.store, name, body, size)
+
+    async def delete(self, name: str) -> None:
+        await self._linked()
+        if not await self.copies.delete_at(self.gateway, self.store, name):
+            raise PeerAway(self.gateway, f"it can't delete {name}")
+
+    async def names(self) -> AsyncGenerator[tuple[str, int, float]]:
+        await self._linked()
+        for digit in sorted(KEY_CHARS):
+            for found in await self.copies.containers_at(self.gateway, self.store, digit):
+                yield found

@@ -1,0 +1,26 @@
+"""Operator socket: the conversion of a store to deduplicated images, or back."""
+
+from dataclasses import asdict
+
+from aiohttp import web
+
+from zonegw.data.conversion import Conversion
+from zonegw.errors import NotFound
+from zonegw.operators.app import json_object, json_response
+
+
+class ConversionHandlers:
+    def __init__(self, conversion: Conversion) -> None:
+        self._conversion = conversion
+
+    def routes(self) -> list[web.RouteDef]:
+        return [web.post("/data/conversion", self.begin), web.get("/data/conversion", self.progress)]
+
+    async def begin(self, request: web.Request) -> web.Response:
+        """Body: {"store": NAME}."""
+        return json_response(asdict(self._conversion.begin(str((await json_object(request)).get("store")))))
+
+    async def progress(self, request: web.Request) -> web.Response:
+        if self._conversion.progress is None:
+            raise NotFound("the conversion has ended with a restart or a change of leader: begin it again to go on")
+        return json_response(asdict(self._conversion.progress))

@@ -1,6 +1,7 @@
 """Faults for clusters of real or simulated processes, and a checker for the results.
 
 night         the busy night: a run with its own cluster, clients and order of faults
+dedup         deduplicated and replicated backups: a run with its own cluster, clients and faults
 scenarios     one run of the suite: cluster, clients, faults, healing, checks
 faults        ways to break a running cluster
 workloads     clients that work meanwhile

@@ -2,6 +2,7 @@
 
 FAULTS and WORKLOAD are comma-separated lists; the default is everything that can run. The last line is the verdict.
 WORKLOAD=night is a run of its own: hundreds of transfers at once at three gateways, whose leader fails.
+So is WORKLOAD=dedup: kills, power loss and partitions while backups are deduplicated, replicated and collected.
 Exit status: 0 no violation, 1 violations or undecided checks, 2 wrong usage, 3 the run could not be completed.
 """
 
@@ -28,9 +29,12 @@ from chaos.checker.validators.night import figures
 from chaos.checkout import RUN_DIR, commit
 from chaos.cluster import environment
 from chaos.cluster.state_file import ClusterError
-from chaos.cluster.under_test import Shape
+from chaos.cluster.under_test import ClusterUnderTest, Shape
+from chaos.dedup import cluster as dedup
+from chaos.dedup.faults import FAULTS as DEDUP_FAULTS
+from chaos.dedup.workload import Dedup
 from chaos.faults.known import FAULTS, faults
-from chaos.names import UnknownName
+from chaos.names import UnknownName, chosen
 from chaos.night import scenario as night
 from chaos.night.cluster import SHAPE
 from chaos.report.page import Facts, page, table
@@ -65,7 +69,7 @@ def _plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
     parser.add_argument("--time", type=float, default=DEFAULT_TIME_S, metavar="S", help="seconds of faults")
     parser.add_argument("--seed", type=int, default=None, help="seed of faults and clients (default: random)")
     parser.add_argument("--faults", default="", help=f"of {', '.join(FAULTS)}")
-    parser.add_argument("--workload", default="", help=f"of {', '.join(WORKLOADS)}; or {night.NAME}")
+    parser.add_argument("--workload", default="", help=f"of {', '.join(WORKLOADS)}; or {night.NAME}; or {Dedup.name}")
     parser.add_argument("--peers", type=int, choices=(3, 5), default=3, help="voters of the registry")
     parser.add_argument("--observers", type=int, choices=(0, 1, 2), default=1)
     parser.add_argument("--zones", default="ams,fra", help="a gateway in each")
@@ -79,7 +83,7 @@ def _plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
     busy.add_argument("--image-mib", type=count, default=usual.image_mib, metavar="N", help="each (%(default)s)")
     busy.add_argument("--shared-store", action="store_true", help="one data store; counts the bytes between gateways")
     given = parser.parse_args(arguments)
-    is_night = night.NAME in _names(given.workload)
+    is_night, is_dedup = (name in _names(given.workload) for name in (night.NAME, Dedup.name))
     zones = _names(given.zones)
     if not zones or len(set(zones)) < len(zones):
         parser.error(f"--zones needs one zone or more, each once, such as ams,fra; not {given.zones!r}")
@@ -91,8 +95,8 @@ def _plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
         directory=given.directory / f"{time.strftime('%Y%m%dT%H%M%S')}-{seed}",
         seed=seed,
         time_s=given.time,
-        faults=faults(_names(given.faults)),
-        workloads=() if is_night else workloads(_names(given.workload)),
+        faults=chosen("fault", DEDUP_FAULTS, _names(given.faults)) if is_dedup else faults(_names(given.faults)),
+        workloads=() if is_night or is_dedup else workloads(_names(given.workload)),
         shape=Shape(given.peers, given.observers, tuple(zones), tuple(groups), given.cut_off),
         each_once=given.each_once,
     )
@@ -101,6 +105,12 @@ def _plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
         return _of_night(plan, parser, given), load
     if load != usual:
         parser.error("--uploads, --downloads, --image-mib and --shared-store need WORKLOAD=night")
+    if is_dedup:
+        if len(_names(given.workload)) > 1 or plan.shape != Shape():
+            parser.error(
+                "the workload dedup runs alone on its own cluster: it takes TIME, SEED, FAULTS and --each-once"
+            )
+        return replace(plan, shape=dedup.SHAPE, workloads=[Dedup]), None
     return plan, None
 
 
@@ -132,7 +142,8 @@ async def _with_progress(plan: Plan, load: night.Load | None) -> Ran:
         def now(what: str, done_s: float) -> None:
             progress.update(task, description=what, completed=done_s)
 
-        return await (run(plan, now) if load is None else night.run(plan, load, now))
+        made_by = dedup.DedupCluster if Dedup in plan.workloads else ClusterUnderTest
+        return await (run(plan, now, made_by=made_by) if load is None else night.run(plan, load, now))
 
 
 def _print_results(ran: Ran, command: str) -> int:
@@ -177,17 +188,18 @@ def _facts(ran: Ran, command: str, measured: dict[str, str]) -> Facts:
 
 def command_of(plan: Plan, load: night.Load | None = None) -> str:
     """The command that repeats a run: the same faults in the same order, and the same choices of the clients."""
-    chosen = ",".join(fault.name for fault in plan.faults)
+    named = ",".join(fault.name for fault in plan.faults)
     if load is not None:
         options = f"--uploads {load.uploads} --downloads {load.downloads} --image-mib {load.image_mib}"
         options += " --shared-store" if load.shared_store else ""
-        return f'make chaos SEED={plan.seed} FAULTS={chosen} WORKLOAD={night.NAME} ARGS="{options}"'
+        return f'make chaos SEED={plan.seed} FAULTS={named} WORKLOAD={night.NAME} ARGS="{options}"'
     work = ",".join(workload.name for workload in plan.workloads)
     shape = f"--peers {plan.shape.peers} --observers {plan.shape.observers} --zones {','.join(plan.shape.zones)}"
     shape += f" --groups {','.join(plan.shape.groups)}" if plan.shape.groups else ""
     shape += f" --cut-off {plan.shape.cut_off}" if plan.shape.cut_off else ""
+    shape = "" if Dedup in plan.workloads else shape
     shape += " --each-once" if plan.each_once else ""
-    return f'make chaos TIME={plan.time_s:g} SEED={plan.seed} FAULTS={chosen} WORKLOAD={work} ARGS="{shape}"'
+    return f'make chaos TIME={plan.time_s:g} SEED={plan.seed} FAULTS={named} WORKLOAD={work} ARGS="{shape}"'
 
 
 if __name__ == "__main__":

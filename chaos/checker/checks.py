@@ -20,6 +20,7 @@ from chaos.checker.image_histories import histories as histories_of
 from chaos.checker.linearizability import UNKNOWN, VIOLATION, Linearizability
 from chaos.checker.parked import ParkedWrite, as_readers_saw
 from chaos.checker.results import FAIL, Check, Image, Result, Violation, overall
+from chaos.checker.validators.dedup import check_dedup
 from chaos.checker.validators.feeds import check_feeds
 from chaos.checker.validators.groups import GroupEvidence, check_groups
 from chaos.checker.validators.night import NightEvidence, check_night
@@ -85,6 +86,7 @@ def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check
         check_feeds(operations, evidence.changes),
         check_digests(evidence.digests, evidence.processes),
         *check_groups(evidence.groups, evidence.registry, histories, operations),
+        *check_dedup(operations, histories),
     ]
     if evidence.night:
         checks += check_night(operations, evidence.night)

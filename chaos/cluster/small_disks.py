@@ -1,4 +1,4 @@
-"""Small file systems in image files on loop devices, so that the disk of one process can be full.
+"""Small file systems in image files on loop devices, so that the disk of one process can be full or lose power.
 
 Where they can't be mounted, `missing` contains the reason.
 """
@@ -11,11 +11,14 @@ import os
 import shutil
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 from chaos import config
-from chaos.cluster.processes import ProcessError
+from chaos.cluster.processes import ProcessError, wait_until
 
+# Writes within so much time can have the same time stamp.
+_TICK_S = 0.02
 _FILLER = "filler"
 # A disk is filled with pieces of the first size, then of the next ones.
 _PIECES = (64 << 20, 1 << 20, 4 << 10)
@@ -72,6 +75,16 @@ class SmallDisks:
         finally:
             os.close(handle)
 
+    def lose_power(self, *places: Path) -> None:
+        """Leave of these unused disks what has reached the device, without what is only in the kernel's memory. They
+        replay their journals, as after a power failure. Raises ProcessError."""
+        states = {place: _state_of(self._images[place]) for place in places}
+        for place, state in states.items():
+            _run("umount", str(place))
+            image = state.replace(self._images.pop(place))
+            _run("mount", "-o", "loop", str(image), str(place))
+            self._images[place] = image
+
     def remove_all(self) -> None:
         """Unmount all, and delete their contents."""
         for place in list(self._images):
@@ -99,6 +112,21 @@ class SmallDisks:
             raise
         self._images[place] = image
         (place / "lost+found").rmdir()
+
+
+def _state_of(image: Path) -> Path:
+    """A copy of the image file, from a time in which the kernel wrote nothing to it."""
+    state = image.with_suffix(".state")
+
+    def is_copied() -> bool:
+        written_at = image.stat().st_mtime_ns
+        time.sleep(_TICK_S)
+        _run("cp", "--sparse=always", str(image), str(state))
+        return image.stat().st_mtime_ns == written_at
+
+    if not wait_until(is_copied, config.COMMAND_TIMEOUT_S):
+        raise ProcessError(f"{image} is still being written")
+    return state
 
 
 def _aside(store: Path) -> Path:

@@ -65,10 +65,10 @@ class Data(Workload):
                     await download(abroad, one, promised=False)
 
 
-async def download(zone: ZoneClient, one: str, *, promised: bool = True) -> None:
+async def download(zone: ZoneClient, one: str, *, promised: bool = True) -> Answer | None:
     """Read an image's data. A zone that has no metadata of them yet returns 204."""
     path = f"/v2/images/{one}/file"
-    await zone.noted("download", {"uuid": one}, "GET", path, _checksum, good=(200,), promised=promised)
+    return await zone.noted("download", {"uuid": one}, "GET", path, _checksum, good=(200,), promised=promised)
 
 
 async def arrived(zone: ZoneClient, one: str) -> None:

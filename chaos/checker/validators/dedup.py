@@ -1,0 +1,31 @@
+"""The end of a run with replicated backups. That downloads have the hash of their upload is checked for all runs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from chaos.checker.history import Operation
+from chaos.checker.image_histories import ImageHistory
+from chaos.checker.results import Check
+
+# Kinds of operations: the time in which no zone can read from another, and a wait for a promise about the stores.
+ALONE, SETTLED = "zones-alone", "settled"
+
+
+def check_dedup(operations: Sequence[Operation], histories: Mapping[str, ImageHistory]) -> list[Check]:
+    """No checks for other runs."""
+    checks = [_restored(one, histories) for one in operations if one.kind == ALONE]
+    for wait in (one for one in operations if one.kind == SETTLED and one.acknowledged):
+        checks.append(check := Check(wait.asked["promise"], "data"))
+        check.verify(not wait.answered["exceptions"], "; ".join(wait.answered["exceptions"]), wait.number)
+    return checks
+
+
+def _restored(alone: Operation, histories: Mapping[str, ImageHistory]) -> Check:
+    check = Check("each zone serves every acknowledged backup by itself", "data")
+    for history in histories.values():
+        if history.acknowledged("upload") and all(one.number > alone.number for one in history.possible("delete")):
+            served = {one.value("gateway") for one in history.acknowledged("download") if one.number > alone.number}
+            for gateway in alone.asked["gateways"]:
+                check.verify(gateway in served, f"{gateway} did not serve image {history.uuid}")
+    return check

@@ -1,0 +1,45 @@
+"""A real S3 server on loopback: SeaweedFS in one process."""
+
+import json
+import re
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+from zonegw.config.limits import Limits
+from zonegw.config.stores import S3Config
+from zonegw.stores.connection import Request
+from zonegw.stores.s3_connection import S3Connection
+
+
+def configure(directory: Path, users: Mapping[str, list[str]], secret: str, port: Callable[[str], int]) -> list[str]:
+    """Write the files, and return the arguments of `weed` in this directory. `users` has the actions by access key,
+    and the file `key` their secret. The API listens on `port("s3")`."""
+    identities = [
+        {"name": name.rpartition(":")[2], "actions": actions, "credentials": [{"accessKey": name, "secretKey": secret}]}
+        for name, actions in users.items()
+    ]
+    (directory / "users.json").write_text(json.dumps({"identities": identities}))
+    (directory / "master.toml").write_text("[master.volume_growth]\ncopy_1 = 1\n")  # every bucket gets volumes
+    (directory / "key").write_text(secret)
+    options = {
+        "ip": "127.0.0.1", "dir": ".", "master.telemetry": "false", "master.peers": "none", "volume.max": 1000,
+        "volume.minFreeSpace": "100MiB", "filer.localSocket": "filer.sock", "s3": "true", "s3.config": "users.json",
+        "s3.localSocket": "s3.sock", "s3.port.iceberg": 0,
+    }  # fmt: skip
+    for server in ("master", "volume", "filer", "s3"):
+        options[f"{server}.port"], options[f"{server}.port.grpc"] = port(server), port(f"{server}-grpc")
+    return ["-logtostderr", "server", *(f"-{name}={value}" for name, value in options.items())]
+
+
+async def ask(bucket: S3Config, method: str, **params: str) -> str:
+    """One request about the bucket itself."""
+    connection = S3Connection(bucket, Limits())
+    try:
+        return (await connection.document(Request(method, "", params=params))).decode()
+    finally:
+        await connection.close()
+
+
+async def names(bucket: S3Config) -> list[str]:
+    """The names of the first thousand objects and unfinished uploads."""
+    return re.findall("<Key>(.*?)</Key>", await ask(bucket, "GET") + await ask(bucket, "GET", uploads=""))

@@ -1,0 +1,1 @@
+"""`make chaos WORKLOAD=dedup`: faults while backups are deduplicated, replicated and collected."""

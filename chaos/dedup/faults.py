@@ -1,0 +1,72 @@
+"""The faults of this workload: those that hit image data on their way."""
+
+from __future__ import annotations
+
+import random
+from typing import ClassVar
+
+from chaos.cluster.links import Mode
+from chaos.cluster.under_test import ClusterUnderTest
+from chaos.dedup.cluster import ON_FILES, ON_S3, S3
+from chaos.faults import group
+from chaos.faults.fault import Aim, Fault
+from chaos.faults.partition import ZoneAlone
+
+
+class KillZone(Fault):
+    """SIGKILL of all gateways of a zone."""
+
+    name = "kill-s3-gateway"
+    zone: ClassVar[str] = ON_S3
+
+    def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
+        self._victims = [name for name in cluster.gateway_processes if cluster.zone_of(name) == self.zone]
+        down = {one for name in self._victims for one in cluster.affected_by(name)}
+        return Aim(f"zone {self.zone}", down=tuple(sorted(down)))
+
+    def inject(self, cluster: ClusterUnderTest) -> None:
+        cluster.kill(*self._victims)
+
+    def heal(self, cluster: ClusterUnderTest) -> None:
+        cluster.restart(*self._victims)
+
+
+class PowerLoss(KillZone):
+    """Their disks also lose what the kernel has not written yet."""
+
+    name = "power-loss-s3-gateway"
+
+    def available(self, cluster: ClusterUnderTest) -> str | None:
+        return cluster.small_disks.missing
+
+    def inject(self, cluster: ClusterUnderTest) -> None:
+        super().inject(cluster)
+        cluster.small_disks.lose_power(*map(cluster.wiring.gateway_dir, self._victims))
+
+
+class PowerLossOfGroup(PowerLoss):
+    name, zone = "power-loss-group", ON_FILES
+
+
+class S3Away(Fault):
+    """Requests don't arrive, or take effect and lose their answers."""
+
+    name = "partition-s3"
+    _mode: Mode = "reset"
+
+    def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
+        self._mode = chance.choice(("blackhole", "reset"))
+        return Aim(f"S3 of {ON_S3} ({self._mode})", down=tuple(cluster.single_gateways))
+
+    def inject(self, cluster: ClusterUnderTest) -> None:
+        cluster.links.cut(S3, "downstream" if self._mode == "blackhole" else None, mode=self._mode)
+
+    def heal(self, cluster: ClusterUnderTest) -> None:
+        cluster.links.heal(S3)
+
+
+_ALL: tuple[type[Fault], ...] = (
+    KillZone, PowerLoss, PowerLossOfGroup, S3Away, ZoneAlone, group.KillLeader, group.KillFollower, group.PauseLeader,
+    group.IsolateLeader, group.IsolateFollower,
+)  # fmt: skip
+FAULTS = {fault.name: fault for fault in _ALL}

@@ -1,0 +1,146 @@
+"""Servers in both zones are backed up again and again. A rule replicates the backups, and any of them is deleted."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import random
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from typing import Any, ClassVar
+
+from chaos import config
+from chaos.checker.validators.dedup import ALONE, SETTLED
+from chaos.cluster import seaweed
+from chaos.cluster.groups import disks
+from chaos.cluster.readout import registry_images
+from chaos.dedup.cluster import ON_FILES, DedupCluster
+from chaos.workloads.data import download
+from chaos.workloads.image_set import number
+from chaos.workloads.images_api import OCTETS
+from chaos.workloads.recording import ZoneClient
+from chaos.workloads.workload import Site, Workload, new_uuid
+
+_SERVERS_PER_ZONE, _KEPT = 2, 5
+# A disk has blocks, a third of them holes. Enough change in a day that packs are soon worth repacking.
+_BLOCK_BYTES, _BLOCKS, _CHANGED_BLOCKS = 32 << 10, 48, 5
+# An upload lasts so many of a client's pauses, so that faults find some under way.
+_PIECES = 16
+_READER = "dedup-reader"
+# A lease, and the pause after a failed copy or sweep.
+_SETTLE_MAX_S = 150.0
+
+
+class Dedup(Workload):
+    name: ClassVar[str] = "dedup"
+
+    async def prepare(self, site: Site) -> None:
+        async with site.cluster.client(config.RECOVERY_MAX_S) as registry:
+            await registry.set_rule("backups", {"properties": {"image_type": "backup"}, "copies": 2, "keep_s": 0})
+
+    def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
+        return [self._server(site, home, rank) for home in site.cluster.gateways for rank in range(_SERVERS_PER_ZONE)]
+
+    async def _server(self, site: Site, home: str, rank: int) -> None:
+        process = f"dedup-{home}-{rank}"
+        chance, other = site.chance(process), next(one for one in site.cluster.gateways if one != home)
+        server, disk, kept = new_uuid(chance), [_block(chance) for _ in range(_BLOCKS)], list[str]()
+        async with (
+            ZoneClient(site.cluster, home, site.history, process) as at_home,
+            ZoneClient(site.cluster, other, site.history, process) as abroad,
+        ):
+            while await site.pace():
+                if not await _back_up(at_home, one := new_uuid(chance), server, b"".join(disk)):
+                    await asyncio.sleep(_PIECES * config.CLIENT_PACE_S)
+                    continue
+                kept.append(one)
+                if len(kept) > _KEPT:
+                    victim = kept.pop(chance.randrange(len(kept)))
+                    if await download(at_home, victim):  # otherwise it stays for the check at the end
+                        await _delete(at_home, victim)
+                if chance.random() < 0.2:
+                    await download(abroad, kept[0], promised=False)
+                for _ in range(_CHANGED_BLOCKS):
+                    disk[chance.randrange(_BLOCKS)] = _block(chance)
+
+    async def finish(self, site: Site) -> None:
+        """Wait for the copies, read everything in each zone without the other, and delete it all."""
+        cluster = site.cluster
+        assert isinstance(cluster, DedupCluster)
+        await _settled(site, "every backup gets its copy in the other zone", lambda: _not_replicated(cluster))
+        await _settled(site, "packs and manifests are on two disks", lambda: asyncio.to_thread(_single, cluster))
+        images = await _images(cluster)
+        between = [f"interzone-{gateway}" for gateway in cluster.gateways]
+        await asyncio.to_thread(cluster.links.cut, between)
+        alone = site.history.invoke("dedup-links", ALONE, gateways=cluster.gateways)
+        for gateway in cluster.gateways:
+            async with ZoneClient(cluster, gateway, site.history, _READER, timeout_s=config.RECOVERY_MAX_S) as zone:
+                for one in (image["uuid"] for image in images if image["status"] == "active"):
+                    await download(zone, one, promised=False)
+        site.history.ok(alone)
+        await asyncio.to_thread(cluster.links.heal, between)
+        for gateway in cluster.gateways:
+            async with ZoneClient(cluster, gateway, site.history, _READER, timeout_s=config.RECOVERY_MAX_S) as zone:
+                for one in (image["uuid"] for image in images if image["home_zone"] == zone.zone):
+                    await _delete(zone, one)
+        await _settled(site, "the stores are empty after the last delete", lambda: _left_over(cluster))
+
+
+def _block(chance: random.Random) -> bytes:
+    """Their sizes vary, so a change moves all that follows, as in a compressed qcow2."""
+    size = _BLOCK_BYTES + chance.randrange(512)
+    return chance.choice((bytes(size), chance.randbytes(size), chance.randbytes(size // 2).hex().encode()))
+
+
+async def _back_up(zone: ZoneClient, one: str, server: str, data: bytes) -> bool:
+    async def slowly() -> AsyncIterator[bytes]:
+        step = -(-len(data) // _PIECES)
+        for start in range(0, len(data), step):
+            await asyncio.sleep(config.CLIENT_PACE_S)
+            yield data[start : start + step]
+
+    body = {"id": one, "name": f"backup {one}", "disk_format": "raw", "container_format": "bare"}
+    body |= {"image_type": "backup", "instance_uuid": server}
+    if not await zone.noted("create", {"uuid": one}, "POST", "/v2/images", number, json=body):
+        return False
+    asked = {"uuid": one, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
+    return bool(await zone.noted("upload", asked, "PUT", f"/v2/images/{one}/file", data=slowly(), headers=OCTETS))
+
+
+async def _delete(zone: ZoneClient, one: str) -> None:
+    await zone.noted("delete", {"uuid": one}, "DELETE", f"/v2/images/{one}")
+
+
+async def _settled(site: Site, promise: str, exceptions: Callable[[], Awaitable[list[str]]]) -> None:
+    """Wait until the promise has no exceptions, and record those that remain."""
+    operation, end = site.history.invoke(_READER, SETTLED, promise=promise), time.monotonic() + _SETTLE_MAX_S
+    while (found := await exceptions()) and time.monotonic() < end:  # noqa: ASYNC110 - other processes
+        await asyncio.sleep(config.FILES_LOOK_S)
+    site.history.ok(operation, exceptions=found[: config.PROBLEMS_SHOWN_MAX])
+
+
+async def _images(cluster: DedupCluster) -> list[Any]:
+    async with cluster.client(config.RECOVERY_MAX_S) as registry:
+        return [*await registry_images(registry)]
+
+
+async def _not_replicated(cluster: DedupCluster) -> list[str]:
+    active = [image for image in await _images(cluster) if image["status"] == "active"]
+    zones = {one["uuid"]: sorted(at["zone"] for at in one["locations"] if at["status"] == "active") for one in active}
+    return [f"image {one} is in {there}" for one, there in zones.items() if there != sorted(cluster.zones)]
+
+
+def _files(cluster: DedupCluster) -> Counter[tuple[str, str]]:
+    """On how many of the group's disks each name is, with each SHA-512."""
+    group = cluster.groups[ON_FILES]
+    return Counter(file for peer in group.peers for file in disks.checksums(group.data_dir(peer)).items())
+
+
+def _single(cluster: DedupCluster) -> list[str]:
+    return [f"file {name}" for (name, _), copies in _files(cluster).items() if copies < config.GROUP_COPIES]
+
+
+async def _left_over(cluster: DedupCluster) -> list[str]:
+    files = [f"file {name}" for name, _ in await asyncio.to_thread(_files, cluster)]
+    return files + [f"object {name}" for name in await seaweed.names(cluster.bucket)]

@@ -24,6 +24,7 @@ from zonegw.database.store import Store
 from zonegw.errors import GatewayError, ZoneRetired
 from zonegw.fair_queue import waiting_metrics
 from zonegw.interzone.app import InterzoneHandlers, build_interzone_app
+from zonegw.interzone.orders import Orders
 from zonegw.machine import Machine
 from zonegw.operators.app import Handlers, build_operators_app
 from zonegw.operators.cache import CacheHandlers
@@ -79,7 +80,8 @@ class Listeners:
 
     def interzone_routes(self, core: Core) -> Routes:
         limits, traffic = self._config.limits, core.machine.traffic
-        return InterzoneHandlers(core.own_stores, core.reader, core.remote_uploads, limits, traffic).routes()
+        order = Orders(core.copier, core.remote_uploads).carry_out
+        return InterzoneHandlers(core.own_stores, core.reader, core.remote_uploads, limits, traffic, order).routes()
 
     def operator_routes(self, core: Core) -> Routes:
         wake = [core.garbage.listed.set, core.garbage.far_listed.set, core.deletions.ask, core.drainer.wake]

@@ -350,7 +350,7 @@ def kind_in_images_api(method: str, path: str) -> Kind:
 
 
 def kind_for_zones(method: str, _path: str) -> Kind:
-    """A POST of another zone reads: its list of ranges would not fit into a header."""
+    """A POST of another zone reads ranges, or is an order, which works in steps."""
     return Kind.LOCAL if method in ("GET", "POST") else Kind.WRITE
 
 

@@ -41,6 +41,7 @@ from zonegw.imports.meter import Meter
 from zonegw.imports.preparation import Preparation
 from zonegw.imports.web_download import WebDownload
 from zonegw.imports.workspace import Workshop
+from zonegw.interzone.client import OrderFailed
 from zonegw.interzone.copier import Copier
 from zonegw.interzone.copy_steps import check_copy
 from zonegw.records import Image
@@ -262,13 +263,23 @@ class Import:
             return
         if self.job.method == COPY_IMAGE and await self._copy(store):
             return
+        try:
+            await self._write(store, may_order=self.job.method == COPY_IMAGE)
+        except OrderFailed as error:
+            logger.warning("image %s is sent as a whole: %s", self.job.uuid, error)
+            await self._write(store, may_order=False)
+
+    async def _write(self, store: str, *, may_order: bool) -> None:
+        staged, copier = self._progress.staged, self._runner.copier
         async with self._ingest.arrival() as arrival:
             grant = await arrival.begin(steps.BeginImportData(arrival.ticket, self.job.id, store))
             image = cast("Image", grant.image)
             size = self._changed.size if self._changed else staged["size"] if staged else image["size"]
             self._meter.begin(f"writing to store {store}", size)
-            async with aclosing(await self._source(image)) as body:
-                placed = await arrival.write(self._while_wanted(body), f"project {image['owner']}", size)
+            placed = await copier.order(grant.target, arrival.ticket.key, self.job.uuid) if may_order else None
+            if placed is None:
+                async with aclosing(await self._source(image)) as body:
+                    placed = await arrival.write(self._while_wanted(body), f"project {image['owner']}", size)
             if staged is None:
                 check_copy(image, placed)
             elif self._changed is None and staged["sha512"] != placed["sha512"]:

@@ -5,7 +5,7 @@ gateways know: from the registry, or because they uploaded the data themselves.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextlib import aclosing, contextmanager
 from functools import partial
 
@@ -32,13 +32,15 @@ from zonegw.database import zone_end
 from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, DataUnavailable, Forbidden, GatewayError, ZoneRetired
 from zonegw.fair_queue import FairQueue
-from zonegw.interzone import frames, ranges, tls
+from zonegw.interzone import chunk_lists, frames, ranges, tls
 from zonegw.interzone.ranges import Range
 from zonegw.interzone.remote_uploads import RemoteUploads
 from zonegw.interzone.traffic import Traffic
 from zonegw.stores.interface import is_key
 
 DATA_PATH = "/zonegw/v1/data"
+CHUNKS_PATH = "/zonegw/v1/chunks"
+ORDERS_PATH = "/zonegw/v1/orders"
 RANGES_PATH = "/zonegw/v1/ranges"
 READY_PATH = "/zonegw/v1/ready"
 # UUID of the image that uploaded data belong to.
@@ -113,8 +115,10 @@ class InterzoneHandlers:
     """What other zones can ask for."""
 
     def __init__(
-        self, own: OwnStores, reader: Reader, uploads: RemoteUploads, limits: Limits, traffic: Traffic
-    ) -> None:
+        self, own: OwnStores, reader: Reader, uploads: RemoteUploads, limits: Limits, traffic: Traffic,
+        carry_out: Callable[[str, str, str, str | None], AsyncGenerator[bytes]],
+    ) -> None:  # fmt: skip
+        self._carry_out = carry_out
         self._own = own
         self._traffic = traffic
         self._reader = reader
@@ -127,13 +131,17 @@ class InterzoneHandlers:
         return [
             web.get(READY_PATH, self.ready, allow_head=False),
             web.get(DATA_PATH + "/{key}", self.read, allow_head=False),
+            web.get(CHUNKS_PATH + "/{key}/{start:[0-9]{1,18}}", self.read_chunks, allow_head=False),
             web.post(RANGES_PATH + "/{key}", self.read_ranges),
+            web.post(ORDERS_PATH + "/{key}", self.order),
             web.put(DATA_PATH + "/{key}", self.put),
             web.delete(DATA_PATH + "/{key}", self.withdraw),
         ]
 
     async def ready(self, request: web.Request) -> web.Response:
-        body = {"zone": self._own.zone, "stores": self._own.offered, "takes_frames": True}
+        own = self._own
+        ordering = [name for name in (None, *own.offered) if own.deduplicates(name or own.default)]
+        body = {"zone": own.zone, "stores": own.offered, "takes_frames": True, "takes_orders": ordering}
         return web.Response(body=orjson.dumps(body), content_type="application/json")
 
     async def _data(self, request: web.Request) -> Data:
@@ -149,7 +157,8 @@ class InterzoneHandlers:
         with self._stream(request):
             if request.headers.get("Accept") == frames.CONTENT_TYPE and data.size:
                 part = requested_range(request, data.size)
-                return await self._send_frames(request, data, [part or (0, data.size)], 206 if part else 200)
+                body = self._ranges(data, [part or (0, data.size)])
+                return await self._send_frames(request, body, 206 if part else 200)
             response = await send_data(request, data, self._limits)
             self._traffic.count_sent(request[CALLER], response.content_length or 0)
             return response
@@ -166,13 +175,21 @@ class InterzoneHandlers:
                 raise BadRequest("the body must be a list of [START, END] in MessagePack") from None
             self._traffic.received[request[CALLER]] += len(body)
             ranges.check(wanted, data.size)
-            return await self._send_frames(request, data, wanted, 200)
+            return await self._send_frames(request, self._ranges(data, wanted), 200)
 
-    async def _send_frames(
-        self, request: web.Request, data: Data, wanted: list[Range], status: int
-    ) -> web.StreamResponse:
+    async def read_chunks(self, request: web.Request) -> web.StreamResponse:
+        """One list of chunks, as frames."""
+        data, start = await self._data(request), int(request.match_info["start"])
+        ranges.check([(start, data.size)], data.size)
+        with self._stream(request):
+            return await self._send_frames(request, chunk_lists.listed(data, start, self._limits.data_chunk_bytes), 200)
+
+    def _ranges(self, data: Data, wanted: list[Range]) -> AsyncGenerator[bytes]:
+        return ranges.read(data, wanted, min(_PIECE_BYTES, self._limits.data_chunk_bytes))
+
+    async def _send_frames(self, request: web.Request, body: AsyncGenerator[bytes], status: int) -> web.StreamResponse:
         response = web.StreamResponse(status=status, headers={"Content-Type": frames.CONTENT_TYPE})
-        async with aclosing(ranges.read(data, wanted, min(_PIECE_BYTES, self._limits.data_chunk_bytes))) as body:
+        async with aclosing(body):
             packed = frames.packed(body, partial(self._traffic.count_sent, request[CALLER]))
             return await send_pieces(request, response, packed, self._limits)
 
@@ -184,6 +201,13 @@ class InterzoneHandlers:
             stored = await self._uploads.accept(request[CALLER], uuid, _key(request), body, store)
         found = {name: stored[name] for name in ("size", "md5", "sha512", "store")}
         return web.Response(status=201, body=orjson.dumps(found), content_type="application/json")
+
+    async def order(self, request: web.Request) -> web.StreamResponse:
+        """As `put`, but this zone fetches the data (`orders`)."""
+        uuid, store = request.headers.get(IMAGE_HEADER, ""), request.headers.get(STORE_HEADER)
+        async with self._puts.place(request[CALLER]):
+            answer = self._carry_out(request[CALLER], uuid, _key(request), store)
+            return await send_pieces(request, web.StreamResponse(), answer, self._limits)
 
     async def withdraw(self, request: web.Request) -> web.Response:
         self._uploads.withdraw(request[CALLER], _key(request))

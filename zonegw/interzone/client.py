@@ -27,7 +27,16 @@ from zonegw.config.stores import StoreName
 from zonegw.errors import BadRequest, DataUnavailable, StorageFull, ZoneAway, ZoneDown
 from zonegw.fair_queue import PROJECT, FairQueue
 from zonegw.interzone import frames, tls
-from zonegw.interzone.app import BUSY, DATA_PATH, IMAGE_HEADER, RANGES_PATH, READY_PATH, STORE_HEADER
+from zonegw.interzone.app import (
+    BUSY,
+    CHUNKS_PATH,
+    DATA_PATH,
+    IMAGE_HEADER,
+    ORDERS_PATH,
+    RANGES_PATH,
+    READY_PATH,
+    STORE_HEADER,
+)
 from zonegw.interzone.ranges import Range
 from zonegw.interzone.traffic import Traffic
 from zonegw.remote_answers import whole_body
@@ -37,6 +46,8 @@ T = TypeVar("T")
 
 # Of an answer that is not image data.
 ANSWER_BYTES_MAX = 65_536
+# The answer to an order grows by a byte each second.
+_ORDER_BYTES_MAX = 1 << 20
 # Of another zone's words in an error or the log.
 _TEXT_CHARS_MAX = 500
 # Stores of one zone that are listed to clients, in a header too. Further ones can still be chosen by name.
@@ -47,12 +58,18 @@ class NotThere(DataUnavailable):
     """The gateway lacks the data, or has an earlier release that lacks the route."""
 
 
+class OrderFailed(DataUnavailable):
+    """An upload may still succeed: the zone may not see the image, or may be unable to connect to this one."""
+
+
 class _Ready(msgspec.Struct):
     """Releases with a single store per zone don't name it, here and in `_Taken`."""
 
     zone: str
     stores: tuple[StoreName, ...] = (DEFAULT_STORE,)
     takes_frames: bool = False
+    # For these stores; None is the default one.
+    takes_orders: tuple[str | None, ...] = ()
 
 
 class _Taken(msgspec.Struct):
@@ -88,6 +105,10 @@ class InterzoneClient:
     def read_ranges(self, zone: str, key: str, wanted: list[Range]) -> AsyncGenerator[bytes]:
         """The same for several ranges, one after the other. Raises NotThere if the zone has an earlier release."""
         return self._read(zone, f"{RANGES_PATH}/{key}", body=msgspec.msgpack.encode(wanted))
+
+    def read_chunks(self, zone: str, key: str, start: int) -> AsyncGenerator[bytes]:
+        """The same for a list of chunks (`chunk_lists`)."""
+        return self._read(zone, f"{CHUNKS_PATH}/{key}/{start}")
 
     async def _read(self, zone: str, path: str, offset: int = 0, body: bytes | None = None) -> AsyncGenerator[bytes]:
         problem = DataUnavailable(f"zone {zone} has registered no endpoint for its data")
@@ -143,6 +164,24 @@ class InterzoneClient:
         BadRequest for an unknown store, and errors of `body`."""
         async with self._uploads[zone].place(PROJECT.get()):
             return await self._write(zone, key, uuid, body, store)
+
+    async def order(self, zone: str, key: str, uuid: str, store: str | None) -> Stored | None:
+        """The same, but the zone fetches what it lacks (`orders`). None if it takes no orders for the store. Raises
+        DataUnavailable, and OrderFailed, after which the key is used up."""
+        async with self._uploads[zone].place(PROJECT.get()):
+            endpoint, ready = await self._first_ready(zone)
+            if store not in ready.takes_orders:
+                return None
+            headers = {IMAGE_HEADER: uuid} | ({STORE_HEADER: store} if store else {})
+            try:
+                async with await self._request(zone, "POST", f"{endpoint}{ORDERS_PATH}/{key}", headers=headers) as got:
+                    answer = await whole_body(got, _ORDER_BYTES_MAX)
+                if got.status != 200:
+                    raise _refusal(zone, got.status, answer)
+                taken = _decoded(zone, answer, _Taken)
+            except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable) as error:
+                raise OrderFailed(f"zone {zone} did not fetch the data", cause=error) from error
+            return Stored(key, taken.size, taken.md5, taken.sha512, taken.store)
 
     async def _write(self, zone: str, key: str, uuid: str, body: AsyncIterator[bytes], store: str | None) -> Stored:
         endpoint, ready = await self._first_ready(zone)  # the body can be sent only once

@@ -7,14 +7,14 @@ task. Among the gateways of a group the leader admits one, and the others wait f
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from contextlib import aclosing, suppress
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import cast
 
 from raftreg.backoff import Backoff
 from zonegw.blobs.data import Data
-from zonegw.blobs.ingest import Arrival, Ingest
+from zonegw.blobs.ingest import Arrival, Ingest, location
 from zonegw.blobs.reader import Reader
 from zonegw.blobs.steps import Result, Step
 from zonegw.cache.expected import Copy, Expected, WrongData, expected_of
@@ -22,9 +22,11 @@ from zonegw.errors import CopyNotNeeded, DataUnavailable, Degraded, LeaseLost, N
 from zonegw.fair_queue import FairQueue
 from zonegw.images.images import Images, Request
 from zonegw.interzone.copy_steps import BeginCopy, FinishCopy, check_copy, has_copy
+from zonegw.interzone.delta import rebuilt
 from zonegw.interzone.journal import Journals
 from zonegw.interzone.pull import Link, Pull
 from zonegw.records import Image, StoredLocation
+from zonegw.stores.interface import Target
 
 logger = logging.getLogger(__name__)
 
@@ -33,6 +35,10 @@ COPIES_MAX = 8
 _SWEEP_S = 60
 # Between two questions whether another gateway has finished.
 _LOOK_MAX_S = 1.0
+# An order that follows its upload at once can overtake the changefeed.
+_FEED_LOOKS, _FEED_LOOK_S = 50, 0.1
+
+Write = Callable[[AsyncIterator[bytes]], Awaitable[StoredLocation]]
 
 
 @dataclass(slots=True)
@@ -144,42 +150,80 @@ class Copier:
         return None
 
     async def _attempt(self, copy: _Copy, arrival: Arrival, image: Image) -> None:
-        expected = expected_of(copy.uuid, image["locations"], image["size"])
+        expected = _expected(image)
         far = [at for at in expected.copies if at.zone != self._own.zone and not at.is_lost][copy.skipped :]
         if not copy.skips_own and (data := await self._reader.without_link(image)) is not None:
             await self._from_here(copy, arrival, image, data, has_others=bool(far))
         elif far:
-            await self._from_zones(copy, arrival, image, expected, far)
+            await self._from_zones(copy, arrival, image, expected.size, far)
         else:
             raise DataUnavailable("no copy of the image's data can be read now")
 
     async def _from_here(self, copy: _Copy, arrival: Arrival, image: Image, data: Data, *, has_others: bool) -> None:
+        write = partial(arrival.write, caller=f"project {image['owner']}", size=data.size)
         try:
-            placed = await self._write(arrival, image, data.whole(self._limits.data_chunk_bytes), data.size)
-        except (WrongData, NotFound):  # the cache may have evicted them
+            placed = await self._checked(write, image, data.whole(self._limits.data_chunk_bytes))
+        except (DataUnavailable, NotFound):  # damaged, or evicted from the cache
             copy.skips_own = True
             if has_others:
                 raise _NextSource from None
             raise
         await self._despite_outage(arrival.finish, FinishCopy(arrival.ticket, copy.uuid, placed, copy.request, None))
 
-    async def _from_zones(
-        self, copy: _Copy, arrival: Arrival, image: Image, expected: Expected, far: list[Copy]
-    ) -> None:
-        link, journal = self._copying.link, self._copying.journals.open(expected, copy.store)
-        pull = Pull(link, far, journal, lambda: copy.is_urgent, partial(self._image, copy.uuid))
+    async def _from_zones(self, copy: _Copy, arrival: Arrival, image: Image, size: int, far: list[Copy]) -> None:
+        write = partial(arrival.write, caller=f"project {image['owner']}", size=size)
         try:
-            placed = await self._write(arrival, image, pull.read([(0, expected.size)]), expected.size)
-            step = FinishCopy(arrival.ticket, copy.uuid, placed, copy.request, pull.received.total())
-            await self._despite_outage(arrival.finish, step)
-            link.client.traffic.copied[max((at.zone for at in far), key=pull.received.__getitem__)] += expected.size
-            await journal.discard()
+            async with self._pulled(image, copy.store, far, write, lambda: copy.is_urgent) as (placed, link_bytes):
+                step = FinishCopy(arrival.ticket, copy.uuid, placed, copy.request, link_bytes)
+                await self._despite_outage(arrival.finish, step)
         except WrongData:
-            logger.error("other data came than image %s has, from %s", copy.uuid, sorted(pull.received) or "a journal")
-            await journal.discard()
             copy.skipped += 1
             if len(far) > 1:
                 raise _NextSource from None
+            raise
+
+    async def order(self, target: Target, key: str, uuid: str) -> StoredLocation | None:
+        """Have another zone fetch an image from this one; None if it must be uploaded. Raises DataUnavailable."""
+        zone, store = target
+        if zone == self._own.zone or not self._reader.in_this_zone(self._image(uuid)):
+            return None
+        stored = await self._copying.link.client.order(zone, key, uuid, store)
+        return None if stored is None else location(zone, stored)
+
+    async def fetch_for(self, zone: str, uuid: str, store: str | None, write: Write) -> StoredLocation:
+        """Fetch an image from the zone that has ordered it, for a `write` into this store. Raises GatewayError."""
+        for _ in range(_FEED_LOOKS):
+            with suppress(NotFound, DataUnavailable, ValueError):
+                image = self._image(uuid)
+                far = [at for at in _expected(image).copies if at.zone == zone and not at.is_lost]
+                if far:
+                    break
+            await asyncio.sleep(_FEED_LOOK_S)
+        else:
+            raise NotFound(f"this zone knows of no data of that image in zone {zone}")
+        async with self._pulled(image, self._own.chosen(store).name, far, write, lambda: True) as (placed, _):
+            return placed
+
+    @asynccontextmanager
+    async def _pulled(
+        self, image: Image, store: str, far: list[Copy], write: Write, is_urgent: Callable[[], bool]
+    ) -> AsyncIterator[tuple[StoredLocation, int]]:
+        """The verified data, and the bytes that crossed the link. The journal stays until the block has succeeded."""
+        link, expected, uuid = self._copying.link, _expected(image), image["uuid"]
+        journal = self._copying.journals.open(expected, store)
+        pull = Pull(link, far, journal, is_urgent, partial(self._image, uuid))
+        try:
+            if self._own.deduplicates(store):
+                async with self._own.known(store, image) as known:
+                    placed = await self._checked(write, image, rebuilt(pull, known, expected.size))
+            else:
+                placed = await self._checked(write, image, pull.read([(0, expected.size)]))
+            yield placed, pull.received.total()
+            link.client.traffic.copied[max((at.zone for at in far), key=pull.received.__getitem__)] += expected.size
+            await journal.discard()
+        except WrongData:
+            logger.error("other data came than image %s has, from %s", uuid, sorted(pull.received) or "a journal")
+            await journal.discard()
             raise
         except NotFound:
             await journal.discard()
@@ -187,14 +231,14 @@ class Copier:
         finally:
             await journal.flush()
 
-    async def _write(self, arrival: Arrival, image: Image, body: AsyncGenerator[bytes], size: int) -> StoredLocation:
+    async def _checked(self, write: Write, image: Image, body: AsyncGenerator[bytes]) -> StoredLocation:
         async def while_wanted() -> AsyncIterator[bytes]:
             async for piece in body:
                 self._image(image["uuid"])
                 yield piece
 
         async with aclosing(body):
-            placed = await arrival.write(while_wanted(), f"project {image['owner']}", size)
+            placed = await write(while_wanted())
         check_copy(image, placed)
         return placed
 
@@ -207,3 +251,7 @@ class Copier:
                 return await ask(step)
             await asyncio.sleep(backoff.next_s())
         return await ask(step)
+
+
+def _expected(image: Image) -> Expected:
+    return expected_of(image["uuid"], image["locations"], image["size"])

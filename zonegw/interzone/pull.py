@@ -8,13 +8,14 @@ from contextlib import aclosing
 from dataclasses import dataclass
 
 from raftreg.backoff import Backoff
+from zonegw.blobs.dedup.chunks import Entry
 from zonegw.blobs.stores import Origins
 from zonegw.cache.bandwidth import Bandwidth, link_bytes
 from zonegw.cache.expected import Copy
 from zonegw.cache.fetch import ZoneBusy, ZoneFails
 from zonegw.config.limits import Limits
 from zonegw.errors import DataUnavailable, ZoneDown
-from zonegw.interzone import ranges
+from zonegw.interzone import chunk_lists, ranges
 from zonegw.interzone.client import InterzoneClient, NotThere
 from zonegw.interzone.journal import Journal
 from zonegw.interzone.ranges import Range
@@ -55,7 +56,7 @@ class Pull:
             start, end = left[0]
             record = await self._journal.first_from(start)
             if record is not None and record[0] <= start:
-                self._moved_at = time.monotonic()  # a transfer that has begun waits for its source
+                self._moved()  # a transfer that has begun waits for its source
                 piece = record[1][start - record[0] : end - record[0]]
                 ranges.advance(left, len(piece))
                 yield piece
@@ -75,7 +76,7 @@ class Pull:
             try:
                 async with aclosing(self._from(source, list(left))) as pieces:
                     async for piece in pieces:
-                        await self._moved(source, link_bytes(piece))
+                        self._moved()
                         for part in _split(piece, left):
                             yield part
                 if left:
@@ -84,26 +85,54 @@ class Pull:
                 if left:
                     await self._failed(error)
 
+    async def chunks(self, start: int, size: int) -> list[Entry]:
+        """The next chunks of an image of this size; none if the source can't list them. Raises DataUnavailable."""
+        while True:
+            source, rows = self._sources[0], bytearray()
+            try:
+                body = self._link.client.read_chunks(source.zone, source.key, start)
+                async with aclosing(self._metered(source, body)) as pieces:
+                    while len(rows) <= chunk_lists.LIST_BYTES_MAX and (piece := await anext(pieces, None)):
+                        rows += piece
+                entries = chunk_lists.parsed(bytes(rows), size - start)
+            except DataUnavailable as error:
+                if self._needs_other_way(source, error):
+                    return []
+                await self._failed(error)
+            else:
+                self._moved()
+                return entries
+
+    def _needs_other_way(self, source: Copy, error: DataUnavailable) -> bool:
+        """Whether the zone may have an earlier release, or is down and shares a store."""
+        return isinstance(error, NotThere) or (source.zone in self._link.shared and not isinstance(error, ZoneBusy))
+
     async def _from(self, source: Copy, wanted: list[Range]) -> AsyncGenerator[bytes]:
         """From the zone's gateway. Those of earlier releases, and a store that the zone shares, send the gaps too."""
         link, has_begun = self._link, False
         try:
-            async with aclosing(link.client.read_ranges(source.zone, source.key, wanted)) as pieces:
+            body = link.client.read_ranges(source.zone, source.key, wanted)
+            async with aclosing(self._metered(source, body)) as pieces:
                 async for piece in pieces:
                     has_begun = True
                     yield piece
             return
         except DataUnavailable as error:
-            if has_begun or not (isinstance(error, NotThere) or source.zone in link.shared):
+            if has_begun or not self._needs_other_way(source, error):
                 raise
         rest = Origins(link.shared, link.client).read(source.zone, source.key, wanted[0][0])
-        async with aclosing(ranges.selected(rest, wanted)) as pieces:
+        async with aclosing(ranges.selected(self._metered(source, rest), wanted)) as pieces:
             async for piece in pieces:
                 yield piece
 
-    async def _moved(self, source: Copy, size: int) -> None:
-        self.received[source.zone] += size
-        await self._link.bandwidth.take(size, urgent=self._is_urgent)
+    async def _metered(self, source: Copy, body: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
+        async with aclosing(body):
+            async for piece in body:
+                self.received[source.zone] += link_bytes(piece)
+                await self._link.bandwidth.take(link_bytes(piece), urgent=self._is_urgent)
+                yield piece
+
+    def _moved(self) -> None:
         self._errors, self._rounds, self._moved_at = [], 0, time.monotonic()
         self._backoff.reset()
 

@@ -213,11 +213,9 @@ class Copier:
         journal = self._copying.journals.open(expected, store)
         pull = Pull(link, far, journal, is_urgent, partial(self._image, uuid))
         try:
-            if self._own.deduplicates(store):
-                async with self._own.known(store, image) as known:
-                    placed = await self._checked(write, image, rebuilt(pull, known, expected.size))
-            else:
-                placed = await self._checked(write, image, pull.read([(0, expected.size)]))
+            async with self._own.known(store, image) as known:
+                body = pull.read([(0, expected.size)]) if known is None else rebuilt(pull, known, expected.size)
+                placed = await self._checked(write, image, body)
             yield placed, pull.received.total()
             link.client.traffic.copied[max((at.zone for at in far), key=pull.received.__getitem__)] += expected.size
             await journal.discard()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import hashlib
 from collections import Counter
 from collections.abc import Iterable
@@ -26,8 +27,16 @@ def checksums(data_dir: Path) -> dict[str, str]:
     found = {}
     for file in _files(data_dir):
         with contextlib.suppress(FileNotFoundError):
-            found[file.name] = hashlib.sha512(file.read_bytes()).hexdigest()
+            state = file.stat()
+            found[file.name] = _sha512(file, (state.st_ino, state.st_size, state.st_ctime_ns))
     return found
+
+
+@functools.cache
+def _sha512(file: Path, version: tuple[int, ...]) -> str:
+    """The disks are looked at again and again, and may hold gigabytes."""
+    with file.open("rb") as opened:
+        return hashlib.file_digest(opened, "sha512").hexdigest()
 
 
 def _rows(view: View, table: str) -> list[tuple[bytes, bytes]]:

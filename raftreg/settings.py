@@ -252,13 +252,20 @@ def to_table(config: Any, base: Path) -> dict[str, Any]:
 
 def to_toml(table: Mapping[str, Any], above: str = "") -> str:
     """The TOML text of a table: its own values, then its tables."""
-    lines = [f"{_key(name)} = {literal(value)}" for name, value in table.items() if not isinstance(value, Mapping)]
+    lines = [f"{_key(name)} = {literal(value)}" for name, value in table.items() if not has_tables(value)]
     text = "".join(f"{line}\n" for line in lines)
     for name, value in table.items():
         if isinstance(value, Mapping):
             header = f"\n[{above}{_key(name)}]\n" if _has_values(value) else ""
             text += header + to_toml(value, f"{above}{_key(name)}.")
+        elif has_tables(value):
+            text += "".join(f"\n[[{above}{_key(name)}]]\n" + to_toml(row, f"{above}{_key(name)}.") for row in value)
     return text
+
+
+def has_tables(value: Any) -> bool:
+    """Whether the value is a table or a list of tables."""
+    return isinstance(value[0] if isinstance(value, list) and value else value, Mapping)
 
 
 def literal(value: Any) -> str:

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, get_type_hints
 
-from raftreg.settings import default_of, described, find, keys_of, literal, table_type, to_toml
+from raftreg.settings import default_of, described, find, has_tables, keys_of, literal, table_type, to_toml
 
 _COMMENT_COLUMNS = 80
 # Tables with many keys that hardly anyone changes. Written files only name them.
@@ -93,7 +93,7 @@ def commented(kind: type, values: Mapping[str, Any], title: str) -> str:
         is_set = any(entry.name in table for entry in entries)
         lines = [_comment(section.meaning), f"{'' if is_set else '# '}[{section.key}]\n"] if section.key else []
         # The keys of a table end where a table in it begins.
-        for entry in sorted(entries, key=lambda entry: entry.type.startswith("a table")):
+        for entry in sorted(entries, key=lambda entry: has_tables(table.get(entry.name)) or "table" in entry.type):
             lines += ["\n", _comment(entry.meaning), _assignment(section, entry, table.get(entry.name))]
         parts.append("".join(lines).lstrip("\n"))
     return "\n\n".join(parts)
@@ -114,7 +114,7 @@ def reference(sections: list[Section], part: str = "") -> str:
 
 def _assignment(section: Section, entry: Entry, value: Any) -> str:
     prefix = f"{section.key}." if section.key else ""
-    if isinstance(value, Mapping):
+    if has_tables(value):
         return to_toml({entry.name: value}, prefix).lstrip("\n")
     if value is not None:
         return f"{entry.name} = {literal(value)}\n"

@@ -214,7 +214,7 @@ class Core:
         )  # fmt: skip
         self.steps = Steps(
             self.store, zone, self.leases, self.checks, self.scrub, self.held, self.imports, self.remote_uploads,
-            UploadSteps(self.store, self.images, quotas, ledger, self.leases, self.stores),
+            self.image_data, UploadSteps(self.store, self.images, quotas, ledger, self.leases, self.stores),
             CopySteps(self.images, ledger.arrivals),
             ManifestSteps(self.store, self.catalogue, zone),
             JobSteps(self.store, self.images, quotas, ledger, jobs, self.stores, config.imports),
@@ -226,9 +226,7 @@ class Core:
             self.images, self.own_stores, machine.mounts, self.interzone, self.zones, limits, lambda: self.feed.current,
             self.conversion.after_repair,
         )  # fmt: skip
-        self.late_hashes = LateHashes(
-            self.images, self.own_stores, machine.findings, reclaim.adopted, lambda: uplink.level
-        )
+        self.late_hashes = LateHashes(self.images, self.own_stores, machine.findings, reclaim.adopted)
         self.status = Status(
             config, self.store, self.queue, self.ids, self.catalogue, self.feed, uplink, self.sessions,
             self.drainer, self.own_stores, self.cache, machine.authenticator, self.quarantine, self.background,

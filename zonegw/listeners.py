@@ -18,6 +18,7 @@ from zonegw.api.data_transfer import Downloads
 from zonegw.api.monitoring import Monitoring
 from zonegw.api.v2_cache import CacheV2
 from zonegw.config.gateway import Config
+from zonegw.config.images_tls import Renewable
 from zonegw.core import Core
 from zonegw.database import zone_end
 from zonegw.database.store import Store
@@ -62,6 +63,7 @@ class Listeners:
         self._downloads = Downloads(config.limits)
         self.address: Address = config.listen
         self.interzone_address: Address | None = config.interzone_listen
+        self.tls = Renewable(config.tls_cert, config.tls_key) if config.tls_cert else None
         self.connections = connections
         self.answers = Answers(connections, config.limits)
         self.runners: list[web.AppRunner] = []
@@ -110,7 +112,7 @@ class Listeners:
         config = self._config
         buffer_bytes = min(_WAITING_BODY_BYTES, config.limits.read_buffer_bytes)
         self.address = await self.listen(
-            self.images_app(status, images), config.listen, None, read_bufsize=buffer_bytes
+            self.images_app(status, images), config.listen, self.tls, read_bufsize=buffer_bytes
         )
         if config.interzone_listen and (holder := self._machine.holder):
             app = build_interzone_app(interzone, self.connections, self.answers, config.zone, self._machine.zone_rows)

@@ -134,6 +134,8 @@ async def _reload(running: Gateway | GroupGateway | Witness, load: Load) -> str:
     with mistakes.logged():
         fresh = await asyncio.to_thread(load)
     assert isinstance(fresh, Config)
+    if running.listeners.tls is not None and fresh.tls_cert is not None:
+        running.listeners.tls.load(fresh.tls_cert, fresh.tls_key)
     running.config.policy.reload(fresh.policy)
     running.config.protections.reload(fresh.protections)
     return "policy, property protections and certificates"
@@ -158,4 +160,4 @@ def _announcement(running: Gateway | GroupGateway | Witness) -> str:
         return f"zonegw {running.replica.name} is a witness of zone {running.replica.record.zone}"
     name = running.config.gateway if isinstance(running, Gateway) else running.replica.name
     host, port = running.address
-    return f"zonegw {name} of zone {running.config.zone} listens on http://{host}:{port}"
+    return f"zonegw {name} of zone {running.config.zone} listens on {running.config.scheme}://{host}:{port}"

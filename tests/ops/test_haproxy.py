@@ -17,6 +17,7 @@ from chaos.cluster.ports import split
 from chaos.cluster.processes import wait_until
 from chaos.cluster.wiring import Wiring
 from raftreg.protocol.http_once import send_once
+from tests.harness.private_ca import certified
 
 pytestmark = pytest.mark.skipif(haproxy() is None, reason=NO_HAPROXY)
 
@@ -55,15 +56,17 @@ class Gateways:
 
 
 @pytest.fixture
-async def gateways(tmp_path: Path) -> AsyncIterator[Gateways]:
+async def gateways(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[Gateways]:
     wiring = Wiring(tmp_path, groups={"fra": 3})
-    balancer, url = Balancer(wiring, "fra-1"), f"http://{wiring.listen('images-fra-1')}"
+    tls, authority = certified(tmp_path) if hasattr(request, "param") else (None, None)
+    variables = {"IMAGES_CA": str(authority)} if tls else {}
+    balancer, url = Balancer(wiring, "fra-1", **variables), f"http://{wiring.listen('images-fra-1')}"
     async with aiohttp.ClientSession(url, middlewares=(send_once,)) as http:
         made = Gateways(http, balancer)
         runner = web.ServerRunner(web.Server(made.answer))
         await runner.setup()
         for peer in wiring.group_peers:
-            made.sites.append(web.TCPSite(runner, *split(wiring.listen(f"images-{peer}"))))
+            made.sites.append(web.TCPSite(runner, *split(wiring.listen(f"images-{peer}")), ssl_context=tls))
             await made.sites[-1].start()
         balancer.process.start()
         try:
@@ -74,6 +77,11 @@ async def gateways(tmp_path: Path) -> AsyncIterator[Gateways]:
             balancer.process.stop()
             await runner.cleanup()
             wiring.release()
+
+
+@pytest.mark.parametrize("gateways", ["with TLS"], indirect=True)
+async def test_it_encrypts_requests_and_checks_for_gateways_with_a_certificate(gateways):
+    assert (await gateways.status("GET", "/"), gateways.seen[0].secure) == (200, True)
 
 
 @pytest.mark.parametrize("path", ["/dies", "/503"])

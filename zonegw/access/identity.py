@@ -50,6 +50,11 @@ class Identity:
     def is_admin(self) -> bool:
         return "admin" in self.roles if self.recognised is None else self.recognised
 
+    @property
+    def is_service(self) -> bool:
+        """Whether a service has sent the request, for itself or with its token beside the user's."""
+        return bool(self.service_roles) or "service" in self.roles
+
     def actor(self, zone: str, gateway: str, request_id: str | None) -> Actor:
         """The identity as commands carry it, for audit."""
         return {

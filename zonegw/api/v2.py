@@ -1,13 +1,15 @@
 """Images API v2: images and their data."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from typing import Any
 from urllib.parse import urlencode
 
 import orjson
 from aiohttp import web
 
+from zonegw.access.identity import Identity
 from zonegw.api.context import (
     OCTETS,
     Links,
@@ -21,7 +23,8 @@ from zonegw.api.context import (
 )
 from zonegw.api.data_transfer import STORE_HEADER, Downloads, announced_md5, announced_size, received
 from zonegw.api.schema import present
-from zonegw.api.v2_patch import parse_create, parse_patch
+from zonegw.api.v2_import import snapshot_in_patch
+from zonegw.api.v2_patch import PATCH_V21, parse_create, parse_patch
 from zonegw.blobs.steps import Body, in_steps
 from zonegw.config.limits import Limits
 from zonegw.data.image_data import ImageData
@@ -89,6 +92,9 @@ class ImagesV2:
         uuid = request.match_info["id"]
         current = self.images.show(identity(request), uuid)
         body = await json_body(request, self.limits, any_type=True)
+        if content_type(request) == PATCH_V21 and (added := snapshot_in_patch(body)):
+            await self.data.adopt_snapshot(caller(request), uuid, str(added.uri), added.sha512, within_write=True)
+            return encoded_response(self._encoder(request)(self.images.show_written(identity(request), current)))
         changes = parse_patch(content_type(request), body, current, self.limits)
         changes = replace(changes, set=self.images.projects.taken(changes.set))
         image = await self.images.update(caller(request), current["uuid"], changes)
@@ -96,17 +102,26 @@ class ImagesV2:
 
     def _encoder(self, request: web.Request) -> Callable[[Image], bytes]:
         """Makes JSON of images; for clients that may know them, with the locations of their data."""
-        who, policy = identity(request), self.images.policy
+        who = identity(request)
+        may_know = self.show_locations or who.is_service
         plain_in = None if request.headers.get(ATTRIBUTES_HEADER) == "all" else self.images.zone
 
         def encode(image: Image) -> bytes:
-            if not (self.show_locations and image["locations"] and policy.allows("get_image_location", who, image)):
+            if not (may_know and image["locations"] and (locations := self._shown_locations(who, image))):
                 return text_of(self.images.projects.shown(image), _without_locations, plain_in)
-            locations = self.data.by_reference(image)
-            more = {"locations": locations, **({"direct_url": locations[0]["url"]} if locations else {})}
+            more = {"locations": locations, "direct_url": locations[0]["url"]}
             return orjson.dumps(present(self.images.projects.shown(image), plain_in) | more)
 
         return encode
+
+    def _shown_locations(self, who: Identity, image: Image) -> Sequence[dict[str, Any]]:
+        """Nova asks with the user's token, also for the images of other projects. Without a service token, it gets
+        their locations in Ceph if the user may see those of their own images."""
+        allows = partial(self.images.policy.allows, "get_image_location", who)
+        if self.show_locations and allows(image):
+            return self.data.by_reference(image)
+        may_clone = who.is_service or (self.show_locations and allows(image | {"owner": who.project}))
+        return self.data.cloneable(who, image) if may_clone else ()
 
     async def locations(self, request: web.Request) -> web.Response:
         """Where the data are, for services that read them directly: Cinder asks for each volume from an image."""

@@ -19,6 +19,7 @@ from zonegw.images.images import Images
 from zonegw.imports.imports import Imports, Wanted
 
 SHA512 = re.compile(r"[0-9a-fA-F]{128}")
+RBD = "rbd://"
 
 
 @dataclass(slots=True)
@@ -71,9 +72,12 @@ class ImportV2:
 
     @in_steps(Body.JSON)
     async def add_location(self, request: web.Request) -> web.Response:
-        """Give the image the data at a URL, as a copy: no store refers to data that it doesn't own."""
-        wanted = parse_location(await json_body(request, self.limits))
-        await self.imports.start(caller(request), request.match_info["id"], wanted)
+        """Give the image the data at a URL: in place if Nova has put them into Ceph, else as a copy."""
+        wanted, uuid = parse_location(await json_body(request, self.limits)), request.match_info["id"]
+        if wanted.uri and wanted.uri.startswith(RBD):
+            await self.data.adopt_snapshot(caller(request), uuid, wanted.uri, wanted.sha512)
+        else:
+            await self.imports.start(caller(request), uuid, wanted)
         return web.Response(status=202)
 
     async def methods(self, request: web.Request) -> web.Response:
@@ -141,6 +145,14 @@ def parse_location(body: Any) -> Wanted:
     if not isinstance(digest, str) or not SHA512.fullmatch(digest) or known.get("os_hash_algo", "sha512") != "sha512":
         raise BadRequest('validation_data must be {"os_hash_algo": "sha512", "os_hash_value": DIGEST in hexadecimal}')
     return Wanted(LOCATION, url, sha512=digest.lower())
+
+
+def snapshot_in_patch(body: Any) -> Wanted | None:
+    """The location, if this is the PATCH with which older releases of Nova add a snapshot. Raises BadRequest."""
+    match body:
+        case [{"op": "add", "path": "/locations/-" | "/locations/0", "value": {"url": str(url)} as value}]:
+            return parse_location(value) if url.startswith(RBD) else None
+    return None
 
 
 def _stores(body: dict[str, Any], header: str | None) -> tuple[str, ...]:

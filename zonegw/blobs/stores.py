@@ -43,6 +43,7 @@ class OwnStores:
         entries = [entry for entry in config.stores if entry.zone is None]
         made = {entry.name: opened(entry, config.limits) for entry in entries}
         self.local = self._local(made, config)
+        self.aliases = {alias: entry.name for entry in entries for alias in entry.aliases}
         self.offered = list(made) or [DEFAULT_STORE]
         self.default = next((entry.name for entry in entries if entry.default), self.offered[0])
         # Files first: they answer without a round trip.

@@ -12,6 +12,7 @@ from raftreg.settings import in_toml
 from zonegw.cli import keys
 from zonegw.cli.connection import Commands, add_noun, add_verb, add_witness, config_file, configured_peer, show
 from zonegw.config.gateway import Config, WitnessConfig, load
+from zonegw.config.images_tls import server_context
 from zonegw.config.stores import FilesystemConfig, S3Config, SwiftConfig
 from zonegw.errors import ConfigError
 from zonegw.identity.static_tokens import read_tokens
@@ -70,6 +71,11 @@ def _gateway_problems(chosen: Config) -> list[str]:
     if "tokens" in chosen.auth.methods and chosen.auth.tokens_file is not None:
         try:
             read_tokens(chosen.auth.tokens_file)
+        except ConfigError as error:
+            problems += error.problems
+    if chosen.tls_cert is not None:
+        try:
+            server_context(chosen.tls_cert, chosen.tls_key)
         except ConfigError as error:
             problems += error.problems
     places = [*(("registry.endpoints", url) for url in chosen.endpoints), ("interzone.advertise", chosen.advertise)]

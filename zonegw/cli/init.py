@@ -13,10 +13,12 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from raftreg.config_check import bind_error
-from raftreg.settings import find, is_loopback, read_toml, split_address
+from raftreg.settings import find, is_loopback, read_toml, split_address, to_toml
 from raftreg.settings_text import commented
 from zonegw.cli import config as check
 from zonegw.cli.connection import PACKAGED_CONFIG, Commands, add_verb, show
+from zonegw.cli.from_glance.carried import Carried
+from zonegw.cli.from_glance.translation import translated
 from zonegw.config.gateway import Config, load
 from zonegw.errors import ConfigError
 
@@ -28,7 +30,8 @@ _TOKENS, _PASSWORD = "tokens.json", "keystone-password"
 _RECORD = ".initialised"  # a hash of the token and the options, since the token ends after an hour
 _OPTIONS = (
     "address", "listen", "data_dir", "keystone", "keystone_user", "keystone_project", "interzone_port",
-    "interzone_listen", "monitoring_listen", "group_raft_listen", "group_api_listen",
+    "interzone_listen", "monitoring_listen", "group_raft_listen", "group_api_listen", "from_glance", "tls_cert",
+    "tls_key",
 )  # fmt: skip
 _TLS = {"ca": "tls/ca.pem", "cert": "tls/cert.pem", "key": "tls/key.pem"}
 
@@ -40,9 +43,16 @@ def add(commands: Commands) -> None:
         f"configuration, by default {PACKAGED_CONFIG}. The files belong to the owner of that directory. With the "
         "same arguments again, it changes nothing.",
     )  # fmt: skip
+    mode = init.add_mutually_exclusive_group(required=True)
+    mode.add_argument("--join", metavar="TOKEN", help="- reads it from standard input, so that `ps` doesn't show it")
+    mode.add_argument("--dry-run", action="store_true", help="only print what --from-glance carries over, and what not")
     init.add_argument(
-        "--join", metavar="TOKEN", required=True, help="- reads it from standard input, so that `ps` doesn't show it"
-    )
+        "--from-glance", metavar="FILE", type=Path, action="append",
+        help="take the settings of this glance-api.conf and of the files that Glance reads with it, and list the "
+        "options that are left out; repeat it for further files or directories",
+    )  # fmt: skip
+    init.add_argument("--tls-cert", metavar="FILE", type=Path, help="serve the Images API with this certificate (PEM)")
+    init.add_argument("--tls-key", metavar="FILE", type=Path, help="its private key, unless that is in the same file")
     init.add_argument(
         "--address", metavar="HOST", type=_host,
         help="at which other zones reach this machine; default: the address from which it reaches the registry",
@@ -112,25 +122,30 @@ def _init(arguments: argparse.Namespace) -> int:
     file = Path(arguments.config or PACKAGED_CONFIG).absolute()
     if (arguments.group_raft_listen is None) != (arguments.group_api_listen is None):
         raise ConfigError("a gateway of a group needs both --group-raft-listen and --group-api-listen")
+    if arguments.dry_run:
+        return _preview(arguments)
     token = sys.stdin.readline().strip() if arguments.join == "-" else arguments.join
     given = [f"{name}={value}" for name in _OPTIONS if (value := getattr(arguments, name)) is not None]
     record = hashlib.sha256(ascii([file.name, token, *given]).encode()).hexdigest().encode()
     if file.exists() and _holds(file.parent / _RECORD, record):
         return _unchanged(arguments, file)
+    carried = _carried(arguments)
     try:
         invitation = fetch_invitation(token, file.parent)
     except RuntimeError as error:
         if file.exists():
             raise _exists(file, f"and can't be compared ({error})") from None
         raise
-    values = _values(arguments, invitation, file.parent)
+    values = _values(arguments, invitation, file.parent, carried)
     if file.exists():
         _require_same(file, values, invitation)
         return _unchanged(arguments, file)
     files = {_TLS["ca"]: invitation.ca, _TLS["cert"]: invitation.cert, _TLS["key"]: invitation.key}
+    files |= carried.files
     for name, content in files.items():
         if (file.parent / name).exists() and (file.parent / name).read_bytes() != content:
-            raise ConfigError(f"{file.parent / name} exists already: move tls away, or choose another directory")
+            top = Path(name).parts[0]
+            raise ConfigError(f"{file.parent / name} exists already: move {top} away, or choose another directory")
     if not (file.parent / _TOKENS).exists():
         files[_TOKENS] = b'{"tokens": []}\n'
     if arguments.keystone:
@@ -138,6 +153,8 @@ def _init(arguments: argparse.Namespace) -> int:
     title = f"The gateway {invitation.gateway}. `zonegw config check` finds mistakes in this file."
     # The configuration comes last: without it, the command can be repeated.
     _write(file.parent, files | {_RECORD: record, file.name: commented(Config, values, title).encode()})
+    if report := carried.report():
+        print(report, file=sys.stderr)
     try:
         check.require_valid(file)
     except ConfigError as error:
@@ -146,13 +163,30 @@ def _init(arguments: argparse.Namespace) -> int:
     first = "run `zonegw group init` or `zonegw join`, then " if "group" in values else ""
     said = (
         f"wrote {file} for gateway {invitation.gateway} of zone {invitation.zone}\n"
-        f"  Images API:   http://{values['images']['listen']}\n"
+        f"  Images API:   {'https' if 'tls_cert' in values['images'] else 'http'}://{values['images']['listen']}\n"
         f"  other zones:  {values['interzone']['advertise']}\n"
         f"  data:         {file.parent / values['data_dir']}\n"
         f"{first}start it with: {start}"
     )
     document = {"config": str(file), "gateway": invitation.gateway, "zone": invitation.zone, "changed": True}
-    return show(arguments, document, said)
+    return show(arguments, document | (_remarks(carried) if arguments.from_glance else {}), said)
+
+
+def _carried(arguments: argparse.Namespace) -> Carried:
+    files = arguments.from_glance
+    return translated(files, with_keystone=not arguments.keystone) if files else Carried()
+
+
+def _remarks(carried: Carried) -> dict[str, Any]:
+    return {"not_carried_over": carried.left_out, "to_do": carried.to_do}
+
+
+def _preview(arguments: argparse.Namespace) -> int:
+    if not arguments.from_glance:
+        raise ConfigError("--dry-run needs --from-glance")
+    carried = _carried(arguments)
+    said = f"{to_toml(carried.values)}\n{carried.report()}".strip()
+    return show(arguments, {"settings": carried.values} | _remarks(carried), said)
 
 
 def _holds(file: Path, content: bytes) -> bool:
@@ -168,6 +202,7 @@ def _require_same(file: Path, values: dict[str, Any], invitation: GatewayInvitat
     found = read_toml(file)
     tables = {name: table for name, table in values.items() if isinstance(table, dict) and name != "registry"}
     keys = ["zone", "gateway", "data_dir", *(f"{name}.{key}" for name, table in tables.items() for key in table)]
+    keys += [name for name, rows in values.items() if isinstance(rows, list)]
     keys.remove("images.stale_reads")  # no option sets it, and earlier releases didn't write it
     if other := [key for key in keys if find(found, key) != find(values, key)]:
         raise _exists(file, f"with other values of {', '.join(other)}")
@@ -184,7 +219,9 @@ def _unchanged(arguments: argparse.Namespace, file: Path) -> int:
     )
 
 
-def _values(arguments: argparse.Namespace, invitation: GatewayInvitation, directory: Path) -> dict[str, Any]:
+def _values(
+    arguments: argparse.Namespace, invitation: GatewayInvitation, directory: Path, carried: Carried
+) -> dict[str, Any]:
     """The decoded configuration."""
     address = local = arguments.address or _own_address(invitation.endpoints)
     if bind_error((address, 0)) is not None:
@@ -205,6 +242,13 @@ def _values(arguments: argparse.Namespace, invitation: GatewayInvitation, direct
         "auth": {"methods": ["tokens"], "tokens_file": _TOKENS},
     }
     values["images"]["stale_reads"] = True
+    for name, table in carried.values.items():
+        values[name] = values[name] | table if name in values else table
+    if arguments.tls_cert:
+        values["images"].pop("tls_key", None)
+    for name in ("tls_cert", "tls_key"):
+        if path := getattr(arguments, name):
+            values["images"][name] = str(path.absolute())
     if arguments.monitoring_listen:
         values["monitoring"] = {"listen": _joined(*arguments.monitoring_listen)}
     if arguments.group_raft_listen:

@@ -10,6 +10,7 @@ import functools
 import http.client
 import importlib.metadata
 import json
+import ssl
 import sys
 import urllib.error
 import urllib.request
@@ -127,13 +128,27 @@ def _serve(arguments: argparse.Namespace) -> int:
 
 def _own_url(chosen: config.Config) -> str:
     host, port = chosen.listen
-    return f"http://{host}:{port}"
+    return f"{chosen.scheme}://{f'[{host}]' if ':' in host else host}:{port}"
+
+
+def _own_certificate(chosen: config.Config) -> ssl.SSLContext | None:
+    """Trusts the gateway's own certificate, which need not name the address that it listens on."""
+    if chosen.tls_cert is None:
+        return None
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(chosen.tls_cert)
+    context.check_hostname = False
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
 
 
 def _status(arguments: argparse.Namespace) -> int:
-    endpoint = arguments.endpoint or _own_url(configured(arguments))
+    chosen = None if arguments.endpoint else configured(arguments)
+    endpoint, context = (_own_url(chosen), _own_certificate(chosen)) if chosen else (arguments.endpoint, None)
     try:
-        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        direct = urllib.request.build_opener(
+            urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
+        )
         with direct.open(f"{endpoint.rstrip('/')}/zonegw/v1/status", timeout=STATUS_TIMEOUT_S) as answer:
             document = json.load(answer)
         table = _status_table(document)

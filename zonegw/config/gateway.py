@@ -204,7 +204,8 @@ class Config:
     """Proxies and balancers whose headers Forwarded and X-Forwarded-* are used: Proto, Host and Prefix for URLs in
     responses, For to tell clients apart that have no valid token yet."""
     show_locations: Annotated[bool, Key("images.show_locations")] = False
-    """Whether images show where their data are (`locations`, `direct_url`) to clients whose policy allows it."""
+    """Whether images show where their data are (`locations`, `direct_url`) to clients whose policy allows it.
+    Services see those in this zone's Ceph without it."""
     v1: Annotated[bool, Key("images.v1")] = True
     """Whether the Images API v1 is served as well."""
     limits: Limits = field(default_factory=Limits)
@@ -224,10 +225,19 @@ class Config:
     """Events for billing and other listeners."""
     list_new: Annotated[Literal["everywhere", "here"], Key("images.list_new")] = "everywhere"
     """Which zones list the images that are created in this one. All find them by ID. "here" needs feature level 4."""
+    tls_cert: Annotated[ExistingFile | None, Key("images.tls_cert")] = None
+    """PEM file with a certificate and its chain. With it, the Images API speaks HTTPS only. SIGHUP reads it again."""
+    tls_key: Annotated[ExistingFile | None, Key("images.tls_key")] = None
+    """Private key of that certificate, unless it is in the same file."""
 
     @property
     def projects(self) -> ProjectMap:
         return self.auth.project_map
+
+    @property
+    def scheme(self) -> str:
+        """Of the Images API."""
+        return "https" if self.tls_cert else "http"
 
     def __post_init__(self) -> None:
         auth, tenants = self.auth, frozenset(self.tenants)
@@ -242,6 +252,7 @@ class Config:
              'group.api_listen is missing: write "HOST:PORT", or start a witness with --witness'),
             (not self.disk_formats or self.imports.convert_to in (None, *self.disk_formats),
              f'import.convert_to is "{self.imports.convert_to}": add that to images.disk_formats'),
+            (self.tls_cert is not None or self.tls_key is None, "images.tls_key needs images.tls_cert"),
             (bool(auth.methods), 'auth.methods must be a list of "tokens", "keystone" and "none", not []'),
             ("none" not in auth.methods or auth.allow_none_off_loopback or is_loopback(self.listen[0]),
              'auth.methods contains "none" but images.listen is not a loopback address, so every client would be an '

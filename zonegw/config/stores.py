@@ -63,6 +63,8 @@ class StoreConfig:
     """The zone whose store this is, where it is another one."""
     default: bool = False
     """Whether the store takes image data for which the client names no store. Otherwise the first entry does."""
+    aliases: tuple[Text, ...] = ()
+    """Further names by which clients of this zone can choose the store, such as the one that it had in Glance."""
 
     @property
     def key(self) -> str:
@@ -70,6 +72,7 @@ class StoreConfig:
         return f"stores[{self.name}]"
 
     def __post_init__(self) -> None:
+        require((self.zone is None or not self.aliases, f"{self.key}: only this zone's own stores have aliases"))
         is_readable = self.zone is None or not (self.default or isinstance(self, FilesystemConfig | RbdConfig))
         require((is_readable, f"{self.key}: a store of another zone is read through Swift or S3, and is no default"))
 
@@ -206,7 +209,9 @@ def _stores(tables: Any, key: str, base: Path) -> tuple[StoreConfig, ...]:
         raise ConfigError(*problems)
     names = [(store.zone, store.name) for store in found]
     defaults = [store.name for store in found if store.default]
+    aliases = [alias for store in found for alias in set(store.aliases)]
     require(
+        *((aliases.count(alias) == 1, f"{key} has two entries with the alias {alias!r}") for alias in set(aliases)),
         *((names.count((zone, name)) == 1, f"{key} has two entries with the name {name!r}")
           for zone, name in dict.fromkeys(names)),
         (len(defaults) <= 1, f"{key}: {' and '.join(defaults)} both have default = true"),

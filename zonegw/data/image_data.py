@@ -1,10 +1,11 @@
-"""Use cases on image data: upload, download, removal of one of several copies.
+"""Use cases on image data: upload, adoption, download, locations, removal of one of several copies.
 
 An image becomes active only after its data are durable in their store (`zonegw.blobs.ingest`).
 """
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, cast
 
 from zonegw.access.identity import Identity
@@ -13,16 +14,19 @@ from zonegw.blobs.data import Data
 from zonegw.blobs.ingest import Ingest
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.reader import Reader
+from zonegw.blobs.steps import Handlers
 from zonegw.blobs.stores import OwnStores
 from zonegw.cache.data_cache import DataCache
 from zonegw.config.inspection import InspectionRules
+from zonegw.data import adoption
 from zonegw.data.inspection import Inspection
-from zonegw.data.store_names import StoreNames, named, store_name
+from zonegw.data.store_names import StoreNames, store_name
 from zonegw.data.upload_steps import BeginUpload, FinishUpload, Upload
 from zonegw.errors import BadRequest, DataUnavailable, Forbidden, GatewayError, NotFound
 from zonegw.images.images import Changes, Images, Request
 from zonegw.records import Image, Location
 from zonegw.stores.interface import is_key
+from zonegw.stores.rbd import RbdStore
 
 
 class ImageData:
@@ -39,6 +43,7 @@ class ImageData:
         self._reader = reader
         self._cache = cache
         self._stores = stores
+        self._cephs = {store.name: store for store in own.remote() if isinstance(store, RbdStore)}
 
     async def upload(self, upload: Upload, body: AsyncIterator[bytes]) -> Image | None:
         """Write `body` to a store, when a place is free, and make the image active or its data staged. Returns what
@@ -53,21 +58,48 @@ class ImageData:
             finish = FinishUpload(arrival.ticket, upload, image, placed, virtual_size)
             return cast("Image | None", await arrival.finish(finish))
 
-    async def adopt(self, request: Request, uuid: str, store: str, name: str, *, is_borrowed: bool) -> None:
-        """Make the image active with an object that is in a store of this zone already, uninspected. Its sha512 comes
-        later. The caller must be entitled to the object. Unless it is borrowed, it is deleted with the image, so it
-        must have the image's UUID as its name. A failure leaves it alone."""
+    def handlers(self) -> Handlers:
+        return {adoption.Adopt: partial(adoption.take, self._images)}
+
+    async def adopt(
+        self, request: Request, uuid: str, store: str, name: str, *, is_borrowed: bool, sha512: str | None = None,
+        within_write: bool = False,
+    ) -> None:  # fmt: skip
+        """Make the image active with an object that is in a store of this zone already. The caller must be entitled to
+        the object. Unless it is borrowed, it is deleted with the image, so it must have the image's UUID as its name.
+        `sha512` is what the client announced; `within_write`: as part of a write at the leader."""
         key, chosen = keys.adopted(name, is_borrowed=is_borrowed), self._own.chosen(store)
         if not is_borrowed and name != uuid:
             raise BadRequest(f"the data of image {uuid} must have that UUID as their name, not {name}")
         if not self._own.is_shared(store) or (size := await chosen.size(name)) is None:
             raise BadRequest(f"store {store} has no object {name} that all gateways of zone {self._own.zone} can read")
-        upload = Upload(request, uuid, size, store=named(self._own.zone, store))
-        placed = Location(zone=self._own.zone, store=store, key=key, size=size, md5=None, sha512=None, status="active")
-        async with self._ingest.arrival(key) as arrival:
-            image = (await arrival.begin(BeginUpload(arrival.ticket, upload))).image
-            virtual_size = self.inspection(image).virtual_size(size)
-            await arrival.finish(FinishUpload(arrival.ticket, upload, image, placed, virtual_size))
+        at = Location(zone=self._own.zone, store=store, key=key, size=size, md5=None, sha512=sha512, status="active")
+        step = adoption.Adopt(request, uuid, at)
+        await (adoption.take(self._images, step) if within_write else self._ingest.ask(step))
+
+    async def adopt_snapshot(
+        self, request: Request, uuid: str, url: str, sha512: str | None, *, within_write: bool = False
+    ) -> None:
+        """Adopt the RBD image that Nova has made of a server's disk. Raises BadRequest, Forbidden, Unavailable."""
+        store, name = await self._in_ceph(url)
+        if not request.who.is_service:
+            raise Forbidden("only a service adds a location in Ceph: set send_service_user_token in nova.conf")
+        await self.adopt(
+            request, uuid.lower(), store, name, is_borrowed=False, sha512=sha512, within_write=within_write
+        )
+
+    async def _in_ceph(self, url: str) -> tuple[str, str]:
+        """Store and name."""
+        problem: GatewayError = BadRequest(
+            f"zone {self._own.zone} has no store for the cluster and pool of {url!r:.200}: upload the data"
+        )
+        for store in self._cephs.values():
+            try:
+                if name := await store.name_at(url):
+                    return store.name, name
+            except DataUnavailable as error:
+                problem = error
+        raise problem
 
     def inspection(self, image: Mapping[str, Any]) -> Inspection:
         """Inspects data for this image."""
@@ -102,7 +134,7 @@ class ImageData:
     async def remove_copy(self, request: Request, uuid: str, store: str) -> None:
         """Remove the image's data from one of its stores. They are deleted after the registry has removed the location.
         Raises Forbidden for the last copy."""
-        images = self._images
+        images, store = self._images, self._stores.without_alias(store)
         image = images.writable(images.store.read(), request.who, uuid, "delete_image_location")
         others = [location for location in self._reader.in_this_zone(image) if store_name(location) != store]
         lost = [location["key"] for location in others if not await self._is_here(location)]
@@ -118,10 +150,25 @@ class ImageData:
         await images.settle(image, position, request)
 
     def by_reference(self, image: Image) -> list[dict[str, Any]]:
-        """The locations of the data, for services that read them directly: URLs of files if they are in this zone."""
-        here = self._reader.in_this_zone(image)
-        shown = [location for location in image["locations"] if location["zone"] != self._own.zone or location in here]
-        return [{"url": self._url(location), "metadata": {"store": store_name(location)}} for location in shown]
+        """The locations of the data, for services that read them directly: this zone's first, beginning with Ceph."""
+        here = sorted(self._sound(image), key=lambda location: location["store"] not in self._cephs)
+        return self._references([*here, *(at for at in image["locations"] if at["zone"] != self._own.zone)])
+
+    def cloneable(self, who: Identity, image: Image) -> list[dict[str, Any]]:
+        """Those in this zone's Ceph, if `who` may download the data: a clone gives as much."""
+        if not (
+            self._cephs and image["status"] == "active" and self._images.policy.allows("download_image", who, image)
+        ):
+            return []
+        return self._references([at for at in self._sound(image) if at["store"] in self._cephs])
+
+    def _sound(self, image: Image) -> list[Location]:
+        """Nova and Cinder check no hash when they clone."""
+        read = self._images.store.committed()
+        return [at for at in self._reader.in_this_zone(image) if not owners.is_damaged(read, at["key"])]
+
+    def _references(self, locations: list[Location]) -> list[dict[str, Any]]:
+        return [{"url": self._url(location), "metadata": {"store": store_name(location)}} for location in locations]
 
     async def at(self, who: Identity, url: str) -> Data:
         """The data at one of the URLs of `by_reference`, in this zone. Raises Forbidden for clients that

@@ -6,7 +6,6 @@ follows from the ledger and the catalogue. Data that contradict a hash of their 
 
 import asyncio
 import logging
-from collections.abc import Callable
 from contextlib import aclosing
 
 from raftreg.backoff import Backoff
@@ -14,6 +13,7 @@ from zonegw.blobs import hashes, keys
 from zonegw.blobs.checks import Findings
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.stores import OwnStores
+from zonegw.database.level import in_force
 from zonegw.database.quarantine import skipped
 from zonegw.database.store import Txn
 from zonegw.errors import DataUnavailable, GatewayError
@@ -24,33 +24,30 @@ from zonegw.stores.hashing import Digest, digested
 logger = logging.getLogger(__name__)
 
 LEVEL = 4
-# In the table `meta`: whether LEVEL was in force at the last contact with the registry.
-_IN_FORCE = b"late_hashes"
 _LOOK_S = 0.25
 _RETRY_MIN_S, _RETRY_MAX_S = 2.0, 600.0
 # A search finds data whose hashes the registry has refused, and damaged ones, which an operator may have restored.
 _SEARCH_S = 86_400.0
 _SEARCH_ROWS = 256
+_FRESH_US = 86_400_000_000
 
 
 class LateHashes:
-    """`adopted` gets the keys of newly adopted data. `level()` is the registry's feature level, or 0 if unknown."""
+    """`adopted` gets the keys of newly adopted data."""
 
-    def __init__(
-        self, images: Images, own: OwnStores, findings: Findings, adopted: set[str], level: Callable[[], int]
-    ) -> None:
+    def __init__(self, images: Images, own: OwnStores, findings: Findings, adopted: set[str]) -> None:
         self._images, self._store, self._own, self._findings = images, images.store, own, findings
-        self._adopted, self._level = adopted, level
-        # Nova's snapshots don't wait for the terabytes of a takeover.
-        self._owned: set[str] = set()
-        self._borrowed: set[str] = set()
+        self._adopted = adopted
+        # Nova's snapshots don't wait for the terabytes of a takeover, which are read at the scrub's rate.
+        self._fresh: set[str] = set()
+        self._backlog: set[str] = set()
 
     async def run(self) -> None:
         """Never returns."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._search())
-            group.create_task(self._store.writer(self._distribute))
-            for waiting in (self._owned, self._borrowed):
+            group.create_task(self._admit())
+            for waiting in (self._fresh, self._backlog):
                 group.create_task(self._store.writer(self._work, waiting))
 
     async def _search(self) -> None:
@@ -64,19 +61,15 @@ class LateHashes:
                     await asyncio.sleep(0)
             await asyncio.sleep(_SEARCH_S)
 
-    async def _distribute(self) -> None:
+    async def _admit(self) -> None:
         has_warned = False
         while True:
             await asyncio.sleep(_LOOK_S)
-            level, is_in_force = self._level(), bool(self._store.read().row("meta", _IN_FORCE))
-            if level and is_in_force != (level >= LEVEL):
-                with self._store.transaction() as txn:
-                    txn.put_row("meta", _IN_FORCE, level >= LEVEL)
-            elif is_in_force:
-                for key in self._adopted:
-                    (self._borrowed if keys.is_borrowed(key) else self._owned).add(key)
+            level = in_force(self._store.committed()) if self._adopted else 0
+            if level >= LEVEL:
+                self._fresh |= self._adopted
                 self._adopted.clear()
-            elif level and self._adopted and not has_warned:
+            elif level and not has_warned:
                 has_warned = True
                 logger.warning("adopted data get their hashes at feature level %d: run `raftreg level raise`", LEVEL)
 
@@ -87,7 +80,7 @@ class LateHashes:
         while True:
             await asyncio.sleep(0 if waiting else _LOOK_S)
             if waiting:
-                if not await self._attempt(key := waiting.pop()):
+                if not await self._attempt(key := waiting.pop(), is_backlog=waiting is self._backlog):
                     retry_at = retry_at if failed else clock() + backoff.next_s()
                     failed.add(key)
             elif not failed:
@@ -96,11 +89,16 @@ class LateHashes:
                 waiting |= failed
                 failed.clear()
 
-    async def _attempt(self, key: str) -> bool:
+    async def _attempt(self, key: str, *, is_backlog: bool) -> bool:
         """False if it must be tried again."""
         try:
             with skipped(f"the hashes of data {key}"):
-                if (lacking := self._lacking(self._store.read(), key)) and (found := await self._measure(*lacking)):
+                if (lacking := self._lacking(self._store.read(), key)) is None:
+                    return True
+                age_us = self._images.catalogue.now_us() - lacking[0]["updated_at"]
+                if not is_backlog and (keys.is_borrowed(key) or age_us > _FRESH_US):
+                    self._backlog.add(key)
+                elif found := await self._measure(*lacking, is_paced=is_backlog):
                     self._add(key, found)
                     await self._store.durable()
         except (GatewayError, OSError) as error:
@@ -117,7 +115,7 @@ class LateHashes:
         at = next((at for at in image["locations"] if (at["zone"], at["key"]) == (self._own.zone, key)), None)
         return None if at is None or (at["sha512"] and image["checksum"] and image["os_hash_value"]) else (image, at)
 
-    async def _measure(self, image: Image, location: Location) -> dict[str, str] | None:
+    async def _measure(self, image: Image, location: Location, *, is_paced: bool) -> dict[str, str] | None:
         """Hashes by algorithm. None if the image is deleted meanwhile: a reader would delay the removal of its data."""
         key, known = location["key"], hashes.strongest(image)
         data = await self._own.find_here(location["store"], key, location["size"])
@@ -129,7 +127,7 @@ class LateHashes:
                 await digested(*[digest.add([piece]) for digest in digests.values()])
                 if owners.owner(self._store.read(), key) is None:
                     return None
-                if keys.is_borrowed(key):
+                if is_paced:
                     await self._findings.pace(len(piece))
         return {name: digest.hexdigest() for name, digest in digests.items()}
 

@@ -50,6 +50,7 @@ class StoreNames:
 
     def choose(self, name: str | None) -> str:
         """Check the store that a client chose; None means the default one. Raises BadRequest for an unknown store."""
+        name = name and self.without_alias(name)
         if not name or name in self._own_names:
             return name or self.default
         if name == self._own.zone:
@@ -57,6 +58,11 @@ class StoreNames:
         if self._other(name) is None:
             raise BadRequest(f"there is no store {name!r:.80}; there are: {', '.join(self.names())}")
         return name
+
+    def without_alias(self, name: str) -> str:
+        """The name that images show for a store, which may have had another one in Glance."""
+        store = None if name in self._own_names else self._own.aliases.get(name)
+        return name if store is None else named(self._own.zone, store)
 
     def target(self, name: str) -> Target:
         """Zone and store for a name that `choose` returned."""

@@ -30,9 +30,9 @@ def can_drop_rights() -> bool:
 class Balancer:
     """The balancer in front of the group that the registry knows as `gateway`."""
 
-    def __init__(self, wiring: Wiring, gateway: str) -> None:
+    def __init__(self, wiring: Wiring, gateway: str, **variables: str) -> None:
         self._peers, self._stats = wiring.processes_of(gateway), wiring.listen(f"stats-{gateway}")
-        addresses = {"STATS_BIND": self._stats}
+        addresses = {"STATS_BIND": self._stats, **variables}
         for suffix, name in [("BIND", gateway), *enumerate(self._peers, 1)]:
             addresses |= {
                 f"{kind.upper()}_{suffix}": wiring.listen(f"{kind}-{name}") for kind in ("images", "interzone")

@@ -66,8 +66,10 @@ async def test_no_name_leads_to_data_of_another_image_and_a_refusal_deletes_noth
     for name, is_borrowed in ((path.name, False), (mint_key(), True), ("../store/data.mdb", True), ("none", True)):
         with pytest.raises(BadRequest):
             await data.adopt(ALICE, other["id"], "default", name, is_borrowed=is_borrowed)
+    await data.adopt(ALICE, image["id"], "default", path.name, is_borrowed=False)  # a repetition changes nothing
+    path.with_name("second").write_bytes(b"more")
     with pytest.raises(Conflict):
-        await data.adopt(ALICE, image["id"], "default", path.name, is_borrowed=False)
+        await data.adopt(ALICE, image["id"], "default", "second", is_borrowed=True)
     await ams.gateway.zones.refresh()
     with pytest.raises(DataUnavailable, match="404"):
         await anext(ams.gateway.interzone.read("fra", keys.adopted(path.name, is_borrowed=False), 0))

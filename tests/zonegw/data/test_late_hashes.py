@@ -58,6 +58,9 @@ async def test_images_with_any_hash_or_none_are_served_everywhere_and_get_the_mi
         shown = await ams.seen(image, **ALL | known, version=2)
         assert (shown["locations"][0]["sha512"], shown["updated_at"]) == (SHA512, shown["created_at"])
         assert [await fra.data(image), await ams.data(image)] == [b"data"] * 2
+        copy = {"method": {"name": "copy-image"}, "stores": ["ams"]}
+        assert await ams.status("POST", f"{image['self']}/import", json=copy) == 202
+        await fra.seen(image, stores={"fra", "ams"}, **ALL | known)
     await until(fra.gateway.scrub.damaged, "the wrong data to be withheld")
     checks, copy = fra.gateway.checks, Copy("default", wrong["key"])
     await checks.check(copy, await checks.data_of(copy))

@@ -1,0 +1,1 @@
+"""The configuration of a gateway from that of a Glance, for `zonegw init --from-glance`."""

@@ -1,0 +1,159 @@
+"""Translates Glance's options. Each one that is set ends up in the settings or in the list of those left out."""
+
+import re
+from collections.abc import Sequence
+from pathlib import Path
+
+from zonegw.cli.from_glance import access
+from zonegw.cli.from_glance.carried import Carried
+from zonegw.cli.from_glance.options import Options, Section
+from zonegw.cli.from_glance.stores import stores
+from zonegw.config.imports import METHODS, WEB_DOWNLOAD
+from zonegw.config.limits import WIDE_ITEMS_MAX
+
+_PLUGINS = ("image_decompression", "image_conversion", "inject_image_metadata")
+# By the start of SECTION.NAME; the first match holds.
+_REASONS = {
+    r"DEFAULT\.bind_": "Glance keeps its address until the cut-over; choose the gateway's with --listen",
+    r".*\.(enable_proxy_headers_parsing|secure_proxy_ssl_header)": "list your balancers in images.trusted_proxies",
+    r".*insecure$": "certificates are always verified; name a private authority as ca_file",
+    r"DEFAULT\.hashing_algorithm": "imported images keep their hashes, and new ones get sha512",
+    r"DEFAULT\.(debug|log|use_(syslog|stderr|journal|json)|default_log)": "a gateway logs to standard error; see [log]",
+    r"(barbican|key_manager)": "a gateway neither verifies signatures nor deletes keys",
+    r"(database|paste_deploy|os_glance_\w+|oslo_concurrency|task|taskflow_executor|wsgi)\.|.*\.memcache"
+    r"|.*(chunk_size|thin_provisioning|large_object_size|www_authenticate_uri|auth_uri)$"
+    r"|DEFAULT\.(worker|node_staging_uri|image_cache_|metadata_encryption_key|transport_url)": "not needed",
+    "": "a gateway has no such setting, or the option has no effect in this Glance",
+}
+
+
+def translated(files: Sequence[Path], *, with_keystone: bool = True) -> Carried:
+    """Raises ConfigError."""
+    options, carried = Options(files), Carried()
+    if with_keystone:
+        access.keystone(options, carried)
+    for part in (access.policy, stores, _api, _limits, _quotas, _imports, _plugins, _notifications):
+        part(options, carried)
+    unused = [one for one in options.assignments if not one.is_used]
+    for pattern, reason in _REASONS.items():
+        for one in unused:
+            if re.match(pattern, f"{one.section}.{one.name}"):
+                carried.left_out.setdefault(f"[{one.section}] {one.name}", reason)
+    return carried
+
+
+def _api(options: Options, carried: Carried) -> None:
+    main, cors = options.section("DEFAULT"), options.section("cors")
+    shown = [main.flag("show_image_direct_url"), main.flag("show_multiple_locations")]
+    carried.set(
+        "images", public_url=main.text("public_endpoint"), show_locations=any(shown) or None, list_new="here",
+        tls_cert=carried.copy("images-cert.pem", main, "cert_file"),
+        tls_key=carried.copy("images-key.pem", main, "key_file"),
+    )  # fmt: skip
+    carried.set(
+        "cors", allowed_origin=cors.items("allowed_origin", lambda origin: origin.rstrip("/")),
+        allow_credentials=cors.flag("allow_credentials"), max_age=cors.number("max_age"),
+        **{name: cors.items(name) for name in ("expose_headers", "allow_methods", "allow_headers")},
+    )  # fmt: skip
+    if main.flag("delayed_delete"):
+        carried.set("deletion", delay_h=(main.number("scrub_time") or 0) / 3600)
+
+
+def _limits(options: Options, carried: Carried) -> None:
+    main, formats = options.section("DEFAULT"), options.section("image_format", "DEFAULT")
+    for key, item in (("properties_max", "property"), ("tags_max", "tag"), ("members_max", "member")):
+        if (quota := main.number(f"image_{item}_quota")) is not None:
+            nearest = WIDE_ITEMS_MAX if quota < 0 else max(1, min(quota, WIDE_ITEMS_MAX))
+            carried.set("limits", **{key: nearest})
+            if nearest != quota:
+                carried.leave_out(main, f"image_{item}_quota", f"the nearest possible value is {nearest}")
+    carried.set(
+        "limits", image_max_bytes=main.number("image_size_cap") or 1 << 40,
+        page_images_default=main.number("limit_param_default"), page_images_max=main.number("api_limit_max"),
+        data_cache_max_bytes=main.number("image_cache_max_size") or None,
+    )  # fmt: skip
+    carried.set("images", **{name: formats.items(name) or None for name in ("disk_formats", "container_formats")})
+    if formats.flag("require_image_format_match") is False:
+        carried.set("inspection", allow_mismatch=True)
+
+
+def _mebibytes(text: str) -> int:
+    """Rounded up."""
+    if (found := re.fullmatch(r"(\d+)(?:([KMGT]?)B)?", text)) is None:
+        raise ValueError
+    return -(-(int(found[1]) << 10 * " KMGT".index(found[2] or " ")) >> 20)
+
+
+def _quotas(options: Options, carried: Carried) -> None:
+    main = options.section("DEFAULT")
+    if main.flag("use_keystone_limits"):
+        limits = options.section("oslo_limit")
+        region = limits.text("endpoint_region_name") or limits.text("region_name")
+        carried.set("quotas", keystone=True, keystone_region=region)
+        carried.to_do.append("give the user of [auth.keystone] the role reader for the whole system, for the limits")
+    else:
+        carried.set("quotas", image_size_total=main.parsed("user_storage_quota", _mebibytes, "like 500GB") or None)
+
+
+def _among(section: Section, option: str, known: Sequence[str], carried: Carried) -> list[str] | None:
+    """The items of a list that a gateway knows."""
+    if (items := section.items(option)) is None:
+        return None
+    for item in items:
+        if item not in known:
+            carried.leave_out(section, f"{option}: {item}", f"a gateway has only {', '.join(known)}")
+    return [item for item in items if item in known]
+
+
+def _imports(options: Options, carried: Carried) -> None:
+    methods = _among(options.section("DEFAULT"), "enabled_import_methods", METHODS, carried)
+    web = options.section("import_filtering_opts")
+    schemes, ports = _among(web, "allowed_schemes", ("http", "https"), carried), web.items("allowed_ports", int)
+    if not schemes and web.items("allowed_schemes"):  # an empty list would allow all
+        methods = [method for method in (METHODS if methods is None else methods) if method != WEB_DOWNLOAD]
+    carried.set("import", methods=methods)
+    # Glance checks only a port that the URL names, and ignores what is disallowed while anything is allowed.
+    hosts = web.items("allowed_hosts")
+    carried.set(
+        "import.web_download", allowed_schemes=schemes, allowed_hosts=hosts,
+        allowed_ports=ports and sorted({*ports, 80, 443}),
+        disallowed_schemes=web.items("disallowed_schemes") if schemes == [] else None,
+        disallowed_hosts=None if hosts else web.items("disallowed_hosts"),
+        disallowed_ports=web.items("disallowed_ports", int) if ports == [] else None,
+    )  # fmt: skip
+    if hosts:
+        carried.to_do.append("if allowed_hosts has internal hosts, add them to import.web_download.allow_internal")
+
+
+def _plugins(options: Options, carried: Carried) -> None:
+    plugins = _among(options.section("image_import_opts"), "image_import_plugins", _PLUGINS, carried) or ()
+    if "image_decompression" in plugins:
+        carried.set("import", unpack=True)
+    if "image_conversion" in plugins:
+        carried.set("import", convert_to=options.section("image_conversion").text("output_format") or "raw")
+    if "inject_image_metadata" in plugins:
+        section = options.section("inject_metadata_properties")
+        inject = {name.strip("'\""): value.strip("'\"") for name, value in section.pairs("inject").items()}
+        carried.set("import", inject=inject or None, inject_ignore_roles=section.items("ignore_user_roles"))
+
+
+def _notifications(options: Options, carried: Carried) -> None:
+    main, rabbit = options.section("DEFAULT"), options.section("oslo_messaging_rabbit")
+    section = options.section("oslo_messaging_notifications")
+    drivers = {*(section.repeated("driver") or main.repeated("notification_driver"))} - {"noop", ""}
+    for driver in sorted(drivers - {"messaging", "messagingv2"}):
+        carried.leave_out(section, f"driver: {driver}", "notifications go to RabbitMQ only")
+    if not drivers & {"messaging", "messagingv2"}:
+        return
+    url = section.secret("transport_url") or main.secret("transport_url") or ""
+    if not url.startswith("rabbit://"):
+        carried.leave_out(section, "transport_url", "notifications go to RabbitMQ only")
+        return
+    carried.set(
+        "notifications", transport_url_file=carried.file("transport-url", url), exchange=main.text("control_exchange"),
+        topics=section.items("topics") or main.items("notification_topics"),
+        publisher_id=main.text("default_publisher_id"), disabled=main.items("disabled_notifications"),
+        tls=rabbit.flag("ssl"), durable=rabbit.flag("amqp_durable_queues"), quorum=rabbit.flag("rabbit_quorum_queue"),
+        auto_delete=rabbit.flag("amqp_auto_delete"),
+        **{f"{n}_file": carried.copy(f"rabbit-{n}.pem", rabbit, f"ssl_{n}_file") for n in ("ca", "cert", "key")},
+    )  # fmt: skip

@@ -1,0 +1,40 @@
+"""TLS on the Images API, with a certificate of the site's own authority."""
+
+import ssl
+from pathlib import Path
+from typing import Any
+
+from raftreg.causes import cause_of
+from raftreg.mistakes import ConfigError
+
+
+def server_context(cert: Path, key: Path | None) -> ssl.SSLContext:
+    """Raises ConfigError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    try:
+        context.load_cert_chain(cert, key, password="")  # without one, OpenSSL would ask at the terminal
+    except ssl.SSLError as error:
+        raise ConfigError(
+            f"images.tls_cert: {cert} must have a certificate in PEM format, and {key or 'it or images.tls_key'} the "
+            f"matching key without a passphrase ({error.reason or 'no such PEM block'})"
+        ) from None
+    except OSError as error:
+        raise ConfigError(f"images.tls_cert or images.tls_key can't be read: {cause_of(error)}") from None
+    return context
+
+
+class Renewable(ssl.SSLContext):
+    """For the event loop: makes each connection with the context of the last `load`. Open connections keep theirs."""
+
+    def __new__(cls, _cert: Path, _key: Path | None) -> "Renewable":
+        return super().__new__(cls, ssl.PROTOCOL_TLS_SERVER)
+
+    def __init__(self, cert: Path, key: Path | None) -> None:
+        self.load(cert, key)
+
+    def load(self, cert: Path, key: Path | None) -> None:
+        """Raises ConfigError, and then keeps the earlier certificate."""
+        self._current = server_context(cert, key)
+
+    def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
+        return self._current.wrap_bio(*arguments, **options)

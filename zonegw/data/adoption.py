@@ -1,0 +1,53 @@
+"""Adoption: an object that is in a store of this zone already becomes the data of a queued image, unread.
+
+Its hashes follow (`late_hashes`). Nothing was written, so one step at the leader suffices.
+"""
+
+from typing import ClassVar
+
+from zonegw.blobs import keys
+from zonegw.blobs.ingest import check_size, data_attributes
+from zonegw.blobs.steps import Step
+from zonegw.errors import BadRequest, Conflict
+from zonegw.images.images import Changes, Images, Request
+from zonegw.records import Image, Location
+
+
+class Adopt(Step[None]):
+    changes_image: ClassVar[bool] = True
+
+    request: Request
+    uuid: str
+    placed: Location
+
+
+async def take(images: Images, step: Adopt) -> None:
+    """At the leader. A repetition succeeds, also the client's: Nova destroys its snapshot after any error."""
+    request, placed = step.request, step.placed
+    with images.store.transaction() as txn:
+        image = images.writable(txn, request.who, step.uuid, "add_image_location")
+        if there := [at["key"] for at in image["locations"] if _object(at) == _object(placed)]:
+            pending = images.catalogue.pending_positions(txn, image["uuid"], 0, images.limits.image_writes_max)
+            position = max(pending, default=0)
+        else:
+            _check(image)
+            check_size(placed["size"] or 0, images.limits)
+            images.quotas.check_size(txn, image["owner"], placed["size"] or 0)
+            changes = Changes(data_attributes(placed, placed["size"], ("raw", image["container_format"])))
+            position = images.append_update(txn, request, image, changes, add_locations=[placed], conditional=False)
+    await (images.settle_again(image, position, there, request) if position else images.store.durable())
+
+
+def _object(location: Location) -> tuple[str | None, str, str]:
+    return location["zone"], location["store"], keys.name_of(location["key"])
+
+
+def _check(image: Image) -> None:
+    if image["status"] != "queued":
+        raise Conflict(f"only a queued image gets a location, and this one is {image['status']}")
+    # A guest has written these bytes. Labelled qcow2, they could name a file of the hypervisor as their backing file.
+    if image["disk_format"] != "raw" or image["container_format"] is None:
+        raise BadRequest(
+            "data that stay in place are not inspected, so their image needs a container_format and the disk_format "
+            f"raw, not {image['disk_format']}; in nova.conf, leave out snapshot_image_format"
+        )

@@ -79,6 +79,7 @@ from zonegw.sync.sessions import Sessions
 from zonegw.sync.tenant_set import TenantSet
 from zonegw.sync.uplink import StatusSource, Uplink, renewed_certificate
 from zonegw.sync.zones import Zones
+from zonegw.takeover.copies import GlanceCopies
 
 logger = logging.getLogger(__name__)
 
@@ -212,10 +213,11 @@ class Core:
             self.store, self.catalogue, self.own_stores, self.ingest, ledger, self.quarantine, limits, uplink,
             config.deletion,
         )  # fmt: skip
+        self.glance_copies = GlanceCopies(self.store, self.ingest, ledger)
         self.steps = Steps(
             self.store, zone, self.leases, self.checks, self.scrub, self.held, self.imports, self.remote_uploads,
             self.image_data, UploadSteps(self.store, self.images, quotas, ledger, self.leases, self.stores),
-            CopySteps(self.images, ledger.arrivals),
+            CopySteps(self.images, ledger.arrivals), self.glance_copies,
             ManifestSteps(self.store, self.catalogue, zone),
             JobSteps(self.store, self.images, quotas, ledger, jobs, self.stores, config.imports),
         )  # fmt: skip

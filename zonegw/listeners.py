@@ -31,12 +31,14 @@ from zonegw.operators.app import Handlers, build_operators_app
 from zonegw.operators.cache import CacheHandlers
 from zonegw.operators.conversion import ConversionHandlers
 from zonegw.operators.data import DataHandlers
+from zonegw.operators.glance import GlanceHandlers
 from zonegw.operators.parked import ParkedHandlers
 from zonegw.operators.parked_writes import ParkedWrites
 from zonegw.operators.quarantine import QuarantineHandlers
 from zonegw.operators.queue import QueueHandlers
 from zonegw.operators.salvage import SalvageHandlers
 from zonegw.operators.socket import listen
+from zonegw.takeover.zone import Zone
 
 # One header of a request: Keystone's tokens can have several KB.
 HEADER_MAX_BYTES = 16 * 1024
@@ -89,7 +91,7 @@ class Listeners:
         wake = [core.garbage.listed.set, core.garbage.far_listed.set, core.deletions.ask, core.drainer.wake]
         nouns: list[Handlers] = [
             ParkedHandlers(_parked_writes(core)), QuarantineHandlers(core.store, core.quarantine, core.feed, wake),
-            QueueHandlers(core.store, core.queue, core.ids, core.retries),
+            QueueHandlers(core.store, core.queue, core.ids, core.retries), _glance_handlers(core),
             SalvageHandlers(core.store, core.catalogue, core.queue, core.own_stores, self._config.limits),
             ConversionHandlers(core.conversion),
             CacheHandlers(core.images, core.cache, core.cached, core.cache_management),
@@ -183,3 +185,11 @@ def _parked_writes(core: Core) -> ParkedWrites:
 def _name_of(core: Core, uuid: str) -> str | None:
     image = core.catalogue.get(core.store.committed(), uuid)
     return None if image is None else image["name"]
+
+
+def _glance_handlers(core: Core) -> GlanceHandlers:
+    config, store, catalogue, own, uplink = core.config, core.store, core.catalogue, core.own_stores, core.uplink
+    zone = Zone(config, store, catalogue, own, core.garbage, uplink)
+    return GlanceHandlers(
+        config, store, catalogue, core.queue, own, core.reader, uplink, core.feed.reached, zone, core.glance_copies
+    )

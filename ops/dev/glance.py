@@ -72,7 +72,7 @@ with sqlalchemy.create_engine("sqlite:///glance.db").begin() as connection:
     connection.exec_driver_sql("PRAGMA synchronous = OFF")
     models.BASE.metadata.create_all(connection)
     models_metadef.BASE_DICT.metadata.create_all(connection)
-os.environ["OS_GLANCE_CONFIG_DIR"] = os.getcwd()
+os.environ.update(OS_GLANCE_CONFIG_DIR=os.getcwd(), AWS_EC2_METADATA_DISABLED="true")
 application = wsgi_app.init_app()
 gc.freeze()
 gc.enable()

@@ -89,16 +89,24 @@ class Reader:
         """The data with this key, for another zone. Cached ones too: their own zone may have lost them. Raises
         Unavailable if a store that may have them is down."""
         problem: Unavailable | None = None
-        is_made_up = keys.is_adopted(key) and owners.owner(self._store.committed(), key) is None
-        for name in () if is_made_up else self._own.by_speed():
+        known = self._known(key)
+        for name in self._own.by_speed() if known else ():
             try:
-                if (found := await self._in_store(name, key, None)) is not None:
+                if (found := await self._in_store(name, known, None)) is not None:
                     return found
             except Unavailable as error:
                 problem = error
         if (found := await self._cached(await self._cache.find(key))) is None and problem is not None:
             raise problem
         return found
+
+    def _known(self, key: str) -> str:
+        """The ledger's key for these data; empty for a made-up one. When borrowed data become owned, another zone
+        learns their new key earlier or later than this one."""
+        if not keys.is_adopted(key):
+            return key
+        either = (f"{key[:32]}.{kind}.{keys.name_of(key)}" for kind in ("owned", "borrowed"))
+        return next((one for one in either if owners.owner(self._store.committed(), one)), "")
 
     async def _in_store(self, name: str, key: str, size: int | None) -> Data | None:
         if not keys.is_valid(key) or owners.is_damaged(self._store.committed(), key):

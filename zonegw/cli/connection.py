@@ -6,8 +6,8 @@ import http.client
 import json
 import os
 import socket
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -133,15 +133,23 @@ def download(arguments: argparse.Namespace, path: str) -> Iterator[bytes]:
 def _answer(
     arguments: argparse.Namespace, method: str, path: str, body: dict[str, Any]
 ) -> Iterator[http.client.HTTPResponse]:
-    directory = configured(arguments).data_dir
-    connection = _Connection(directory)
-    try:
-        headers = {"Content-Type": "application/json"} if body else {}
-        connection.request(method, quote(path, safe="/?=&"), json.dumps(body) if body else None, headers)
-        answer = connection.getresponse()
+    with exchange(configured(arguments).data_dir, method, path, json.dumps(body).encode() if body else None) as answer:
         if answer.status >= 400:
             raise RuntimeError(json.loads(answer.read())["error"])
         yield answer
+
+
+@contextmanager
+def exchange(
+    directory: Path, method: str, path: str, body: bytes | Iterable[bytes] | None
+) -> Iterator[http.client.HTTPResponse]:
+    """The answer, of any status, of the gateway with this data directory. `body` is JSON, or image data in pieces."""
+    connection = _Connection(directory)
+    try:
+        headers = {"Content-Type": "application/json"} if isinstance(body, bytes) else {}
+        with suppress(BrokenPipeError):  # the gateway has refused the data before their end
+            connection.request(method, quote(path, safe="/?=&"), body, headers)
+        yield connection.getresponse()
     except (OSError, http.client.HTTPException, ValueError) as error:
         raise RuntimeError(
             f"no answer from {directory / SOCKET} ({cause_of(error)}): this command needs the running "

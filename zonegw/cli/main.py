@@ -22,7 +22,7 @@ import lmdb
 from raftreg import logs, mistakes
 from raftreg.causes import cause_of
 from raftreg.printing import PlainTable, grouped_help
-from zonegw.cli import cache, data, group, id, init, parked, quarantine, queue, token
+from zonegw.cli import cache, data, glance, group, id, init, parked, quarantine, queue, token
 from zonegw.cli import config as config_command
 from zonegw.cli.connection import (
     ExampleParser,
@@ -56,6 +56,7 @@ EXAMPLES = """examples:
   zonegw parked list --config zonegw.toml --json
   zonegw queue stats --config zonegw.toml
   zonegw id status --config zonegw.toml
+  zonegw glance import --os-cloud fra --dry-run
   zonegw peer list --config zonegw.toml
   zonegw join --config zonegw.toml TOKEN
   zonegw rejoin --config zonegw.toml
@@ -86,7 +87,7 @@ def parser() -> argparse.ArgumentParser:
     run.set_defaults(run=_serve)
     status = add_verb(commands, "status", "show the state of a running gateway", _status)
     status.add_argument("--endpoint", help="URL of the gateway, instead of --config")
-    for noun in (config_command, token, parked, quarantine, queue, id, cache, data, group):
+    for noun in (config_command, token, parked, quarantine, queue, id, cache, data, glance, group):
         noun.add(commands)
     commands.add_parser("version", help="print the version").set_defaults(run=_version)
     return top

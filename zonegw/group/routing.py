@@ -359,4 +359,4 @@ def kind_for_operators(method: str, path: str) -> Kind:
         return Kind.LOCAL if method == "GET" else Kind.CONTROL
     if path.startswith(("/cache", "/data/scrub")):
         return Kind.LOCAL
-    return Kind.READ if path.startswith(("/data/orphans", "/salvage")) else Kind.WRITE
+    return Kind.READ if path.startswith(("/data/orphans", "/salvage", "/glance/data")) else Kind.WRITE

@@ -1,0 +1,201 @@
+"""Operator socket: the take-over of a Glance, for `zonegw glance`."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from itertools import islice
+from typing import Any, TypeVar
+from uuid import UUID
+
+import msgspec
+from aiohttp import web
+
+from zonegw.api.schema import present, timestamp
+from zonegw.blobs import keys
+from zonegw.blobs.ledger import owners
+from zonegw.blobs.reader import Reader
+from zonegw.blobs.steps import Body, in_steps
+from zonegw.blobs.stores import OwnStores
+from zonegw.config.gateway import Config
+from zonegw.data.data_response import send_data
+from zonegw.database.catalogue import Catalogue
+from zonegw.database.store import Store
+from zonegw.database.write_queue import WriteQueue
+from zonegw.errors import BadRequest, Conflict, Degraded, NotFound, RegistryAway, RegistryRefused
+from zonegw.operators.app import json_object, json_response
+from zonegw.records import Image, Location, Position
+from zonegw.sync.uplink import Uplink
+from zonegw.takeover.copies import Expected, GlanceCopies
+from zonegw.takeover.documents import Document
+from zonegw.takeover.zone import Ending, Offer, Result, Zone, for_each, namesake
+
+Parsed = TypeVar("Parsed")
+
+_PAGE_IMAGES = 500
+# For pending writes and the changefeed, which a large import keeps busy.
+_SETTLE_MAX_S, _LOOK_S = 240, 0.02
+
+
+class _Asked(msgspec.Struct):
+    """The body of all POST requests. The answer has one result for each of the `items`, or is the page `after` a UUID;
+    the last page is empty."""
+
+    items: list[Any] = []
+    after: UUID | None = None
+    dry_run: bool = False
+    force: bool = False
+    replace: bool = False
+
+
+class _Namespace(msgspec.Struct):
+    namespace: str
+    definition: Document
+
+
+class GlanceHandlers:
+    """Handlers of /glance. `reached` waits until the feed has brought a position."""
+
+    def __init__(
+        self, config: Config, store: Store, catalogue: Catalogue, queue: WriteQueue, own: OwnStores, reader: Reader,
+        uplink: Uplink, reached: Callable[[Position], Awaitable[None]], zone: Zone, copies: GlanceCopies,
+    ) -> None:  # fmt: skip
+        self._config, self._store, self._catalogue, self._queue = config, store, catalogue, queue
+        self._own, self._reader, self._uplink, self._reached = own, reader, uplink, reached
+        self._zone, self._copies = zone, copies
+
+    def routes(self) -> list[web.RouteDef]:
+        reads = (self.settle, self.unfinished, self.catalogue, self.show)
+        verbs = (*reads, self.put, self.metadefs, self.withdraw, self.finish)
+        data = "/glance/data/{uuid}"
+        return [*map(_route, verbs), web.put(data, self.upload), web.get(data, self.download, allow_head=False)]
+
+    # Reads.
+
+    async def settle(self, _: _Asked) -> None:
+        """Wait until the registry has this zone's writes so far, and the catalogue has all of the registry's."""
+        if self._config.tenants:
+            raise Conflict("a take-over needs the whole catalogue: remove [registry] tenants until it has ended")
+        last = self._queue.highest_position(self._store.read())
+        try:
+            async with asyncio.timeout(_SETTLE_MAX_S):
+                while any(write.position <= last for write in islice(self._queue.pending(self._store.read()), 1)):
+                    if not self._uplink.up:
+                        raise RegistryAway("the link is down")
+                    await asyncio.sleep(_LOOK_S)
+                await self._reached(await self._uplink.confirmed_position())
+        except TimeoutError:
+            raise Degraded("this zone has not caught up with the registry: see `zonegw status`") from None
+
+    async def unfinished(self, asked: _Asked) -> list[Document]:
+        page: list[Document] = []
+        async for one in self._uplink.takeover.unfinished(str(asked.after) if asked.after else None):
+            image = self._catalogue.get(self._store.read(), one["uuid"])
+            page.append({**one, "uuid": _spelled(image) if image else one["uuid"]})
+            if len(page) == _PAGE_IMAGES:
+                break
+        return page
+
+    async def catalogue(self, asked: _Asked) -> list[Document]:
+        """`named_after_others`: the images after which objects of this one are named."""
+        read, zone = self._store.read(), self._config.zone
+        rows = islice(read.scan("catalogue", asked.after.bytes + b"\x00" if asked.after else b""), _PAGE_IMAGES)
+        images = [self._catalogue.registered(read, str(UUID(bytes=key))) for key, _ in rows]
+        return [
+            {
+                "uuid": _spelled(image), "is_of_zone": zone in (image["home_zone"], *image.get("imported", ())),
+                "named_after_others": [name for name in self._namesakes(image) if name != image["uuid"]],
+            }
+            for image in images if image is not None
+        ]  # fmt: skip
+
+    def _namesakes(self, image: Image) -> list[str]:
+        here = (at["key"] for at in image["locations"] if at["zone"] == self._config.zone)
+        return [namesake(key) for key in here if keys.is_adopted(key)]
+
+    async def show(self, asked: _Asked) -> list[Document]:
+        """Images and members as this zone's API shows them, and the state of their data."""
+        return await for_each(self._shown, [str(uuid) for uuid in _parsed(asked.items, list[UUID])])
+
+    async def _shown(self, uuid: str) -> Document:
+        read, zone, outward = self._store.read(), self._config.zone, self._config.projects.outward
+        if (image := self._catalogue.get(read, uuid)) is None:
+            return {"image": None, "is_deleted": self._catalogue.is_used(read, uuid)}
+        members = [
+            {
+                "member_id": outward(project), "status": one["status"], "created_at": timestamp(one["created_at"]),
+                "updated_at": timestamp(one["updated_at"]),
+            }
+            for project, one in image["members"].items() if image["visibility"] == "shared"
+        ]  # fmt: skip
+        here = self._reader.in_this_zone(image)
+        urls = [self._own.url(at["store"], at["key"]) or "" for at in here if namesake(at["key"]) == uuid]
+        return {
+            "image": present(image, zone) | {"owner": outward(image["owner"])}, "members": members, "is_deleted": False,
+            "is_home": image["home_zone"] == zone, "is_of_zone": image["home_zone"] == zone or bool(here),
+            "imported": image.get("imported", {}).get(zone),
+            "rbd_url": next((url for url in urls if url.startswith("rbd://")), None),
+            "data_problems": [problem for at in here if (problem := await self._problem(at))],
+        }  # fmt: skip
+
+    async def _problem(self, at: Location) -> str | None:
+        if owners.is_damaged(self._store.read(), at["key"]):
+            return f"its data in store {at['store']} don't have the image's hash, and are withheld"
+        if not keys.is_valid(at["key"]) or await self._own.find_in(at["store"], at["key"], at["size"]) is None:
+            return f"store {at['store']} no longer has its data"
+        return None
+
+    async def download(self, request: web.Request) -> web.StreamResponse:
+        image = self._catalogue.get(self._store.committed(), str(_parsed(request.match_info["uuid"], UUID)))
+        if image is None:
+            raise NotFound("the catalogue has no such image")
+        return await send_data(request, await self._reader.open(image), self._config.limits)
+
+    # Writes.
+
+    @in_steps(Body.DATA)
+    async def upload(self, request: web.Request) -> web.Response:
+        """Store a copy of an image's data; the answer is their location. The query is `Expected`."""
+        uuid, expected = str(_parsed(request.match_info["uuid"], UUID)), _parsed(dict(request.query), Expected)
+        try:
+            return json_response(await self._copies.write(uuid, request.content.iter_any(), expected))
+        except ConnectionResetError:
+            raise BadRequest("the command has ended during the copy; nothing was kept") from None
+
+    async def put(self, asked: _Asked) -> list[Result]:
+        return await self._zone.put(_parsed(asked.items, list[Offer]), dry_run=asked.dry_run)
+
+    async def metadefs(self, asked: _Asked) -> list[Result]:
+        return [
+            await self._zone.put_metadef(one.namespace, one.definition, dry_run=asked.dry_run, replace=asked.replace)
+            for one in _parsed(asked.items, list[_Namespace])
+        ]
+
+    async def withdraw(self, asked: _Asked) -> list[Result]:
+        return await self._zone.withdraw(_parsed(asked.items, list[str]), force=asked.force, dry_run=asked.dry_run)
+
+    async def finish(self, asked: _Asked) -> list[Result]:
+        await self.settle(asked)  # so that the trash has the images that the registry calls deleted
+        return await self._zone.finish(_parsed(asked.items, list[Ending]), dry_run=asked.dry_run)
+
+
+def _route(verb: Callable[[_Asked], Awaitable[object]]) -> web.RouteDef:
+    async def handle(request: web.Request) -> web.Response:
+        try:
+            return json_response(await verb(_parsed(await json_object(request), _Asked)))
+        except RegistryAway as error:
+            raise Degraded(f"this needs the registry ({error}): try again when it is back") from error
+        except RegistryRefused as refused:
+            raise Conflict(refused.message) from refused
+
+    return web.post(f"/glance/{verb.__name__}", handle)
+
+
+def _parsed(value: object, kind: type[Parsed]) -> Parsed:
+    try:
+        return msgspec.convert(value, kind, strict=False)
+    except msgspec.ValidationError as error:
+        raise BadRequest(f"the command may be of another release than the gateway: {error}") from None
+
+
+def _spelled(image: Image) -> str:
+    """The UUID as Glance has it, whose database may tell upper from lower case."""
+    return image.get("spelling", image["uuid"])

@@ -1,0 +1,88 @@
+"""Copies of data that no store of the zone has, such as those of Glance's stores `http` and `cinder`.
+
+A copy is written before its image is registered, so no client sees the image without data. Until then, and after an
+undo, it is an orphan, which the next pass finds by a row of the table `meta`.
+"""
+
+from collections.abc import AsyncIterator
+from typing import ClassVar
+
+import msgspec
+
+from zonegw.blobs.ingest import Grant, Ingest
+from zonegw.blobs.ledger import Ledger, owners
+from zonegw.blobs.ledger.arrivals import Ticket
+from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
+from zonegw.database.store import Store, Txn
+from zonegw.errors import BadRequest
+from zonegw.records import Location, StoredLocation
+
+
+class Expected(msgspec.Struct):
+    """What Glance says of the data."""
+
+    size: int | None = None
+    md5: str | None = None
+    sha512: str | None = None
+
+
+class BeginGlanceCopy(Step[Grant]):
+    ticket: Ticket
+    uuid: str
+
+
+class FinishGlanceCopy(Step[None]):
+    patience_s: ClassVar[float] = FINISH_PATIENCE_S
+
+    ticket: Ticket
+    placed: StoredLocation
+
+
+class GlanceCopies:
+    """Writes to the default store, without quotas and inspection: Glance has accepted these data."""
+
+    def __init__(self, store: Store, ingest: Ingest, ledger: Ledger) -> None:
+        self._store, self._ingest, self._ledger = store, ingest, ledger
+
+    def handlers(self) -> Handlers:
+        return {BeginGlanceCopy: self._begin, FinishGlanceCopy: self._finish}
+
+    async def write(self, uuid: str, body: AsyncIterator[bytes], expected: Expected) -> StoredLocation:
+        """Raises BadRequest for other data than expected, and errors of the store. A failure leaves nothing behind."""
+        async with self._ingest.arrival() as arrival:
+            await arrival.begin(BeginGlanceCopy(arrival.ticket, uuid))
+            placed = await arrival.write(body, "take-over", expected.size, expected.md5)
+            if expected.sha512 not in (None, placed["sha512"]):
+                raise BadRequest("the data that Glance sends don't have the image's os_hash_value; nothing was kept")
+            await arrival.finish(FinishGlanceCopy(arrival.ticket, placed))
+        return placed
+
+    async def _begin(self, step: BeginGlanceCopy) -> Grant:
+        own, arrivals = self._ingest.holder.own, self._ledger.arrivals
+        with self._store.transaction(grows=True) as txn:
+            arrivals.take_back(txn, step.ticket)
+            arrivals.begin(txn, step.ticket, (own.zone, own.default), {"uuid": step.uuid})
+        return Grant((own.zone, own.default), {"uuid": step.uuid})
+
+    async def _finish(self, step: FinishGlanceCopy) -> None:
+        arrivals = self._ledger.arrivals
+        if arrivals.receipt(self._store.read(), step.ticket.key) is None:
+            with self._store.transaction() as txn:
+                uuid = arrivals.finish(txn, step.ticket)["uuid"]
+                owners.record(txn, uuid, [step.placed])
+                txn.put_row("meta", _row(uuid), step.placed)
+        self._ledger.garbage.note_named([step.ticket.key])
+
+
+def made_for(txn: Txn, uuid: str) -> list[Location]:
+    """The last copy for this image, unless it was deleted."""
+    placed: Location | None = txn.row("meta", _row(uuid))
+    return [placed] if placed and owners.owner(txn, placed["key"]) == uuid.lower() else []
+
+
+def forget(txn: Txn, uuid: str) -> None:
+    txn.delete("meta", _row(uuid))
+
+
+def _row(uuid: str) -> bytes:
+    return f"glance.copy.{uuid.lower()}".encode()

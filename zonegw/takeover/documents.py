@@ -1,0 +1,96 @@
+"""Documents of the Images API: how they become records of the registry, and how two of them differ."""
+
+import hashlib
+from collections.abc import Collection
+from datetime import UTC, datetime
+from typing import Any
+
+import orjson
+
+Document = dict[str, Any]
+
+WITH_DATA = ("active", "deactivated")
+TIMES = ("created_at", "updated_at")
+SETTABLE = (
+    "name", "owner", "visibility", "disk_format", "container_format", "min_disk", "min_ram", "protected", "os_hidden",
+)  # fmt: skip
+OF_DATA = ("size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value")
+# Keys that describe the service, its stores or its running imports, and not the image.
+_OF_SERVICE = {
+    "self", "file", "schema", "stores", "locations", "direct_url", "os_glance_import_task", "os_glance_stage_host",
+    "os_glance_v1_id", "os_glance_home_zone", "os_glance_parked", "os_glance_listed_in",
+}  # fmt: skip
+_NO_PROPERTIES = _OF_SERVICE | {"id", "status", "tags", *TIMES, *SETTABLE, *OF_DATA}
+# Imported, but not compared: a copy between stores changes them here.
+_OF_LAST_IMPORT = ("os_glance_importing_to_stores", "os_glance_failed_import")
+# What an older Glance lacks, or has as null.
+_DEFAULTS = {"min_disk": 0, "min_ram": 0, "protected": False, "os_hidden": False}
+_SHOWN_CHARS_MAX = 60
+
+
+def properties_of(image: Document) -> Document:
+    """A null is an empty string, as newer releases of Glance show it."""
+    return {name: "" if value is None else value for name, value in image.items() if name not in _NO_PROPERTIES}
+
+
+def _attributes(image: Document) -> Document:
+    names = ("status", *SETTABLE, *OF_DATA)
+    return {name: _DEFAULTS.get(name) if image.get(name) is None else image[name] for name in names}
+
+
+def record_of(image: Document, members: list[Document]) -> Document:
+    """The registry's record, without locations."""
+    return {
+        "uuid": image["id"], **_attributes(image), **_times(image), "tags": sorted(image["tags"]),
+        "properties": properties_of(image),
+        "members": {one["member_id"]: {"status": one["status"], **_times(one)} for one in members},
+    }  # fmt: skip
+
+
+def _times(document: Document) -> dict[str, int]:
+    moments = {name: datetime.fromisoformat(document[name] or document["created_at"]) for name in TIMES}
+    return {name: int(at.replace(tzinfo=at.tzinfo or UTC).timestamp()) * 1_000_000 for name, at in moments.items()}
+
+
+def mark_of(record: Document) -> str:
+    """What the registry keeps of the last pass: when Glance created the image, and a digest of all of it."""
+    digest = hashlib.sha256(orjson.dumps(record, option=orjson.OPT_SORT_KEYS)).hexdigest()
+    return f"{record['created_at']}.{digest[:24]}"
+
+
+def is_marked(image: Document, mark: str) -> bool:
+    """Whether the mark was made of this image, and not of a copy in another Glance."""
+    return mark.startswith(f"{_times(image)['created_at']}.")
+
+
+def fields_of(image: Document, members: list[Document], without: Collection[str] = ()) -> Document:
+    """All that clients see of an image, by the names that reports use."""
+    fields = {**_attributes(image), **{name: image[name] for name in ("id", *TIMES)}, "tags": sorted(image["tags"])}
+    fields |= {f"property {name}": value for name, value in properties_of(image).items() if name not in _OF_LAST_IMPORT}
+    for one in members:
+        fields[f"member {one['member_id']}"] = " ".join(one[name] for name in ("status", *TIMES) if name not in without)
+    return {name: value for name, value in fields.items() if name not in without}
+
+
+def differences(in_glance: Document, here: Document) -> list[str]:
+    """Of two results of `fields_of`. Sizes and hashes that Glance lacks are measured here, and don't count."""
+    lacking = {name for name in OF_DATA if not in_glance.get(name)}
+    lacking |= {"os_hash_algo"} if "os_hash_value" in lacking else set()
+    return [
+        f"{name} is {in_glance.get(name)!r:.{_SHOWN_CHARS_MAX}} in Glance, {here.get(name)!r:.{_SHOWN_CHARS_MAX}} here"
+        for name in sorted({*in_glance, *here} - lacking)
+        if in_glance.get(name) != here.get(name)
+    ]
+
+
+def definition_of(namespace: Document) -> Document:
+    """A namespace of metadata definitions without what the API adds, and with its lists in order."""
+    definition = _written(namespace)
+    for part in definition.keys() & {"objects", "tags", "resource_type_associations"}:
+        definition[part] = sorted(map(_written, definition[part]), key=lambda item: item["name"])
+    return definition
+
+
+def _written(document: Document) -> Document:
+    added = ("namespace", "self", "schema", *TIMES)
+    return {name: value for name, value in document.items() if name not in added and value is not None}

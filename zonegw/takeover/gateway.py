@@ -1,0 +1,89 @@
+"""The command's client of the gateway: the routes /glance of the operator socket."""
+
+import http.client
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager
+from itertools import islice
+from typing import Any, TypeVar
+from urllib.parse import urlencode
+
+import orjson
+
+from zonegw.takeover.documents import Document
+
+Item = TypeVar("Item")
+Exchange = Callable[[str, str, bytes | Iterable[bytes] | None], AbstractContextManager[http.client.HTTPResponse]]
+"""Takes method, path and body. Raises RuntimeError without an answer."""
+
+# The gateway works on so many images without a pause for its clients.
+BATCH_IMAGES = 100
+PIECE_BYTES = 1024 * 1024
+# Of a request, beside its items.
+_ENVELOPE_BYTES = 100
+
+
+class GatewayRefused(RuntimeError):
+    """The gateway has answered one request with an error."""
+
+
+def batches(items: Iterable[Item]) -> Iterator[list[Item]]:
+    rest = iter(items)
+    while batch := list(islice(rest, BATCH_IMAGES)):
+        yield batch
+
+
+class Gateway:
+    """`zonegw.operators.glance` describes the routes."""
+
+    def __init__(self, exchange: Exchange, body_max_bytes: int) -> None:
+        self._exchange, self._room = exchange, body_max_bytes - _ENVELOPE_BYTES
+
+    def _pieces(self, method: str, path: str, body: bytes | Iterable[bytes] | None) -> Iterator[bytes]:
+        with self._exchange(method, f"/glance/{path}", body) as answer:
+            if answer.status >= 400:
+                raise GatewayRefused(orjson.loads(answer.read())["error"])
+            while piece := answer.read(PIECE_BYTES):
+                yield piece
+            if answer.length:
+                raise GatewayRefused("the gateway broke its answer off: see its log")
+
+    def ask(self, verb: str, **body: Any) -> Any:
+        return orjson.loads(b"".join(self._pieces("POST", verb, orjson.dumps(body))))
+
+    def each(self, verb: str, items: Iterable[Any], **options: bool) -> Iterator[Any]:
+        """One result for each item, from as few requests as their size allows."""
+        batch: list[orjson.Fragment] = []
+        used = 0
+        for packed in map(orjson.dumps, items):
+            if batch and (used + len(packed) > self._room or len(batch) == BATCH_IMAGES):
+                yield from self.ask(verb, items=batch, **options)
+                batch, used = [], 0
+            if len(packed) > self._room:
+                yield {"outcome": "refused", "notes": [f"its metadata have {len(packed):,} bytes: remove properties"]}
+            else:
+                batch.append(orjson.Fragment(packed))
+                used += len(packed) + 1
+        if batch:
+            yield from self.ask(verb, items=batch, **options)
+
+    def listed(self, verb: str) -> Iterator[Document]:
+        after = None
+        while page := self.ask(verb, after=after):
+            yield from page
+            after = page[-1]["uuid"]
+
+    def states(self) -> dict[str, str]:
+        """The images of the unfinished take-over, by UUID: `imported`, or `changed` or `deleted` here."""
+        self.ask("settle")
+        return {one["uuid"]: one["state"] for one in self.listed("unfinished")}
+
+    def data(self, uuid: str) -> Iterator[bytes]:
+        return self._pieces("GET", f"data/{uuid}", None)
+
+    def store(self, record: Document, data: Iterable[bytes]) -> Document:
+        """Write an image's data to the default store; returns their location."""
+        sha512 = record["os_hash_value"] if record["os_hash_algo"] == "sha512" else None
+        expected = {"size": record["size"], "md5": record["checksum"], "sha512": sha512}
+        query = urlencode({name: value for name, value in expected.items() if value})
+        location: Document = orjson.loads(b"".join(self._pieces("PUT", f"data/{record['uuid']}?{query}", data)))
+        return location

@@ -1,0 +1,63 @@
+"""Finds a Glance and logs in, with the files and variables of the `openstack` command."""
+
+import getpass
+import os
+import re
+import sys
+
+import yaml
+from keystoneauth1.exceptions import ClientException
+from keystoneauth1.identity.base import BaseIdentityPlugin
+from keystoneauth1.session import Session
+from openstack.config.loader import OpenStackConfig
+from openstack.exceptions import SDKException
+
+from zonegw.errors import ConfigError
+from zonegw.takeover.glance import ANSWER_MAX_S, Glance, GlanceError
+
+
+def logged_in(cloud: str | None, region: str | None, endpoint: str | None, admin_role: str) -> Glance:
+    """The image service of a cloud in clouds.yaml, or of the variables OS_*. Raises ConfigError, GlanceError."""
+    session, wanted, override = _session(cloud, region)
+    try:
+        if isinstance(session.auth, BaseIdentityPlugin):
+            access = session.auth.get_access(session)
+            if not access.project_id or admin_role.lower() not in map(str.lower, access.role_names or ()):
+                raise GlanceError(
+                    f"Glance would hide images from user {access.username}: log in to a project with the role "
+                    f"{admin_role}, or name the role of Glance's administrators with --admin-role"
+                )
+        url = endpoint or override or session.get_endpoint(service_type="image", **wanted)
+    except ClientException as error:
+        raise GlanceError(f"can't log in and find Glance: {error}") from None
+    if not url or not re.match(r"https?://[^/@]+(/|$)", url):
+        raise ConfigError("give Glance's address as in --endpoint https://glance.example:9292")
+    return Glance(session, re.sub(r"(/v[12](\.\d+)?)?/*$", "", url))
+
+
+def _session(cloud: str | None, region: str | None) -> tuple[Session, dict[str, object], str | None]:
+    """The session, what to look for in the service catalogue, and the endpoint that overrides it."""
+    try:
+        chosen = OpenStackConfig(pw_func=_secret).get_one(cloud, region_name=region)
+        session = chosen.get_session()
+    except yaml.YAMLError as error:  # its text can quote a password
+        mark = getattr(error, "problem_mark", None)
+        place = f"{mark.name}, line {mark.line + 1}" if mark else "clouds.yaml"
+        raise ConfigError(f"{place}: this is not valid YAML") from None
+    except (SDKException, ClientException, TypeError, AttributeError, ValueError, LookupError) as error:
+        raise ConfigError(
+            f"no usable credentials ({error}): name a cloud of clouds.yaml with --os-cloud, or set the variables OS_*. "
+            "The file is $OS_CLIENT_CONFIG_FILE, or in the working directory, ~/.config/openstack or /etc/openstack"
+        ) from None
+    session.timeout = session.timeout or ANSWER_MAX_S
+    wanted = {"region_name": chosen.get_region_name("image") or None, "interface": chosen.get_interface("image")}
+    return session, {**wanted}, chosen.get_endpoint("image")
+
+
+def _secret(prompt: str) -> str:
+    """The clouds.yaml that Horizon hands out has no password."""
+    if "password" in prompt.lower() and "OS_PASSWORD" in os.environ:
+        return os.environ["OS_PASSWORD"]
+    if not sys.stdin.isatty():
+        raise ConfigError("the cloud has no password: put it into secure.yaml or $OS_PASSWORD, or use a terminal")
+    return getpass.getpass(prompt)

@@ -1,0 +1,76 @@
+"""What a command has done, and what the operator must know about it."""
+
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from zonegw.takeover.gateway import GatewayRefused
+from zonegw.takeover.glance import GlanceRefused
+
+
+class Report:
+    """Counts outcomes. A problem makes the command fail at its end, a note does not. `on_progress` gets a summary."""
+
+    def __init__(self, on_progress: Callable[[str], None]) -> None:
+        self._on_progress = on_progress
+        self._lock = threading.Lock()
+        self.images: Counter[str] = Counter()
+        self.namespaces: Counter[str] = Counter()
+        self.bytes: Counter[str] = Counter()
+        self.problems: list[tuple[str, str]] = []
+        self.notes: list[tuple[str, str]] = []
+
+    def clear(self) -> None:
+        for part in (self.images, self.namespaces, self.bytes, self.problems, self.notes):
+            part.clear()
+
+    def done(self, uuid: str, outcome: str, *notes: str) -> None:
+        self.notes.extend([(uuid, note) for note in notes])
+        self._count(self.images, outcome, 1)
+
+    def failed(self, uuid: str, outcome: str, *reasons: str) -> None:
+        self.problems.extend([(uuid, reason) for reason in reasons])
+        self._count(self.images, outcome, 1)
+
+    def add(self, uuid: str, result: dict[str, Any]) -> None:
+        """A result of the gateway."""
+        (self.failed if result["outcome"] == "refused" else self.done)(uuid, result["outcome"], *result["notes"])
+
+    def add_bytes(self, kind: str, size: int) -> None:
+        self._count(self.bytes, kind, size)
+
+    def counting(self, kind: str, pieces: Iterator[bytes]) -> Iterator[bytes]:
+        for piece in pieces:
+            self.add_bytes(kind, len(piece))
+            yield piece
+
+    def _count(self, counter: Counter[str], name: str, more: int) -> None:
+        with self._lock:
+            if more:
+                counter[name] += more
+            self._on_progress(self.summary())
+
+    @contextmanager
+    def about(self, uuid: str) -> Iterator[None]:
+        """A refusal in the block is the problem of this image, and the command goes on with the others."""
+        try:
+            yield
+        except (GlanceRefused, GatewayRefused) as refused:
+            self.failed(uuid, "failed", str(refused))
+
+    def summary(self) -> str:
+        parts = {"images": self.images, "bytes": self.bytes, "metadata definitions": self.namespaces}
+        listed = {
+            title: ", ".join(f"{count:,} {name.replace('_', ' ')}" for name, count in sorted(counts.items()))
+            for title, counts in parts.items()
+        }
+        return "; ".join(f"{title}: {counts}" for title, counts in listed.items() if counts) or "no images"
+
+    def document(self) -> dict[str, Any]:
+        lists = {"problems": self.problems, "notes": self.notes}
+        return {
+            "images": self.images, "bytes": self.bytes, "namespaces": self.namespaces,
+            **{name: [{"id": of, "reason": why} for of, why in sorted(found)] for name, found in lists.items()},
+        }  # fmt: skip

@@ -7,6 +7,7 @@ import pytest
 
 from raftreg.settings import to_toml
 from tests.harness.gateway import FORMATS, OCTETS, running
+from tests.harness.guide import Guide
 from tests.system.test_first_gateway import file, registry, said, token, zonegw
 from zonegw.access.identity import Identity
 from zonegw.cli.from_glance.translation import translated
@@ -114,3 +115,10 @@ async def test_a_store_answers_under_its_old_name(tmp_path):
         assert await zone.status("PUT", f"{image['self']}/file", data=b"data", headers=headers) == 204
         assert (await zone.get(image["self"]))["stores"] == "fra.b"
         assert [await zone.status("DELETE", f"/v2/stores/old.{name}/{image['id']}") for name in "ab"] == [404, 403]
+
+
+@pytest.mark.slow
+def test_the_guide_shows_what_would_be_carried_over(tmp_path):
+    with Guide(tmp_path) as guide:
+        written(guide.path("/etc/glance"), SAMPLE)
+        assert 'pool = "fast"' in guide.run("glance-settings.md")

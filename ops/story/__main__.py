@@ -1,7 +1,8 @@
 """`make run`: a registry and two zones, with faults and recovery. With ONCE=1 it ends after the table.
 
 It runs real processes: three peers, a zone with one gateway, a zone with three behind a balancer, the OpenStack client
-and a backup job. The checker counts lost and duplicated images. Exit status 0 means that there were none.
+and a backup job. The checker counts lost and duplicated images. Then a zone with a week of backups is destroyed, and
+the other one has them. Exit status 0 means that nothing was lost.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from pathlib import Path
 
 import aiohttp
 from rich.console import Console
+from rich.filesize import decimal
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 
@@ -41,6 +43,7 @@ from chaos.workloads.backup_job import BackupJob
 from chaos.workloads.images_api import ImagesApi, ImagesApiError
 from chaos.workloads.registry_load import RegistryLoad
 from ops.dev import setup
+from ops.story import week
 
 BACKUPS = 300
 BASE_IMAGE_BYTES = 8 * 1024 * 1024
@@ -55,6 +58,7 @@ LOOK_EVERY_S = 0.1
 PROBE_EVERY_S = 0.01
 HOME, AWAY = "ams", "fra"
 AWAY_GATEWAYS = 3
+RULE = f"rule set backups --property image_type=backup --from {HOME} --to {AWAY} --store {week.STORE}"
 
 
 class StoryError(Exception):
@@ -63,7 +67,7 @@ class StoryError(Exception):
 
 @dataclass
 class Numbers:
-    """Times for the closing table, in seconds."""
+    """Figures for the closing table."""
 
     gateway_failover_s: float = 0.0
     failover_s: float = 0.0
@@ -71,6 +75,9 @@ class Numbers:
     degraded_s: float = 0.0
     drain_s: float = 0.0
     feed_lag_s: float = 0.0
+    uploaded_bytes: int = 0
+    stored_bytes: int = 0
+    sent_bytes: int = 0
 
 
 class Story:
@@ -105,7 +112,9 @@ class Story:
             with self._progress:
                 await self._backups()
             await self._see_all_at_home()
-            return await self._check_acknowledged()
+            result = await self._check_acknowledged()
+            await self._fire(await self._week_of_backups())
+            return result
 
     def _say(self, text: str) -> None:
         self.console.print(f"[bold cyan]•[/] {text}", highlight=False)
@@ -264,6 +273,35 @@ class Story:
         self.history.close()
         return check_acknowledged(history.read(self.history.path), images, zones)
 
+    async def _week_of_backups(self) -> dict[str, str]:
+        """Returns the sha512 of each backup, when the registry reports all as replicated."""
+        self._say(f"[bold]A week of backups[/] of a server in {HOME}, with one rule:\n  raftreg {RULE}")
+        await asyncio.to_thread(self.cluster.raftreg, *RULE.split(), "--config", self.cluster.wiring.registry)
+        backups = await week.back_up(self.home, HOME, self.seed)
+        async with self.cluster.client(STEP_TIMEOUT_S) as registry:
+
+            async def replicated() -> bool:
+                sums = (await registry.rules())["rules"]["backups"]
+                return sums["images"] - sums["missing"] == len(backups)
+
+            await self._until(f"the backups to reach {AWAY}", replicated)
+        home, numbers = await self.home.status(), self.numbers
+        numbers.uploaded_bytes, numbers.stored_bytes = home["dedup_uploaded_bytes"], home["dedup_stored_bytes"]
+        numbers.sent_bytes = (await self.away.status())["copied_link_bytes"]
+        self._say(
+            f"{len(backups)} backups of {decimal(week.DISK_BYTES)} take [bold]{decimal(numbers.stored_bytes)}[/] on "
+            f"the disk. {AWAY} has copies of all, for [bold]{decimal(numbers.sent_bytes)}[/] on the link."
+        )
+        return backups
+
+    async def _fire(self, backups: dict[str, str]) -> None:
+        self._say(f"[bold red]Zone {HOME} is destroyed[/]: its gateway is killed, its disk erased.")
+        await asyncio.to_thread(self.cluster.kill, f"{HOME}-1")
+        await asyncio.to_thread(shutil.rmtree, self.cluster.wiring.gateway_dir(f"{HOME}-1") / "data")
+        for one, sha512 in backups.items():
+            self._check((await self.away.download(one))[0] == sha512, f"{AWAY} has other bytes of backup {one}")
+        self._say(f"[bold green]All {len(backups)} backups download in {AWAY}[/], each with the right sha512.")
+
     # Parts of steps.
 
     async def _glance(self, zone: str, *arguments: str) -> None:
@@ -352,6 +390,9 @@ def table_of(result: Result, numbers: Numbers, longest_pause_s: float) -> Table:
         f"{AWAY} degraded": f"{numbers.degraded_s:.1f} s",
         "time to drain": f"{numbers.drain_s:.2f} s",
         f"feed lag, registry to {HOME}": f"{numbers.feed_lag_s:.2f} s",
+        "a week of backups, uploaded": decimal(numbers.uploaded_bytes),
+        f"stored in {HOME}": decimal(numbers.stored_bytes),
+        f"sent to {AWAY}": decimal(numbers.sent_bytes),
     }
     for name, value in rows.items():
         table.add_row(name, value)
@@ -360,7 +401,7 @@ def table_of(result: Result, numbers: Numbers, longest_pause_s: float) -> Table:
 
 async def run(base: Path, console: Console, once: bool) -> int:
     """Start the cluster, run the story and print the table. Without `once`, keep the cluster running until Ctrl-C."""
-    cluster = Cluster(base, proxied=True, groups={AWAY: AWAY_GATEWAYS})
+    cluster = Cluster(base, proxied=True, groups={AWAY: AWAY_GATEWAYS}, stores=week.STORES)
     began = time.monotonic()
     if task := asyncio.current_task():
         # asyncio handles Ctrl-C. SIGTERM ends the story in the same way.
@@ -379,6 +420,8 @@ async def run(base: Path, console: Console, once: bool) -> int:
             console.print(f"[bold red]{problem}[/]", highlight=False)
         console.print(f"Finished in {time.monotonic() - began:.0f} s. History: {story.history.path}", highlight=False)
         if not once:
+            console.print(f"{HOME} starts again with an empty disk, and fetches its data back from {AWAY}.")
+            await asyncio.to_thread(cluster.start_and_wait, f"{HOME}-1")
             await _serve(cluster, console)
         return 0 if result.ok else 1
     finally:

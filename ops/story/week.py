@@ -10,10 +10,15 @@ from collections.abc import Iterator
 
 from chaos.workloads.images_api import OCTETS, ImagesApi
 
+STORE = "backups"
+STORES = (
+    {"name": "default", "type": "filesystem", "directory": "data/data"},
+    {"name": STORE, "type": "filesystem", "directory": "data/backups", "deduplicate": True},
+)
 DAYS = 7
-DISK_BYTES = 16 << 20
+DISK_BYTES = 8 << 20
 # What the server writes in a day.
-WRITES, WRITE_BYTES = 6, 8 << 10
+WRITES, WRITE_BYTES = 4, 8 << 10
 
 
 def disks(seed: int) -> Iterator[bytes]:
@@ -27,13 +32,14 @@ def disks(seed: int) -> Iterator[bytes]:
             disk[start : start + WRITE_BYTES] = chance.randbytes(WRITE_BYTES)
 
 
-async def back_up(api: ImagesApi, seed: int) -> dict[str, str]:
+async def back_up(api: ImagesApi, zone: str, seed: int) -> dict[str, str]:
     """Upload the week with Nova's properties. Returns the sha512 of each backup by UUID, in the order of days."""
     fields = {"disk_format": "raw", "container_format": "bare", "image_type": "backup"}
+    headers = {**OCTETS, "X-Image-Meta-Store": f"{zone}.{STORE}"}
     server, made = str(uuid.uuid4()), {}
     for day, disk in enumerate(disks(seed), 1):
         named = fields | {"name": f"db-1 backup, day {day}", "instance_uuid": server}
         image = (await api.expect(201, "POST", "/v2/images", json=named)).document()
-        await api.expect(204, "PUT", image["file"], data=io.BytesIO(disk), headers=OCTETS)
+        await api.expect(204, "PUT", image["file"], data=io.BytesIO(disk), headers=headers)
         made[image["id"]] = hashlib.sha512(disk).hexdigest()
     return made

@@ -271,3 +271,19 @@ async def test_a_peer_serves_a_browser_with_a_certificate_few_rows_at_a_time_and
     for text in ("needle", str(oldest["number"]), oldest["uuid"].upper()):
         await expect((await search(page, "hay")).first).to_have_text("hay")
         await expect(await search(page, text)).to_have_text(["needle"])
+
+
+async def test_a_rule_shows_its_missing_copies_and_what_they_cost(cluster: Cluster, open_page: Open) -> None:
+    page = await open_page(cluster.consoles["registry"], viewport={"width": 360, "height": 740})
+    bars = page.get_by_role("region", name="Copies").locator(".bars > div")
+    async with ImagesApi(cluster.zones["ams"]) as api, cluster.client() as registry:
+        image = await create(api, "backup")
+        await api.expect(204, "PUT", f"{image['self']}/tags/twice")
+        await api.expect(204, "PUT", image["file"], data=b"data" * 2**16, headers=OCTETS)
+        await registry.set_rule("twice", {"tags": ["twice"], "copies": 2, "store": "unknown"})
+        await expect(badge(page, "Copies", "twice")).to_have_text("pending")
+        await expect(bars).to_have_text(["Replicated0", "Missing1"])
+        await registry.set_rule("twice", {"tags": ["twice"], "copies": 2})
+        await expect(bars).to_contain_text(["Replicated1", "Missing0", "Copied256 KiB", "Sent"])
+        assert await page.evaluate(AUDIT) == []
+        await registry.set_rule("twice", None)

@@ -117,6 +117,7 @@ def test_prometheus_fires_and_clears_alerts_and_answers_every_query_and_the_runb
     with Guide(tmp_path) as guide:
         small_cluster(guide, peers="abc")
         found_group(guide)
+        guide.sh("raftreg rule set gold --tag gold --copies 2")
         guide.run("monitoring.md", "Open the monitoring ports", "Configure Prometheus")
         adapt_the_copies(guide)
         guide.run("monitoring.md", "Start Prometheus")

@@ -3,11 +3,13 @@
 import asyncio
 import json
 import random
+import socket
 
 import pytest
 
 from tests.harness.gateway import running, until
 from tests.harness.group import group
+from tests.harness.registry import GATEWAYS, registry
 from tests.harness.registry import until as until_registry
 from tests.zonegw.test_zones_that_end import PROMPT, raftreg, retire
 from zonegw.database import replicas, usage
@@ -108,6 +110,7 @@ async def test_a_delete_follows_after_the_delay_also_in_a_zone_of_other_tenants(
         plain = await backup(fra, 1)
         await reported(client, 2)
         assert await ams.data(plain) == disk(1)
+        assert "replication" not in await ams.get(plain["self"])
         assert await ams.status("GET", plain["self"], user="bob") == 404
         assert (ams.known(private) is None) == bool(tenants)
 
@@ -142,6 +145,13 @@ async def test_a_lost_copy_is_made_again_and_a_failing_one_holds_up_no_other(cli
     assert [at["status"] for at in (await client.get_image(image["id"]))["locations"]] == ["active"] * 2
     await until(lambda: not ams.gateway.status.document()["errors"], "no error")
 
+    await fra.seen(image, version=(await client.get_image(image["id"]))["version"])
+    next(file for file in files(fra) if file.read_bytes() == disk(1)).unlink()
+    await fra.gateway.lost_data.check()
+    await until(lambda: fra.gateway.status.document()["copied_image_bytes"] == len(disk(1)), "the original")
+    await fra.drained()
+    assert [at["status"] for at in fra.known(image)["locations"]] == ["active"] * 2
+
 
 @pytest.mark.slow
 async def test_the_next_leader_of_a_group_works_off_the_backlog_of_an_outage_in_order(tmp_path, cluster, client):
@@ -175,3 +185,26 @@ async def test_images_that_an_earlier_release_has_taken_are_copied_too(tmp_path,
     async with running(tmp_path / "ams", registry=cluster, zone="ams", **PROMPT) as ams:
         await reported(client, 1)
         assert usage.of(ams.gateway.store.read(), "demo").size_bytes == len(disk(0))
+
+
+@pytest.mark.slow
+async def test_a_third_zone_reads_past_a_silent_one_and_takes_its_place_when_it_is_retired(tmp_path, monkeypatch):
+    monkeypatch.setitem(GATEWAYS, "lon-1", "lon")
+    async with (
+        registry(tmp_path) as cluster,
+        cluster.client() as client,
+        running(tmp_path / "ams", registry=cluster, zone="ams", **PROMPT) as ams,
+        running(tmp_path / "lon", registry=cluster, zone="lon", **PROMPT) as lon,
+    ):
+        await asyncio.gather(ams.drained(), lon.drained())
+        await client.raise_level()
+        await client.set_rule("backups", {"copies": 2})
+        async with running(tmp_path / "fra", registry=cluster, **PROMPT) as fra:
+            images = [await backup(fra, day) for day in range(2)]
+            await reported(client, 2)
+        with socket.create_server(("127.0.0.1", int(fra.gateway.config.advertise.rpartition(":")[2]))):
+            await ams.seen(images[0], stores={"fra", "lon"})
+            assert await ams.data(images[0]) == disk(0)
+            await retire(cluster, "--force")
+            await reported(client, 2)
+        assert sorted(file.read_bytes() for file in files(ams)) == sorted([disk(0), disk(1)])

@@ -164,7 +164,7 @@ class LostData:
         for uuid, location in lost:
             with skipped(f"lost data of image {uuid}"):
                 if replicas.owed(self._images.catalogue.registered(self._images.store.read(), uuid), self._own.zone):
-                    self._lost[kind] -= 1  # the replicator makes a new copy, and the rule reports it until then
+                    self._lost[kind] -= 1  # the replicator makes a new copy, of only the chunks that are missing
                 elif await self._fetch(uuid, location):
                     self._lost[kind] -= 1
                     await self._tell([(uuid, location)], "active")

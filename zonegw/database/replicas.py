@@ -33,9 +33,18 @@ def may_have_any(row: bytes | None) -> bool:
     return row is not None and _FIELD in row
 
 
+def wanted(image: Image, zone: str) -> Replica | None:
+    """The copy that the zone is to have. The lost original of a replicated image is one too."""
+    replica = of(image).get(zone)
+    if replica is None and of(image) and zone == image["home_zone"]:
+        lost = (at for at in image["locations"] if (at["zone"], at["status"]) == (zone, "pending"))
+        return next((Replica(store=at["store"]) for at in lost), None)
+    return replica
+
+
 def owed(image: Image | None, zone: str) -> bytes | None:
     """The image's key in the backlog, if the zone lacks its copy and another one has the data."""
-    if image is None or zone not in of(image):
+    if image is None or wanted(image, zone) is None:
         return None
     sources = sorted({at["zone"] for at in image["locations"] if at["zone"] and at["status"] == "active"})
     if not sources or zone in sources:

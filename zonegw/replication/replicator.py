@@ -168,7 +168,7 @@ class Replicator:
     async def _copy(self, key: bytes) -> None:
         """The row stays until the registry has the copy."""
         if (image := self._owed(self._store.read(), key)) is not None:
-            await self._bring(image["uuid"], replicas.of(image)[self._zone].get("store"))
+            await self._bring(image["uuid"], (replicas.wanted(image, self._zone) or {}).get("store"))
         with self._store.transaction() as txn:
             if self._owed(txn, key) is None:
                 txn.delete("meta", key)

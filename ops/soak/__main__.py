@@ -34,6 +34,7 @@ from ops.soak.runs import (
     rejoin,
     scale,
     streams,
+    takeover,
     transfers,
     upgrade,
     uplink,
@@ -60,6 +61,8 @@ RUNS: dict[str, Callable[..., Awaitable[Outcome]]] = {
     "offline": offline.run,
     "queue": long_queue.run,
     "streams": streams.run,
+    "takeover": takeover.run,
+    "takeover-memory": takeover.run_memory,
     "upgrade": upgrade.run,
     "uplink": uplink.run,
     "uplink-traffic": uplink_traffic.run,
@@ -74,7 +77,7 @@ LONG_RUN_MAX_S = {
     "console": 600.0,
     "feed": 600.0, "fuzz": 7200.0, "gateway-lists": 1800.0, "gateways": 900.0, "hostile": 600.0, "offline": 3600.0,
     "queue": 3600.0, "rejoin": 1800.0, "scale": 2400.0, "streams": 2400.0, "uplink": 900.0, "uplink-traffic": 600.0,
-    "first-hour": 3600.0, "upgrade": 1200.0,
+    "first-hour": 3600.0, "upgrade": 1200.0, "takeover": 900.0, "takeover-memory": 3600.0,
 }  # fmt: skip
 
 

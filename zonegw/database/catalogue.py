@@ -192,6 +192,11 @@ class Catalogue:
             if image is not None:
                 yield image
 
+    def stored_bytes(self, txn: Txn, uuid: str) -> int:
+        """About the size of the image, without decoding it."""
+        key = key_of(uuid)
+        return max(len(txn.get("catalogue", key) or b""), len(txn.get("overlay", key) or b""))
+
     def count(self, txn: Txn) -> int:
         return txn.count("catalogue")
 

@@ -54,6 +54,8 @@ from zonegw.sync.sessions import LOST, SessionLost, Sessions, refusing_fence
 
 # A recovery of the registry begins two epochs: one for its uncertain entries.
 _EPOCH_STEP = 2
+# Of the images that one batch changes. The registry writes each twice and returns it, however small the change.
+BATCH_IMAGES_MAX_BYTES = 8 << 20
 # A batch costs a request and three commits here, however few writes it has. So a zone that is busy for long begins one
 # round of batches in this time, unless a client waits for the registry. A quiet zone saves up some rounds.
 ROUND_S = 0.1
@@ -301,11 +303,12 @@ class Drainer:
         """
         picked: list[PendingWrite] = []
         changed: set[str] = set()
-        size = 0
+        size = rewritten = 0
         for write in self._queue.pending(txn):
             size += len(pack(write.command))
+            rewritten += self._catalogue.stored_bytes(txn, write.uuid)
             full = len(picked) >= self._limits.session_window or size > self._limits.drain_batch_max_bytes
-            if write.uuid in changed or (picked and full):
+            if write.uuid in changed or (picked and (full or rewritten > BATCH_IMAGES_MAX_BYTES)):
                 break
             if write.command["op"] != "create_image":
                 changed.add(write.uuid)

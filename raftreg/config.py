@@ -106,7 +106,7 @@ class Limits(ListenerLimits):
     """Size of one log entry."""
     entry_commands_max: Count = 1024
     """Commands in one log entry, with each operation of a batch and each confirmed deletion. With the largest images
-    they take two seconds to apply."""
+    they take some seconds to apply."""
     inflight_entries_max: Count = 2
     """Entries that are proposed and not yet committed."""
     leader_wait_s: Amount = 0.8

@@ -122,6 +122,9 @@ def _add_update(verbs: Commands) -> None:
     status = update.add_mutually_exclusive_group()
     status.add_argument("--deactivate", dest="status", action="store_const", const="deactivated", help="no downloads")
     status.add_argument("--reactivate", dest="status", action="store_const", const="active")
+    status.add_argument(
+        "--requeue", dest="status", action="store_const", const="queued", help="after an upload that Glance never ended"
+    )
     update.add_argument("--base-version", type=count, metavar="VERSION", help="the version that the change is based on")
     update.add_argument("--force", action="store_true", help="even if the home zone is away")
 

@@ -251,9 +251,15 @@ def rules_at(level: int, *, in_session: bool = False) -> ImageRules:
     return _OF_ZONES if in_session else WIDE
 
 
+def canonical(spelling: str) -> str:
+    """Return a UUID in lower case."""
+    return spelling.translate(_SMALL)
+
+
+_SMALL = str.maketrans("ABCDEF", "abcdef")
 _TIMES = dict.fromkeys(("created_at", "updated_at"), integer(0, TIME_US_MAX))
 _RECORD: Mapping[str, Check] = {
-    "uuid": lambda value, name: uuid(value.lower() if type(value) is str and value.isascii() else value, name),
+    "uuid": lambda value, name: uuid(canonical(value) if type(value) is str else value, name),
     **_OF_ZONES.attributes, "status": one_of(IMPORTED_STATUSES), **_TIMES, "tags": WIDE.tags,
     "properties": WIDE.properties, "locations": check_locations,
     "members": lambda value, name: WIDE.members(value, name, {**_MEMBER, **_TIMES}, ("status", *_TIMES)),

@@ -19,6 +19,7 @@ from raftreg.state.image_rules import (
     LOCATIONS_MAX,
     MEMBER_PREFIX,
     PROPERTY_PREFIX,
+    canonical,
     is_borrowed,
 )
 from raftreg.state.projects import charges
@@ -123,7 +124,7 @@ def _image_of(ctx: Context, command: ImportImage) -> Image:
     version = ctx.head.revision + 1
     image = {
         "number": 0, "version": version, "revision": 0, "home_zone": zone, **DEFAULTS, "tags": [], "properties": {},
-        **given, "uuid": given["uuid"].lower(), "locations": [], "members": members, "attribute_versions": {},
+        **given, "uuid": canonical(given["uuid"]), "locations": [], "members": members, "attribute_versions": {},
         "listed_in": [zone], "imported": {zone: command["mark"]},
     }  # fmt: skip
     if image["uuid"] != given["uuid"]:
@@ -220,7 +221,7 @@ def _hashes(one: Image, other: Image) -> Iterator[bool]:
 
 def _place(location: Location | NewLocation) -> tuple[str, str]:
     """Return the store and the name there, which are the same for borrowed and for owned data."""
-    return location["store"], location["key"].split(".", 2)[-1]
+    return location["store"], location["key"].partition(".")[2].partition(".")[2] or location["key"]
 
 
 def _is_borrowed_in(zone: str, location: Location) -> bool:

@@ -52,6 +52,7 @@ def test_users_image_data_and_the_life_of_a_zone(tmp_path: Path) -> None:
         guide.run("image-data.md", "Find and repair damage", "Make room in a cut-off zone")
         guide.until(f"{CURL} http://{AMS}:9292/v2/images/{copied} | jq -e '.stores | contains(\"fra\")'", on=AMS)
 
+        assert "1 more image is listed in all zones" in guide.run("regions.md")
         guide.run("zones.md", "Add a zone")
         guide.until("raftreg zone show lon --json | jq -e .live")
 

@@ -252,8 +252,9 @@ class Images:
             "properties": properties, "tags": tags, "home_zone": self.zone, "created_at": self.catalogue.now_us(),
         }  # fmt: skip
         if self._list_new_here if like is None else "listed_in" in like:
+            if not level.in_force(txn):
+                raise Unavailable("this zone has not reached the registry yet")
             if not self.is_wide(txn):
-                self.require_catalogue(txn)
                 raise Conflict(f'images.list_new = "here" needs feature level {WIDE_LEVEL}: run `raftreg level raise`')
             command["listed_in"] = [self.zone]
         if numbered:

@@ -131,7 +131,14 @@ function zoneCard({ zone, live, since, retired, silent_s: silent, report }) {
   return { ...card, badge, tone: card.problems.length ? "warn" : "good" };
 }
 
-const VERBS = { create_image: "created", update_image: "updated", delete_image: "deleted" };
+const VERBS = {
+  create_image: "created",
+  update_image: "updated",
+  delete_image: "deleted",
+  import_image: "imported",
+  withdraw_import: "withdrawn",
+  finish_import: "taken over",
+};
 
 function change({ revision, time, kind, op, by, zone, about, changed, number, live }) {
   const who = [by, zone && `in ${zone}`].filter(Boolean).join(" ");

@@ -12,6 +12,7 @@ import pytest
 
 from raftreg.config import Limits
 from raftreg.protocol import wire
+from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.registry import Http, registry, until
 from tests.raftreg.api.test_app import SESSION, UUID, create, image
 
@@ -40,7 +41,7 @@ BAD = [
     ("GET", "sessions?after=nope", None, 400, "invalid", "UUID of a session"),
     ("POST", "level/raise", b'{"level": "high"}', 400, "invalid", "whole number"),
     ("POST", "level/raise", b'{"level": 0}', 400, "invalid", "never go back"),
-    ("POST", "level/raise", b'{"level": 9}', 409, "level_held_back", "voter a (supports 3)"),
+    ("POST", "level/raise", b'{"level": 9}', 409, "level_held_back", f"voter a (supports {FEATURE_LEVEL})"),
     ("GET", "images?colour=x", None, 400, "invalid", "unknown parameter"),
     ("GET", "images?sort=colour", None, 400, "invalid", "sort"),
     ("GET", "images?size_min=some", None, 400, "invalid", "whole number"),

@@ -90,7 +90,7 @@ def test_index_keys_of_the_longest_values_fit_lmdb(tmp_path: Path) -> None:
         "number": tables.NUMBER_MAX, "created_at": 1 << 52, "name": longest, "owner": longest, "home_zone": "z" * 63,
         "visibility": "shared", "status": "deactivated", "tags": [longest], "disk_format": "qcow2",
         "container_format": "compressed", "size": tables.NUMBER_MAX, "updated_at": 1 << 52,
-        "members": {longest: {"status": "accepted"}},
+        "members": {longest: {"status": "accepted"}}, "listed_in": ["z" * 63],
         "locations": [{"zone": "z" * 63, "status": "active", "key": longest}],
     }  # fmt: skip
     with a_state(tmp_path) as view:

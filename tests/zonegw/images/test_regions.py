@@ -9,7 +9,9 @@ from raftreg.cli.main import main
 from raftreg.mistakes import ConfigError
 from tests.harness.gateway import running, settings, until
 from tests.harness.state_life import imported, uuid_of
+from zonegw.access.identity import Identity
 from zonegw.database import level
+from zonegw.images.images import Changes, Request
 
 MEMBER = {"status": "accepted", "created_at": 3_000_000, "updated_at": 4_000_000}
 AWKWARD = [
@@ -30,6 +32,10 @@ async def cluster(cluster):
     return cluster
 
 
+async def raftreg(cluster, *words):
+    return await asyncio.to_thread(main, [*words, "--config", str(cluster.directory)])
+
+
 async def put(zone, alias, **fields):
     """Import a record, by default without data; returns what the harness needs of the image."""
     command = imported(alias, zone.gateway.config.zone, **{"locations": [], **fields})
@@ -40,7 +46,8 @@ async def put(zone, alias, **fields):
     return image
 
 
-async def test_awkward_records_are_shown_as_they_were_and_can_be_changed(fra):
+@pytest.mark.slow
+async def test_awkward_records_are_shown_as_they_were_and_can_be_changed(fra, cluster):
     for n, fields in enumerate(AWKWARD):
         image = await put(fra, str(n), **fields)
         wanted = {name: fields[name] for name in fields.keys() - {"properties", "members", "uuid"}}
@@ -57,6 +64,9 @@ async def test_awkward_records_are_shown_as_they_were_and_can_be_changed(fra):
     member = await fra.get(f"/v2/images/{uuid_of('8')}/members/m128")
     assert (member["status"], member["updated_at"]) == ("accepted", "1970-01-01T00:00:04Z")
     assert fra.parked() == []
+    stuck = {"id": uuid_of("3")}
+    assert await raftreg(cluster, "image", "update", stuck["id"], "--requeue") == 0
+    await fra.seen(stuck, status="queued")
 
 
 async def test_only_an_imported_image_without_owner_is_shown_to_all(tmp_path, cluster, client):
@@ -76,6 +86,7 @@ async def test_only_an_imported_image_without_owner_is_shown_to_all(tmp_path, cl
         assert await fra.status("GET", image["self"]) == 404
 
 
+@pytest.mark.slow
 async def test_a_zone_accepts_more_once_it_knows_of_level_4_also_cut_off(tmp_path, cluster):
     options = {"images": 'disk_formats = ["raw", "own"]', "properties_max": 200}
     wide = [{"disk_format": "own"}, {"": ""}, {"a": "\x00"}, {"a": "x" * 65_535}, {f"p{n}": "" for n in range(200)}]
@@ -96,6 +107,7 @@ async def test_a_zone_accepts_more_once_it_knows_of_level_4_also_cut_off(tmp_pat
         assert (fra.parked(), len(await fra.names())) == ([], len(wide) + 1)
 
 
+@pytest.mark.slow
 async def test_each_zone_lists_its_own_until_one_command_makes_them_global(tmp_path, cluster):
     # A list of ams fails if it reads more than a few images.
     few = {"list_scan_max": 4, "list_full_scans_max": 1, "more": "[cache.prefetch]"}
@@ -121,8 +133,7 @@ async def test_each_zone_lists_its_own_until_one_command_makes_them_global(tmp_p
         assert len((await ams.get("/v1/images"))["images"]) == 1
         assert not ams.gateway.prefetch._is_wanted(ams.known(new))
 
-        command = ["image", "globalize", "--zone", "fra", "--config", str(cluster.directory)]
-        assert await asyncio.to_thread(main, command) == 0
+        assert await raftreg(cluster, "image", "globalize", "--zone", "fra") == 0
         await until(lambda: not any("listed_in" in ams.known(one) for one in (*far, new)), "global images")
         assert (len(await ams.all_pages("?name=ubuntu")), len(await fra.names())) == (8, 7)
         await until(lambda: ams.gateway.cache.has(ams.known(new)["locations"]), "the prefetch")
@@ -150,6 +161,7 @@ async def test_undo_deletes_no_data_and_gateways_take_the_next_import(tmp_path, 
     assert [file.read_bytes() for file in tmp_path.rglob(key)] == [b"since the switch"]
 
 
+@pytest.mark.slow
 async def test_a_batch_has_any_length_and_is_for_the_own_zone_only(cluster, client):
     await client.register_zone("fra")
     batch = [imported(str(n), locations=[]) for n in range(300)]
@@ -162,6 +174,19 @@ async def test_a_batch_has_any_length_and_is_for_the_own_zone_only(cluster, clie
             results = await own.import_batch("fra", batch, dry_run=dry_run)
             assert [n for n, result in enumerate(results) if "error" in result] == [0, 7, 299]
             assert len([one async for one in own.unfinished_imports("fra")]) == (0 if dry_run else 297)
+
+
+@pytest.mark.slow
+async def test_small_changes_of_large_images_drain_in_small_batches(fra, monkeypatch):
+    monkeypatch.setattr("zonegw.sync.drainer.BATCH_IMAGES_MAX_BYTES", 250_000)
+    large = [await put(fra, alias, properties={"a": "x" * 100_000}) for alias in "abc"]
+    gateway, request = fra.gateway, Request(Identity("alice", "demo", frozenset()))
+    with gateway.store.transaction() as txn:
+        for image in large:
+            gateway.images.append_update(txn, request, gateway.catalogue.get(txn, image["id"]), Changes({"name": "n"}))
+        assert len(gateway.drainer._pick(txn)) == 2
+    await fra.drained()
+    assert await fra.names() == ["n"] * 3
 
 
 async def test_clients_of_a_zone_with_a_project_map_see_their_own_ids(tmp_path, cluster, client):

@@ -1,4 +1,4 @@
-"""One Swift and one SeaweedFS for all tests here, because each takes seconds to start."""
+"""One Swift, Keystone and SeaweedFS for all tests here, because each takes seconds to start."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from ops.dev import keystone as keystone_server
+from ops.dev.keystone import Keystone, keystone
 from tests.zonegw.stores.seaweed_server import Seaweed, seaweed
 from tests.zonegw.stores.swift_server import Swift, swift, why_not
 
@@ -22,3 +24,18 @@ def swift_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Swift]:
 def seaweed_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Seaweed]:
     with seaweed(tmp_path_factory.mktemp("weed")) as server:
         yield server
+
+
+@pytest.fixture(scope="session")
+def users(swift_server: Swift, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Keystone]:
+    """Keystone, and a Swift proxy that accepts its tokens."""
+    url = f"{swift_server.keystone_url}/v1/KEY_$(project_id)s"
+    with keystone(tmp_path_factory.mktemp("users"), url) as server:
+        swift_server.start_keystone_proxy(
+            server.project_id, server.token, auth_url=server.auth_url, user_name=keystone_server.USER,
+            password=keystone_server.PASSWORD, project=keystone_server.PROJECT,
+        )  # fmt: skip
+        try:
+            yield server
+        finally:
+            swift_server.stop("keystone")

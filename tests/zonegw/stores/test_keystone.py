@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import dataclasses
 import os
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from ops.dev import keystone as keystone_server
-from ops.dev.keystone import Keystone, keystone
+from ops.dev.keystone import Keystone
 from raftreg.settings import literal
 from tests.harness.gateway import running
-from tests.zonegw.stores.swift_server import Swift
 from tests.zonegw.stores.test_contract import pieces, read
 from zonegw.config.limits import Limits
 from zonegw.config.stores import SwiftConfig
@@ -24,21 +22,6 @@ from zonegw.stores.swift import SwiftStore
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 BLOB = os.urandom(100_000)
-
-
-@pytest.fixture(scope="module")
-def users(swift_server: Swift, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Keystone]:
-    """Keystone, and a Swift proxy that accepts its tokens."""
-    url = f"{swift_server.keystone_url}/v1/KEY_$(project_id)s"
-    with keystone(tmp_path_factory.mktemp("users"), url) as server:
-        swift_server.start_keystone_proxy(
-            server.project_id, server.token, auth_url=server.auth_url, user_name=keystone_server.USER,
-            password=keystone_server.PASSWORD, project=keystone_server.PROJECT,
-        )  # fmt: skip
-        try:
-            yield server
-        finally:
-            swift_server.stop("keystone")
 
 
 def login(users: Keystone) -> dict[str, Any]:

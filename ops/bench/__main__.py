@@ -2,6 +2,7 @@
 
     make bench                     everything, in 15 minutes; QUICK=1: in three, with one short turn each
     make bench ARGS="registry --only-ours --work create"
+    make bench ARGS=ceph           a Ceph store beside Glance's, and what a nearly empty disk costs
     make bench ARGS=data           one upload and download beside sha512 alone, Glance and nginx
     make bench ARGS=dedup          30 daily backups in deduplicating stores, beside restic; needs 12 GB of disk
     make bench ARGS=scale          how the system grows; further arguments are those of ops.bench.scale

@@ -50,16 +50,21 @@ async def measure(figures: Figures, *, mib: int, turns: int, compares: bool) -> 
             with figures.unless_missing(NGINX):
                 bounds[NGINX], figures.versions[NGINX] = await stack.enter_async_context(_nginx(known, mib))
         figures.versions |= {system.name: system.version for system in systems}
-        sides = {system.name: partial(_stored, system, known, mib) for system in systems} | bounds
-        found: dict[Work, dict[str, list[Turn]]] = {UPLOAD: {}, DOWNLOAD: {}}
-        for number in range(turns + 1):  # the first is the warm-up
-            for name in sides if number % 2 else reversed(sides):
-                measured: list[tuple[Work, Turn]] = await asyncio.to_thread(list, sides[name]())
-                for work, turn in measured if number else ():
-                    found[work].setdefault(name, []).append(turn)
+        sides = {system.name: partial(stored, system, known, mib) for system in systems} | bounds
+        found = await in_turns(sides, turns)
     ratios_min = {glance.NAME: targets.UPLOAD_TO_GLANCE_MIN, SHA512: targets.UPLOAD_TO_SHA512_MIN}
     figures.add(Comparison(UPLOAD, 1, found[UPLOAD], ratios_min))
     figures.add(Comparison(DOWNLOAD, 1, found[DOWNLOAD], {glance.NAME: None, NGINX: None}))
+
+
+async def in_turns(sides: dict[str, Side], turns: int) -> dict[Work, dict[str, list[Turn]]]:
+    found: dict[Work, dict[str, list[Turn]]] = {UPLOAD: {}, DOWNLOAD: {}}
+    for number in range(turns + 1):  # the first is the warm-up
+        for name in sides if number % 2 else reversed(sides):
+            measured: list[tuple[Work, Turn]] = await asyncio.to_thread(list, sides[name]())
+            for work, turn in measured if number else ():
+                found[work].setdefault(name, []).append(turn)
+    return found
 
 
 def _turn(processes: Sequence[Process], mib: int, transfer: Callable[[], object]) -> Turn:
@@ -75,7 +80,7 @@ def _hashed(known: KnownBytes, mib: int) -> Iterator[tuple[Work, Turn]]:
     yield UPLOAD, _turn((), mib, partial(known.sha512, mib))
 
 
-def _stored(system: System[Http], known: KnownBytes, mib: int) -> Iterator[tuple[Work, Turn]]:
+def stored(system: System[Http], known: KnownBytes, mib: int) -> Iterator[tuple[Work, Turn]]:
     server = system.images
     assert server is not None
     image = server.create()

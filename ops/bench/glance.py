@@ -8,6 +8,7 @@ import os
 import pwd
 import tempfile
 from collections.abc import AsyncIterator
+from dataclasses import dataclass
 from pathlib import Path
 
 from chaos.cluster.ports import HOST, Reservation
@@ -29,7 +30,7 @@ _IDENTITY = {
     "X-Roles": "member,reader",
 }  # fmt: skip
 _CONFIGURATION = """[DEFAULT]
-enabled_backends = local:file
+enabled_backends = local:{store.kind}
 default_log_levels = glance=WARN
 [database]
 connection = postgresql+psycopg2://glance@{database}/postgres
@@ -37,6 +38,7 @@ connection = postgresql+psycopg2://glance@{database}/postgres
 default_backend = local
 [local]
 filesystem_store_datadir = {base}/images
+{store.options}
 [paste_deploy]
 config_file = {base}/paste.ini
 """
@@ -52,6 +54,15 @@ paste.app_factory = glance.api.v2.router:API.factory
 """
 
 
+@dataclass(frozen=True)
+class Store:
+    """The type of Glance's one store, lines of its section, and a directory with further Python modules."""
+
+    kind: str = "file"
+    options: str = ""
+    modules: Path = Path()
+
+
 def install() -> Path:
     """Install Glance and find PostgreSQL; returns the directory of the latter's programs. Raises Missing."""
     # Debian keeps the server's programs out of PATH.
@@ -64,7 +75,7 @@ def install() -> Path:
 
 
 @contextlib.asynccontextmanager
-async def running() -> AsyncIterator[System[Http]]:
+async def running(store: Store | None = None) -> AsyncIterator[System[Http]]:
     """A new Glance with the images that are read. Raises Missing."""
     postgresql = await asyncio.to_thread(install)
     async with contextlib.AsyncExitStack() as stack:
@@ -73,7 +84,7 @@ async def running() -> AsyncIterator[System[Http]]:
         stack.callback(database_port.release)
         stack.callback(port.release)
         database = await stack.enter_async_context(_database(postgresql, database_port))
-        server = await asyncio.to_thread(_server, base, database_port.address, port.address)
+        server = await asyncio.to_thread(_server, base, database_port.address, port.address, store or Store())
 
         async def answers() -> bool:
             return await asyncio.to_thread(get, port.address, "/v2/images", None, _IDENTITY) is not None
@@ -109,16 +120,16 @@ async def _database(directory: Path, port: Reservation) -> AsyncIterator[Process
             yield process
 
 
-def _server(base: Path, database: str, address: str) -> Process:
+def _server(base: Path, database: str, address: str, store: Store) -> Process:
     """Write the configuration and create the tables."""
     configuration = base / "glance-api.conf"
-    configuration.write_text(_CONFIGURATION.format(base=base, database=database), encoding="utf-8")
+    configuration.write_text(_CONFIGURATION.format(base=base, database=database, store=store), encoding="utf-8")
     (base / "paste.ini").write_text(_PIPELINE, encoding="utf-8")
     programs.run([setup.GLANCE.command("glance-manage"), "--config-file", configuration, "db", "sync"])
     # With --reuse-port the kernel spreads the connections. Otherwise one worker may accept all of them.
     command = [
         str(setup.GLANCE.command("gunicorn")), f"--bind={address}", f"--workers={WORKERS}", f"--threads={THREADS}",
         "--reuse-port", "--preload", "--keep-alive=60", f"--env=OS_GLANCE_CONFIG_DIR={base}",
-        "glance.wsgi.api:application",
+        f"--pythonpath={store.modules}", "glance.wsgi.api:application",
     ]  # fmt: skip
     return Process("glance", command, log=base / "log", cwd=base)

@@ -18,7 +18,7 @@ from chaos.cluster.cluster import Cluster
 from chaos.cluster.disturbances import Disturbances
 from chaos.cluster.readout import registry_images
 from chaos.workloads.images_api import ImagesApi
-from ops.bench import data, dedup, empty_server, etcd, glance, images_api, load, registry, targets
+from ops.bench import ceph, data, dedup, empty_server, etcd, glance, images_api, load, registry, targets
 from ops.bench.images_api import DRAINED_MAX_S, GATEWAY, LOOK_S, ZONE
 from ops.bench.load import System, Work
 from ops.bench.targets import Comparison, Figures, Target, rounded
@@ -76,6 +76,10 @@ async def image_data(plan: Plan, figures: Figures) -> None:
 
 async def deduplication(plan: Plan, figures: Figures) -> None:
     await dedup.measure(figures, plan.series)
+
+
+async def data_in_ceph(plan: Plan, figures: Figures) -> None:
+    await ceph.measure(figures, mib=plan.data_mib, turns=plan.turns, compares=plan.compares)
 
 
 async def _compare(
@@ -206,6 +210,7 @@ PARTS: dict[str, Callable[[Plan, Figures], Awaitable[None]]] = {
     "data": image_data,
     "dedup": deduplication,
     "drain": drain,
+    "ceph": data_in_ceph,
     "slow-disk": slow_disk,
     "backups": backups,
     "failover": failover,

@@ -133,11 +133,19 @@ async def test_a_repair_leaves_clones_their_parent_and_fails_an_earlier_attempt(
         yield b"earlier"
         await store.write(key, pieces(b"later"))
 
-    with pytest.raises(DataUnavailable, match="during their upload"):
+    with pytest.raises(DataUnavailable, match="while being written"):
         await store.write(key, overtaken())
     await store.purge()
     assert (await read(store, key, 0, 5), ceph.run("rbd", "export", child, "-")) == (b"later", SMALL)
     ceph.rbd("rm", child)
+
+
+async def test_what_an_interrupted_creation_has_left_is_deleted(ceph, pool, store):
+    for lacking in (("rbd_header",), ("rbd_header", "rbd_id")):
+        ceph.rbd("create", "--size=1", "--image-feature=layering", f"{pool}/{(key := mint_key())}")
+        ceph.run("rados", "-p", pool, "rm", *(name for name in ceph.objects(pool) if name.startswith(lacking)))
+        await store.delete(key)
+        assert (ceph.objects(pool), ceph.rbd("ls", pool), ceph.rbd("trash", "ls", "--all", pool)) == ([], "", "")
 
 
 async def test_zeros_are_not_written_and_extents_cover_all_data_also_of_a_parent(ceph, pool, store):
@@ -250,8 +258,9 @@ async def test_a_full_pool_refuses_uploads_with_507_and_still_reads_and_deletes(
         await zone.upload(refused, SMALL)
 
 
-async def test_a_gateway_killed_in_an_upload_leaves_nothing_and_the_upload_can_be_repeated(ceph, pool, tmp_path):
-    async with gateway(tmp_path, ceph, pool) as zone:
+async def test_a_gateway_killed_in_an_upload_leaves_nothing_and_a_retry_works(ceph, pool, cluster, tmp_path):
+    async with gateway(tmp_path, ceph, pool, registry=cluster) as zone:
+        await zone.drained()
         image, headers = await zone.create(**FORMATS), OCTETS | {"X-Auth-Token": zone.tokens["alice"]}
     config, address = tmp_path / "zonegw.toml", f"127.0.0.1:{free_ports(1)[0]}"
     config.write_text(config.read_text().replace("127.0.0.1:0", address))
@@ -271,7 +280,7 @@ async def test_a_gateway_killed_in_an_upload_leaves_nothing_and_the_upload_can_b
     finally:
         process.kill()
     assert ceph.objects(pool)
-    async with gateway(tmp_path, ceph, pool) as zone:
+    async with gateway(tmp_path, ceph, pool, registry=cluster) as zone:
         await soon(lambda: not ceph.objects(pool))
         await zone.upload(image, SMALL)
         assert await zone.data(image) == SMALL

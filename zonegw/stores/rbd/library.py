@@ -135,7 +135,7 @@ class Users:
 
     def __enter__(self) -> None:
         with self._lock:
-            if self._has_ended:
+            if self._count == 0:
                 raise OSError(errno.ENOTCONN, "the connection was closed")
             self._count += 1
 

@@ -10,6 +10,7 @@ import random
 import time
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -106,22 +107,20 @@ class RbdStore:
         """An image of this name, as before a repair, goes to the trash, where its clones keep it."""
         ceph, (name, _) = self._ceph, _source(key)
         room = 1 << ORDER if size is None else min(size, _GROWTH_MAX_BYTES)
-        await ceph.call(partial(_create, name, room), ceph.writes)
+        with self._still_there("written"):
+            await ceph.call(partial(_create, name, room), ceph.writes)
         async with ceph.image(name) as image:
-            await ceph.use(image, image.mark, ceph.writes)
             taken, md5, sha512 = await self._fill(image, room, body)
             if size not in (None, taken):
                 raise BadRequest(f"Size mismatch: {size} bytes were announced, {taken} came; nothing was kept of them")
-            try:
+            with self._still_there("written"):
                 await ceph.use(image, image.publish, ceph.writes)
-            except NotFound:
-                raise DataUnavailable(f"the data were removed from store {self.name} during their upload") from None
         return Stored(key, taken, md5, sha512, self.name)
 
     async def _fill(self, image: Image, room: int, body: AsyncIterator[bytes]) -> tuple[int, str, str]:
         """Write to an image of `room` bytes, and give it the size of the data. Returns that, md5 and sha512."""
         ceph, md5, sha512, taken = self._ceph, Digest("md5"), Digest("sha512"), 0
-        digesting = []
+        digesting: list[tuple[Future[None], Future[None]]] = []
 
         async def settle(left: int) -> None:
             while len(writing) > left:
@@ -151,7 +150,7 @@ class RbdStore:
         ceph = self._ceph
         async with ceph.image(*_source(key)) as image:
             end = min(end, await ceph.use(image, image.size))
-            with self._transfer() as reading, self._still_there():
+            with self._transfer() as reading, self._still_there("read"):
                 while start < end or reading:
                     while start < end and len(reading) < _REQUESTS_MAX:
                         size = min(end - start, self._request_bytes(), self._limits.data_chunk_bytes)
@@ -164,7 +163,7 @@ class RbdStore:
         async with ceph.image(*_source(name)) as image:
             end = min(end, await ceph.use(image, image.size))
             first = last = start
-            with self._still_there():
+            with self._still_there("read"):
                 for at in range(start, end, _WINDOW_BYTES):
                     for low, high in await ceph.use(image, partial(image.extents, at, min(end, at + _WINDOW_BYTES))):
                         if low > last:
@@ -176,11 +175,11 @@ class RbdStore:
                 yield first, last
 
     @contextmanager
-    def _still_there(self) -> Iterator[None]:
+    def _still_there(self, used: str) -> Iterator[None]:
         try:
             yield
         except NotFound:
-            raise DataUnavailable(f"the image's data were removed from store {self.name} while being read") from None
+            raise DataUnavailable(f"the data were removed from store {self.name} while being {used}") from None
 
     async def names(self) -> AsyncGenerator[tuple[str, int, float]]:
         """Only of images that gateways have written, also unfinished ones. The time is that of their creation."""
@@ -260,6 +259,8 @@ def _create(name: str, size: int, pool: Pool) -> None:
     except FileExistsError:
         trash.put(pool, name)
         pool.create(name, size)
+    with opened(pool, name, opener="rbd_open") as image:  # also if the caller has given up, so that the audit finds it
+        image.mark()
 
 
 def _size(name: str, pool: Pool) -> int | None:

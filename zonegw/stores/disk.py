@@ -5,16 +5,15 @@ from ending, and its caller waits for a limited time. A call that was given up m
 """
 
 import asyncio
-import errno
 import logging
 import math
 import os
 import threading
 import time
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Iterator
+from collections.abc import AsyncGenerator, Callable
 from concurrent.futures import Future
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -22,7 +21,6 @@ from typing import Any, TypeVar
 
 from zonegw.config.limits import Limits
 from zonegw.errors import DataUnavailable, NotFound
-from zonegw.stores.sparse import next_extents
 
 logger = logging.getLogger(__name__)
 
@@ -197,32 +195,18 @@ class File:
 
     async def read(self, start: int, end: int | None, chunk_bytes: int) -> AsyncGenerator[bytes]:
         """The bytes from `start` up to `end`, or up to where the file ends. Raises NotFound, DataUnavailable."""
-        with closing(OpenFile(self)) as file, self._translated():
-            size = await file.open()
-            end = size if end is None else end
-            while start < end and (piece := await file.read(start, min(chunk_bytes, end - start))):
-                start += len(piece)
-                yield piece
-
-    async def extents(self, start: int, end: int) -> AsyncGenerator[tuple[int, int]]:
-        """As `Sparse.extents`."""
-        with closing(OpenFile(self)) as file, self._translated():
-            if await file.open() < end:  # what is cut off is no hole
-                raise OSError(errno.EIO, "the file is too short")
-            while found := await file.use(partial(next_extents, start=start, end=end)):
-                for extent in found:
-                    yield extent
-                start = found[-1][1]
-
-    @contextmanager
-    def _translated(self) -> Iterator[None]:
-        try:
-            yield
-        except FileNotFoundError:
-            raise NotFound("the image's data are gone") from None
-        except OSError as error:
-            cause = f"{self.path}: {error.strerror}"
-            raise DataUnavailable("the image data can't be read now; try again", cause=cause) from error
+        with closing(OpenFile(self)) as file:
+            try:
+                size = await file.open()
+                end = size if end is None else end
+                while start < end and (piece := await file.read(start, min(chunk_bytes, end - start))):
+                    start += len(piece)
+                    yield piece
+            except FileNotFoundError:
+                raise NotFound("the image's data are gone") from None
+            except OSError as error:
+                cause = f"{self.path}: {error.strerror}"
+                raise DataUnavailable("the image data can't be read now; try again", cause=cause) from error
 
 
 class OpenFile:

@@ -222,9 +222,6 @@ class FilesystemStore:
         """The bytes from `start` up to `end`, or up to where the file ends. Raises NotFound."""
         return self.file(key).read(start, end, self._chunk_bytes)
 
-    def extents(self, name: str, start: int, end: int) -> AsyncGenerator[tuple[int, int]]:
-        return self.file(name).extents(start, end)
-
     async def write(self, key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
         """Store `body` under `key`; a failure leaves nothing behind. Raises StorageFull, DataUnavailable."""
         await self._check_room(size or 0, measure=True)

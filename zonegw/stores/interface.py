@@ -90,16 +90,6 @@ class Addressed(Protocol):
 
 
 @runtime_checkable
-class Sparse(Protocol):
-    """A store that knows where an object has holes."""
-
-    def extents(self, name: str, start: int, end: int) -> AsyncGenerator[tuple[int, int]]:
-        """Start and end of the parts of a range of the object that may have data, in ascending order. All else is
-        zeros. Raises what `read` does."""
-        ...
-
-
-@runtime_checkable
 class Checked(Protocol):
     """A store whose settings or service can be wrong without an upload showing it yet."""
 

@@ -1,6 +1,5 @@
-"""Finds zeros in data, writes files with holes in their place, and finds those. Raw disks are mostly zeros."""
+"""Finds zeros in data, and writes files with holes in their place. Raw disks are mostly zeros."""
 
-import errno
 import os
 from collections.abc import Iterable, Iterator
 from itertools import groupby
@@ -13,7 +12,6 @@ _ZEROS = memoryview(bytes(BLOCK_BYTES))
 _BUFFERS_MAX = 1024
 # Guests' file systems allocate pages. Fewer zeros than a gap are not worth a further request.
 _PAGE, _GAP_MIN_BYTES = bytes(4096), 16 << 10
-_EXTENTS_MAX = 1024
 
 
 def data_runs(piece: bytes, offset: int = 0) -> list[tuple[int, int]]:
@@ -33,21 +31,6 @@ def data_runs(piece: bytes, offset: int = 0) -> list[tuple[int, int]]:
             end += len(_ZEROS)
         start = end
     return runs
-
-
-def next_extents(handle: int, start: int, end: int) -> list[tuple[int, int]]:
-    """Start and end of the first parts of this range of a file that are no holes. Raises OSError."""
-    found: list[tuple[int, int]] = []
-    try:
-        while start < end and len(found) < _EXTENTS_MAX and (first := os.lseek(handle, start, os.SEEK_DATA)) < end:
-            start = min(end, os.lseek(handle, first, os.SEEK_HOLE))
-            found.append((first, start))
-    except OSError as error:
-        if error.errno in (errno.EINVAL, errno.ENOTSUP):  # the file system can't tell
-            found.append((start, end))
-        elif error.errno != errno.ENXIO:  # only a hole is left
-            raise
-    return found
 
 
 def write_sparse(handle: int, pieces: Iterable[bytes]) -> None:

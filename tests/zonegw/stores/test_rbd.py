@@ -16,7 +16,6 @@ from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, running
 from tests.harness.registry import free_ports
 from tests.zonegw.stores.test_contract import MIB, broken, pieces, read
 from tests.zonegw.stores.test_in_gateways import put
-from zonegw.blobs.data import Data
 from zonegw.config.limits import Limits
 from zonegw.config.stores import RbdConfig
 from zonegw.errors import BadRequest, ConfigError, DataUnavailable, NotFound
@@ -148,18 +147,11 @@ async def test_what_an_interrupted_creation_has_left_is_deleted(ceph, pool, stor
         assert (ceph.objects(pool), ceph.rbd("ls", pool), ceph.rbd("trash", "ls", "--all", pool)) == ([], "", "")
 
 
-async def test_zeros_are_not_written_and_extents_cover_all_data_also_of_a_parent(ceph, pool, store):
+async def test_zeros_are_not_written_but_read(ceph, pool, store):
     disk = SMALL.ljust(16 * MIB - 5, b"\0") + SMALL.ljust(17 * MIB, b"\0")
-    key, child = await written(store, disk), str(uuid4())
+    key = await written(store, disk)
     assert sum(name.startswith("rbd_data") for name in ceph.objects(pool)) == 3
-    ceph.rbd("clone", f"{pool}/{key}@snap", f"{pool}/{child}")
-    ceph.rbd("snap", "create", f"{pool}/{child}@snap")
-    for name, start, end in ((key, 0, len(disk)), (child, 7, len(disk)), (key, 16 * MIB + 1, 16 * MIB + 9)):
-        found, copy = [one async for one in Data.in_store(store, name, len(disk)).extents(start, end)], b""
-        for first, last in found:
-            copy += bytes(first - start - len(copy)) + await read(store, name, first, last)
-        assert copy.ljust(end - start, b"\0") == disk[start:end]
-        assert sum(last - first for first, last in found) < 9 * MIB
+    assert await read(store, key, 0, len(disk)) == ceph.run("rbd", "export", f"{pool}/{key}@snap", "-") == disk
 
 
 async def test_a_download_outlasts_the_delete_of_its_image(ceph, pool, store):
@@ -185,9 +177,8 @@ async def test_a_handle_that_is_not_told_of_the_removal_gives_no_zeros(ceph, poo
     key = await written(store)
     with opened(await store._ceph.pool(), key, "snap") as image:
         await store.delete(key)
-        for attempt in (image.read, image.extents):
-            with pytest.raises(FileNotFoundError):
-                attempt(0, 100)
+        with pytest.raises(FileNotFoundError):
+            image.read(0, 100)
 
 
 async def test_many_transfers_at_once_and_cancelled_ones_leave_no_image_open(ceph, pool, store):

@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from ctypes import byref, c_long, c_size_t, c_uint64, c_void_p, create_string_buffer
 from typing import Literal
 
-from zonegw.stores.rbd.library import ExtentCallback, Users, Watcher, ignoring, library, listed
+from zonegw.stores.rbd.library import Users, Watcher, ignoring, library, listed
 from zonegw.stores.rbd.pool import Pool
 from zonegw.stores.sparse import data_runs
 
@@ -72,19 +72,6 @@ class Image:
             raise OSError(errno.EIO, "the image has shrunk")
         self._check_there()
         return data
-
-    def extents(self, start: int, end: int) -> list[tuple[int, int]]:
-        """Start and end of what is allocated in this range, in the image or its parent. They may overlap."""
-        found: list[tuple[int, int]] = []
-
-        def note(offset: int, size: int, exists: int, _argument: object) -> int:
-            if exists:
-                found.append((offset, offset + size))
-            return 0
-
-        library().rbd_diff_iterate2(self._handle, None, start, end - start, True, False, ExtentCallback(note), None)
-        self._check_there()
-        return sorted(found)
 
     def _check_there(self) -> None:
         """Removed data read as zeros, and a handle learns of the removal late or never. So the cluster is asked after

@@ -9,7 +9,7 @@ import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from ctypes import c_bool, c_char_p, c_int, c_long, c_size_t, c_ssize_t, c_uint8, c_uint64, c_void_p
+from ctypes import c_bool, c_char_p, c_int, c_long, c_size_t, c_ssize_t, c_uint64, c_void_p
 from functools import cache
 from typing import Any
 
@@ -53,7 +53,6 @@ _FUNCTIONS: dict[str, tuple[Any, ...]] = {
     "rbd_watchers_list_cleanup": (None, _P, c_size_t),
     "rbd_resize": (c_int, _P, c_uint64),
     "rbd_read": (c_ssize_t, _P, c_uint64, c_size_t, _P),
-    "rbd_diff_iterate2": (c_int, _P, _TEXT, c_uint64, c_uint64, c_uint8, c_uint8, _P, _P),
     "rbd_aio_create_completion": (c_int, _P, _P, _P),
     "rbd_aio_write": (c_int, _P, c_uint64, c_size_t, _P, _P),
     "rbd_aio_wait_for_complete": (c_int, _P),
@@ -66,7 +65,6 @@ _FUNCTIONS: dict[str, tuple[Any, ...]] = {
     "rbd_snap_unprotect": (c_int, _P, _TEXT),
     "rbd_snap_remove": (c_int, _P, _TEXT),
 }
-ExtentCallback = ctypes.CFUNCTYPE(c_int, c_uint64, c_size_t, c_int, _P)
 
 
 class ImageSpec(ctypes.Structure):

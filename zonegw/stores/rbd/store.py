@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote
 
-from zonegw.config.limits import GIB, MIB, Limits
+from zonegw.config.limits import MIB, Limits
 from zonegw.config.stores import RbdConfig
 from zonegw.errors import BadRequest, DataUnavailable, GatewayError, NotFound
 from zonegw.stores.disk import Call
@@ -39,8 +39,6 @@ _PENDING_MAX_BYTES = 64 * MIB
 # Shrinking and removing cost a request for each object, written or not. So an image grows with its data, whatever size
 # was announced.
 _GROWTH_MAX_BYTES = 256 * MIB
-# What one call searches for extents.
-_WINDOW_BYTES = GIB
 # Enough for the largest image. A cluster that does not answer ends the call sooner.
 _PURGE_MAX_S = 6 * 3600
 # Trying the images in the trash takes at most this part of the time, but rests for no longer than this.
@@ -157,22 +155,6 @@ class RbdStore:
                         reading.append(ceph.start(image.users, partial(image.read, start, size)))
                         start += size
                     yield await ceph.result(reading.popleft())
-
-    async def extents(self, name: str, start: int, end: int) -> AsyncGenerator[tuple[int, int]]:
-        ceph = self._ceph
-        async with ceph.image(*_source(name)) as image:
-            end = min(end, await ceph.use(image, image.size))
-            first = last = start
-            with self._still_there("read"):
-                for at in range(start, end, _WINDOW_BYTES):
-                    for low, high in await ceph.use(image, partial(image.extents, at, min(end, at + _WINDOW_BYTES))):
-                        if low > last:
-                            if last > first:
-                                yield first, last
-                            first = low
-                        last = max(last, min(high, end))
-            if last > first:
-                yield first, last
 
     @contextmanager
     def _still_there(self, used: str) -> Iterator[None]:

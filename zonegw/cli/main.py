@@ -9,6 +9,7 @@ import asyncio
 import functools
 import http.client
 import importlib.metadata
+import io
 import json
 import ssl
 import sys
@@ -95,6 +96,8 @@ def parser() -> argparse.ArgumentParser:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command. The exit status is 0, 1 after a failure, or 2 for a wrong command line or configuration."""
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding.lower() != "utf-8":
+        sys.stdout.reconfigure(errors="backslashreplace")  # names may have characters that the locale lacks
     chosen = parser().parse_args(arguments)
     try:
         return int(chosen.run(chosen))

@@ -1,5 +1,6 @@
 """`zonegw init --from-glance`."""
 
+import io
 import json
 from pathlib import Path
 
@@ -31,7 +32,7 @@ BESIDE = {
 def written(directory, text, beside=None):
     for name, content in {"glance-api.conf": text, **(beside or {})}.items():
         (directory / name).parent.mkdir(exist_ok=True)
-        (directory / name).write_text(content)
+        (directory / name).write_text(content, encoding="utf-8")
     return directory / "glance-api.conf"
 
 
@@ -74,6 +75,12 @@ def test_each_option_that_is_left_out_is_listed(tmp_path):
         "[DEFAULT] enabled_import_methods: glance-download", "[database] connection",
         "[default] filesystem_store_datadirs",
     }  # fmt: skip
+
+
+def test_a_locale_without_some_characters_gets_escapes(tmp_path, monkeypatch):
+    monkeypatch.setattr("sys.stdout", output := io.TextIOWrapper(io.BytesIO(), "ascii", write_through=True))
+    assert zonegw(["init", "--dry-run", "--from-glance", str(written(tmp_path, "[zoë]\na = b"))]) == 0
+    assert rb"[zo\xeb] a" in output.buffer.getvalue()
 
 
 def test_a_single_store_takes_its_account_from_the_file_of_references(tmp_path):

@@ -22,11 +22,13 @@ from chaos.workloads.images_api import OCTETS
 from chaos.workloads.recording import ZoneClient
 from chaos.workloads.workload import Site, Workload, new_uuid
 
-_SERVERS_PER_ZONE, _KEPT = 2, 5
+_SERVERS_PER_ZONE, _KEPT = 2, 3
 # A disk has blocks, a third of them holes. Enough change in a day that packs are soon worth repacking.
 _BLOCK_BYTES, _BLOCKS, _CHANGED_BLOCKS = 32 << 10, 48, 5
 # An upload lasts so many of a client's pauses, so that faults find some under way.
 _PIECES = 16
+# Data that begin with text would be inspected as the descriptor of a VMDK.
+_BOOT_SECTOR = bytes(512)
 _READER = "dedup-reader"
 # A lease, and the pause after a failed copy or sweep.
 _SETTLE_MAX_S = 150.0
@@ -51,7 +53,7 @@ class Dedup(Workload):
             ZoneClient(site.cluster, other, site.history, process) as abroad,
         ):
             while await site.pace():
-                if not await _back_up(at_home, one := new_uuid(chance), server, b"".join(disk)):
+                if not await _back_up(at_home, one := new_uuid(chance), server, _BOOT_SECTOR + b"".join(disk)):
                     await asyncio.sleep(_PIECES * config.CLIENT_PACE_S)
                     continue
                 kept.append(one)

@@ -45,7 +45,9 @@ class DataLifecycle:
     def own_delete_done(self, txn: Txn, image: Image) -> None:
         """A delete by this zone is final. Data that the zone put into others are removed there too."""
         self._deletions.image_deleted(txn, image)
-        self._garbage.discard(txn, (location for location in image["locations"] if location["zone"] != self._zone))
+        far = (at for at in image["locations"] if at["zone"] != self._zone)
+        by_rule = image["replication"]["zones"] if "replication" in image else {}  # these fetch their copies
+        self._garbage.discard(txn, (at for at in far if "placed_by" in at or at["zone"] not in by_rule))
 
     def data_named(self, txn: Txn, keys: list[str]) -> None:
         """A write to the registry names these data from now on."""

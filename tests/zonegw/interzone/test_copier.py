@@ -144,3 +144,15 @@ async def test_the_gateways_of_a_group_make_one_copy_while_its_leader_changes(tm
         assert len((await fra.seen(image, stores={"fra", "ams"}))["locations"]) == 2
         assert fra.gateway.machine.traffic.sent["ams"] < 1.01 * len(NOISE)
         assert len(zone.holders(NOISE)) == 2
+
+
+@pytest.mark.slow
+async def test_a_delete_withdraws_no_copy_that_a_rule_has_made(client, fra, ams):
+    await client.set_rule("backups", {"properties": {"image_type": "backup"}, "copies": 2})
+    image = await fra.create_active(b"data", image_type="backup")
+    await fra.seen(image, stores={"fra", "ams"})
+    await ams.close()
+    assert await fra.status("DELETE", image["self"]) == 204
+    await fra.drained()
+    assert not fra.gateway.store.committed().count("far_garbage")
+    await until(lambda: not files(ams), "the delete to follow")

@@ -1,0 +1,39 @@
+"""Copies between zones into and out of a real Ceph."""
+
+import asyncio
+
+import pytest
+
+from tests.harness.ceph import entry
+from tests.harness.gateway import running, until
+from tests.zonegw.imports.test_imports import job_is_over, start
+from tests.zonegw.interzone.test_copier import COPY, NOISE, known_to, received
+from tests.zonegw.interzone.test_missing_chunks import DEDUP, cost, day
+
+
+@pytest.mark.slow
+async def test_ceph_gets_images_for_members_and_by_prefetch_and_sends_only_missing_chunks(tmp_path, cluster, ceph):
+    pool = ceph.new_pool()
+    more = f"[policy]\n[cache.prefetch]\n{entry(ceph, pool=pool)}default = true\n{DEDUP}"
+    async with (
+        running(tmp_path / "ams", registry=cluster, zone="ams", more=DEDUP) as ams,
+        running(tmp_path / "fra", registry=cluster, more=more) as fra,
+    ):
+        await asyncio.gather(ams.drained(), fra.drained())
+        shared, to_ceph = await known_to(fra, ams, day(0)[::-1]), COPY | {"stores": ["fra.ceph"]}
+        assert await start(fra, shared, to_ceph, user="bob") == 404
+        assert await ams.status("POST", f"{shared['self']}/members", json={"member": "other"}) == 200
+        await until(lambda: fra.known(shared)["members"], "the member")
+        for more_than_ceph in ({"stores": ["fra"]}, {"stores": ["fra.ceph", "fra"]}, {"all_stores": True}):
+            assert await start(fra, shared, COPY | more_than_ceph, user="bob") == 403
+        answers = await asyncio.gather(*(start(fra, shared, to_ceph, user="bob") for _ in range(30)))
+        assert set(answers) - {400} == {202}  # after either, Nova waits for the store
+        await until(lambda: job_is_over(fra, shared), "the copy")
+        assert await fra.data(shared, user="bob") == day(0)[::-1]
+        assert received(fra) < 1.01 * len(NOISE)
+
+        await fra.seen(await ams.create_active(b"public", user="root", visibility="public"), stores={"ams", "fra"})
+        assert len(ceph.rbd("ls", pool).split()) == 2
+
+        await cost(ams, fra, day(0))
+        assert await cost(ams, fra, day(1)) < 0.02 * len(NOISE)

@@ -30,8 +30,8 @@ _PIECES = 16
 # Data that begin with text would be inspected as the descriptor of a VMDK.
 _BOOT_SECTOR = bytes(512)
 _READER = "dedup-reader"
-# A lease, and the pause after a failed copy or sweep.
-_SETTLE_MAX_S = 150.0
+# A lease; or a sweep of a minute on a busy machine, after which the next one waits four times as long.
+_SETTLE_MAX_S = 300.0
 
 
 class Dedup(Workload):

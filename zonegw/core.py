@@ -65,6 +65,7 @@ from zonegw.interzone.copier import Copier
 from zonegw.interzone.copy_steps import CopySteps
 from zonegw.interzone.remote_uploads import RemoteUploads
 from zonegw.machine import Machine, wall_clock_us
+from zonegw.notifications.notifier import CorrectingCatalogue, Notifier
 from zonegw.replication.replicator import Replicator
 from zonegw.status import Status
 from zonegw.sync.damaged_rows import DamagedRows
@@ -107,9 +108,13 @@ class Core:
         self.store = store or machine.store
         self.store.on_commit(self.metrics.commits.observe)
         self.store.on_lack(machine.cache.give_way)
-        self.catalogue = Catalogue(zone=zone, shows=uplink.shows, now_us=now_us)
         self.quarantine = Quarantine(self.store, limits, now_us)
         self.queue = WriteQueue(limits, now_us=now_us, clock=clock)
+        reports = machine.reports
+        notifier = Notifier(self.store, self.queue, reports, lambda: self.activity, now_us) if reports else None
+        self.notifier = notifier
+        catalogue = partial(CorrectingCatalogue, notifier) if notifier else Catalogue
+        self.catalogue: Catalogue = catalogue(zone=zone, shows=uplink.shows, now_us=now_us)
         self.ids = IdPool(limits, clock=clock)
         self.garbage = Garbage(zone, now_us, lambda: self.feed.has_caught_up)
 
@@ -133,8 +138,9 @@ class Core:
             Arrivals(zone, self.garbage, self.quarantine), StagedData(self.quarantine, self.garbage, limits),
             self.trash, self.garbage,
         )  # fmt: skip
-        jobs, ask = ImportJobs(self.quarantine, limits), machine.ask or self._take
-        self.activity = Activity(self.store, ledger, jobs)
+        jobs = ImportJobs(self.quarantine, limits, notifier.import_changed if notifier else None)
+        ask = machine.ask or self._take
+        self.activity: Activity = Activity(self.store, ledger, jobs)
         self.leases = Leases(self.store, ledger.arrivals, jobs, machine.transfers.name)
         self.ingest = Ingest(machine.transfers, ask, lambda: self.leases.holders(self.store.committed()))
         self.checks = Checks(self.store, self.catalogue, self.own_stores, self.cache, machine.findings, ask)
@@ -190,12 +196,12 @@ class Core:
         self.images = Images(
             self.store, self.queue, self.ids, self.catalogue, self.drainer, lifecycle, self.activity, quotas,
             zone=zone, gateway=config.gateway, limits=limits, policy=config.policy, protections=config.protections,
-            disk_formats=config.disk_formats, container_formats=config.container_formats,
+            disk_formats=config.disk_formats, events=notifier, container_formats=config.container_formats,
             projects=config.projects, list_new_here=config.list_new == "here",
         )  # fmt: skip
         self.cache_management = CacheManagement(self.images, self.cache, self.cached, self.prefetch)
         self.metadefs = Metadefs(
-            self.store, self.catalogue, uplink, self.feed.reached, self.images.turns, config.policy, limits
+            self.store, self.catalogue, uplink, self.feed.reached, self.images.turns, config.policy, limits, notifier
         )  # fmt: skip
         self.image_data = ImageData(
             self.images, self.own_stores, self.ingest, self.reader, self.cache, self.stores, config.inspection
@@ -220,6 +226,7 @@ class Core:
             CopySteps(self.images, ledger.arrivals), self.glance_copies,
             ManifestSteps(self.store, self.catalogue, zone),
             JobSteps(self.store, self.images, quotas, ledger, jobs, self.stores, config.imports),
+            *([notifier] if notifier else []),
         )  # fmt: skip
         self.undelete = Undelete(self.images, self.trash, self.deletions, self.own_stores, self.garbage)
         self.orphans = Audit(self.store, self.catalogue, self.own_stores.listing(), self.garbage, limits)
@@ -234,6 +241,7 @@ class Core:
             self.drainer, self.own_stores, self.cache, machine.authenticator, self.quarantine, self.background,
             self.lost_data, self.unified_limits, machine.holder, self.revocations, self.scrub, self.collector,
             self.held, self.upkeep, self.replicator,
+            publisher=notifier.publisher if notifier else None,
         )  # fmt: skip
 
         if self.store.is_writable:
@@ -301,6 +309,10 @@ class Core:
             tasks["renewal"] = partial(holder.run, partial(renewed_certificate, self.config, holder))
             revocations = self.revocations.run if self.store.is_writable else self.revocations.follow
             tasks["revocation list"] = partial(writer, revocations)
+        if self.notifier is not None:
+            tasks["reports of events"] = partial(self.notifier.reports.run, self.ingest.ask)
+            if self.store.is_writable:
+                tasks["notifications"] = partial(writer, self.notifier.publisher.run)
         if not self.store.is_writable:
             return tasks | {"mounts": self.machine.mounts.watch}
         if self.config.quotas.keystone:

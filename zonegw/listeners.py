@@ -62,7 +62,7 @@ class Listeners:
     def __init__(self, config: Config, machine: Machine, connections: Connections) -> None:
         self._config = config
         self._machine = machine
-        self._downloads = Downloads(config.limits)
+        self._downloads = Downloads(config.limits, machine.reports)
         self.address: Address = config.listen
         self.interzone_address: Address | None = config.interzone_listen
         self.tls = Renewable(config.tls_cert, config.tls_key) if config.tls_cert else None

@@ -31,6 +31,7 @@ from zonegw.interzone.copier import Copying
 from zonegw.interzone.journal import Journals
 from zonegw.interzone.pull import Link
 from zonegw.metrics import GatewayMetrics
+from zonegw.notifications.reports import Reports
 from zonegw.sync.zones import known_zones
 
 # In the table `meta` of a machine's own store: the zone's database is that of a group.
@@ -72,6 +73,7 @@ class Machine:
         self.store = store
         self.zone_rows = rows
         self.metrics = GatewayMetrics()
+        self.reports = Reports(config.notifications, config.projects, now_us) if config.notifications else None
         self.holder = Holder(config.tls) if config.tls else None
 
         # Clients.

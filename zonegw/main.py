@@ -63,6 +63,8 @@ class Gateway(Core):
     async def __aexit__(self, *exc: object) -> None:
         await self._let_uploads_end()
         await self.listeners.stop()
+        if self.machine.reports:
+            await self.machine.reports.finish(self.ingest.ask)
         await self.machine.transfers.stop_imports()
         await self.machine.copying.stop()
         self.connections.close()

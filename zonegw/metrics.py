@@ -51,6 +51,9 @@ _GAUGES = {
     "data_damage_found": "Damaged copies of image data that this process has found",
     "data_checked_bytes": "Bytes of image data that this process has compared with their sha512",
     "data_scrub_age_seconds": "Time since the end of the last scrub of image data; NaN before the first",
+    "notifications_waiting": "Notifications that the broker has yet to confirm",
+    "notifications_oldest_seconds": "Age of the oldest of them",
+    "notifications_dropped_total": "Notifications of this zone for which there was no room",
     # Only in a group.
     "group_leads": "1 while this gateway leads its group",
     "group_has_leader": "1 while this peer knows a leader of its group",

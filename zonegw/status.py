@@ -28,6 +28,7 @@ from zonegw.errors import BadRequest, GatewayError, Unavailable
 from zonegw.identity.authenticator import Authenticator
 from zonegw.identity.unified_limits import UnifiedLimits
 from zonegw.interzone.copy_steps import totals
+from zonegw.notifications.publisher import SWITCHED_OFF, Publisher
 from zonegw.replication.replicator import Replicator
 from zonegw.sync.drainer import Drainer
 from zonegw.sync.feed_consumer import FeedConsumer
@@ -67,6 +68,7 @@ class Status:
     upkeep: Upkeep
     replicator: Replicator
     started: float = field(default_factory=time.monotonic)
+    publisher: Publisher | None = None
 
     # State.
 
@@ -143,6 +145,7 @@ class Status:
             "unseen_images": read.count("unseen"), "deletions_to_confirm": read.count("confirmations"),
             "deleted_images_kept": read.count("graves"), "deleted_data_held_bytes": self.held.size,
             "data_removals_refused": self.collector.refused, **self.scrub.document(), **self.upkeep.document(),
+            **(self.publisher.document() if self.publisher else SWITCHED_OFF),
             "uptime_s": time.monotonic() - self.started,
             "errors": {
                 name: error
@@ -159,6 +162,7 @@ class Status:
                     ("deduplication", self.upkeep.problem),
                     ("damage", self.scrub.problem), ("removal", self.collector.problem),
                     ("held data", self.held.problem), ("replication", self.replicator.problem),
+                    ("notifications", self.publisher and self.publisher.problem),
                     ("quarantine", self.quarantine.problem(read)), *self.background.failures().items(),
                     *self.stores.checks.problems.items(),
                 )
@@ -179,6 +183,8 @@ class Status:
             "online": document["state"] == ONLINE, "staleness_seconds": document["staleness_s"],
             "state": {state: state == document["state"] for state in (ONLINE, CATCHING_UP, DEGRADED, zone_end.RETIRED)},
             "data_scrub_age_seconds": document["data_scrub_age_s"],
+            "notifications_oldest_seconds": document["notifications_oldest_s"],
+            "notifications_dropped_total": document["notifications_dropped"],
             "error": dict.fromkeys(document["errors"], 1),
             "queue_oldest_seconds": document["queue_oldest_s"] or 0, "runway_seconds": document["runway_s"],
             "feed_revision": position[1] if position else 0, "queue_depth_limit": limits.queue_depth_max,

@@ -174,6 +174,10 @@ CASES: list[tuple[str, Case]] = [
     ("GatewayDiskHangs", Case(
         G | {"part": "disk"}, ['g zonegw_error{part="disk"} 1'], ['g zonegw_error{part="data"} 1'],
     )),
+    ("NotificationsStuck", Case(
+        {"zone": "ams"}, ["g zonegw_notifications_oldest_seconds 400"],
+        ["g zonegw_notifications_oldest_seconds 30; g zonegw_notifications_dropped_total 5"],
+    )),
     ("ImageDataDamaged", Case(
         G, ["g zonegw_data_damaged 1"], ["g zonegw_data_damaged 0; g zonegw_data_damage_found 1"],
     )),

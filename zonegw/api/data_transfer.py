@@ -12,8 +12,10 @@ from zonegw.api.context import identity
 from zonegw.blobs.data import Data
 from zonegw.config.limits import Limits
 from zonegw.data.data_response import send_data
+from zonegw.data.file_response import SENT_BYTES
 from zonegw.errors import BadRequest, DataUnavailable
 from zonegw.fair_queue import FairQueue
+from zonegw.notifications.reports import Reports
 from zonegw.records import Image
 from zonegw.stores.disk import DiskHangs
 
@@ -27,8 +29,8 @@ _FIRST_PIECE = web.RequestKey("first_piece", bytes)
 class Downloads:
     """Sends image data in answers, to at most `downloads_max` clients at a time."""
 
-    def __init__(self, limits: Limits) -> None:
-        self._limits = limits
+    def __init__(self, limits: Limits, reports: Reports | None = None) -> None:
+        self._limits, self._reports = limits, reports
         self._places = FairQueue(limits.downloads_max, "downloads (limits.downloads_max)")
 
     async def send(
@@ -47,6 +49,9 @@ class Downloads:
                 except DataUnavailable as error:  # the file may just have been evicted, or set aside
                     if is_last or data.file is None or isinstance(error, DiskHangs):
                         raise
+                finally:
+                    if self._reports and SENT_BYTES in request:
+                        self._reports.sent(identity(request), image, request[SENT_BYTES])
         return None
 
 

@@ -16,6 +16,7 @@ from zonegw.config.images_tls import server_context
 from zonegw.config.stores import FilesystemConfig, S3Config, SwiftConfig
 from zonegw.errors import ConfigError
 from zonegw.identity.static_tokens import read_tokens
+from zonegw.notifications import broker
 from zonegw.operators.socket import address_of
 
 _EXAMPLES = """\
@@ -66,6 +67,11 @@ def _gateway_problems(chosen: Config) -> list[str]:
     problems, keystone = [], chosen.auth.keystone
     if chosen.tls is not None:
         problems += config_check.certificate_problems(chosen.tls, chosen.gateway, "gateway", chosen.zone)
+    if chosen.notifications is not None:
+        try:
+            broker.check(chosen.notifications)
+        except ConfigError as error:
+            problems += error.problems
     if chosen.imports.convert_to and shutil.which("qemu-img") is None:
         problems.append("import.convert_to needs the program qemu-img: install it (on Debian, qemu-utils)")
     if "tokens" in chosen.auth.methods and chosen.auth.tokens_file is not None:

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from typing import Annotated
 
 from msgspec import Meta
 
+from raftreg.mistakes import warn
 from raftreg.settings import ExistingFile, Text, require
 
 Name = Annotated[
     str, Meta(pattern=r"\A[A-Za-z0-9_.:@#/-]{1,120}\Z", description="1 to 120 letters, digits or one of _.:@#/-")
 ]
+_EVENTS = re.compile(
+    r"(image|task|metadef_(namespace|object|property|resource_type|tag))"
+    r"(\.((member\.)?(create|update|delete)|prepare|upload|activate|send|run|processing|success|failure|delete_\w+))?"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +41,7 @@ class NotificationRules:
     auto_delete: bool = False
     """Create them as `amqp_auto_delete` does."""
     tls: bool = False
-    """Connect with TLS. The broker's certificate must have its name in the URL."""
+    """Connect with TLS, which the next keys imply. The broker's certificate must name the host in the URL."""
     ca_file: ExistingFile | None = None
     """Certificate authority of the broker; default: those of the system."""
     cert_file: ExistingFile | None = None
@@ -49,3 +55,9 @@ class NotificationRules:
             (self.key_file is None or self.cert_file is not None, "notifications.key_file needs cert_file"),
             (not (self.quorum and self.auto_delete), "notifications.auto_delete is not possible with quorum queues"),
         )
+        for name in self.disabled:
+            if not _EVENTS.fullmatch(name):
+                warn(f'notifications.disabled: {name!r} matches no event; write one like "image.send", or "task"')
+
+    def sends(self, event_type: str) -> bool:
+        return event_type not in self.disabled and event_type.partition(".")[0] not in self.disabled

@@ -23,6 +23,8 @@ from zonegw.stores.disk import File, OpenFile
 # (start, end, chunk_bytes) -> the data from start up to end, in pieces of at most chunk_bytes.
 Reader = Callable[[int, int, int], AsyncGenerator[bytes]]
 
+# The size of a body that was sent completely, even if its client has hung up right after the last byte.
+SENT_BYTES = web.RequestKey("sent_bytes", int)
 RANGE = re.compile(r"(?=.*[0-9])(?P<first>[0-9]{0,40})-(?P<last>[0-9]{0,40})")
 # Bytes per call of sendfile. It may wait for the disk, so it runs in a worker thread.
 SENDFILE_BYTES = 4 << 20
@@ -83,6 +85,7 @@ async def send_file(request: web.Request, source: File, headers: dict[str, str],
                 await _sendfile(transport, file, start, end, limits)
             else:
                 await _copy(request, response, file, start, end, limits)
+            request[SENT_BYTES] = end - start
             await response.write_eof()
         return response
 
@@ -107,6 +110,7 @@ async def send_pieces(
             while piece is not None:
                 await _write(request, response, piece, limits)
                 piece = await anext(pieces, None)
+            request[SENT_BYTES] = response.content_length or 0
             await response.write_eof()
     return response
 

@@ -53,7 +53,12 @@ class ImageData:
             async with self._ingest.holder.places.place(image["owner"]):
                 inspection = None if upload.is_staged else self.inspection(image)
                 body = inspection.of(body) if inspection else body
-                placed = await arrival.write(body, f"project {image['owner']}", upload.size, upload.md5)
+                try:
+                    placed = await arrival.write(body, f"project {image['owner']}", upload.size, upload.md5)
+                except Exception as error:
+                    if self._images.events and not upload.is_staged:
+                        self._images.events.upload_failed(upload.uuid, error)
+                    raise
             virtual_size = inspection.virtual_size(placed["size"]) if inspection else None
             finish = FinishUpload(arrival.ticket, upload, image, placed, virtual_size)
             return cast("Image | None", await arrival.finish(finish))

@@ -87,6 +87,8 @@ class UploadSteps:
             allowance = self._allowance(txn, upload, image["owner"])
             row = UploadRow(uuid=upload.uuid, project=image["owner"], is_staged=upload.is_staged)
             self._arrivals.begin(txn, step.ticket, target, row)
+            if events := self._images.events:
+                events.data_arrive(txn, upload.uuid, None if upload.is_staged else stores.choose(upload.store))
         return Grant(target, {name: image.get(name) for name in _REMEMBERED}, allowance)
 
     def _writable(self, txn: Txn, upload: Upload) -> Image:
@@ -164,6 +166,8 @@ class UploadSteps:
         placed = cast("StoredLocation", step.placed)
         self._quotas.check_stage(txn, image["owner"], placed["size"])
         self._staged.put(txn, image["uuid"], placed, self._images.catalogue.now_us())
+        if events := self._images.events:
+            events.data_arrive(txn, image["uuid"], None)
         return 0
 
     def _activate(self, txn: Txn, image: Image, step: FinishUpload) -> int:

@@ -171,6 +171,8 @@ class GroupGateway:
         await self.machine.transfers.stop_imports()
         await self.machine.copying.stop()
         await self.listeners.stop()
+        if self.machine.reports and self.machine.ask and not self.failed.done():
+            await self.machine.reports.finish(self.machine.ask)
         await self._background.stop()
         await self.roles.stop()
         await self.replica.stop()

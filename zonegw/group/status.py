@@ -25,7 +25,18 @@ _ASK_EVERY_S = 0.5
 _VALID_S = 3.0
 # Of the leader's status document, and of its errors: what is about the zone, and not in the database.
 _OF_ZONE = ("feed_resyncs", "images_lacking_data", "runway_s", "id_rate_per_s", "ids_low", "copies_missing")
-_ERRORS_OF_ZONE = ("uplink", "drain", "feed", "ids", "unified limits", "copies", "removal", "held data", "replication")
+_ERRORS_OF_ZONE = (
+    "uplink",
+    "drain",
+    "feed",
+    "ids",
+    "unified limits",
+    "copies",
+    "removal",
+    "notifications",
+    "held data",
+    "replication",
+)
 
 
 def checks_of_peer(replica: Replica) -> dict[str, Check]:
@@ -168,6 +179,16 @@ class GroupStatus:
             tokens = b"" if file is None else file.read_bytes()
         kinds = sorted((one.name, one.zone or "", type(one).__name__, getattr(one, "shared", False)) for one in stores)
         found = {"the tokens files": tokens, "the [[stores]]": repr(kinds).encode()}
+        steps, events = self._config.imports, self._config.notifications
+        # Only if they are used: an earlier release has neither.
+        if steps.unpack or steps.convert_to or steps.inject:
+            found["the steps of [import]"] = repr(
+                (steps.unpack, steps.convert_to, sorted(steps.inject.items()))
+            ).encode()
+        if events is not None:
+            found["the [notifications]"] = repr(
+                (events.exchange, sorted(events.topics), sorted(events.disabled))
+            ).encode()
         return {what: sha256(content).hexdigest() for what, content in found.items()}
 
     def document(self) -> dict[str, Any]:

@@ -34,6 +34,7 @@ from zonegw.images.attributes import (
     check_within,
     narrowed,
 )
+from zonegw.images.events import Events
 from zonegw.images.quotas import Quotas
 from zonegw.images.sizes import check_growth
 from zonegw.images.turns import Turns
@@ -48,6 +49,7 @@ from zonegw.records import (
     ImageReference,
     Location,
     MemberChange,
+    Patch,
     PatchState,
     UpdateImage,
     UpdatePatch,
@@ -120,11 +122,13 @@ class Images:
         policy: Policy,
         protections: PropertyProtections,
         disk_formats: Sequence[str] = (),
+        events: Events | None = None,
         container_formats: Sequence[str] = (),
         projects: ProjectMap = UNMAPPED,
         list_new_here: bool = False,
     ) -> None:
         self._disk_formats = disk_formats
+        self.events = events
         self._formats = {
             "disk_format": tuple(disk_formats or DISK_FORMATS),
             "container_format": tuple(container_formats or CONTAINER_FORMATS),
@@ -264,7 +268,7 @@ class Images:
             command["number"] = number
         position = self.queue.append(txn, uuid, command)
         txn.after_commit(self._registry.wake)
-        self.catalogue.add_patch(txn, uuid, overlay.patch_of(position, self.catalogue.now_us(), command))
+        self._add_patch(txn, request, uuid, overlay.patch_of(position, self.catalogue.now_us(), command))
         self._data.delete_acknowledged(txn, uuid)  # staged data of an earlier image that left without a tombstone
         return overlay.initial(command)
 
@@ -447,6 +451,8 @@ class Images:
             withdrawn = not self._registry.available() and self._withdraw(txn, image["uuid"])
             if withdrawn:
                 self._data.withdrawn(txn, image)
+                if self.events:
+                    self.events.image_changed(txn, image, None)
             else:
                 command: DeleteImage = {
                     "op": "delete_image", "actor": self._actor(request), "image": self._reference(image),
@@ -523,8 +529,15 @@ class Images:
             txn.after_commit(self._registry.wake)
         state: PatchState = "parked" if is_parked else "pending"
         patch = overlay.patch_of(position, time_us or self.catalogue.now_us(), command, state)
-        self.catalogue.add_patch(txn, uuid, patch)
+        self._add_patch(txn, request, uuid, patch)
         return position
+
+    def _add_patch(self, txn: Txn, request: Request, uuid: str, patch: Patch) -> None:
+        before = self.catalogue.get(txn, uuid) if self.events else None
+        after = self.catalogue.add_patch(txn, uuid, patch)
+        if self.events:
+            awaits = request.wait_s is not None or (before is not None and before["home_zone"] != self.zone)
+            self.events.image_changed(txn, before, after, self.queue.highest_position(txn) if awaits else 0)
 
     async def settle(self, image: Image, position: int, request: Request | None = None) -> None:
         """Wait until the write at `position` is acknowledged: by this zone's disk, or by the registry if the image

@@ -4,6 +4,7 @@ After a restart the gateway continues the jobs that are `pending` or `processing
 """
 
 import asyncio
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
@@ -72,7 +73,10 @@ class Job:
 class ImportJobs:
     """`imports` by job ID. Use cases see a change at once; clients see copies that change with the commit."""
 
-    def __init__(self, quarantine: Quarantine, limits: Limits) -> None:
+    def __init__(
+        self, quarantine: Quarantine, limits: Limits, on_status: Callable[[Txn, Job], None] | None = None
+    ) -> None:
+        self._on_status = on_status
         self._limits = limits
         found = sorted((job for _, job in quarantine.readable("imports", Job)), key=lambda job: job.created_us)
         self._jobs = {job.id: job for job in found}
@@ -130,6 +134,8 @@ class ImportJobs:
         """Change a job and write its row. If there is no room for the row, the job stays as it was."""
         row = {name: getattr(job, name) for name in Job.__slots__} | changes
         txn.put_row("imports", UUID(job.id).bytes, row | {"identity": msgspec.to_builtins(job.identity)})
+        if self._on_status and (job.id not in self._jobs or row["status"] != job.status):
+            self._on_status(txn, replace(job, **changes))
         for name, value in changes.items():
             setattr(job, name, value)
         self._jobs[job.id] = self._latest[job.uuid] = job

@@ -27,6 +27,7 @@ from zonegw.errors import (
     RegistryAway,
     RegistryRefused,
 )
+from zonegw.images.events import Events
 from zonegw.images.turns import Turns
 from zonegw.records import Access, Metadef, Position, Visibility
 
@@ -58,8 +59,9 @@ class Metadefs:
 
     def __init__(
         self, store: Store, catalogue: Catalogue, registry: Registry, reached: Callable[[Position], Awaitable[None]],
-        turns: Turns, policy: Policy, limits: Limits,
+        turns: Turns, policy: Policy, limits: Limits, events: Events | None = None,
     ) -> None:  # fmt: skip
+        self._events = events
         self._store = store
         self._catalogue = catalogue
         self._registry = registry
@@ -117,7 +119,7 @@ class Metadefs:
             edit(definition)
             _check_new_owner(who, definition)
             with contextlib.suppress(Overtaken):
-                return await self._write(namespace, before, definition)
+                return await self._write(namespace, before, definition, action)
         raise Conflict(f"Others are changing namespace {namespace}: try again")
 
     async def delete(self, who: Identity, namespace: str) -> None:
@@ -146,7 +148,9 @@ class Metadefs:
         if not self._registry.up:
             raise Degraded("the registry is away, so metadata definitions can be read but not changed")
 
-    async def _write(self, namespace: str, before: Metadef | None, definition: Document | None) -> Metadef:
+    async def _write(
+        self, namespace: str, before: Metadef | None, definition: Document | None, action: str = ""
+    ) -> Metadef:
         """Replace `before`, or delete it with None, and wait a little until readers see it. Raises Overtaken."""
         self._check_link()
         try:
@@ -161,10 +165,13 @@ class Metadefs:
             async with asyncio.timeout(self._limits.revision_wait_max_s):
                 await self._reached((self._catalogue.epoch(self._store.committed()), revision))
         now = self._catalogue.now_us()
-        return {
+        after: Metadef = {
             "namespace": namespace, "revision": revision, "created_at": before["created_at"] if before else now,
             "updated_at": now, "definition": definition or {},
         }  # fmt: skip
+        if self._events:
+            self._events.namespace_changed(before, None if definition is None else after, action)
+        return after
 
 
 class Overtaken(Conflict):

@@ -223,6 +223,16 @@ groups:
           summary: "Gateway {{ $labels.instance }} of zone {{ $labels.zone }} has found damaged image data."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#imagedatadamaged
 
+      - alert: NotificationsStuck
+        expr: |
+          max by (zone) (zonegw_notifications_oldest_seconds) > 300
+            or max by (zone) (increase(zonegw_notifications_dropped_total[1h])) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Notifications of zone {{ $labels.zone }} don't reach their broker."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#notificationsstuck
+
       - alert: GatewayStorageLow
         expr: |
           zonegw_store_used_bytes > 0.85 * zonegw_store_soft_limit_bytes

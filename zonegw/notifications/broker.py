@@ -1,0 +1,166 @@
+"""RabbitMQ, as oslo.messaging uses it. aiormq is imported only when notifications are on."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib.util
+import logging
+import ssl
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any
+from urllib.parse import parse_qs, quote, unquote
+from uuid import UUID, uuid5
+
+import orjson
+from yarl import URL
+
+from raftreg.causes import cause_of
+from raftreg.settings import split_address
+from raftreg.typed_files import decoded
+from zonegw.config.notifications import NotificationRules
+from zonegw.errors import ConfigError
+from zonegw.notifications.outbox import Event
+from zonegw.outside import trusting
+
+if TYPE_CHECKING:
+    from aiormq.abc import AbstractChannel, AbstractConnection
+
+CONNECT_MAX_S = 10.0
+# For a batch. A broker that lacks memory or disk space confirms nothing.
+CONFIRM_MAX_S = 30.0
+_CLOSE_MAX_S = 1.0
+
+
+def check(rules: NotificationRules) -> None:
+    """Raises ConfigError for what no retry would mend."""
+    if importlib.util.find_spec("aiormq") is None:
+        raise ConfigError('[notifications] needs the library aiormq: install "raftreg[notifications]" with pip')
+    if addresses(rules)[0].scheme == "amqps":
+        _context(rules)
+
+
+def addresses(rules: NotificationRules) -> list[URL]:
+    """The brokers that the file names now. Raises ConfigError, which doesn't repeat the secret."""
+    file = rules.transport_url_file
+    try:
+        return _parsed(decoded(file.read_bytes(), file).strip(), rules)
+    except OSError as error:
+        raise ConfigError(f"notifications.transport_url_file: {cause_of(error)}") from None
+    except ValueError:
+        raise ConfigError(
+            f"notifications.transport_url_file: {file} must have only rabbit://USER:PASSWORD@HOST:PORT/VHOST, with "
+            "commas between several USER:PASSWORD@HOST:PORT; in a password, write %2C for , and %2F for / and %3F for ?"
+        ) from None
+
+
+def _parsed(text: str, rules: NotificationRules) -> list[URL]:
+    scheme, _, rest = text.partition("://")
+    rest, _, query = rest.partition("?")
+    hosts, _, vhost = rest.partition("/")
+    entries = [entry.rpartition("@") for entry in hosts.split(",") if entry]
+    is_one_word = text.isprintable() and " " not in text
+    # Otherwise a part of a password could be taken for a host, and be shown.
+    is_clear = "@" not in vhost + query and len({at for _, at, _ in entries}) == 1
+    if scheme.lower() not in ("rabbit", "kombu") or not (is_one_word and is_clear):
+        raise ValueError
+    asks_tls = parse_qs(query).get("ssl", [""])[-1].lower() in ("1", "true", "yes", "on")
+    scheme, usual = ("amqps", 5671) if rules.tls or rules.ca_file or rules.cert_file or asks_tls else ("amqp", 5672)
+    found = []
+    for login, _, place in entries:
+        host, port = split_address(place if ":" in place.rpartition("]")[2] else f"{place}:{usual}")
+        user, _, password = map(unquote, login.partition(":"))
+        url = URL.build(scheme=scheme, host=host, port=port).with_user(user or None).with_password(password or None)
+        found.append(url.with_path("/" + quote(unquote(vhost), safe=""), encoded=True).with_query(name="zonegw"))
+    return found
+
+
+def _context(rules: NotificationRules) -> ssl.SSLContext:
+    try:
+        context = trusting(rules.ca_file)
+        if rules.cert_file is not None:
+            context.load_cert_chain(rules.cert_file, rules.key_file, password="")
+    except OSError as error:
+        raise ConfigError(f"notifications: ca_file, cert_file and key_file must be PEM files: {error}") from None
+    return context
+
+
+@asynccontextmanager
+async def connected(url: URL, rules: NotificationRules) -> AsyncIterator[Broker]:
+    import aiormq
+
+    logging.getLogger("aiormq").setLevel(logging.CRITICAL)  # it logs each attempt, and the publisher has the reason
+    context = await asyncio.to_thread(_context, rules) if url.scheme == "amqps" else None
+    connection = aiormq.Connection(url, context=context)
+    try:
+        async with asyncio.timeout(CONNECT_MAX_S):
+            await connection.connect()
+            broker = Broker(connection, await connection.channel(), rules)
+            await broker.declare("info")
+        yield broker
+    finally:
+        with suppress(Exception):
+            async with asyncio.timeout(_CLOSE_MAX_S):
+                await connection.close()
+
+
+class Broker:
+    """One connection. After any error it is unusable."""
+
+    def __init__(self, connection: AbstractConnection, channel: AbstractChannel, rules: NotificationRules) -> None:
+        self._connection, self._channel, self._rules = connection, channel, rules
+        self._declared: set[str] = set()
+
+    async def declare(self, priority: str) -> None:
+        """The queues keep the events until a listener comes."""
+        rules, channel = self._rules, type(self._channel)
+        kind = {"durable": rules.durable or rules.quorum, "auto_delete": rules.auto_delete}
+        await self._ensure(channel.exchange_declare, rules.exchange, exchange_type="topic", **kind)
+        for queue in (f"{topic}.{priority}" for topic in rules.topics):
+            arguments = {"x-queue-type": "quorum"} if rules.quorum else {}
+            await self._ensure(channel.queue_declare, queue, arguments=arguments, **kind)
+            await self._channel.queue_bind(queue, rules.exchange, routing_key=queue)
+        self._declared.add(priority)
+
+    async def _ensure(self, declare: Callable[..., Awaitable[object]], name: str, **kind: Any) -> None:
+        import aiormq
+
+        try:
+            await declare(self._channel, name, passive=True)
+        except aiormq.ChannelNotFoundEntity:  # the broker has closed the channel
+            self._channel = await self._connection.channel()
+            await declare(self._channel, name, **kind)
+
+    async def send(self, events: Sequence[Event]) -> None:
+        """Returns when queues have all events, in this order. Without events it checks the connection."""
+        if not self._connection.is_opened:
+            raise ConnectionError("the connection was closed")
+        async with asyncio.timeout(CONFIRM_MAX_S):
+            for priority in {event.priority for event in events} - self._declared:
+                await self.declare(priority)
+            await asyncio.gather(*(self._publish(event, topic) for event in events for topic in self._rules.topics))
+
+    async def _publish(self, event: Event, topic: str) -> None:
+        from aiormq import spec
+
+        properties = spec.Basic.Properties(
+            content_type="application/json", content_encoding="utf-8", delivery_mode=2, headers={}
+        )
+        answer = await self._channel.basic_publish(
+            _body(event, topic, self._rules.publisher_id), exchange=self._rules.exchange,
+            routing_key=f"{topic}.{event.priority}", properties=properties, mandatory=True,
+        )  # fmt: skip
+        if not isinstance(answer, spec.Basic.Ack):
+            raise ConnectionError("no queue has taken a message")
+
+
+def _body(event: Event, topic: str, publisher: str) -> bytes:
+    """It is the same when it is sent again, so that listeners can tell."""
+    at = datetime(1970, 1, 1) + timedelta(microseconds=event.at_us)
+    message = {
+        "message_id": event.id, "_unique_id": uuid5(UUID(event.id), topic).hex, "publisher_id": publisher,
+        "event_type": event.type, "priority": event.priority.upper(), "payload": event.payload,
+        "timestamp": at.isoformat(" ", "microseconds"),
+    }  # fmt: skip
+    return orjson.dumps({"oslo.version": "2.0", "oslo.message": orjson.dumps(message).decode()})

@@ -1,0 +1,117 @@
+"""The notifier puts the events of this zone's own writes into the outbox, in the transaction of each write.
+
+What the changefeed brings makes no event: the zone that acted has sent it.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from zonegw.blobs.steps import Handlers
+from zonegw.config.imports import COPY_IMAGE
+from zonegw.database.catalogue import Catalogue
+from zonegw.database.store import Store, Txn
+from zonegw.database.write_queue import WriteQueue
+from zonegw.errors import GatewayError
+from zonegw.images.activity import Activity
+from zonegw.images.import_jobs import HOUR_US, Job
+from zonegw.notifications import payloads
+from zonegw.notifications.outbox import Outbox
+from zonegw.notifications.publisher import Publisher
+from zonegw.notifications.reports import Report, Reports
+from zonegw.records import Image, Metadef, Patch
+
+
+class Notifier:
+    """See `zonegw.images.events`."""
+
+    def __init__(
+        self, store: Store, queue: WriteQueue, reports: Reports, activity: Callable[[], Activity],
+        now_us: Callable[[], int],
+    ) -> None:  # fmt: skip
+        self._store, self.reports, self._activity, self._now_us = store, reports, activity, now_us
+        self.outbox = Outbox(queue, store.limits.store_soft_limit_bytes // 8, now_us)
+        self.publisher = Publisher(store, self.outbox, reports.rules)
+        self._catalogue = Catalogue()
+
+    def handlers(self) -> Handlers:
+        return {Report: self._record}
+
+    async def _record(self, step: Report) -> None:
+        with self._store.transaction(reserved=True) as txn:
+            for event in step.events:
+                if event.type != "image.update":
+                    self.outbox.add(txn, event)
+                elif (image := self._catalogue.get(txn, event.payload)) is not None:
+                    self._add(txn, (event.type, payloads.image_payload(image)))
+            if step.dropped:
+                self.outbox.count_dropped(txn, step.dropped, "a gateway could not pass them to a leader")
+
+    def _add(self, txn: Txn, *events: tuple[str, payloads.Payload], awaits: int = 0) -> None:
+        for event_type, payload in events:
+            if self.reports.rules.sends(event_type):
+                self.outbox.add(txn, self.reports.event(event_type, payload, awaits=awaits))
+
+    def image_changed(self, txn: Txn, before: Image | None, after: Image | None, awaits: int = 0) -> None:
+        job = None if after is None else self._activity().jobs.latest(after["uuid"])
+        self._add(txn, *payloads.of_image(before, after, job, self._now_us()), awaits=awaits)
+
+    def data_arrive(self, txn: Txn, uuid: str, store: str | None) -> None:
+        if (image := self._catalogue.get(txn, uuid)) is not None:
+            self._begun(txn, image | {"status": "saving" if store else "uploading"}, [store] if store else [])
+
+    def _begun(self, txn: Txn, image: Image, stores: list[str], job: Job | None = None) -> None:
+        payload = payloads.image_payload(image) | {"size": self._activity().staged.size(image["uuid"]) or image["size"]}
+        self._add(txn, ("image.update", payload))
+        self._add(txn, *(("image.prepare", payload | payloads.import_state(job) | {"backend": to}) for to in stores))
+
+    def upload_failed(self, uuid: str, error: Exception) -> None:
+        reason = error.message if isinstance(error, GatewayError) else "the upload was interrupted"
+        self.reports.add("image.upload", f"Failed to upload image data for image {uuid}: {reason}", "error")
+        self.reports.add("image.update", uuid)
+
+    def import_changed(self, txn: Txn, job: Job) -> None:
+        """It has a new status."""
+        self._add(txn, *payloads.of_task(job, int(self._store.limits.import_results_keep_h * HOUR_US)))
+        if (image := self._catalogue.get(txn, job.uuid)) is None:
+            return
+        if job.status == "processing":
+            self._begun(txn, image if job.method == COPY_IMAGE else image | {"status": "importing"}, job.stores, job)
+        elif job.status == "failure":
+            self._add(txn, ("image.update", payloads.image_payload(image)))
+
+    def namespace_changed(self, before: Metadef | None, after: Metadef | None, action: str) -> None:
+        """The registry has taken the write, which has no transaction in this zone."""
+        for event in payloads.of_namespace(before, after, action, self._now_us()):
+            self.reports.add(*event)
+
+
+class CorrectingCatalogue(Catalogue):
+    """Tells listeners when a write that they know of is parked, discarded or retried, and the image changes by that."""
+
+    def __init__(self, notifier: Notifier, **options: Any) -> None:
+        super().__init__(**options)
+        self._notifier = notifier
+
+    @contextmanager
+    def _correcting(self, txn: Txn, uuid: str, refused: list[int]) -> Iterator[None]:
+        before = self.get(txn, uuid)
+        yield
+        after = self.get(txn, uuid)
+        is_still_shown = after is not None and after.get("parked")
+        if is_still_shown or len(refused) != 1 or not self._notifier.outbox.retract(txn, refused[0]):
+            self._notifier.image_changed(txn, before, after)
+
+    def park(self, txn: Txn, uuid: str, position: int) -> None:
+        with self._correcting(txn, uuid, [position]):
+            super().park(txn, uuid, position)
+
+    def remove_patches(self, txn: Txn, uuid: str, positions: list[int]) -> None:
+        with self._correcting(txn, uuid, positions):
+            super().remove_patches(txn, uuid, positions)
+
+    def requeue_patches(
+        self, txn: Txn, uuid: str, parked: list[int], patches: list[Patch], own_versions: list[int]
+    ) -> None:
+        with self._correcting(txn, uuid, []):
+            super().requeue_patches(txn, uuid, parked, patches, own_versions)

@@ -1,0 +1,118 @@
+"""The outbox: events that the broker has yet to confirm, in the zone's database.
+
+    meta: outbox                                -> Totals
+    meta: outbox/ queue position, own number    -> Event
+
+They are in `meta` because gateways of earlier releases replicate that table. The position is that of the last write.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator
+from typing import Any
+from uuid import uuid4
+
+import msgspec
+
+from zonegw.database.store import Txn, u64
+from zonegw.database.write_queue import WriteQueue
+
+logger = logging.getLogger(__name__)
+
+# About 400,000 events of usual images.
+OUTBOX_MAX_BYTES = 256 << 20
+# So long an event waits for the registry's answer to its write, and keeps later events back.
+HOLD_US = 30_000_000
+# So long the status reports a loss.
+LOSS_SHOWN_US = 3_600_000_000
+# Only these may fill the second half: they begin and end what is billed.
+_ESSENTIAL = ("image.create", "image.upload", "image.activate", "image.delete")
+_TOTALS, _FIRST, _END = b"outbox", b"outbox/", b"outbox0"
+
+
+class Event(msgspec.Struct):
+    """`awaits` is the position of a write whose client gets the registry's answer, which may be a refusal."""
+
+    type: str
+    payload: Any
+    at_us: int
+    priority: str = "info"
+    awaits: int = 0
+    id: str = msgspec.field(default_factory=lambda: str(uuid4()))
+
+
+class Totals(msgspec.Struct):
+    added: int = 0
+    waiting: int = 0
+    size: int = 0
+    dropped: int = 0
+    dropped_us: int = 0
+
+
+def totals(txn: Txn) -> Totals:
+    return msgspec.convert(txn.row("meta", _TOTALS) or {}, Totals)
+
+
+class Outbox:
+    """`filled` is set after each commit with new events."""
+
+    def __init__(self, queue: WriteQueue, max_bytes: int, now_us: Callable[[], int]) -> None:
+        self._queue, self._max_bytes, self.now_us = queue, min(max_bytes, OUTBOX_MAX_BYTES), now_us
+        self.filled = asyncio.Event()
+
+    def add(self, txn: Txn, event: Event) -> None:
+        """A full outbox drops the event, so that the broker never stops a write."""
+        sums, row = totals(txn), msgspec.msgpack.encode(event)
+        if sums.size + len(row) > self._max_bytes // (1 if event.type in _ESSENTIAL else 2):
+            return self.count_dropped(txn, 1, "the outbox is full")
+        sums.added, sums.waiting, sums.size = sums.added + 1, sums.waiting + 1, sums.size + len(row)
+        txn.put("meta", _FIRST + u64(self._queue.highest_position(txn)) + u64(sums.added), row)
+        txn.put("meta", _TOTALS, msgspec.msgpack.encode(sums))
+        return txn.after_commit(self.filled.set)
+
+    def count_dropped(self, txn: Txn, count: int, reason: str) -> None:
+        sums = totals(txn)
+        if not self.has_dropped_lately(sums):
+            logger.error("notifications are being dropped: %s", reason)
+        sums.dropped, sums.dropped_us = sums.dropped + count, self.now_us()
+        txn.put("meta", _TOTALS, msgspec.msgpack.encode(sums))
+
+    def has_dropped_lately(self, sums: Totals) -> bool:
+        return sums.dropped > 0 and self.now_us() - sums.dropped_us < LOSS_SHOWN_US
+
+    def remove(self, txn: Txn, keys: list[bytes]) -> None:
+        sums = totals(txn)
+        for key in keys:
+            if (row := txn.get("meta", key)) is not None:
+                txn.delete("meta", key)
+                sums.waiting, sums.size = sums.waiting - 1, sums.size - len(row)
+        txn.put("meta", _TOTALS, msgspec.msgpack.encode(sums))
+
+    def retract(self, txn: Txn, position: int) -> bool:
+        """Remove the events of a refused write, if they are still held; returns whether they were."""
+        rows = _events(txn, _FIRST + u64(position), _FIRST + u64(position + 1))
+        if keys := [key for key, event in rows if event and self._is_held(event)]:
+            self.remove(txn, keys)
+        return bool(keys)
+
+    def _is_held(self, event: Event) -> bool:
+        return event.awaits > 0 and abs(self.now_us() - event.at_us) < HOLD_US
+
+    def due(self, txn: Txn) -> Iterator[tuple[bytes, Event | None]]:
+        """What can be sent now, in order. None is a damaged row."""
+        for key, event in _events(txn, _FIRST, _END):
+            if event and self._is_held(event) and self._queue.get(txn, event.awaits) is not None:
+                return
+            yield key, event
+
+    def oldest_s(self, txn: Txn) -> float:
+        first = next((event for _, event in _events(txn, _FIRST, _END) if event), None)
+        return 0 if first is None else max(0, self.now_us() - first.at_us) / 1e6
+
+
+def _events(txn: Txn, start: bytes, end: bytes) -> Iterator[tuple[bytes, Event | None]]:
+    for key, row in txn.scan("meta", start, end):
+        try:
+            yield key, msgspec.msgpack.decode(row, type=Event)
+        except (msgspec.DecodeError, ValueError):
+            yield key, None

@@ -1,0 +1,92 @@
+"""The publisher: the zone's leader sends the outbox to the broker, in order and at least once."""
+
+import asyncio
+import logging
+from contextlib import suppress
+from itertools import count, islice
+from typing import Any
+
+from raftreg.backoff import Backoff
+from zonegw.config.notifications import NotificationRules
+from zonegw.database.quarantine import is_fatal
+from zonegw.database.store import Store
+from zonegw.notifications import broker
+from zonegw.notifications.outbox import Outbox, totals
+
+logger = logging.getLogger(__name__)
+
+# Events under way. At most so many are sent twice after a failure.
+BATCH_MAX = 100
+# A batch costs a commit, so one that is not full is followed by a pause.
+_PAUSE_S = 0.05
+_IDLE_S = 1.0
+SWITCHED_OFF = {"notifications_waiting": 0, "notifications_dropped": 0, "notifications_oldest_s": 0}
+
+
+class Publisher:
+    def __init__(self, store: Store, outbox: Outbox, rules: NotificationRules) -> None:
+        self._store, self._outbox, self._rules = store, outbox, rules
+        self._backoff = Backoff(store.limits.retry_delay_min_s, store.limits.retry_delay_max_s)
+        self._failure: str | None = None
+
+    async def run(self) -> None:
+        """Tries the brokers in turn; never returns."""
+        task = asyncio.current_task()
+        for attempt in count():
+            urls = broker.addresses(self._rules)
+            url = urls[attempt % len(urls)]
+            try:
+                async with broker.connected(url, self._rules) as link:
+                    while True:
+                        await self._send_batch(link)
+            except (Exception, asyncio.CancelledError) as error:  # aiormq cancels calls on a connection that ends
+                if (task and task.cancelling()) or (isinstance(error, Exception) and is_fatal(error)):
+                    raise
+                self._note(f"the broker {url.host}:{url.port} takes no notifications, so they wait: {_reason(error)}")
+            await asyncio.sleep(self._backoff.next_s())
+
+    async def _send_batch(self, link: broker.Broker) -> None:
+        self._outbox.filled.clear()
+        batch = dict(islice(self._outbox.due(self._store.committed()), BATCH_MAX))
+        await link.send(events := [event for event in batch.values() if event])
+        self._note(None)
+        self._backoff.reset()
+        if batch:
+            with self._store.transaction() as txn:
+                self._outbox.remove(txn, list(batch))
+                if len(events) < len(batch):
+                    self._outbox.count_dropped(txn, len(batch) - len(events), "their rows are damaged")
+            await self._store.durable()
+        if len(batch) < BATCH_MAX:
+            await asyncio.sleep(_PAUSE_S)
+        if not totals(self._store.committed()).waiting:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_IDLE_S):
+                    await self._outbox.filled.wait()
+
+    def _note(self, failure: str | None) -> None:
+        if (failure is None) != (self._failure is None):
+            logger.warning("%s", failure or "the broker takes notifications again")
+        self._failure = failure
+
+    @property
+    def problem(self) -> str | None:
+        sums = totals(self._store.committed())
+        loss = f"{sums.dropped} notifications were dropped in all: compare what is billed with the list of images"
+        return "; ".join(filter(None, [self._failure, loss if self._outbox.has_dropped_lately(sums) else ""])) or None
+
+    def document(self) -> dict[str, Any]:
+        """Fields of the status."""
+        sums = totals(read := self._store.committed())
+        return {
+            "notifications_waiting": sums.waiting, "notifications_dropped": sums.dropped,
+            "notifications_oldest_s": self._outbox.oldest_s(read),
+        }  # fmt: skip
+
+
+def _reason(error: BaseException) -> str:
+    if isinstance(error, TimeoutError):
+        return "it did not answer in time"
+    if hasattr(error, "frame"):  # the text would have the whole message
+        return "its queue is full, or was deleted"
+    return str(error)[:200] or "the connection was closed"

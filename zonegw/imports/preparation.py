@@ -3,9 +3,12 @@
 The staged data stay as they are, so an import that is interrupted begins its steps again, at any gateway.
 """
 
+import asyncio
+import hashlib
 import json
 import re
 import shutil
+from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from dataclasses import dataclass
 
@@ -13,7 +16,7 @@ from zonegw.blobs.data import Data
 from zonegw.blobs.ingest import Allowance, Formats
 from zonegw.config.inspection import InspectionRules
 from zonegw.data.inspection import PACKED, SECTOR_BYTES, Inspection, check_unpacked
-from zonegw.errors import BadRequest, BodyTooLarge, Unavailable
+from zonegw.errors import BadRequest, BodyTooLarge, DataUnavailable, Unavailable
 from zonegw.imports.meter import Meter
 from zonegw.imports.worker import UNPACKERS
 from zonegw.imports.workspace import Ended, Workshop, Workspace
@@ -38,11 +41,12 @@ class Prepared:
 class Preparation:
     """The steps of one import. `quota` is what its project may still store. Changed data last until `close`."""
 
-    def __init__(self, shop: Workshop, quota: Allowance | None, meter: Meter, staged: Data) -> None:
+    def __init__(self, shop: Workshop, quota: Allowance | None, meter: Meter, sha512: str, staged: Data) -> None:
         self._shop, self._rules, self._meter = shop, shop.rules, meter
         self._space = Workspace(shop, _largest(shop, quota), meter)
         self._staged = self._data = staged
-        self._path = None if staged.file is None else str(staged.file.path.absolute())
+        self._sha512 = sha512
+        self._path: str | None = None
 
     def close(self) -> None:
         self._space.free()
@@ -83,12 +87,26 @@ class Preparation:
         return b"".join([piece async for piece in self._data.read(0, size, SECTOR_BYTES)])
 
     async def _file(self) -> str:
-        """In a group, other gateways may have the staged data."""
+        """A step's input. Staged data are verified first: their result gets new hashes, which would hide damage."""
         if self._path is None:
-            self._meter.begin("fetching the staged data", self._data.size)
-            async with aclosing(self._data.whole(self._shop.limits.data_chunk_bytes)) as pieces:
-                self._path = await self._space.copy_of(self._meter.counted(pieces))
+            self._meter.begin("verifying the staged data", self._staged.size)
+            async with aclosing(self._verified()) as pieces:
+                if self._staged.file is None:  # other gateways of the group have them
+                    self._path = await self._space.copy_of(pieces)
+                else:
+                    async for _ in pieces:
+                        pass
+                    self._path = str(self._staged.file.path.absolute())
         return self._path
+
+    async def _verified(self) -> AsyncGenerator[bytes]:
+        digest = hashlib.sha512()
+        async with aclosing(self._staged.whole(self._shop.limits.data_chunk_bytes)) as pieces:
+            async for piece in self._meter.counted(pieces):
+                await asyncio.to_thread(digest.update, piece)
+                yield piece
+        if digest.hexdigest() != self._sha512:
+            raise DataUnavailable("the staged data were damaged on the gateway's disk: import them again")
 
     def _go_on_with(self, path: str) -> None:
         self._path, self._data = path, self._space.data(path)

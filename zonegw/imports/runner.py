@@ -248,7 +248,7 @@ class Import:
         quota = runner.images.quotas.allowance(runner.store.committed(), self._image["owner"], SIZE)
         if self._preparation is not None:
             self._preparation.close()
-        self._preparation = Preparation(runner.workshop, quota, self._meter, data)
+        self._preparation = Preparation(runner.workshop, quota, self._meter, staged["sha512"], data)
         formats = self._image["disk_format"], self._image["container_format"]
         prepared = await self._preparation.run(formats, may_change=job.method in steps.WITH_STEPS)
         await self._report(steps.ImportInspected(self._turn(), prepared.formats, prepared.virtual_size))

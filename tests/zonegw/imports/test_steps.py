@@ -168,6 +168,10 @@ async def test_a_failed_step_leaves_a_queued_image_with_the_reason_and_no_data(t
             (qcow2, "vdi", "are qcow2, but disk_format is vdi"),
         ):
             assert reason in await refusal(zone, data, disk_format)
+        damaged = await staged(zone, qcow2, "qcow2")
+        files(zone)[0].write_bytes(qcow2[:-1] + b"x")
+        assert (await imported(zone, damaged, DIRECT))["status"] == "queued"
+        assert "damaged" in await last_message(zone, damaged)
         monkeypatch.setattr(workspace, "free_bytes", lambda _: 0)
         assert "no room" in await refusal(zone, qcow2, "qcow2")
         monkeypatch.setenv("PATH", str(tmp_path))
@@ -201,7 +205,7 @@ async def test_a_step_that_takes_too_long_is_ended(tmp_path, stalled):
 @pytest.mark.slow
 async def test_steps_show_progress_end_with_their_image_and_pass_to_another_gateway(tmp_path, stalled, monkeypatch):
     packed = gzip.compress(converted(tmp_path, "qcow2"))
-    async with group(tmp_path, more=STEPS) as zone:
+    async with group(tmp_path, more=STEPS, rules="drain_max_s = 0.01") as zone:
         deleted, kept = images = [await staged(zone["b"], packed, "qcow2") for _ in range(2)]
         jobs = zone.gateway("a").roles.current.core.activity.jobs
         for image in images:

@@ -127,16 +127,22 @@ async def _import(outcome: Outcome, server: Glance, cluster: Cluster, images: in
     command = Process("import", words, log=cluster.base / "import.log")
     watched = {"command": command, "gateway": cluster.processes[GATEWAY], "peer": cluster.processes[cluster.peers[0]]}
     most, began = dict.fromkeys(watched, 0), time.monotonic()
+    servers = {name: process for name, process in watched.items() if process is not command}
+    before = {name: process.cpu_s for name, process in servers.items()}
+    command_s = 0.0
     command.start({"OS_CLIENT_CONFIG_FILE": str(clouds)})
     try:
         while command.running:
             most = {name: max(most[name], anonymous_bytes(process) >> 20) for name, process in watched.items()}
+            command_s = max(command_s, command.cpu_s)
             await asyncio.sleep(_SAMPLE_S)
     finally:
         command.stop()
     seconds = time.monotonic() - began
     summary = f"images: {images:,} created; bytes: {images * _DATA_BYTES:,} in place"
     outcome.require(command.exit_status == 0 and summary in command.log.read_text(), command.ending())
+    used = {"command": command_s} | {name: process.cpu_s - before[name] for name, process in servers.items()}
+    outcome.figures |= {f"{name}_cpu_s": round(cpu_s, 1) for name, cpu_s in used.items()}
     outcome.figures |= {f"{name}_mib": mib for name, mib in most.items()}
     outcome.require(
         most["command"] + most["gateway"] <= MEMORY_MAX_MIB, f"command and gateway took more than {MEMORY_MAX_MIB} MiB"

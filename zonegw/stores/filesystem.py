@@ -205,6 +205,20 @@ class FilesystemStore:
         """The `size` of each key; None too where the disk fails to tell it. Raises DiskHangs."""
         return await self.disk.call(lambda: list(map(self._readable_size, keys)), max_s=self._limits.file_sync_max_s)
 
+    async def survey(self, names: list[str]) -> dict[str, int | None]:
+        """The `size` by name, from one call. Files that can't be opened are left out. Raises DiskHangs."""
+
+        def look() -> dict[str, int | None]:
+            found = {}
+            for name in names:
+                with suppress(OSError, ValueError):
+                    if size := self._size(name):
+                        self.path(name).open("rb", buffering=0).close()
+                    found[name] = size
+            return found
+
+        return await self.disk.call(look, max_s=self._limits.file_sync_max_s)
+
     def _readable_size(self, key: str) -> int | None:
         try:
             return self._size(key)

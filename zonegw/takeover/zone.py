@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -22,6 +23,8 @@ from zonegw.takeover.documents import OF_DATA, TIMES, WITH_DATA, Document, defin
 
 Item = TypeVar("Item")
 Found = TypeVar("Found")
+Files = dict[str, dict[str, int | None]]
+"""Sizes by store and name. One look for a whole batch takes a fraction of the time of one for each file."""
 
 # Questions to the stores at a time, which also serve clients.
 _LOOKUPS_MAX = 16
@@ -91,7 +94,9 @@ class Zone:
     # Import.
 
     async def put(self, offers: list[Offer], *, dry_run: bool) -> list[Result]:
-        prepared, registry = await for_each(self._prepared, offers), self._uplink.takeover
+        names = [offer.record["uuid"] for offer in offers if offer.urls is None]
+        files = {store.name: await store.survey(names) for store in self._own.files() if names}
+        prepared, registry = await for_each(partial(self._prepared, files), offers), self._uplink.takeover
         placed = [(item, result) for item, result in prepared if result.outcome != "unplaced"]
         answers = await registry.put([item for item, _ in placed], dry_run=dry_run)
         for (item, result), answer in zip(placed, answers, strict=True):
@@ -119,25 +124,25 @@ class Zone:
         is_detached = image is not None and image["home_zone"] == self._zone and "changed_here" in image
         return answer["ok"]["outcome"] != "exists" and not is_detached
 
-    async def _prepared(self, offer: Offer) -> tuple[Document, Result]:
+    async def _prepared(self, files: Files, offer: Offer) -> tuple[Document, Result]:
         """The item for the registry, and what is known of its result."""
         given, inward, result = offer.record, self._projects.inward, Result()
         members = {inward(project): member for project, member in given["members"].items()}
         record = given | {"owner": inward(given["owner"]), "members": members, "locations": []}
         if record["status"] in WITH_DATA:
-            record["locations"] = found = [offer.copy] if offer.copy else await self._locations(offer, result)
+            record["locations"] = found = [offer.copy] if offer.copy else await self._locations(files, offer, result)
             if found and found[0]["size"] != record["size"]:
                 result.notes.append(f"its size is {record['size']} in Glance; it gets that of its data")
                 record["size"] = found[0]["size"]
         return {"image": record, "mark": mark_of(given)}, result
 
-    async def _locations(self, offer: Offer, result: Result) -> list[Document]:
+    async def _locations(self, files: Files, offer: Offer, result: Result) -> list[Document]:
         uuid, size = offer.record["uuid"], offer.record["size"]
         if offer.urls == []:
             result.notes.append(f"it is {offer.record['status']} without data, as in Glance")
             return []
         if offer.urls is None:
-            places = [] if offer.copies == 0 else await self._by_name(uuid, size)
+            places = [] if offer.copies == 0 else await self._by_name(files, uuid, size)
             if offer.copies is not None and not 0 < len(places) == offer.copies:
                 result.outcome = "unplaced"
                 return []
@@ -152,10 +157,13 @@ class Zone:
             result.outcome, result.notes = "unplaced", reasons
         return earlier
 
-    async def _by_name(self, uuid: str, size: int | None) -> list[InPlace]:
+    async def _by_name(self, files: Files, uuid: str, size: int | None) -> list[InPlace]:
         places = []
         for store in map(self._own.get, filter(self._own.is_shared, self._own.offered)):
-            if size is not None and await store.size(uuid) == size:
+            if size is not None and uuid in files.get(store.name, ()):
+                if files[store.name][uuid] == size:
+                    places.append(InPlace(store.name, uuid, size))
+            elif size is not None and await store.size(uuid) == size:
                 async for _ in store.read(uuid, 0, min(1, size)):  # a file shows its size also to those who can't read
                     pass
                 places.append(InPlace(store.name, uuid, size))

@@ -22,6 +22,7 @@ TESTS = (
     "tests/zonegw/access/test_policy.py",
     "tests/zonegw/data/test_inspection.py",
     "tests/zonegw/imports/test_whole_downloads.py",
+    "tests/zonegw/stores/test_rbd.py::test_a_download_outlasts_the_delete_of_its_image",
     "tests/zonegw/test_outside.py",
 )
 TIMEOUT_S = 1800

@@ -3,6 +3,7 @@
 Data that a gateway has written have 32 random hexadecimal digits as both. Data that were in a store before have the key
 DIGITS.owned.NAME, or DIGITS.borrowed.NAME if they remain another service's: those are never changed or deleted. The key
 says it, so that it still holds after the zone's database is lost. Earlier releases neither serve nor delete such data.
+NAME may end with ..PLACE: the number of a further directory, the suffix of a container, or `head` in Ceph.
 """
 
 import hashlib

@@ -278,7 +278,7 @@ class Limits(ListenerLimits):
 
     # Swift and S3.
     store_connect_max_s: Amount = 5
-    """Longest time to connect to Swift or S3."""
+    """Longest time to connect to Ceph, Swift or S3."""
     store_idle_max_s: Amount = 30
     """How long a response, or its next bytes, may take."""
     store_put_wait_max_s: Amount = 300

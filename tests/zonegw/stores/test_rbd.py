@@ -195,7 +195,7 @@ async def test_many_transfers_at_once_and_cancelled_ones_leave_no_image_open(cep
 async def test_with_a_stopped_osd_requests_get_503_and_other_stores_go_on(ceph, pool, tmp_path):
     async with gateway(tmp_path, ceph, pool) as zone:
         image, cut = await zone.create_active(SMALL), await zone.create(**FORMATS)
-    before = ceph.objects(pool)
+    before = [name for name in ceph.objects(pool) if name.startswith("rbd_")]
     async with gateway(tmp_path, ceph, pool, store_idle_max_s=5) as zone:
         with contextlib.ExitStack() as stopped:
 
@@ -222,6 +222,7 @@ async def full(ceph):
             ceph.command(f"osd set-{level}-ratio", ratio=ratio)
         flags = lambda: ceph.command("osd dump")["pools"][-1]["flags_names"].split(",")  # noqa: E731
         await soon(lambda: ("full" in flags()) == is_full)
+        ceph.objects()  # a new client makes the OSD fetch that map
 
     try:
         await set_ratio(1e-9, True)

@@ -84,4 +84,5 @@ def parse_filter(values: Callable[[str], Sequence[str]], values_max: int, prefix
                 raise errors.BadRequest(f"{name} must have 1 to {MEMBER_CHARS_MAX} characters")
         return frozenset(chosen)
 
-    return FeedFilter(*map(taken, FILTERS, (KINDS, None, VISIBILITIES)))
+    kinds, tenants, visibilities = map(taken, FILTERS, (KINDS, None, VISIBILITIES))
+    return FeedFilter(kinds, tenants, visibilities)

@@ -53,11 +53,18 @@ paste.app_factory = glance.api.v2.router:API.factory
 """
 # The tables are made from the models in the serving process: `glance-manage db sync` would double the time of a start.
 _SERVED = """
-import gc, os
+import contextlib, gc, os, threading
 gc.disable()
 from glance.common import wsgi_app
-from glance.db.sqlalchemy import models, models_metadef
+from glance.db.sqlalchemy import api, models, models_metadef
 import sqlalchemy
+
+# In SQLite, a transaction that has read fails if another one writes first.
+@contextlib.contextmanager
+def one_writer(lock=threading.RLock(), session_for_write=api.session_for_write):
+    with lock, session_for_write() as session:
+        yield session
+api.session_for_write = one_writer
 
 def believing(app, _):
     def call(environ, respond):

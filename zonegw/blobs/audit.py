@@ -14,6 +14,7 @@ from contextlib import aclosing
 from dataclasses import dataclass, replace
 from itertools import islice
 
+from zonegw.blobs.keys import is_adopted
 from zonegw.blobs.ledger import fates, owners
 from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.config.limits import Limits
@@ -174,7 +175,12 @@ class Audit:
 
     def _has_image(self, txn: Txn, key: str) -> bool:
         row = txn.row(owners.TABLE, key.encode())
-        return row is not None and self._catalogue.get(txn, row["uuid"]) is not None
+        image = None if row is None else self._catalogue.get(txn, row["uuid"])
+        if image is None:
+            return False
+        # Glance's image may have been imported with a copy, withdrawn, and imported again with its data in place.
+        named = [location["key"] for location in image["locations"]]
+        return key in named or not any(map(is_adopted, named))
 
 
 def _mentioned(key: bytes, row: bytes) -> Iterator[str]:

@@ -65,7 +65,7 @@ class Export:
             report.failed(uuid, "failed", "the catalogue has no such image")
             return
         with report.about(uuid):
-            there = self._glance.image(uuid)
+            there = self._glance.image(image["id"])
             if there and _has_other_data(there, image):
                 report.failed(uuid, "failed", "Glance has other data under this UUID, and was left as it is")
             elif there and not self._differences(there, here):
@@ -136,6 +136,7 @@ class Export:
         if rbd_url and self._takes_location(image, rbd_url):
             self._report.notes.append((uuid, "both sides have the same RBD image now: a delete on either removes it"))
             return
+        next(self._gateway.data(uuid), None)  # begin no upload of data that can't be read
         body = _Body(lambda: self._report.counting("copied", glance.until_closed(self._gateway.data(uuid))))
         # No size is announced: with one, glance_store 5.7 hangs in the last segment of a large object in Swift.
         headers = {"Content-Type": "application/octet-stream"}

@@ -1,9 +1,11 @@
 """Finds a Glance and logs in, with the files and variables of the `openstack` command."""
 
 import getpass
+import logging
 import os
 import re
 import sys
+from typing import Any
 
 import yaml
 from keystoneauth1.exceptions import ClientException
@@ -35,8 +37,9 @@ def logged_in(cloud: str | None, region: str | None, endpoint: str | None, admin
     return Glance(session, re.sub(r"(/v[12](\.\d+)?)?/*$", "", url))
 
 
-def _session(cloud: str | None, region: str | None) -> tuple[Session, dict[str, object], str | None]:
+def _session(cloud: str | None, region: str | None) -> tuple[Session, dict[str, Any], str | None]:
     """The session, what to look for in the service catalogue, and the endpoint that overrides it."""
+    logging.getLogger("openstack.config").addFilter(_no_skipped_file)
     try:
         chosen = OpenStackConfig(pw_func=_secret).get_one(cloud, region_name=region)
         session = chosen.get_session()
@@ -51,11 +54,20 @@ def _session(cloud: str | None, region: str | None) -> tuple[Session, dict[str, 
         ) from None
     session.timeout = session.timeout or ANSWER_MAX_S
     wanted = {"region_name": chosen.get_region_name("image") or None, "interface": chosen.get_interface("image")}
-    return session, {**wanted}, chosen.get_endpoint("image")
+    return session, wanted, chosen.get_endpoint("image")
 
 
-def _secret(prompt: str) -> str:
+def _no_skipped_file(record: logging.LogRecord) -> bool:
+    """The library only logs a file that it can't parse, and goes on to the next, which may describe another cloud."""
+    for argument in record.args or ():
+        if isinstance(argument, yaml.YAMLError | ValueError):
+            raise argument
+    return True
+
+
+def _secret(prompt: str | None = None) -> str:
     """The clouds.yaml that Horizon hands out has no password."""
+    prompt = prompt or "Password: "
     if "password" in prompt.lower() and "OS_PASSWORD" in os.environ:
         return os.environ["OS_PASSWORD"]
     if not sys.stdin.isatty():

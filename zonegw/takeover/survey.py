@@ -20,9 +20,12 @@ class Survey:
     `pages`, `gone` has those among them that Glance no longer has."""
 
     def __init__(self, glance: Glance, gateway: Gateway, report: Report, only: Collection[str]) -> None:
-        self._glance, self._gateway, self._report, self._only = glance, gateway, report, only
+        self._glance, self._gateway, self._report = glance, gateway, report
         states = gateway.states()
         self._earlier = list(states)
+        # As Glance spells them: it may answer another case with 404.
+        given = {uuid.lower(): uuid for uuid in only}
+        self._only = list((given | {uuid.lower(): uuid for uuid in states if uuid.lower() in given}).values())
         self.states = {uuid if uuid.islower() else uuid.lower(): state for uuid, state in states.items()}
         self.gone: list[str] = []
 

@@ -157,7 +157,7 @@ def _merge(ctx: Context, command: ImportImage, before: Image, record: Image) -> 
     here = {_place(location) for location in before["locations"] if location["zone"] == zone}
     exists = is_new and (before["home_zone"] == zone or any(_place(location) in here for location in given))
     differs, hashes = _differences(before, record), list(_hashes(before, record))
-    wrong = [name for name in ("owner", "size", "disk_format", "container_format") if name in differs]
+    wrong: list[str] = [name for name in ("owner", "size", "disk_format", "container_format") if name in differs]
     wrong += [] if all(hashes) else ["hash"]
     is_proven = hashes and before["status"] in _WITH_DATA and record["status"] in _WITH_DATA
     if wrong or not (exists or is_proven):

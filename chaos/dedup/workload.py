@@ -29,6 +29,8 @@ _BLOCK_BYTES, _BLOCKS, _CHANGED_BLOCKS = 32 << 10, 48, 5
 _PIECES = 16
 # Data that begin with text would be inspected as the descriptor of a VMDK.
 _BOOT_SECTOR = bytes(512)
+# A backup job waits longer than a fault lasts. An upload that it gives up would prove nothing.
+_PATIENCE_S = 30.0
 _READER = "dedup-reader"
 # A lease; or a sweep of a minute on a busy machine, after which the next one waits four times as long.
 _SETTLE_MAX_S = 300.0
@@ -49,7 +51,7 @@ class Dedup(Workload):
         chance, other = site.chance(process), next(one for one in site.cluster.gateways if one != home)
         server, disk, kept = new_uuid(chance), [_block(chance) for _ in range(_BLOCKS)], list[str]()
         async with (
-            ZoneClient(site.cluster, home, site.history, process) as at_home,
+            ZoneClient(site.cluster, home, site.history, process, timeout_s=_PATIENCE_S) as at_home,
             ZoneClient(site.cluster, other, site.history, process) as abroad,
         ):
             while await site.pace():

@@ -110,6 +110,7 @@ async def test_chunks_of_another_project_are_used_only_if_everyone_can_download_
         assert size_of(tmp_path) < 3.05 * SIZE
 
 
+@pytest.mark.slow
 async def test_a_damaged_pack_is_not_built_upon_and_withholds_only_the_images_that_lack_a_chunk(tmp_path, caplog):
     async with running(tmp_path, more=STORE) as zone:
         first, second = await back_up(zone, 0), await back_up(zone, 1)
@@ -124,6 +125,7 @@ async def test_a_damaged_pack_is_not_built_upon_and_withholds_only_the_images_th
         assert await zone.data(second) == day(1)
 
 
+@pytest.mark.slow
 async def test_nothing_is_freed_while_a_manifest_is_missing(tmp_path):
     async with running(tmp_path, more=STORE) as zone:
         kept = await back_up(zone, 0)

@@ -173,7 +173,7 @@ class World:
         with self.database.transaction() as txn:
             txn.put_row("uploads", key.encode(), {})
             parents = manifests.begin(txn, "s", key, parents).parents
-        body, description = pieces(data, pause=rng.choice([0, 60])), layout.Description(key, "fra")
+        body, description = pieces(data, pause=rng.choice([0, 60])), layout.Description(key, "fra", "s")
         done = await writer.write(rng.choice(self.gateways), self.directory, description, parents, body)
         with self.database.transaction() as txn:
             if txn.delete("uploads", key.encode()):
@@ -325,7 +325,7 @@ async def test_acknowledged_images_survive_kills_power_loss_old_leaders_and_lost
 
 async def stored(directory, data):
     disk = Disk(random.Random(SEED))
-    await writer.write(Shelf.at(disk), directory, layout.Description(KEY, "fra"), [], pieces(data))
+    await writer.write(Shelf.at(disk), directory, layout.Description(KEY, "fra", "s"), [], pieces(data))
     return disk
 
 
@@ -369,6 +369,15 @@ async def test_no_change_of_an_object_gives_wrong_bytes_or_passes_a_check(tmp_pa
         with suppress(DataUnavailable):
             assert await read(Shelf.at(disk), KEY) == data
         assert not await Shelf.at(disk).is_intact(layout.id_of(name))
+
+
+@pytest.mark.parametrize(("zone", "name", "is_freed"), [("fra", "s", True), ("ams", "s", False), ("fra", "t", False)])
+async def test_a_sweep_leaves_the_packs_of_others_who_use_its_bucket(tmp_path, store, zone, name, is_freed):
+    disk = await stored(tmp_path, b"x")
+    del disk.objects[f"{KEY}.manifest"]
+    with closing(Census(tmp_path)) as census:
+        await Sweep(store, Shelf.at(disk), census, tmp_path, zone, name).run()
+    assert (not disk.objects) == is_freed
 
 
 async def test_a_later_format_is_refused_and_not_taken_for_damage(tmp_path, monkeypatch):

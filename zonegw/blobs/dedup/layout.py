@@ -48,6 +48,7 @@ class Description(msgspec.Struct, omit_defaults=True):
 
     id: str
     zone: str
+    store: str
     payloads_blake3: str = ""
     ends: list[int] = []
     sha512: str = ""
@@ -55,6 +56,9 @@ class Description(msgspec.Struct, omit_defaults=True):
     name: str | None = None
     owner: str | None = None
     created_us: int | None = None
+
+    def for_pack(self, pack: bytes) -> "Description":
+        return Description(pack.hex(), self.zone, self.store)
 
     @property
     def size(self) -> int:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.chunks import ZEROS, Damaged, compress
-from zonegw.blobs.dedup.layout import GENERATIONS, Description, Index, Slots
+from zonegw.blobs.dedup.layout import GENERATIONS, Index, Slots
 from zonegw.blobs.dedup.scratch import Draft, on_disk
 from zonegw.blobs.dedup.shelf import Shelf
 
@@ -57,11 +57,11 @@ async def repack(shelf: Shelf, directory: Path, index: Index, live: Slots, gener
                 left -= len(found)
         if left:
             raise Damaged(f"pack {pack.hex()} lacks chunks")
-        return await draft.store(shelf, Description(pack.hex(), index.description.zone), generation)
+        return await draft.store(shelf, index.description.for_pack(pack), generation)
 
 
-async def mend(shelf: Shelf, container: bytes) -> bool:
-    """Replace damaged copies by intact ones; returns whether no damaged one is left."""
+async def mend(shelf: Shelf, container: bytes) -> tuple[int, bool]:
+    """Replace damaged copies by intact ones. Returns how many there were, and whether none is left."""
     copies = [(copy, await copy.is_intact()) for copy in await shelf.copies(container)]
     intact = {copy.name: copy for copy, is_intact in copies if is_intact}
     for copy, is_intact in copies:
@@ -69,4 +69,4 @@ async def mend(shelf: Shelf, container: bytes) -> bool:
             async with aclosing(good.pieces(0, good.size)) as body:
                 await copy.place.write(copy.name, body, good.size)
             logger.warning("a damaged copy of %s is replaced by a good one", copy.name)
-    return all(copy.name in intact for copy, _ in copies)
+    return sum(not is_intact for _, is_intact in copies), all(copy.name in intact for copy, _ in copies)

@@ -40,7 +40,7 @@ async def parents_of(rows: Callable[[], Txn], zone: str, store: str, image: Mapp
         found: list[str] = []
         after: bytes | None = None
         for _ in range(0 if owner is None else _SEARCHED_MAX // _AT_ONCE):
-            read, scopes = rows(), [listing.owner_scope(str(owner))]
+            read, scopes = rows(), listing.of_all_zones([listing.owner_scope(str(owner))])
             page = list(islice(listing.walk(read, scopes, "created_at", reverse=True, after=after), _AT_ONCE))
             for _, uuid in page:
                 other = catalogue.get(read, uuid) if len(found) < count and _mentions(read, uuid, server) else None

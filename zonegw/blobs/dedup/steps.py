@@ -58,7 +58,7 @@ class ManifestSteps:
         arrival, key = _held(self._store.read(), step.ticket), step.ticket.key
         if arrival.get("is_staged"):  # inspectors and qemu-img need a file
             return None
-        description, parents = Description(key, self._zone, image=arrival["uuid"]), []
+        description, parents = Description(key, self._zone, step.store, image=arrival["uuid"]), []
         if (image := self._catalogue.get(self._store.read(), arrival["uuid"])) is not None:
             description.name, description.owner = image["name"], image["owner"]
             description.created_us = image["created_at"]

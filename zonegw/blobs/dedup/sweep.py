@@ -37,6 +37,7 @@ class Sweep:
         self._directory, self._zone, self._name = directory, zone, name
         self.problem: str | None = None
         self.has_news = False
+        self.damaged_copies = 0
         self._before = manifests.Usage()
         self._stored_bytes = 0
         self._suspects: set[bytes] = set()
@@ -119,7 +120,7 @@ class Sweep:
 
     async def _mark(self, counted: Counted) -> None:
         key = counted.id.hex()
-        if counted.id in self._suspects and await packs.mend(self._shelf, counted.id):
+        if counted.id in self._suspects and await self._mend(counted.id):
             self._acquit(counted.id)
         manifest = await Manifest.open(self._shelf, key)
         if manifest is None:
@@ -131,7 +132,7 @@ class Sweep:
                 await self._census.mark(await manifest.page(number))
         except Damaged:
             self._give_up(counted)
-        if manifest.description.zone == self._zone:
+        if self._is_ours(manifest.description):
             self._stored_bytes += sum(counted.sizes.values())
             if not manifests.is_written(self._database.read(), self._name, key):
                 with self._database.transaction() as txn:
@@ -183,7 +184,7 @@ class Sweep:
         if self._unreadable:
             return sum(pack.sizes.values())
         index = await self._shelf.index(pack.id) if pack.sizes else None
-        if index is None or index.description.zone == self._zone:  # two zones may use one container
+        if index is None or self._is_ours(index.description):
             for name in pack.sizes:
                 await self._shelf.delete(name)
         self._acquit(pack.id)
@@ -193,7 +194,7 @@ class Sweep:
         shelf, is_sound = self._shelf, True
         sizes = pack.sizes or {copy.name: copy.size for copy in await shelf.copies(pack.id)}
         if pack.id in self._suspects or not sizes:
-            is_sound = await packs.mend(shelf, pack.id)
+            is_sound = await self._mend(pack.id)
             if lost := await packs.lost_of(shelf, pack.id, pack.live):
                 self._lost[pack.id] = lost
             elif is_sound:
@@ -215,7 +216,7 @@ class Sweep:
         index, names = await self._shelf.index(pack.id, is_fresh=True), layout.names_of(pack.id)
         if index is None:
             raise Damaged(f"pack {pack.id.hex()} has no index")
-        if index.description.zone != self._zone:
+        if not self._is_ours(index.description):
             return 0
         generation = names.index(max(pack.sizes))
         if len(pack.sizes) == 1:
@@ -228,6 +229,15 @@ class Sweep:
             await self._shelf.delete(name)
         self._acquit(pack.id)
         return size
+
+    def _is_ours(self, description: layout.Description) -> bool:
+        """Two zones, or two stores of one, may use the same bucket."""
+        return (description.zone, description.store) == (self._zone, self._name)
+
+    async def _mend(self, container: bytes) -> bool:
+        found, is_sound = await packs.mend(self._shelf, container)
+        self.damaged_copies += found
+        return is_sound
 
     def _acquit(self, container: bytes) -> None:
         self._shelf.suspects.discard(container)

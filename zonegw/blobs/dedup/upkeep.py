@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from contextlib import aclosing, closing, suppress
 
+from raftreg.backoff import Backoff
 from zonegw.blobs.checks import Findings
 from zonegw.blobs.dedup.census import Census
 from zonegw.blobs.dedup.steps import NoteSuspects
@@ -22,7 +23,7 @@ logger = logging.getLogger(__name__)
 LOOK_S = 1.0
 # A sweep reads all manifests. The next one waits so many times as long as it took.
 _REST, _REST_MAX_S = 4, 3600.0
-_RETRY_S, _PERIOD_S = 10.0, 86_400.0
+_RETRY_S, _RETRY_MAX_S, _PERIOD_S = 2.0, 300.0, 86_400.0
 # After this time a leader looks once whether a store without the setting has manifests that the database has lost.
 _DISCOVER_S = 600.0
 
@@ -69,20 +70,22 @@ class Upkeep:
             if found := sorted(shelf.suspects):
                 with suppress(GatewayError):
                     await self._ask(NoteSuspects(name, found))
-                    logger.error("%d objects of store %s can't be read, such as %s", len(found), name, found[0].hex())
-                    self._findings.damaged += len(found)
+                    logger.warning(
+                        "%d objects of store %s are unreadable, such as %s", len(found), name, found[0].hex()
+                    )
                     shelf.suspects.difference_update(found)
 
     async def _keep(self, name: str) -> None:
         await self._until_used(name)
+        backoff = Backoff(_RETRY_S, _RETRY_MAX_S)
         while True:
             try:
                 with closing(Census(self._own.scratch)) as census:
-                    await self._sweeps(name, census)
+                    await self._sweeps(name, census, backoff)
             except (GatewayError, OSError) as error:
                 logger.warning("the sweep of store %s is put off: %s", name, error)
                 self._problems[name] = str(error)
-                await asyncio.sleep(_RETRY_S)
+                await asyncio.sleep(backoff.next_s())
 
     async def _until_used(self, name: str) -> None:
         look_at = time.monotonic() + _DISCOVER_S
@@ -97,7 +100,7 @@ class Upkeep:
                                 return
                     look_at = float("inf")
 
-    async def _sweeps(self, name: str, census: Census) -> None:
+    async def _sweeps(self, name: str, census: Census, backoff: Backoff) -> None:
         own, due_at, seen, waiting = self._own, 0.0, 0, 0
         while True:
             await asyncio.sleep(LOOK_S)
@@ -112,9 +115,11 @@ class Upkeep:
             if is_due or removed:
                 await sweep.run(doubts_listing=name not in self._done and own.get(name).kind == "swift")
                 own.rechecks += sweep.has_news
+                self._findings.damaged += sweep.damaged_copies
                 self._problems[name], self._done[name], seen = sweep.problem, -1 if waiting else chores, chores
                 has_trouble = sweep.problem or manifests.suspects(self._database.read(), name)
                 due_at = began + (self._database.limits.lost_data_check_s if has_trouble else _PERIOD_S)
+            backoff.reset()
             await asyncio.sleep(min(_REST * (time.monotonic() - began), _REST_MAX_S))
 
     def _check(self, name: str) -> None:

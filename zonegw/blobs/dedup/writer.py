@@ -155,7 +155,7 @@ class _Writer:
 
     async def _store_pack(self, pack: Draft) -> None:
         with closing(pack):
-            self._stored_bytes += await pack.store(self._shelf, Description(pack.id.hex(), self._description.zone))
+            self._stored_bytes += await pack.store(self._shelf, self._description.for_pack(pack.id))
 
     async def _stored(self) -> None:
         if self._storing is not None:

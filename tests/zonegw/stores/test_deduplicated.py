@@ -1,0 +1,33 @@
+"""Deduplication in a real Swift and a real S3."""
+
+import pytest
+
+from tests.harness.gateway import running
+from tests.zonegw.blobs.test_dedup import command, day, quick_and_small, rotation, swept  # noqa: F401
+from tests.zonegw.stores.test_in_gateways import entry
+from zonegw.blobs.stores import Origins
+from zonegw.stores.interface import is_container, mint_key
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+
+@pytest.fixture(params=[("swift", "swift_server"), ("s3", "seaweed_server")], ids=lambda pair: pair[0])
+def service(request):
+    return request.param[0], request.getfixturevalue(request.param[1])
+
+
+async def test_backups_are_rotated_read_without_their_gateway_and_leave_nothing(service, tmp_path):
+    (kind, server), container = service, f"images-{mint_key()}"
+    await server.ask("PUT", container)
+    store, alone = entry(kind, server, container, name="far", deduplicate=True), tmp_path / "stores.toml"
+    alone.write_text(store)
+    async with running(tmp_path, more=store) as zone:
+        image = await rotation(zone)
+        await command("extract", "--config", alone, "--store", "far", image["id"], "--output", tmp_path / "disk")
+        assert (tmp_path / "disk").read_bytes() == day(3)
+        from_ams = Origins({"fra": [zone.gateway.own_stores.get("far")]}, None)
+        key = zone.known(image)["locations"][0]["key"]
+        assert b"".join([piece async for piece in from_ams.read("fra", key, 7)]) == day(3)[7:]
+        assert await zone.status("DELETE", image["self"]) == 204
+        assert await swept(zone.gateway, 0) == 0
+        assert not any(map(is_container, await server.names(container)))

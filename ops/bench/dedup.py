@@ -5,6 +5,7 @@ Sizes are those of all files in a store. Nothing else runs while a transfer is t
 
 import asyncio
 import http.client
+import json
 import os
 import re
 import statistics
@@ -32,7 +33,7 @@ from ops.soak import peers
 MIB = 1 << 20
 # The deduplicating stores of each zone.
 _STORES = {"fra": ("backups", "compressed", "fresh", "random"), "ams": ("backups",), "plain": ()}
-_KEPT, _TIMED, _AT_ONCE = 7, 3, 300
+_KEPT, _TIMED = 7, 3
 _WAIT_S = 600.0
 
 
@@ -42,6 +43,7 @@ class Size:
 
     days: int = 30
     disk_mib: int = 1024
+    at_once: int = 300
     compression: str = "zstd"
 
 
@@ -92,10 +94,12 @@ class _Zone:
     def upload(self, body: Iterable[bytes], store: str = "", disk_format: str = "qcow2", server: str = "one") -> str:
         """Returns the path of the new image."""
         attributes = {"disk_format": disk_format, "container_format": "bare", "instance_uuid": server}
-        image: str = self._api.ask("POST", "/v2/images", attributes)["self"]
         headers = {**self._api.headers, "Content-Type": "application/octet-stream"}
         headers |= {"X-Image-Meta-Store": f"{self._name}.{store}"} if store else {}
         with self._connection() as connection:
+            as_json = {**self._api.headers, "Content-Type": "application/json"}
+            connection.request("POST", "/v2/images", json.dumps(attributes), as_json)
+            image: str = json.load(connection.getresponse())["self"]
             connection.request("PUT", f"{image}/file", body, headers)
             if (answer := connection.getresponse()).status != 204:
                 raise RuntimeError(f"an upload got {answer.status} {answer.read(300)!r}")
@@ -130,19 +134,19 @@ class _Zone:
             self._api.ask("DELETE", image)
         _wait(lambda: self._metric("dedup_images") == left and not self._metric("dedup_sweeps_due"), "the collection")
 
-    def night(self, store: str, mib: int) -> None:
-        """Many servers send a backup at once, then another, and then download it."""
-        together = Barrier(_AT_ONCE, timeout=_WAIT_S)
+    def night(self, store: str, servers: int) -> None:
+        """Many servers send a backup of 1 MiB at once, then one of 2 MiB, and then download it."""
+        together = Barrier(servers, timeout=_WAIT_S)
 
         def server(number: int) -> None:
             for day in range(2):
                 together.wait()
-                image = self.upload(_noise(number + 1, mib + day), store, "raw", f"server {number}")
+                image = self.upload(_noise(number + 1, 1 + day), store, "raw", f"server {number:04}")
             together.wait()
-            self.download(image, _noise(number + 1, mib + 1))
+            self.download(image, _noise(number + 1, 2))
 
-        with ThreadPoolExecutor(_AT_ONCE) as threads:
-            running = [threads.submit(server, number) for number in range(_AT_ONCE)]
+        with ThreadPoolExecutor(servers) as threads:
+            running = [threads.submit(server, number) for number in range(servers)]
             for one in running:
                 one.add_done_callback(lambda ended: together.abort() if ended.exception() else None)
         if errors := {repr(one.exception()) for one in running if one.exception()}:
@@ -190,8 +194,10 @@ class _Run:
             file = self._day(left)
         fra, days, size = self._fra, self._size.days, self._sizes[-1]
         self._ratio(f"{days} qcow2 backups stored ÷ the first one", self._stored("backups"), self._sizes[0], 1)
-        self._ratio("the same ÷ restic", self._stored("backups"), _bytes_in(self._restic.repository), 1 / 3)
-        self._ratio("as compressed qcow2 ÷ their sum", self._stored("compressed"), self._compressed_bytes, 1 / 5)
+        restic = _bytes_in(self._restic.repository)
+        self._ratio("the same ÷ restic", self._stored("backups"), restic, 1 / 3, needs_month=True)
+        compressed = self._stored("compressed"), self._compressed_bytes
+        self._ratio("as compressed qcow2 ÷ their sum", *compressed, 1 / 5, needs_month=True)
         sent = [self._ams.copy(image) for image in self._images[-2:]]
         self._ams.download(self._images[-1], _pieces(file))
         self._ratio("a further day on the WAN ÷ the image", sent[-1], size, 0.02)
@@ -201,12 +207,13 @@ class _Run:
         self._rates(f"download of day {days} ÷ restic dump", turns, 1)
         fra.collect(self._images[:-_KEPT])
         fra.download(self._images[-1], _pieces(file))
-        self._ratio(f"the last {_KEPT} after collection ÷ a fresh store", *map(self._stored, ("backups", "fresh")), 1.3)
+        kept, fresh = self._stored("backups"), self._stored("fresh")
+        self._ratio(f"the last {_KEPT} after collection ÷ a fresh store", kept, fresh, 1.3)
         self._memory("these backups")
         self._tenfold(10 * self._sizes[0] // MIB)
         for zone, store in ((fra, "random"), (self._plain, "")):
-            zone.night(store, max(1, self._size.disk_mib // 512))
-        self._memory(f"{_AT_ONCE} backups at once")
+            zone.night(store, self._size.at_once)
+        self._memory(f"{self._size.at_once} backups at once")
 
     def _day(self, left: int) -> Path:
         if self._images:
@@ -241,9 +248,8 @@ class _Run:
     def _tenfold(self, mib: int) -> None:
         first = self._fra.upload(_noise(0, mib), "random", "raw")
         self._ratio("random data stored ÷ their size", self._stored("random"), mib * MIB, 1.02)
-        second = self._fra.upload(_noise(0, mib + 1), "random", "raw")
-        self._fra.collect([first])
-        self._fra.download(second, _noise(0, mib + 1))
+        self._fra.collect([self._fra.upload(_noise(0, mib // 4), "random", "raw")])
+        self._fra.download(first, _noise(0, mib))
         self._memory("image and store ten times as large")
 
     def _stored(self, store: str) -> int:
@@ -253,8 +259,10 @@ class _Run:
         self._figures.targets.append(target)
         print(f"  {target.what}: {target.note}", flush=True)
 
-    def _ratio(self, what: str, ours: float, other: float, most: float) -> None:
-        self._add(Target(what, ours / other, most, False, f"{rounded(ours / MIB)} and {rounded(other / MIB)} MiB"))
+    def _ratio(self, what: str, ours: float, other: float, most: float, *, needs_month: bool = False) -> None:
+        """In a shorter series the first day outweighs the others."""
+        figure = None if needs_month and self._size.days < Size.days else ours / other
+        self._add(Target(what, figure, most, False, f"{rounded(ours / MIB)} and {rounded(other / MIB)} MiB"))
 
     def _rates(self, what: str, turns: list[tuple[float, float]], least: float) -> None:
         ours, other = (self._sizes[-1] / MIB / statistics.median(seconds) for seconds in zip(*turns, strict=True))

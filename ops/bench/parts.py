@@ -50,7 +50,15 @@ class Plan:
 
 
 FULL = Plan(turns=3, turn_s=1.5, pending_writes=20_000, backups_s=15.0, kills=9, data_mib=512)
-QUICK = Plan(turns=1, turn_s=0.5, pending_writes=5000, backups_s=5.0, kills=3, data_mib=128, series=dedup.Size(9, 64))
+QUICK = Plan(
+    turns=1,
+    turn_s=0.5,
+    pending_writes=5000,
+    backups_s=5.0,
+    kills=3,
+    data_mib=128,
+    series=dedup.Size(days=9, disk_mib=64, at_once=30),
+)
 
 
 async def registry_and_etcd(plan: Plan, figures: Figures) -> None:

@@ -20,14 +20,14 @@ from zonegw.stores.filesystem import batches
 Arguments = TypeVarTuple("Arguments")
 Result = TypeVar("Result")
 
-# Chunks have about 13 KiB: guests change blocks of 4 to 16 KiB. Other sizes would find none of the stored chunks.
+# Chunks have about 14 KiB: guests change blocks of 4 to 16 KiB. Other sizes would find none of the stored chunks.
 _CHUNK_MIN_BYTES, _CHUNK_NORMAL_BYTES, CHUNK_MAX_BYTES = 4 << 10, 12 << 10, 64 << 10
 # In place of the digest of a hole.
 ZEROS = bytes(32)
 _EMPTY = bytes(CHUNK_MAX_BYTES)
 _BATCH_BYTES = 1 << 20
-# More would mostly wait for the interpreter's lock.
-_THREADS = ThreadPoolExecutor(max(2, min(4, (os.cpu_count() or 1) - 1)), "chunks")
+# The digests need the other cores, and more threads would mostly wait for the interpreter's lock.
+_THREADS = ThreadPoolExecutor(max(1, min(4, (os.cpu_count() or 1) // 2)), "chunks")
 
 
 class Damaged(DataUnavailable):

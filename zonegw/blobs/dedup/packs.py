@@ -49,6 +49,7 @@ async def repack(shelf: Shelf, directory: Path, index: Index, live: Slots, gener
             while draft.slots < slot:
                 draft.add(ZEROS, 0, b"")
             draft.add(*index.entry(slot), compress(found[slot]))
+        draft.flush()
 
     with closing(Draft(directory, pack)) as draft:
         if all(map(index.stored_bytes, layout.each(live))):

@@ -43,7 +43,8 @@ async def parents_of(rows: Callable[[], Txn], zone: str, store: str, image: Mapp
             read, scopes = rows(), listing.of_all_zones([listing.owner_scope(str(owner))])
             page = list(islice(listing.walk(read, scopes, "created_at", reverse=True, after=after), _AT_ONCE))
             for _, uuid in page:
-                other = catalogue.get(read, uuid) if len(found) < count and _mentions(read, uuid, server) else None
+                is_likely = len(found) < count and _mentions(read, uuid, server or "active")
+                other = catalogue.get(read, uuid) if is_likely else None
                 if other is not None and server in (None, other["properties"].get("instance_uuid")):
                     found += stored(other)
             if len(found) >= count or len(page) < _AT_ONCE:
@@ -60,7 +61,7 @@ async def parents_of(rows: Callable[[], Txn], zone: str, store: str, image: Mapp
     return list(dict.fromkeys(base + await latest(_RECENT, None)))
 
 
-def _mentions(read: Txn, uuid: str, text: str | None) -> bool:
+def _mentions(read: Txn, uuid: str, text: str) -> bool:
     """Far quicker than decoding the image."""
     rows = (read.get(table, key_of(uuid)) or b"" for table in ("catalogue", "overlay"))
-    return text is None or any(text.encode() in row for row in rows)
+    return any(text.encode() in row for row in rows)

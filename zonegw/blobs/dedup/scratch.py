@@ -18,7 +18,7 @@ from zonegw.errors import DataUnavailable, StorageFull
 
 _CACHE_KIB = 64
 _SPOOLED_BYTES = 16 << 10
-_PIECE_BYTES = 512 << 10
+_PIECE_BYTES = 1 << 20
 
 
 async def on_disk(work: Callable[[*Arguments], Result], *arguments: *Arguments) -> Result:
@@ -65,31 +65,39 @@ class Draft:
         self.slots = self.size = 0
         self._file = tempfile.SpooledTemporaryFile(_SPOOLED_BYTES, dir=directory)  # noqa: SIM115
         self._rows = bytearray()
+        self._payloads: list[bytes] = []
         self._digest = blake3()
 
     def add(self, digest: bytes, size: int, payload: bytes) -> None:
-        """Fill the next slot. Call it `on_disk`."""
-        self._file.write(payload)
+        """Fill the next slot. Its payload is in memory until `flush`."""
+        self._payloads.append(payload)
         self._rows += layout.ROW.pack(digest, size, len(payload))
-        self._digest.update(payload)
         self.slots += 1
         self.size += len(payload)
 
+    def flush(self) -> None:
+        """Call it `on_disk`."""
+        if payloads := b"".join(self._payloads):
+            self._file.write(payloads)
+            self._digest.update(payloads)
+        self._payloads.clear()
+
     async def store(self, shelf: Shelf, description: layout.Description, generation: int = 0) -> int:
         """Make it durable; returns its size."""
-        description.payloads_blake3 = self._digest.hexdigest()
         await on_disk(self._complete, description)
         await shelf.write(layout.names_of(self.id)[generation], self._body(), self.size)
         return self.size
 
     def _complete(self, description: layout.Description) -> None:
+        self.flush()
+        description.payloads_blake3 = self._digest.hexdigest()
         self.size += self._file.write(layout.tail_of(description, bytes(self._rows)))
         self._rows.clear()
         self._file.seek(0)
 
     async def _body(self) -> AsyncIterator[bytes]:
-        while piece := await on_disk(self._file.read, _PIECE_BYTES):
-            yield piece
+        for _ in range(0, self.size, _PIECE_BYTES):
+            yield await on_disk(self._file.read, _PIECE_BYTES)
 
     def close(self) -> None:
         with suppress(OSError):  # of writing what is no longer needed

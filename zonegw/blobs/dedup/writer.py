@@ -25,7 +25,7 @@ from zonegw.stores.hashing import Digest, digested
 PACK_BYTES, _PACK_SLOTS = 8 << 20, 2048
 PAGE_RUNS, _PAGE_BYTES, _RUN_BYTES = 1024, 256 << 20, 64 << 20
 # What the uploads of a store have waiting for their digests together, unless each is down to the smallest batch.
-_PENDING_BYTES, _BATCH_MIN_BYTES, _BATCH_MAX_BYTES = 16 << 20, 64 << 10, 2 << 20
+_PENDING_BYTES, _BATCH_MIN_BYTES, _BATCH_MAX_BYTES = 16 << 20, 128 << 10, 2 << 20
 
 
 class Written(NamedTuple):
@@ -117,17 +117,25 @@ class _Writer:
         return min(max(_PENDING_BYTES // 4 // self._shelf.writers, _BATCH_MIN_BYTES), _BATCH_MAX_BYTES)
 
     async def _take(self, batch: list[bytes]) -> None:
-        chunks, found = await on_disk(self._look_up, batch)
-        await together(map(self._verify, {pack for pack, _ in found.values() if pack not in self._is_sound}))
-        await on_disk(self._append, chunks, {digest: at for digest, at in found.items() if self._is_sound[at[0]]})
+        if waiting := await on_disk(self._cut, batch):
+            await together(map(self._verify, self._unverified(waiting[1])))
+            await on_disk(self._append, *waiting)
         while len(self._packs) > 1:
             await self._stored()
             self._storing = asyncio.create_task(self._store_pack(self._packs.popleft()))
             await asyncio.sleep(0)  # a task that has begun closes its pack also when it is cancelled
 
-    def _look_up(self, batch: list[bytes]) -> tuple[list[Chunk], dict[bytes, Address]]:
+    def _cut(self, batch: list[bytes]) -> tuple[list[Chunk], dict[bytes, Address]] | None:
+        """Append the batch's chunks; or return them with their addresses, if a pack must be verified first."""
         chunks = self._cutter.take(batch)
-        return chunks, self._known.find(chunk.digest for chunk in chunks)
+        found = self._known.find(chunk.digest for chunk in chunks)
+        if self._unverified(found):
+            return chunks, found
+        self._append(chunks, found)
+        return None
+
+    def _unverified(self, found: dict[bytes, Address]) -> list[bytes]:
+        return sorted({pack for pack, _ in found.values() if pack not in self._is_sound})
 
     async def _verify(self, pack: bytes) -> None:
         """A pack is read before it is built upon: otherwise damage would pass from one backup to all later ones."""
@@ -138,7 +146,7 @@ class _Writer:
 
     def _append(self, chunks: list[Chunk], found: dict[bytes, Address]) -> None:
         new: dict[bytes, Address] = {}
-        found[ZEROS] = HOLE, 0
+        found = {digest: at for digest, at in found.items() if self._is_sound[at[0]]} | {ZEROS: (HOLE, 0)}
         for digest, size, data in chunks:
             if digest not in found:
                 pack = self._packs[-1]
@@ -147,6 +155,8 @@ class _Writer:
                 if pack.size >= PACK_BYTES or pack.slots >= _PACK_SLOTS:
                     self._begin_pack()
             self._pages.add(*found[digest], size)
+        for draft in (*self._packs, self._pages.draft):
+            draft.flush()
         self._known.add(new)
 
     def _begin_pack(self) -> None:

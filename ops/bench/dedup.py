@@ -224,7 +224,7 @@ class _Run:
         def back_up() -> None:
             self._images.append(self._fra.upload(_pieces(file), "backups"))
 
-        work = [self._back_up_compressed, partial(self._restic.back_up, file)]
+        work: list[Callable[[], None]] = [self._back_up_compressed, partial(self._restic.back_up, file)]
         if self._images and left < _TIMED:
             with file.open("rb") as written:
                 os.fsync(written.fileno())
@@ -232,7 +232,7 @@ class _Run:
         else:
             work.append(back_up)
         with ThreadPoolExecutor() as threads:
-            running = list(map(threads.submit, work))
+            running = [threads.submit(one) for one in work]
             if left < _KEPT:
                 self._fra.upload(_pieces(file), "fresh")
             for one in running:

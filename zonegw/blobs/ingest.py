@@ -116,7 +116,8 @@ class Arrival:
         plan = await self._ask(BeginManifest(self.ticket, store)) if own.deduplicates(store) else None
         if plan is None:
             return await own.write(own.get(store), key, body, size, caller)
-        written = await writer.write(own.shelves[store], own.scratch, plan.description, plan.parents, body)
+        shelf, reserve_bytes = own.shelves[store], self._holder.limits.disk_reserve_bytes
+        written = await writer.write(shelf, own.scratch, plan.description, plan.parents, body, reserve_bytes)
         await self._ask(FinishManifest(self.ticket, store, written.size, written.stored_bytes))
         return Stored(key, written.size, written.md5, written.sha512, store)
 

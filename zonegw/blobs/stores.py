@@ -53,7 +53,7 @@ class OwnStores:
         # Missing copies that this gateway has yet to report to the leader; and the reports that it has got.
         self.shortfalls = self.rechecks = 0
         self.scratch = config.data_dir
-        self._deduplicating = {one.name for one in entries if isinstance(one, DeduplicableConfig) and one.deduplicate}
+        self.deduplicating = {one.name for one in entries if isinstance(one, DeduplicableConfig) and one.deduplicate}
         self.shelves = {
             name: Shelf(partial(self.places, name), partial(self.write, store, caller="packs"))
             for name, store in self._stores.items()
@@ -121,10 +121,10 @@ class OwnStores:
 
     def deduplicates(self, name: str) -> bool:
         """Whether new data in this store become chunks."""
-        return name in self._deduplicating
+        return name in self.deduplicating
 
     def may_have_manifests(self, name: str) -> bool:
-        if name in self._deduplicating:
+        if name in self.deduplicating:
             return True
         return self._rows is not None and name in self.shelves and name in manifests.usage(self._rows())
 
@@ -290,7 +290,7 @@ class Origins:
 
 
 # All reads of a store share the bounds of one shelf.
-_shelf_of = lru_cache(64)(Shelf.of)
+_shelf_of: Callable[[Any], Shelf | None] = lru_cache(64)(Shelf.of)
 
 
 async def _rest(store: DataStore, key: str, offset: int) -> AsyncGenerator[bytes]:

@@ -57,6 +57,8 @@ class Conversion:
             raise BadRequest(f"no store {store!r:.80} can be converted; there are: {', '.join(self._own.shelves)}")
         if self.progress is None or not self.progress.is_running:
             self._check_connected()
+            if store in self._own.deduplicating and not self._own.deduplicates(store):
+                raise Conflict("a gateway of this group may have an earlier release: upgrade all, and try again")
             self.progress = Progress(store, self._own.deduplicates(store))
             self._wanted.put_nowait(self.progress)
         if self.progress.store != store:

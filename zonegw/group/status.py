@@ -178,6 +178,7 @@ class GroupStatus:
         with suppress(OSError):
             tokens = b"" if file is None else file.read_bytes()
         kinds = sorted((one.name, one.zone or "", type(one).__name__, getattr(one, "shared", False)) for one in stores)
+        kinds += sorted((one.name, "", "deduplicate", True) for one in stores if getattr(one, "deduplicate", False))
         found = {"the tokens files": tokens, "the [[stores]]": repr(kinds).encode()}
         steps, events = self._config.imports, self._config.notifications
         # Only if they are used: an earlier release has neither.

@@ -10,7 +10,7 @@ import shutil
 
 import pytest
 
-from tests.harness.gateway import FORMATS, running, until
+from tests.harness.gateway import FORMATS, OCTETS, running, until
 from tests.harness.group import group
 from tests.zonegw.imports.test_imports import imported, method
 from zonegw.blobs import scrub
@@ -62,6 +62,10 @@ async def swept(core, images):
     return core.upkeep.document()["dedup_stored_bytes"]
 
 
+async def upgraded(zone):
+    await until(lambda: all(zone.gateway(name).stores.deduplicates("default") for name in "abc"), "known releases")
+
+
 async def command(*arguments):
     chosen = cli.parser().parse_args(["data", *map(str, arguments), "--json"])
     with contextlib.redirect_stdout(io.StringIO()) as printed:
@@ -108,6 +112,20 @@ async def test_chunks_of_another_project_are_used_only_if_everyone_can_download_
         await zone.create_active(day(10), user="bob", instance_uuid="new", base_image_ref=public["id"])
         await zone.create_active(day(0), user="bob")
         assert size_of(tmp_path) < 3.05 * SIZE
+
+
+@pytest.mark.slow
+async def test_an_upload_without_room_is_refused_and_leaves_nothing(tmp_path, monkeypatch):
+    async with running(tmp_path, more=f"{STORE}max_bytes = {SIZE * 3 // 2}\n") as zone:
+        kept, image = await back_up(zone, 0), await zone.create(**FORMATS)
+        before = objects(tmp_path)
+        assert await zone.status("PUT", f"{image['self']}/file", data=day(10), headers=OCTETS) == 507
+        await until(lambda: objects(tmp_path) == before, "its packs to go")
+        with monkeypatch.context() as full:
+            full.setattr(writer, "free_bytes", lambda _directory: 0)
+            assert await zone.status("PUT", f"{image['self']}/file", data=b"x", headers=OCTETS) == 507
+        await zone.upload(image, day(1))
+        assert (await zone.data(kept), await zone.data(image)) == (day(0), day(1))
 
 
 @pytest.mark.slow
@@ -158,12 +176,12 @@ async def test_a_store_is_converted_in_both_directions_and_outlives_its_database
         await zone.drained()
         assert await swept(zone.gateway, 3) == size_of(tmp_path)
         images.append(await zone.create(**FORMATS))
-        headers = {"Content-Type": "application/octet-stream"}
-        assert await zone.status("PUT", f"{images[3]['self']}/stage", data=day(3), headers=headers) == 204
+        assert await zone.status("PUT", f"{images[3]['self']}/stage", data=day(3), headers=OCTETS) == 204
         await imported(zone, images[3], method("glance-direct"))
         assert await swept(zone.gateway, 4) < 1.5 * SIZE
         await zone.gateway.store.writer(zone.gateway.lost_data.check)
         assert zone.gateway.lost_data.count == 0
+        await until(lambda: not objects(tmp_path, "?" * 32), "the staged file to go")
     async with running(tmp_path, registry=cluster, more=PLAIN) as zone:
         await zone.drained()
         assert (await command(*convert))["converted"] == 4
@@ -187,6 +205,8 @@ async def test_the_scrub_has_damaged_backups_repaired_from_another_zone(tmp_path
         old = [spoil(tmp_path / "fra", day(0)[-50:]), *objects(tmp_path / "fra", "*.manifest")]
         await fra.gateway.scrub.begin()
         await until(lambda: not any(file.exists() for file in old), "the repair")
+        await swept(fra.gateway, 2)
+        await until(lambda: not objects(tmp_path / "fra", "?" * 32), "the whole files to go")
         assert await swept(fra.gateway, 2) < 1.3 * SIZE
         await ams.close()
         assert [await fra.data(image) for image in images] == [day(0), day(1)]
@@ -197,6 +217,7 @@ async def test_the_scrub_has_damaged_backups_repaired_from_another_zone(tmp_path
 async def test_a_backup_outlives_the_parent_that_the_leader_deletes_during_its_upload(tmp_path, cluster, is_shared):
     store = STORE.replace('"images"', '"../a/images"\nshared = true') if is_shared else STORE
     async with group(tmp_path, registry=cluster, more=store) as zone:
+        await upgraded(zone)
         core, go_on = zone.gateway("a").roles.current.core, asyncio.Event()
         parent, other = await back_up(zone["c"], 0), await zone["a"].create_active(b"other", user="bob")
 
@@ -221,6 +242,7 @@ async def test_a_backup_outlives_the_parent_that_the_leader_deletes_during_its_u
 @pytest.mark.slow
 async def test_a_group_replaces_damaged_and_lost_copies_of_packs(tmp_path):
     async with group(tmp_path, more=STORE) as zone:
+        await upgraded(zone)
         image = await back_up(zone["b"], 0)
         good = {file: file.read_bytes() for file in objects(tmp_path / "b")}
         pack = spoil(tmp_path / "b", day(0)[:50])
@@ -230,7 +252,13 @@ async def test_a_group_replaces_damaged_and_lost_copies_of_packs(tmp_path):
         for file in good:
             file.unlink()
         await zone.start("b")
-        await until(lambda: sum(len(objects(tmp_path / name)) for name in "abc") == 2 * len(good), "two copies")
+        patterns = [f"*/images/??/{file.name}" for file in good]
+        await until(lambda: all(len([*tmp_path.glob(pattern)]) >= 2 for pattern in patterns), "two copies")
         await zone.settled()
         await zone.away("c")
         assert await zone["a"].data(image) == day(0)
+        leader = zone.gateway("a")
+        assert not await leader.repair.is_needed(leader.roles.current.core.store, "c")
+        for file in tmp_path.glob(f"[ab]/images/??/{pack.name}"):
+            file.unlink()
+        assert await leader.repair.is_needed(leader.roles.current.core.store, "c")

@@ -2,6 +2,7 @@
 
 import asyncio
 from bisect import bisect_right
+from collections import deque
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing
 from typing import NamedTuple
@@ -102,7 +103,7 @@ class Manifest:
 
     async def read(self, start: int, end: int, chunk_bytes: int) -> AsyncGenerator[bytes]:
         """The bytes from `start` up to `end`. The next window is read while one is sent."""
-        loading: list[asyncio.Task[bytes]] = []
+        loading: list[asyncio.Task[deque[bytes]]] = []
         self._shelf.readers += 1
         try:
             async with aclosing(self._windows(start, end)) as windows:
@@ -111,25 +112,32 @@ class Manifest:
                         loading.append(asyncio.create_task(self._load(window, start, end)))
                     if not loading:
                         return
-                    data = await loading.pop(0)
-                    for at in range(0, len(data), chunk_bytes):
-                        yield data[at : at + chunk_bytes]
-                    del data
+                    chunks = await loading.pop(0)
+                    while chunks:
+                        yield _first(chunks, chunk_bytes)
         finally:
             self._shelf.readers -= 1
             for task in loading:
                 task.cancel()
             await asyncio.gather(*loading, return_exceptions=True)
 
-    async def _load(self, window: list[_Placed], start: int, end: int) -> bytes:
+    async def _load(self, window: list[_Placed], start: int, end: int) -> deque[bytes]:
         found = await chunks_at(self._shelf, (placed.address for placed in window if placed.address[0] != HOLE))
-        pieces = []
+        pieces: deque[bytes] = deque()
         for offset, entry, (pack, slot) in window:
             data = _EMPTY[: entry.size] if pack == HOLE else found[pack].get(slot)
             if data is None:
                 raise _lacking(pack)
             pieces.append(data[max(0, start - offset) : end - offset])
-        return b"".join(pieces)
+        return pieces
+
+
+def _first(chunks: deque[bytes], size: int) -> bytes:
+    """Take one chunk, and as many more as fit into `size` bytes."""
+    taken = [chunks.popleft()]
+    while chunks and (size := size - len(taken[-1])) >= len(chunks[0]):
+        taken.append(chunks.popleft())
+    return b"".join(taken)
 
 
 async def chunks_at(shelf: Shelf, addresses: Iterable[Address]) -> dict[bytes, dict[int, bytes]]:

@@ -63,7 +63,7 @@ class Draft:
     def __init__(self, directory: Path, container: bytes) -> None:
         self.id = container
         self.slots = self.size = 0
-        self._file = tempfile.SpooledTemporaryFile(_SPOOLED_BYTES, dir=directory)  # noqa: SIM115
+        self._file = tempfile.SpooledTemporaryFile(_SPOOLED_BYTES, dir=str(directory))  # noqa: SIM115
         self._rows = bytearray()
         self._payloads: list[bytes] = []
         self._digest = blake3()

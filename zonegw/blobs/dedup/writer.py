@@ -17,7 +17,8 @@ from zonegw.blobs.dedup.layout import HOLE, RUN, Description
 from zonegw.blobs.dedup.manifest import Address
 from zonegw.blobs.dedup.scratch import Draft, on_disk
 from zonegw.blobs.dedup.shelf import Shelf, together
-from zonegw.errors import DataUnavailable
+from zonegw.database.store import free_bytes
+from zonegw.errors import DataUnavailable, StorageFull
 from zonegw.stores.filesystem import batches
 from zonegw.stores.hashing import Digest, digested
 
@@ -38,12 +39,14 @@ class Written(NamedTuple):
 
 
 async def write(
-    shelf: Shelf, directory: Path, description: Description, parents: list[str], body: AsyncIterator[bytes]
-) -> Written:
+    shelf: Shelf, directory: Path, description: Description, parents: list[str], body: AsyncIterator[bytes],
+    reserve_bytes: int = 0,
+) -> Written:  # fmt: skip
     """Store `body` under the key `description.id`. The manifests with the keys `parents` must stay until this returns.
-    What a failure leaves is collected. Raises StorageFull, DataUnavailable, and errors of `body`."""
+    Temporary files go to `directory`, whose disk has `reserve_bytes` for the database. What a failure leaves is
+    collected. Raises StorageFull, DataUnavailable, and errors of `body`."""
     async with known_from(shelf, directory, parents) as known:
-        writer = _Writer(shelf, directory, description, known)
+        writer = _Writer(shelf, directory, description, known, reserve_bytes)
         shelf.writers += 1
         try:
             return await writer.write(body)
@@ -81,8 +84,11 @@ class _Pages:
 
 
 class _Writer:
-    def __init__(self, shelf: Shelf, directory: Path, description: Description, known: Known) -> None:
+    def __init__(
+        self, shelf: Shelf, directory: Path, description: Description, known: Known, reserve_bytes: int
+    ) -> None:
         self._shelf, self._directory, self._description, self._known = shelf, directory, description, known
+        self._reserve_bytes = reserve_bytes
         self._cutter = Cutter()
         self._pages = _Pages(Draft(directory, bytes.fromhex(description.id)))
         # The last pack is being filled. One more may be on its way to the store.
@@ -146,18 +152,26 @@ class _Writer:
 
     def _append(self, chunks: list[Chunk], found: dict[bytes, Address]) -> None:
         new: dict[bytes, Address] = {}
+        pack_bytes = self._pack_bytes()
         found = {digest: at for digest, at in found.items() if self._is_sound[at[0]]} | {ZEROS: (HOLE, 0)}
         for digest, size, data in chunks:
             if digest not in found:
                 pack = self._packs[-1]
                 found[digest] = new[digest] = pack.id, pack.slots
                 pack.add(digest, size, compress(data))
-                if pack.size >= PACK_BYTES or pack.slots >= _PACK_SLOTS:
+                if pack.size >= pack_bytes or pack.slots >= _PACK_SLOTS:
                     self._begin_pack()
             self._pages.add(*found[digest], size)
         for draft in (*self._packs, self._pages.draft):
             draft.flush()
         self._known.add(new)
+
+    def _pack_bytes(self) -> int:
+        """Packs get smaller where their drafts would fill the disk. Raises StorageFull."""
+        free = free_bytes(self._directory)
+        if free < self._reserve_bytes // 2:
+            raise StorageFull("this gateway has no room to buffer the upload", cause=f"{self._directory} is full")
+        return PACK_BYTES if free > 2 * self._reserve_bytes else PACK_BYTES // 16
 
     def _begin_pack(self) -> None:
         self._packs.append(Draft(self._directory, layout.new_pack(self._description.id)))

@@ -1,6 +1,6 @@
 """`make bench`: measure the registry against etcd and a gateway against Glance, and hold the figures against targets.
 
-    make bench                     everything, in 15 minutes; QUICK=1: in three, with one short turn each
+    make bench                     everything, in twenty minutes; QUICK=1: in three, with one short turn each
     make bench ARGS="registry --only-ours --work create"
     make bench ARGS=ceph           a Ceph store beside Glance's, and what a nearly empty disk costs
     make bench ARGS=data           one upload and download beside sha512 alone, Glance and nginx

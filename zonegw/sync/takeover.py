@@ -1,11 +1,16 @@
 """What the takeover of a Glance asks of the registry (`raftreg.state.imports`). Nothing of it is queued."""
 
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
+from functools import partial
 from typing import Any, Literal, TypedDict, cast, final
 
 from raftreg.client.client import Client
+from raftreg.errors import OutcomeUnknown
 from zonegw.records import Location, Refused
+
+# Of a batch whose answer did not come in time: a long import should outlast a stall of the registry.
+_REPETITIONS = 2
 
 
 class Step(TypedDict):
@@ -62,5 +67,9 @@ class Takeover:
 
     async def _send(self, op: str, items: Iterable[Mapping[str, Any]], *, dry_run: bool = False) -> list[Result]:
         operations = [{**item, "op": op} for item in items]
+        send = partial(self._client.import_batch, self._zone, operations, dry_run=dry_run)
         with self._translated():
-            return cast("list[Result]", await self._client.import_batch(self._zone, operations, dry_run=dry_run))
+            for _ in range(_REPETITIONS):
+                with suppress(OutcomeUnknown):
+                    return cast("list[Result]", await send())
+            return cast("list[Result]", await send())

@@ -139,7 +139,7 @@ async def _import(outcome: Outcome, server: Glance, cluster: Cluster, images: in
     finally:
         command.stop()
     seconds = time.monotonic() - began
-    summary = f"images: {images:,} created; bytes: {images * _DATA_BYTES:,} in place"
+    summary = f"bytes: {images * _DATA_BYTES:,} in place"  # a batch that was sent twice counts as unchanged
     outcome.require(command.exit_status == 0 and summary in command.log.read_text(), command.ending())
     used = {"command": command_s} | {name: process.cpu_s - before[name] for name, process in servers.items()}
     outcome.figures |= {f"{name}_cpu_s": round(cpu_s, 1) for name, cpu_s in used.items()}

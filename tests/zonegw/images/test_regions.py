@@ -6,6 +6,7 @@ import pytest
 
 from raftreg import errors
 from raftreg.cli.main import main
+from raftreg.client.client import Client
 from raftreg.mistakes import ConfigError
 from tests.harness.gateway import running, settings, until
 from tests.harness.state_life import imported, uuid_of
@@ -187,6 +188,20 @@ async def test_small_changes_of_large_images_drain_in_small_batches(fra, monkeyp
         assert len(gateway.drainer._pick(txn)) == 2
     await fra.drained()
     assert await fra.names() == ["n"] * 3
+
+
+async def test_a_batch_whose_answer_is_lost_is_sent_again(fra, monkeypatch):
+    send = Client.import_batch
+
+    async def unanswered(*arguments, **options):
+        results = await send(*arguments, **options)
+        if results[0]["ok"]["outcome"] == "created":
+            raise errors.OutcomeUnknown("no answer in time")
+        return results
+
+    monkeypatch.setattr(Client, "import_batch", unanswered)
+    await put(fra, "a")
+    assert await fra.names() == ["a"]
 
 
 async def test_clients_of_a_zone_with_a_project_map_see_their_own_ids(tmp_path, cluster, client):

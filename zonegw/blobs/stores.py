@@ -139,7 +139,7 @@ class OwnStores:
     async def known(self, name: str, image: Mapping[str, Any]) -> AsyncIterator[Known | None]:
         """The chunks in a store on which this image could build; None if there are none."""
         rows = self._rows if self.may_have_manifests(name) else None
-        if rows is None or not (parents := await parents_of(rows, self.zone, name, image)):
+        if rows is None or not (parents := parents_of(rows(), self.zone, name, image)):
             yield None
             return
         async with known_from(self.shelves[name], self.scratch, parents) as known:

@@ -55,6 +55,7 @@ class Description(msgspec.Struct, omit_defaults=True):
     image: str = ""
     name: str | None = None
     owner: str | None = None
+    server: str | None = None
     created_us: int | None = None
 
     def for_pack(self, pack: bytes) -> "Description":

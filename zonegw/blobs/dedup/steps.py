@@ -5,7 +5,7 @@ from typing import ClassVar
 import msgspec
 
 from zonegw.blobs.dedup.layout import Description
-from zonegw.blobs.dedup.parents import parents_of
+from zonegw.blobs.dedup.parents import entries_of, parents_of
 from zonegw.blobs.ledger import arrivals, manifests
 from zonegw.blobs.ledger.arrivals import Ticket
 from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
@@ -61,11 +61,10 @@ class ManifestSteps:
         description, parents = Description(key, self._zone, step.store, image=arrival["uuid"]), []
         if (image := self._catalogue.get(self._store.read(), arrival["uuid"])) is not None:
             description.name, description.owner = image["name"], image["owner"]
-            description.created_us = image["created_at"]
-            parents = await parents_of(self._store.read, self._zone, step.store, image)
+            description.created_us, description.server = image["created_at"], image["properties"].get("instance_uuid")
+            parents = parents_of(self._store.read(), self._zone, step.store, image)
         with self._store.transaction() as txn:
-            _held(txn, step.ticket)
-            row = manifests.get(txn, key) or manifests.begin(txn, step.store, key, parents)
+            row = manifests.get(txn, key) or manifests.begin(txn, step.store, key, parents, entries_of(description))
             # Another zone may send a key a second time.
             return Plan(description, row.parents) if manifests.is_writing(txn, key, row) else None
 

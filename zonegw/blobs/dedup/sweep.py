@@ -16,6 +16,7 @@ from zonegw.blobs.dedup.census import Census, Counted
 from zonegw.blobs.dedup.chunks import Damaged, in_thread
 from zonegw.blobs.dedup.layout import GENERATIONS, Slots
 from zonegw.blobs.dedup.manifest import Manifest
+from zonegw.blobs.dedup.parents import entries_of
 from zonegw.blobs.dedup.shelf import Shelf
 from zonegw.blobs.ledger import manifests, owners
 from zonegw.database.store import Store, Txn
@@ -136,7 +137,7 @@ class Sweep:
             self._stored_bytes += sum(counted.sizes.values())
             if not manifests.is_written(self._database.read(), self._name, key):
                 with self._database.transaction() as txn:
-                    manifests.written(txn, self._name, key, manifest.size, None)
+                    manifests.written(txn, self._name, key, manifest.size, None, entries_of(manifest.description))
 
     def _is_expected(self, key: str) -> bool:
         """Whether the manifest was written, and is no orphan."""

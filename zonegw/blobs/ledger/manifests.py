@@ -6,23 +6,25 @@ While data are being written, their parents' manifests stay. `deleted` is final:
 the next sweep removes it. Sweeps also restore the rows that a lost or older database lacks.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import msgspec
 
+from zonegw.blobs.ledger import series
 from zonegw.database.store import Txn
 
 _ROWS, _TOTALS, _DAMAGED = b"dedup.key.", b"dedup.store.", b"dedup.damaged."
 
 
 class Row(msgspec.Struct):
-    """`size` is None until the manifest is durable. `serial` orders the writes of a store."""
+    """`size` is None until the manifest is durable. `serial` orders the writes of a store. `entries`: see `series`."""
 
     store: str
     parents: list[str] = []
     size: int | None = None
     serial: int = 0
     is_deleted: bool = False
+    entries: list[str] = []
 
 
 class Usage(msgspec.Struct):
@@ -69,20 +71,21 @@ def pinned(txn: Txn) -> set[str]:
     return {parent for row in rows if row is not None for parent in row.parents}
 
 
-def begin(txn: Txn, store: str, key: str, parents: list[str]) -> Row:
+def begin(txn: Txn, store: str, key: str, parents: list[str], entries: Sequence[str] = ()) -> Row:
     """Before the first pack of an arrival. It may build on the parents in the result."""
-    row = Row(store, [parent for parent in parents if is_written(txn, store, parent)])
+    row = Row(store, [parent for parent in parents if is_written(txn, store, parent)], entries=list(entries))
     _put(txn, key, row)
     count(txn, store)
     return row
 
 
-def written(txn: Txn, store: str, key: str, size: int, stored_bytes: int | None) -> None:
-    """The manifest is durable. Without `stored_bytes` a sweep has found it, and counts them."""
-    row = get(txn, key)
-    if row is None or (row.size is None and not row.is_deleted):
+def written(txn: Txn, store: str, key: str, size: int, stored_bytes: int | None, entries: Sequence[str] = ()) -> None:
+    """The manifest is durable. Without `stored_bytes` a sweep has found it, counts them, and gives its `entries`."""
+    row = get(txn, key) or Row(store, entries=list(entries))
+    if row.size is None and not row.is_deleted:
         totals = count(txn, store, images=1, uploaded_bytes=size, stored_bytes=stored_bytes or 0, serial=1)
-        _put(txn, key, Row(store, size=size, serial=0 if stored_bytes is None else totals.serial))
+        _put(txn, key, Row(store, size=size, serial=0 if stored_bytes is None else totals.serial, entries=row.entries))
+        series.add(txn, row.entries)
 
 
 def delete(txn: Txn, store: str, key: str) -> None:
@@ -90,6 +93,7 @@ def delete(txn: Txn, store: str, key: str) -> None:
     row = get(txn, key) or Row(store)
     if not row.is_deleted:
         _put(txn, key, msgspec.structs.replace(row, is_deleted=True))
+        series.remove(txn, row.entries)
         count(txn, row.store, images=-(row.size is not None), uploaded_bytes=-(row.size or 0), chores=1)
 
 

@@ -23,6 +23,7 @@ from zonegw.cli.connection import Commands, add_verb, ask, config_file, moment, 
 from zonegw.config.limits import Limits
 from zonegw.config.stores import FilesystemConfig, stores_in
 from zonegw.errors import GatewayError
+from zonegw.stores.interface import is_key
 from zonegw.stores.opening import opened
 from zonegw.stores.sparse import write_sparse
 
@@ -47,7 +48,7 @@ def add(verbs: Commands) -> None:
     convert.add_argument("store", metavar="STORE", help="its name in [[stores]]")
     text = "write a deduplicated image to a file, without a gateway"
     extract = add_verb(verbs, "extract", text, _extract, description=_EXTRACT)
-    extract.add_argument("image", metavar="IMAGE", nargs="?", help="its UUID, or the key of its data")
+    extract.add_argument("image", metavar="IMAGE", nargs="?", help="its UUID, or the key of its data, which is found faster")
     extract.add_argument("--output", type=Path, metavar="FILE", help="the new file")
     source = extract.add_mutually_exclusive_group(required=True)
     source.add_argument("--store", metavar="NAME", help="a store of the configuration")
@@ -111,10 +112,10 @@ async def _shelf(arguments: argparse.Namespace) -> AsyncIterator[Shelf]:
 
 async def _from_store(arguments: argparse.Namespace) -> int:
     async with _shelf(arguments) as shelf:
-        found = await offline.manifests_in(shelf)
+        wanted = (arguments.image or "").lower()
+        found = {wanted: await Manifest.open(shelf, wanted)} if is_key(wanted) else await offline.manifests_in(shelf)
         if arguments.image is None:
             return _list(arguments, found)
-        wanted = arguments.image.lower()
         chosen = [one for key, one in found.items() if one and wanted in (key, one.description.image)]
         if not chosen:
             raise RuntimeError(f"the store has no intact manifest of {arguments.image!r}; without IMAGE you get a list")
@@ -149,5 +150,7 @@ def _list(arguments: argparse.Namespace, found: dict[str, Manifest | None]) -> i
     for row in rows:
         created = moment(row["created_us"]) if row["created_us"] else ""
         table.add_row(row["image"], row["name"] or "", row["owner"] or "", created, decimal(row["size"]))
-    warnings = (f"the manifest {key} is damaged" for key in damaged)
+    warnings = [f"the manifest {key} is damaged" for key in damaged]
+    if not found and arguments.directory:
+        warnings.append("--directory takes the `directory` of a store, such as /var/lib/zonegw/data")
     return show(arguments, {"images": rows, "damaged": damaged}, table, *warnings)

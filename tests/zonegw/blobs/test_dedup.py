@@ -99,7 +99,7 @@ async def test_backups_cost_what_changed_and_the_last_is_extracted_without_a_gat
     assert output.read_bytes() == day(3)
     pack = spoil(tmp_path, day(3)[-50:])
     with pytest.raises(RuntimeError, match=pack.name[:48]):
-        await command(*extract, image["id"], "--output", tmp_path / "bad")
+        await command(*extract, row["key"], "--output", tmp_path / "bad")
     assert not (tmp_path / "bad").exists()
 
 

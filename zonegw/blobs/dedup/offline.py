@@ -3,16 +3,19 @@
 import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
+from itertools import islice
 from pathlib import Path
 
 from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.chunks import Damaged
 from zonegw.blobs.dedup.manifest import Manifest
-from zonegw.blobs.dedup.shelf import Shelf
+from zonegw.blobs.dedup.shelf import Shelf, together
 from zonegw.config.limits import MIB, Limits
 from zonegw.errors import Forbidden
 from zonegw.stores.disk import Disk, File
 from zonegw.stores.interface import is_container
+
+_AT_ONCE = 64
 
 
 class Directory:
@@ -53,7 +56,11 @@ async def manifests_in(shelf: Shelf) -> dict[str, Manifest | None]:
         async for name, _, _ in place.names():
             if is_container(name) and not layout.is_pack(container := layout.id_of(name)):
                 keys.add(container.hex())
-    return {key: await Manifest.open(shelf, key) for key in sorted(keys)}
+    found: dict[str, Manifest | None] = {}
+    rest = iter(sorted(keys))
+    while some := list(islice(rest, _AT_ONCE)):
+        found.update(zip(some, await together(Manifest.open(shelf, key) for key in some), strict=True))
+    return found
 
 
 async def verified(manifest: Manifest) -> AsyncGenerator[bytes]:

@@ -48,7 +48,9 @@ def add(verbs: Commands) -> None:
     convert.add_argument("store", metavar="STORE", help="its name in [[stores]]")
     text = "write a deduplicated image to a file, without a gateway"
     extract = add_verb(verbs, "extract", text, _extract, description=_EXTRACT)
-    extract.add_argument("image", metavar="IMAGE", nargs="?", help="its UUID, or the key of its data, which is found faster")
+    extract.add_argument(
+        "image", metavar="IMAGE", nargs="?", help="its UUID, or the key of its data, which is found faster"
+    )
     extract.add_argument("--output", type=Path, metavar="FILE", help="the new file")
     source = extract.add_mutually_exclusive_group(required=True)
     source.add_argument("--store", metavar="NAME", help="a store of the configuration")

@@ -223,7 +223,8 @@ class Zone:
 
     async def finish(self, endings: list[Ending], *, dry_run: bool) -> list[Result]:
         """The data of deleted images are listed as garbage first: afterwards nothing names them."""
-        results, items, dead = [], [], []
+        results, dead = [], []
+        items: list[tuple[dict[str, Any], Result]] = []
         for one in endings:
             results.append(result := Result("finished"))
             if one.state == "deleted" and self._catalogue.data_keys(self._store.read(), one.uuid):

@@ -175,7 +175,9 @@ class InterzoneHandlers:
                 raise BadRequest("the body must be a list of [START, END] in MessagePack") from None
             self._traffic.received[request[CALLER]] += len(body)
             ranges.check(wanted, data.size)
-            return await self._send_frames(request, self._ranges(data, wanted), 200)
+            response = await self._send_frames(request, self._ranges(data, wanted), 200)
+            note(request, outcome="read")  # a POST would be logged as a change
+            return response
 
     async def read_chunks(self, request: web.Request) -> web.StreamResponse:
         """One list of chunks, as frames."""

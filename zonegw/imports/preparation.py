@@ -141,6 +141,8 @@ class Preparation:
         if wanted == "raw" and found["virtual-size"] > self._space.largest.size:
             raise BodyTooLarge(self._space.largest.refusal)
         await self._qemu("check", disk, source)  # `convert` reads zeros where a file was cut off
+        if disk != "raw" and (ended := await self._space.run("whole", DRIVERS[disk], source)).status:
+            raise self._refusal(f"can't be converted from {disk}", ended, "qemu-img map")
         await self._qemu("convert", disk, "-p", "-O", DRIVERS[wanted], source, target)
         self._go_on_with(target)
 

@@ -1,4 +1,8 @@
-"""The child process of an import step: `worker.py SIZE_MAX unpack KIND SOURCE TARGET`, or `SIZE_MAX run COMMAND...`.
+"""The child process of an import step.
+
+worker.py SIZE_MAX unpack KIND SOURCE TARGET
+worker.py SIZE_MAX whole DRIVER SOURCE
+worker.py SIZE_MAX run COMMAND...
 
 It bounds memory and the size of files, and ends with its standard input, so it never outlives the gateway. It imports
 nothing of the gateway, and prints its progress as `qemu-img -p` does.
@@ -7,6 +11,7 @@ nothing of the gateway, and prints its progress as `qemu-img -p` does.
 import bz2
 import errno
 import gzip
+import json
 import lzma
 import os
 import resource
@@ -93,6 +98,21 @@ def unpack(kind: str, source: str, target: str, size_max: int) -> None:
         raise ValueError("the file in them is empty")
 
 
+def check_whole(driver: str, source: str) -> None:
+    """QEMU reads zeros where a file was cut off. `qemu-img check` misses that in a VDI, and within the last cluster of
+    other formats. The map has a line for each extent, and may have millions."""
+    command, end = ["qemu-img", "map", "-f", driver, "--output=json", source], 0
+    with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, close_fds=False) as child:
+        for line in child.stdout or ():
+            extent = json.loads(line.strip(b"[],\n") or b"{}")
+            if extent.get("data") and "offset" in extent:
+                end = max(end, extent["offset"] + extent["length"])
+    if child.returncode:
+        sys.exit(child.returncode)
+    if end > (size := os.path.getsize(source)):
+        raise EOFError(f"the file is incomplete: it has {size} of at least {end} bytes")
+
+
 def _end_with_gateway() -> None:
     os.read(0, 1)
     os.killpg(os.getpid(), signal.SIGKILL)
@@ -108,8 +128,11 @@ def main(size_max: str, action: str, *arguments: str) -> int:
     try:
         if action == "run":  # SIGXFSZ stays ignored, so that the command reports a file that is too large
             return subprocess.call(arguments, stdin=subprocess.DEVNULL, close_fds=False, restore_signals=False)
-        kind, source, target = arguments
-        unpack(kind, source, target, int(size_max))
+        if action == "whole":
+            check_whole(*arguments)
+        else:
+            kind, source, target = arguments
+            unpack(kind, source, target, int(size_max))
     except MemoryError:
         sys.exit(f"that takes more than {MEMORY_MAX_BYTES >> 20} MiB of memory")
     except Exception as error:  # each library has errors of its own

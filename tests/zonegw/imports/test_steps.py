@@ -111,6 +111,15 @@ def test_packed_data_come_out_whole_or_not_at_all(tmp_path, kind):
             assert found == plain, at
 
 
+@pytest.mark.parametrize("driver", ["qcow2", "vmdk", "vdi"])
+def test_a_disk_that_lacks_its_last_byte_is_not_whole(tmp_path, driver):
+    size, file = len(converted(tmp_path, driver)), str(tmp_path / "out")
+    worker.check_whole(driver, file)
+    os.truncate(file, size - 1)
+    with pytest.raises(EOFError, match=f"{size - 1} of at least {size} bytes"):
+        worker.check_whole(driver, file)
+
+
 @pytest.mark.slow
 async def test_many_imports_of_every_format_become_raw_disks(tmp_path):
     sources = [
@@ -163,6 +172,7 @@ async def test_a_failed_step_leaves_a_queued_image_with_the_reason_and_no_data(t
             (gzip.compress(unsafe), "qcow2", "backing file"),
             (converted(tmp_path, "qcow2", data=unsafe), "qcow2", "backing file"),
             (qcow2[:-140_000], "qcow2", "qemu-img check"),
+            (converted(tmp_path, "vdi")[:100_000], "vdi", "the file is incomplete"),
             (disk_images.vdi(MIB), "vdi", "Could not open 'FILE'"),
             (qcow2, "raw", "are qcow2, but disk_format is raw"),
             (qcow2, "vdi", "are qcow2, but disk_format is vdi"),

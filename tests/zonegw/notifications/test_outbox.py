@@ -4,6 +4,7 @@ import pytest
 
 from chaos.cluster.ports import Reservation
 from tests.harness.gateway import running, until
+from tests.zonegw.blobs.test_adopted_data import adopted
 from zonegw.access.identity import Identity
 from zonegw.blobs.data import Data
 from zonegw.config.notifications import NotificationRules
@@ -32,6 +33,12 @@ async def test_without_notifications_nothing_is_stored_or_run_for_them(zone):
     await zone.data(await zone.create_active(b"data"))
     assert not list(zone.gateway.store.read().scan("meta", b"outbox", b"outboy"))
     assert "notifications" not in zone.gateway.tasks()
+
+
+async def test_an_adopted_snapshot_is_announced_like_an_upload(tmp_path, down):
+    async with running(tmp_path, more=down) as zone:
+        await adopted(zone, is_borrowed=False)
+        assert due(zone) == ["image.create", "image.upload", "image.activate", "image.update"]
 
 
 async def test_events_outlast_a_restart_and_a_full_outbox_keeps_room_for_deletes(tmp_path, down, monkeypatch):

@@ -67,6 +67,8 @@ class Holder:
         # By job.
         self.imports: dict[str, asyncio.Task[None]] = {}
         self.import_places = FairQueue(limits.imports_running_max, "imports (limits.imports_running_max)")
+        # Nova gives up on `copy-image` after ten minutes, and a download or a conversion may take hours.
+        self.copy_places = FairQueue(limits.imports_running_max, "requested copies (limits.imports_running_max)")
         self.is_stopping = False
 
     async def imports_ended(self) -> None:

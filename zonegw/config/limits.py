@@ -338,7 +338,7 @@ class Limits(ListenerLimits):
 
     # Imports.
     imports_running_max: Count = 8
-    """Imports at once. Each can fill a disk or a link, and one project gets four."""
+    """Imports at once, and as many of `copy-image`. Each can fill a disk or a link, and one project gets four."""
     imports_pending_max: Count = 4096
     """Imports that wait, in the order in which they were requested."""
     import_starts_max: Count = 3

@@ -120,8 +120,10 @@ class Import:
     async def run(self) -> None:
         """Carry the job out and record its result, unless it passes to another gateway."""
         CURRENT_ID.set(self.job.request_id)
+        holder = self._ingest.holder
+        places = holder.copy_places if self.job.method == COPY_IMAGE else holder.import_places
         try:
-            async with self._ingest.holder.import_places.place(self.job.project):
+            async with places.place(self.job.project):
                 with suppress(LeaseLost, ZoneRetired):
                     await self._finish(await self._problem())
         except asyncio.CancelledError:

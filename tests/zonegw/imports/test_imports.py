@@ -300,6 +300,22 @@ async def test_one_project_can_not_take_all_places_for_imports(tmp_path: Path) -
         source.released.set()
 
 
+@pytest.mark.slow
+async def test_a_copy_does_not_wait_for_other_imports(tmp_path, cluster):
+    stores = "".join(f'[[stores]]\nname = "{name}"\ntype = "filesystem"\ndirectory = "{name}"\n' for name in "xy")
+    async with (
+        web_source(BLOB) as source,
+        running(tmp_path, registry=cluster, more=stores + source.allowed(), imports_running_max=1) as zone,
+    ):
+        await zone.drained()
+        image, held = await zone.create_active(b"data"), await zone.create(**FORMATS)
+        assert await start(zone, held, method("web-download", uri=source.url("/held"))) == 202
+        await source.half_sent.wait()
+        shown = await imported(zone, image, method("copy-image") | {"stores": ["fra.y"]}, user="root")
+        assert (shown["stores"], job_is_over(zone, held)) == ("fra.x,fra.y", False)
+        source.released.set()
+
+
 async def test_usage_counts_the_images_of_the_callers_project(tmp_path: Path) -> None:
     async with running(tmp_path, list_chunk_rows=1) as zone:
         await zone.create_active(bytes(2 * MIB))

@@ -4,7 +4,8 @@ import re
 from dataclasses import dataclass
 
 from zonegw.blobs.stores import OwnStores
-from zonegw.stores.interface import NAME_PATTERN, GlanceLayout
+from zonegw.errors import NotFound
+from zonegw.stores.interface import NAME_PATTERN, DataStore, GlanceLayout
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +37,17 @@ def without_secrets(url: str) -> str:
     return f"{scheme}://{re.split('[?#]', rest)[0]}"
 
 
+async def readable_size(store: DataStore, name: str) -> int | None:
+    """None without such an object: Glance may delete it at any moment. Raises DataUnavailable."""
+    if (size := await store.size(name)) is not None:
+        try:
+            async for _ in store.read(name, 0, min(1, size)):  # a file shows its size also to those who can't read
+                pass
+        except NotFound:
+            return None
+    return size
+
+
 async def locate(own: OwnStores, url: str, store_hint: str | None = None) -> InPlace | MustCopy:
     """Ask the stores that the URL fits, first the one named `store_hint`. Nothing but a configured store is contacted.
     Raises DataUnavailable if such a store does not answer, or does not let the gateway read the object."""
@@ -50,10 +62,8 @@ async def locate(own: OwnStores, url: str, store_hint: str | None = None) -> InP
                 reason = f"the name of {shown!r:.200} is too long"
             elif not own.is_shared(store.name):
                 reason = f"store {store.name} lacks shared = true, so not all gateways of the group have its files"
-            elif (size := await store.size(name)) is None:
+            elif (size := await readable_size(store, name)) is None:
                 reason = f"store {store.name} has nothing at {shown!r:.200}"
             else:
-                async for _ in store.read(name, 0, min(1, size)):  # a file shows its size also to those who can't read
-                    pass
                 return InPlace(store.name, name, size)
     return MustCopy(reason)

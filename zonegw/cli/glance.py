@@ -80,6 +80,8 @@ def _add_login(parser: argparse.ArgumentParser) -> None:
     add("--os-cloud", metavar="NAME", help="a cloud of clouds.yaml; default: $OS_CLOUD, or the other variables OS_*")
     text = "default: $OS_REGION_NAME, or that of the cloud"
     add("--os-region-name", metavar="NAME", default=os.environ.get("OS_REGION_NAME"), help=text)
+    text = "the CA of Keystone and Glance; default: $OS_CACERT, or that of the cloud"
+    add("--os-cacert", metavar="FILE", default=os.environ.get("OS_CACERT"), help=text)
     add("--endpoint", metavar="URL", help="Glance's address, if the service catalogue no longer has it")
     add("--admin-role", metavar="ROLE", default="admin", help="the role that sees all images; default: admin")
 
@@ -147,7 +149,9 @@ def _progress() -> Iterator[Callable[[str], None]]:
 def _glance(arguments: argparse.Namespace) -> Iterator[Glance]:
     from zonegw.takeover.login import logged_in
 
-    found = logged_in(arguments.os_cloud, arguments.os_region_name, arguments.endpoint, arguments.admin_role)
+    found = logged_in(
+        arguments.os_cloud, arguments.os_region_name, arguments.endpoint, arguments.admin_role, arguments.os_cacert
+    )
     with closing(found) as glance:
         glance.check()
         yield glance
@@ -172,8 +176,15 @@ def _finish(arguments: argparse.Namespace, gateway: Gateway, report: Report) -> 
     from zonegw.takeover.ending import finish
     from zonegw.takeover.verifying import Verification
 
-    if not arguments.force and gateway.states():
+    if not gateway.states():
+        report.notes.append(("nothing to finish", "`zonegw glance verify` shows whether all images were imported"))
+    elif not arguments.force:
         with _glance(arguments) as glance:
+            if not arguments.endpoint:
+                raise RuntimeError(
+                    "nothing was finished: the cloud still leads clients to Glance, where a delete would remove this "
+                    "zone's data. Freeze Glance and switch the endpoint, then give Glance's address with --endpoint"
+                )
             Verification(glance, gateway, report).run()
         if report.problems:
             raise RuntimeError("nothing was finished: mend these problems, or accept them with --force")

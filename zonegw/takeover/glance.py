@@ -10,6 +10,7 @@ from urllib.parse import quote
 import orjson
 import requests
 from keystoneauth1.exceptions import ClientException
+from keystoneauth1.identity.base import BaseIdentityPlugin
 from keystoneauth1.session import Session
 
 from zonegw.takeover.documents import Document
@@ -55,8 +56,15 @@ class Glance:
 
     def check(self) -> None:
         """After the switch, the service catalogue leads to a gateway."""
-        if "os_glance_v1_id" in self.get("schemas/image").get("properties", ()):
+        if (schema := self.get("schemas/image", 300, 404)) is None:
+            raise GlanceError(f"{self.url} answers, but not as Glance: check the endpoint")
+        if "os_glance_v1_id" in schema.get("properties", ()):
             raise GlanceError(f"{self.url} is a gateway: give the address of Glance itself with --endpoint")
+        # A bare token does not tell its roles, and images that are hidden from it would be taken for deleted.
+        if not isinstance(self._session.auth, BaseIdentityPlugin) and self.get("tasks", 403, limit=1) is None:
+            raise GlanceError(
+                "Glance would hide images from this user, who may not list its tasks: log in as an administrator"
+            )
 
     def each(self, work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
         """The results of `work`, which runs for several items at once."""

@@ -71,7 +71,7 @@ class Import:
             report.add_bytes("copied", record["size"] or 0)
             report.done(uuid, "updated" if uuid.lower() in self._survey.states else "created", note)
             return
-        with report.about(uuid):
+        with self._survey.about(uuid):
             if (data := self._glance.data(uuid)) is not None:
                 offer = offer | {"copy": self._gateway.store(record, report.counting("copied", data))}
                 report.notes.append((uuid, note))

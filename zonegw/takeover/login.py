@@ -18,9 +18,9 @@ from zonegw.errors import ConfigError
 from zonegw.takeover.glance import ANSWER_MAX_S, Glance, GlanceError
 
 
-def logged_in(cloud: str | None, region: str | None, endpoint: str | None, admin_role: str) -> Glance:
+def logged_in(cloud: str | None, region: str | None, endpoint: str | None, admin_role: str, ca: str | None) -> Glance:
     """The image service of a cloud in clouds.yaml, or of the variables OS_*. Raises ConfigError, GlanceError."""
-    session, wanted, override = _session(cloud, region)
+    session, wanted, override = _session(cloud, region, ca)
     try:
         if isinstance(session.auth, BaseIdentityPlugin):
             access = session.auth.get_access(session)
@@ -37,11 +37,14 @@ def logged_in(cloud: str | None, region: str | None, endpoint: str | None, admin
     return Glance(session, re.sub(r"(/v[12](\.\d+)?)?/*$", "", url))
 
 
-def _session(cloud: str | None, region: str | None) -> tuple[Session, dict[str, Any], str | None]:
+def _session(cloud: str | None, region: str | None, ca: str | None) -> tuple[Session, dict[str, Any], str | None]:
     """The session, what to look for in the service catalogue, and the endpoint that overrides it."""
     logging.getLogger("openstack.config").addFilter(_no_skipped_file)
     try:
-        chosen = OpenStackConfig(pw_func=_secret).get_one(cloud, region_name=region)
+        clouds = OpenStackConfig(pw_func=_secret)
+        if not cloud and clouds.default_cloud in (None, "", "defaults"):  # or it would ask for a password
+            raise LookupError("no cloud is chosen")
+        chosen = clouds.get_one(cloud, region_name=region, cacert=ca or None)
         session = chosen.get_session()
     except yaml.YAMLError as error:  # its text can quote a password
         mark = getattr(error, "problem_mark", None)
@@ -52,6 +55,8 @@ def _session(cloud: str | None, region: str | None) -> tuple[Session, dict[str, 
             f"no usable credentials ({error}): name a cloud of clouds.yaml with --os-cloud, or set the variables OS_*. "
             "The file is $OS_CLIENT_CONFIG_FILE, or in the working directory, ~/.config/openstack or /etc/openstack"
         ) from None
+    if isinstance(session.verify, str) and not os.path.exists(session.verify):
+        raise ConfigError(f"{session.verify} does not exist: name the file of the cloud's CA with --os-cacert")
     session.timeout = session.timeout or ANSWER_MAX_S
     wanted = {"region_name": chosen.get_region_name("image") or None, "interface": chosen.get_interface("image")}
     return session, wanted, chosen.get_endpoint("image")

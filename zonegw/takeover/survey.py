@@ -1,6 +1,7 @@
 """Reads all images of a Glance, a page at a time. No date tells what has changed there, so each pass reads all."""
 
 from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from itertools import islice
 
 from zonegw.takeover.documents import Document, definition_of, is_marked
@@ -57,6 +58,16 @@ class Survey:
             elif self._only:
                 self._report.failed(uuid, "failed", "Glance has no such image")
         return None
+
+    @contextmanager
+    def about(self, uuid: str) -> Iterator[None]:
+        """Like `Report.about`, but an image that was deleted since Glance listed it is no problem."""
+        with self._report.about(uuid):
+            try:
+                yield
+            except GlanceRefused:
+                if self._by_id(uuid):
+                    raise
 
     def _with_members(self, images: list[Document]) -> list[Found]:
         return [found for found in self._glance.each(self._members, images) if found]

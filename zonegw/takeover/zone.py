@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from zonegw.blobs import keys
-from zonegw.blobs.in_place import InPlace, MustCopy, locate
+from zonegw.blobs.in_place import InPlace, MustCopy, locate, readable_size
 from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.gateway import Config
@@ -163,9 +163,7 @@ class Zone:
             if size is not None and uuid in files.get(store.name, ()):
                 if files[store.name][uuid] == size:
                     places.append(InPlace(store.name, uuid, size))
-            elif size is not None and await store.size(uuid) == size:
-                async for _ in store.read(uuid, 0, min(1, size)):  # a file shows its size also to those who can't read
-                    pass
+            elif size is not None and await readable_size(store, uuid) == size:
                 places.append(InPlace(store.name, uuid, size))
         return places
 

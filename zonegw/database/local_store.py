@@ -135,6 +135,7 @@ class LocalStore(Store):
         self._txn = self._in_thread(lambda: self.env.begin(write=True)).result()  # None while the thread has it
         self._under_way: _Commit | None = None
         self._committed: _LocalTxn | None = None
+        self._child: lmdb.Transaction | None = None
         self._used: int | None = None
         self._after_commit: Callbacks = {}
         self._waiters: list[asyncio.Future[None]] = []
@@ -181,7 +182,8 @@ class LocalStore(Store):
         return self._txn
 
     def read(self) -> Txn:
-        return _LocalTxn(self._write_txn(), self._dbs, self._report)
+        # LMDB refuses to read a transaction while it has a child.
+        return _LocalTxn(self._child or self._write_txn(), self._dbs, self._report)
 
     def committed(self) -> _LocalTxn:
         if self._committed is None:
@@ -193,7 +195,7 @@ class LocalStore(Store):
         parent = self._write_txn()
         if grows or reserved:
             self.check_room(self.limits.store_reserve_bytes if reserved else 0)
-        child = self.env.begin(parent=parent, write=True)
+        child = self._child = self.env.begin(parent=parent, write=True)
         callbacks: Callbacks = {}
         try:
             yield _LocalTxn(child, self._dbs, self._report, callbacks)
@@ -203,6 +205,8 @@ class LocalStore(Store):
         except BaseException:
             child.abort()
             raise
+        finally:
+            self._child = None
         child.commit()
         self._after_commit.update(callbacks)
         self._schedule()

@@ -17,6 +17,11 @@ _PIPE_COLUMNS = 80
 _GAP = 2
 
 
+def progress_console() -> Console:
+    """Progress goes to standard error, so that results can be piped."""
+    return Console(stderr=True)
+
+
 class HelpFormatter(argparse.HelpFormatter):
     """Wraps text of one line, and keeps text that has line breaks."""
 

@@ -35,6 +35,7 @@ _EXAMPLES = """\
   raftreg rule list                                each rule, and how many images lack their copies
   raftreg rule missing backups                     those images
   raftreg rule cost                                bytes uploaded against bytes stored and sent
+  raftreg rule delete gold                         its copies stay
 """
 _SET = """\
 Create or replace a rule. It holds for existing images too, and the gateways make the copies by themselves.

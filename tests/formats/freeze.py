@@ -60,7 +60,8 @@ def pack(directory, archive):
 
 def unpack(archive, directory):
     with tarfile.open(archive) as tar:
-        tar.extractall(directory, filter="data")
+        tar.extraction_filter = getattr(tarfile, "data_filter", None)  # from Python 3.11.4 on
+        tar.extractall(directory)
     return directory
 
 

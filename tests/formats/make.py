@@ -282,7 +282,8 @@ def unpack_store(archive: Path, store: Path) -> None:
     """The environment as it was."""
     store.mkdir(parents=True)
     with tarfile.open(archive) as tar:
-        tar.extractall(store, filter="data")
+        tar.extraction_filter = getattr(tarfile, "data_filter", None)  # from Python 3.11.4 on
+        tar.extractall(store)
 
 
 async def make(kept: Path, directory: Path) -> dict[str, Any]:

@@ -10,12 +10,11 @@ from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from rich.console import Console
 from rich.filesize import decimal
 from rich.progress import BarColumn, DownloadColumn, Progress, TimeRemainingColumn, TransferSpeedColumn
 
 from raftreg.causes import cause_of
-from raftreg.printing import PlainTable
+from raftreg.printing import PlainTable, progress_console
 from zonegw.blobs.dedup import offline
 from zonegw.blobs.dedup.manifest import Manifest
 from zonegw.blobs.dedup.shelf import Shelf
@@ -59,7 +58,7 @@ def add(verbs: Commands) -> None:
 
 
 def _bar() -> Progress:
-    console = Console(stderr=True)
+    console = progress_console()
     columns = BarColumn(), DownloadColumn(), TransferSpeedColumn(), TimeRemainingColumn()
     return Progress(*columns, console=console, disable=not console.is_terminal)
 

@@ -13,9 +13,7 @@ from contextlib import closing, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 
-from rich.console import Console
-
-from raftreg.printing import plain
+from raftreg.printing import plain, progress_console
 from zonegw.cli.connection import Commands, add_noun, add_verb, configured, exchange
 
 if TYPE_CHECKING:
@@ -126,7 +124,7 @@ def _printable(text: str) -> str:
 @contextmanager
 def _progress() -> Iterator[Callable[[str], None]]:
     """Glance does not tell how many images it has, so there is no bar."""
-    console, last = Console(stderr=True), time.monotonic()
+    console, last = progress_console(), time.monotonic()
     status = console.status("")
 
     def show(summary: str) -> None:

@@ -2,7 +2,6 @@
 
 import logging
 import os
-import sys
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, wait
@@ -74,7 +73,7 @@ class FileWriter:
     def _sync_early(self) -> None:
         """Sync, and free the page cache of what is synced. A night of backups, which nobody reads, would otherwise push
         the catalogue and popular images out of it; and pages that were just freed are the cheapest to write to."""
-        if sys.platform != "linux":
+        if not hasattr(os, "posix_fadvise"):  # macOS
             os.fsync(self._handle)
             return
         size = os.fstat(self._handle).st_size

@@ -80,6 +80,9 @@ class _Image(_Access):
     listed_in: list[str] = []
     spelling: Annotated[str, Meta(pattern="^[0-9a-fA-F-]{36}$")] = ""
     imported: dict[str, str] = {}
+    ownerless: bool = False
+    without_data: bool = False
+    changed_here: bool = False
     epoch_version: Whole = 0
     replication: _Replication | msgspec.UnsetType = msgspec.UNSET
 

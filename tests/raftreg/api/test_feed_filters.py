@@ -264,7 +264,7 @@ async def test_widening_a_filter_continues_at_another_peer(tmp_path: Path) -> No
         (
             "kind=picture",
             "kind must be one of image, zone, session, block, epoch, project, level, metadef, revocation, "
-            "not 'picture'",
+            "rule, not 'picture'",
         ),
         ("visibility=secret", "visibility must be one of private, shared, community, public, not 'secret'"),
         ("tenant=", "tenant must have 1 to 255 characters"),

@@ -37,7 +37,7 @@ from raftreg.state.tables import (
 )
 from raftreg.storage.identity import initialise
 from raftreg.storage.store import Store
-from tests.harness.state_life import RAISES, Gateway, Life, a_state, create, delete, location, update
+from tests.harness.state_life import RAISES, Gateway, Life, a_state, create, delete, imported, location, update
 
 ALL = 1 << 30
 
@@ -69,6 +69,7 @@ def populated(view: View, *, validate: bool = False) -> Life:
     life.do({"op": "set_rule", "name": "twice", "rule": {"copies": 2}})
     life.do({"op": "revoke_certificates", "role": "client", "name": "app", "issued_until": 1, "signature": b"s"})
     life.do({"op": "set_metadef", "namespace": "OS::Compute::Hypervisor", "definition": {}})
+    life.do(imported("from Glance"))
     life.do(delete(13))
     life.do({"op": "compact_changes", "floor": 1000})  # which makes the histories
     life.do(delete(15))

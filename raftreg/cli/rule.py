@@ -63,7 +63,7 @@ def add(commands: Commands) -> None:
     option("--to", dest="to_zones", action="append", metavar="ZONE", help="they also live in this zone")
     option("--copies", type=count, metavar="N", help="they live in N zones, their own included; --to limits the choice")
     option("--store", metavar="NAME", help="the data store of the copies; default: each zone's default one")
-    option("--keep", dest="keep_s", type=duration_s, metavar="TIME", help="keep a copy so long after a delete: 12h, 7d")
+    option("--keep", dest="keep_s", type=_delay_s, metavar="TIME", help="keep a copy so long after a delete: 12h, 7d")
     add_key(setting)
     add_command(verbs, "list", "the rules, with the number of images that lack a copy", _list)
     missing = add_command(verbs, "missing", "the images that lack a copy, the oldest first", _missing)
@@ -77,6 +77,13 @@ def add(commands: Commands) -> None:
     deleting = add_command(verbs, "delete", "delete a rule; its copies stay as long as their images", _delete)
     deleting.add_argument("name", metavar="NAME")
     add_key(deleting)
+
+
+def _delay_s(text: str) -> int:
+    """Backup tools take `--keep 7` for seven backups. Seven seconds would protect none."""
+    if (seconds := duration_s(text)) and text.isdigit():
+        raise argparse.ArgumentTypeError(f"add a unit: {text}d for days, or h, m or s")
+    return seconds
 
 
 def _set(arguments: argparse.Namespace) -> int:

@@ -262,3 +262,14 @@ async def test_a_group_replaces_damaged_and_lost_copies_of_packs(tmp_path):
         for file in tmp_path.glob(f"[ab]/images/??/{pack.name}"):
             file.unlink()
         assert await leader.repair.is_needed(leader.roles.current.core.store, "c")
+
+
+@pytest.mark.slow
+async def test_damage_does_not_wait_for_the_rest_after_a_long_sweep(tmp_path, monkeypatch):
+    monkeypatch.setattr(upkeep, "_REST", 1e9)
+    async with running(tmp_path, more=STORE) as zone:
+        await back_up(zone, 0)
+        await swept(zone.gateway, 1)
+        spoil(tmp_path, day(0)[:50])
+        await back_up(zone, 0)
+        await until(lambda: zone.gateway.scrub.damaged(), "the image to be withheld")

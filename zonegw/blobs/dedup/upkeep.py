@@ -110,6 +110,7 @@ class Upkeep:
             if not is_due and not waiting:
                 continue
             self._check(name)
+            suspects = set(manifests.suspects(self._database.read(), name))
             sweep = Sweep(self._database, own.shelves[name], census, own.scratch, own.zone, name)
             removed, waiting = await sweep.remove_deleted()
             if is_due or removed:
@@ -120,7 +121,15 @@ class Upkeep:
                 has_trouble = sweep.problem or manifests.suspects(self._database.read(), name)
                 due_at = began + (self._database.limits.lost_data_check_s if has_trouble else _PERIOD_S)
             backoff.reset()
-            await asyncio.sleep(min(_REST * (time.monotonic() - began), _REST_MAX_S))
+            await self._rest(name, min(_REST * (time.monotonic() - began), _REST_MAX_S), suspects)
+
+    async def _rest(self, name: str, seconds: float, suspects: set[bytes]) -> None:
+        """Further damage ends it: downloads break off until a sweep has withheld their images."""
+        end = time.monotonic() + seconds
+        while (left_s := end - time.monotonic()) > 0:
+            if not suspects.issuperset(manifests.suspects(self._database.read(), name)):
+                return
+            await asyncio.sleep(min(left_s, LOOK_S))
 
     def _check(self, name: str) -> None:
         files = next((store for store in self._own.files() if store.name == name), None)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import shlex
+import sys
 from typing import Any, cast
 
 from rich.filesize import decimal
@@ -94,6 +95,12 @@ def _set(arguments: argparse.Namespace) -> int:
         rule["properties"] = dict(arguments.properties)
         if len(rule["properties"]) < len(set(arguments.properties)):
             raise WrongUsage("no image has two values of one property: set a rule for each")
+    if "copies" in rule:
+        zones = sum("retired" not in zone for zone in ask(arguments, lambda client: client.zones()).values())
+        if rule["copies"] > zones:
+            print(
+                f"warning: copies will be missing until there are {rule['copies']} zones, not {zones}", file=sys.stderr
+            )
     done = ask(arguments, lambda client: client.set_rule(arguments.name, cast(Rule, rule), key=arguments.key))
     if arguments.json:
         print_json(done)

@@ -501,3 +501,8 @@ def test_a_cursor_below_the_compaction_floor_exits_with_4_and_a_remedy(running: 
     with tailing("--after", f"1.{revision - 1}") as tail:
         assert next_change(tail)["cursor"] == here
     assert documented("compact", "--age", "0") == {"floor": revision + 1}
+
+
+def test_a_rule_that_needs_more_zones_is_set_with_a_warning():
+    assert "missing until there are 8 zones" in said("rule", "set", "many", "--tag", "rare", "--copies", 8)
+    assert "is deleted" in said("rule", "delete", "many")

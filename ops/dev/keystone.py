@@ -36,6 +36,11 @@ sqlite_synchronous = false
 password_hash_rounds = 4
 [token]
 expiration = {token_life_s}
+# With these caches a token can outlive its revocation.
+caching = false
+cache_on_issue = false
+[revoke]
+caching = false
 [fernet_tokens]
 key_repository = {directory}/fernet
 [fernet_receipts]

@@ -23,7 +23,6 @@ from zonegw.config.limits import Limits
 from zonegw.config.stores import FilesystemConfig, stores_in
 from zonegw.errors import GatewayError
 from zonegw.stores.interface import is_key
-from zonegw.stores.opening import opened
 from zonegw.stores.sparse import write_sparse
 
 _CONVERT = """\
@@ -102,6 +101,8 @@ async def _shelf(arguments: argparse.Namespace) -> AsyncIterator[Shelf]:
     if isinstance(entry, FilesystemConfig):
         yield Shelf.at(offline.Directory(entry.directory))
         return
+    from zonegw.stores.opening import opened
+
     store = opened(entry, Limits())
     try:
         if (shelf := Shelf.of(store)) is None:

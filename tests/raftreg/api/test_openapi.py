@@ -295,11 +295,6 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
     await checked("PATCH", f"images/{UUID}", {"set": {"name": "y"}, "unset": ["properties.a"]}, accept=accept)
     await checked("PATCH", f"images/{UUID}", {"set_members": {"p2": {"status": "accepted"}}}, accept=accept)
     await checked("GET", "images?member=p2&member_status=accepted&tag=t&tag=t&data_zone=ams", accept=accept)
-    record = {"uuid": "A" + UUID[1:], "status": "active", "disk_format": "own", "created_at": 1, "updated_at": 1}
-    imports = [{"op": "import_image", "image": record, "mark": ""}, {"op": "finish_import"}]
-    await checked("POST", "zones/ams/imports", {"operations": imports}, accept=accept)
-    await checked("GET", "zones/ams/imports?limit=1", accept=accept)
-    await checked("GET", "images?listed_in=ams", accept=accept)
     await checked("PUT", "projects/p", {"images_max": 0}, accept=accept)
     await checked("GET", "projects/p", accept=accept)
     await checked("GET", "projects?limit=1", accept=accept)
@@ -355,6 +350,11 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
     await checked("DELETE", "metadefs/OS::N?base_revision=1", accept=accept)
     await checked("DELETE", "metadefs/OS::N", accept=accept)
     await checked("GET", "metadefs/OS::N", accept=accept)
+    record = {"uuid": "A" + UUID[1:], "status": "active", "disk_format": "own", "created_at": 1, "updated_at": 1}
+    imports = [{"op": "import_image", "image": record, "mark": ""}, {"op": "finish_import"}]
+    await checked("POST", "zones/ams/imports", {"operations": imports}, accept=accept)
+    await checked("GET", "zones/ams/imports?limit=1", accept=accept)
+    await checked("GET", "images?listed_in=ams", accept=accept)
     await checked("PUT", "rules/r", {"rule": {"copies": 2, "keep_s": 5}}, accept=accept)
     await checked("PUT", "rules/r", {"rule": {"to_zones": ["nowhere"]}}, accept=accept)
     at = {"zone": None, "store": "s", "key": f"by rule {accept}"}

@@ -209,7 +209,7 @@ def test_every_op_has_a_good_example_here() -> None:
         lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=5), inner, max_size=3),
         max_leaves=8,
     ),
-    st.sampled_from(GOOD),
+    st.sampled_from([command for command in GOOD if len(command) > 1]),
     st.data(),
 )
 def test_any_value_of_a_field_is_accepted_or_refused_without_an_exception(

@@ -16,7 +16,6 @@ from zonegw.config.images_tls import server_context
 from zonegw.config.stores import FilesystemConfig, S3Config, SwiftConfig
 from zonegw.errors import ConfigError
 from zonegw.identity.static_tokens import read_tokens
-from zonegw.notifications import broker
 from zonegw.operators.socket import address_of
 
 _EXAMPLES = """\
@@ -68,6 +67,8 @@ def _gateway_problems(chosen: Config) -> list[str]:
     if chosen.tls is not None:
         problems += config_check.certificate_problems(chosen.tls, chosen.gateway, "gateway", chosen.zone)
     if chosen.notifications is not None:
+        from zonegw.notifications import broker
+
         try:
             broker.check(chosen.notifications)
         except ConfigError as error:

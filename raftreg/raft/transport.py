@@ -61,6 +61,7 @@ class RaftTransport:
         self._status, self._mailbox, self._snapshots = status, mailbox, snapshots
         self._window, self._observers = window, observers
         self._core: Core = status.core
+        self.links_made = 0
         self._round = 0
         self._confirmed_age: float | None = None
         self._clocks: dict[str, float] = {}  # the latest that each follower has sent
@@ -255,6 +256,7 @@ class RaftTransport:
     # -- links ----------------------------------------------------------------------------------------------------
 
     def link_up(self, voter: str) -> None:
+        self.links_made += 1
         self._status.connected.add(voter)
         self._core.voter_connected(voter)
 

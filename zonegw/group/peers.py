@@ -184,6 +184,10 @@ class Peers:
         """Those of them that are connected."""
         return [name for name in self.others() if self._replica.raft.status.is_linked(name)]
 
+    def links_made(self) -> int:
+        """Grows whenever a voter connects, so that a restart between two calls of `linked` shows."""
+        return self._replica.raft.transport.links_made
+
     def returning(self) -> list[str]:
         """Those of them whose link broke a moment ago."""
         return [name for name in self.others() if name in self._linked_at and name not in self.linked()]

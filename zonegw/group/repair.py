@@ -90,7 +90,7 @@ class Repair:
         return self._problem and f"image data may have too few copies: {self._problem}"
 
     def _situation(self) -> object:
-        return self._peers.others(), self._peers.linked(), self._stores.rechecks
+        return self._peers.others(), self._peers.linked(), self._peers.links_made(), self._stores.rechecks
 
     async def run(self, store: Store) -> None:
         """Never returns."""

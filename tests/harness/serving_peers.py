@@ -15,6 +15,7 @@ from raftreg import errors, stored_peer
 from raftreg.certificates import api_client_context
 from raftreg.client.client import Client
 from raftreg.offline.init import operator_files
+from raftreg.state.tables import FEATURE_LEVEL
 
 READY_S = 90.0
 ANSWER_S = 10.0
@@ -37,12 +38,17 @@ async def answers(directory: Path) -> dict[str, dict[str, Any]]:
 
 
 def wait_until_ready(directory: Path, names: str) -> dict[str, dict[str, Any]]:
-    """Wait until all of these peers respond, know a leader and vote. Returns their status. Blocks the event loop."""
+    """Wait until all of these peers respond, know a leader, vote, and have the level that a new registry raises itself
+    to. Returns their status. Blocks the event loop."""
     deadline = time.monotonic() + READY_S
     with ThreadPoolExecutor(1) as own_loop:
         while True:
             found = own_loop.submit(asyncio.run, answers(directory)).result()
-            if set(found) >= set(names) and all(found[n]["leader"] and not found[n]["recovering"] for n in names):
+            if set(found) >= set(names) and all(_is_ready(found[name]) for name in names):
                 return found
             assert time.monotonic() < deadline, f"not ready: {found}"
             time.sleep(POLL_S)
+
+
+def _is_ready(status):
+    return status["leader"] and not status["recovering"] and status["level"]["in_force"] >= FEATURE_LEVEL

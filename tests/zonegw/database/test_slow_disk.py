@@ -247,9 +247,10 @@ async def test_a_new_token_of_keystone_waits_for_no_commit_and_is_remembered(tmp
 
 
 async def test_a_gateway_whose_disk_hangs_is_not_healthy_and_takes_no_more_writes(zone: Zone) -> None:
-    async with slow(zone.gateway.machine.store) as disk:
-        creating = asyncio.create_task(zone.create())
-        await disk.holds()
+    store = zone.gateway.machine.store
+    async with slow(store) as disk:
+        await hold(store, disk)
+        (creating,) = await send_writes(store, zone.create())
         local_store.COMMIT_HEALTHY_MAX_S = 0  # `slow` restores it
         assert [await zone.status("GET", path) for path in ("/healthcheck", "/readyz", "/v2/images")] == [503, 503, 200]
         assert await zone.status("POST", "/v2/images", json={}) == 503

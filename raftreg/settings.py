@@ -17,6 +17,7 @@ import types
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 
@@ -172,7 +173,7 @@ def read(kind: type[T], table: Any, base: Path, key: str = "") -> T:
     if not isinstance(table, Mapping):
         raise ConfigError(f"{key} must be a table [{key}], not {table!r}")
     prefix = f"{key}." if key else ""
-    hints = get_type_hints(kind, include_extras=True)
+    hints = _hints(kind)
     keys = keys_of(kind)
     problems = [f"{prefix}{problem}" for problem in _unknown(table, keys, prefix)]
     values, wrong = {}, []
@@ -213,9 +214,14 @@ def table_type(hint: Any) -> type | None:
     return plain if isinstance(plain, type) and dataclasses.is_dataclass(plain) and not is_parsed else None
 
 
+@cache
+def _hints(kind: Any) -> Mapping[str, Any]:
+    return get_type_hints(kind, include_extras=True)
+
+
 def keys_of(kind: type) -> dict[str, dataclasses.Field[Any]]:
     """The fields of a declared type by their keys, relative to its table."""
-    hints = get_type_hints(kind, include_extras=True)
+    hints = _hints(kind)
     found = {}
     for field in dataclasses.fields(kind):
         named = [extra.name for extra in getattr(hints[field.name], "__metadata__", ()) if isinstance(extra, Key)]

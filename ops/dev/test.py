@@ -25,7 +25,7 @@ from pathlib import Path
 import pytest
 
 SLOWEST_SHOWN_MAX = 10
-# Quick tests wait for a third of their time and slow ones for more than half, so there are more processes than cores.
+# Quick tests wait for nearly half of their time and slow ones for more, so there are more processes than cores.
 CORES = min(4, os.cpu_count() or 1)
 COMPILE_TIMEOUT_S = 60
 # Memory of one process, without mapped files. A test that leaks fails with MemoryError; without this bound the kernel
@@ -45,7 +45,7 @@ SLEEP_SOURCE = Path(__file__).with_name("faketime_sleep.c")
 QUICK = "not slow and not exhaustive"
 # The arguments that select the tests, and the number of processes.
 CHOICES: dict[str, tuple[list[str], int]] = {
-    "": (["-m", QUICK], CORES + 2),
+    "": (["-m", QUICK], CORES + 4),
     "--slow-too": (["-m", "not exhaustive"], CORES + 2),
     "--slow-only": (["-m", "slow and not exhaustive"], CORES + 2),
     "--exhaustive": (["-m", "exhaustive"], CORES + 1),

@@ -71,7 +71,7 @@ async def inspected(
     return inspection.virtual_size(len(data))
 
 
-@pytest.mark.parametrize("piece", [100, 65_536, 4 << 20])
+@pytest.mark.parametrize("piece", [pytest.param(100, marks=pytest.mark.slow), 65_536, 4 << 20])
 @pytest.mark.parametrize("disk_format", SAFE)
 async def test_safe_data_pass_unchanged_and_their_virtual_size_is_found(disk_format: str, piece: int) -> None:
     data, size = SAFE[disk_format]

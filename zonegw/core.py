@@ -68,6 +68,8 @@ from zonegw.machine import Machine, wall_clock_us
 from zonegw.notifications.notifier import CorrectingCatalogue, Notifier
 from zonegw.replication.replicator import Replicator
 from zonegw.status import Status
+from zonegw.sync.bulk_copy import BulkCopy
+from zonegw.sync.catch_up import CatchUp
 from zonegw.sync.damaged_rows import DamagedRows
 from zonegw.sync.drainer import Drainer
 from zonegw.sync.feed_consumer import FeedConsumer
@@ -189,6 +191,10 @@ class Core:
         self.feed = FeedConsumer(
             self.store, self.catalogue, uplink, self.drainer, lifecycle, self.zones, tenants, self.intake, history,
             limits, clock=age_now if clock is time.monotonic else clock,
+            copy=BulkCopy(
+                self.store, self.catalogue, uplink.bulk, self.intake, lifecycle, zone, config.data_dir / "bulk-copy"
+            ),
+            catch_up=CatchUp(self.store, self.catalogue, uplink, self.intake, lifecycle.image_missing),
         )  # fmt: skip
 
         # Use cases.
@@ -302,6 +308,7 @@ class Core:
             "deduplication": self.upkeep.run,
             "scrub": self.scrub.run,
             "room": self.held.watch,
+            "bulk copy": self.feed.remove_copied_files,
         }
         if self.keystone_tokens is not None:
             tasks["keystone"] = self.keystone_tokens.keystone.keep_logged_in

@@ -456,6 +456,7 @@ class Reoffer(TypedDict):
 class BootstrapChunk(TypedDict):
     images: list[Image]
     start: Position
+    total: NotRequired[int]  # of all images; 0 with a filter, and from a registry without bulk reads
 
 
 class ImageChange(TypedDict):

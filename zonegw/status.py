@@ -30,6 +30,7 @@ from zonegw.identity.unified_limits import UnifiedLimits
 from zonegw.interzone.copy_steps import totals
 from zonegw.notifications.publisher import SWITCHED_OFF, Publisher
 from zonegw.replication.replicator import Replicator
+from zonegw.sync import bulk_copy
 from zonegw.sync.drainer import Drainer
 from zonegw.sync.feed_consumer import FeedConsumer
 from zonegw.sync.revocations import Revocations
@@ -123,6 +124,7 @@ class Status:
         return {
             "zone": self.config.zone, "gateway": self.config.gateway, "state": self.state,
             "staleness_s": self.staleness_s(), "feed_position": self.cursor(), "feed_resyncs": self.feed.resyncs,
+            "bulk_copy": bulk_copy.document(read),
             "heartbeat_unanswered_s": self.uplink.unanswered_s(),
             "catalogue_images": self.catalogue.count(read), "queue_depth": self.queue.depth(read),
             "queue_oldest_s": self._oldest_s(), "parked": self.queue.parked_count(read),

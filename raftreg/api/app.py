@@ -19,6 +19,7 @@ from prometheus_client.metrics_core import Metric
 from raftreg import config as configuration
 from raftreg import errors
 from raftreg.api import rights
+from raftreg.api.bulk import Bulk
 from raftreg.api.certificates import Certificates
 from raftreg.api.changefeed import Feed
 from raftreg.api.changes import Changes
@@ -122,7 +123,7 @@ def build_app(
     console = Console(context, holder.api_client_context(observers=False) if config.api_tls else None)
     for handlers in (
         Images(context), Deletions(context), Projects(context), Metadefs(context), Zones(context), Changes(context),
-        Imports(context),
+        Imports(context), Bulk(context),
         Leader(context), Voters(context, voters), Joins(context), Level(context, levels), Integrity(context, integrity),
         Retirement(context), Certificates(context), Heartbeats(context), OpenApi(context), Status(context, checks),
         Rules(context), console,

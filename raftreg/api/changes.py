@@ -18,6 +18,7 @@ from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import ALL, FILTERS, FeedFilter, parse_filter
 from raftreg.state import queries
 from raftreg.state.schema import ChangesCompacted, Image
+from raftreg.state.tables import read_head
 
 logger = logging.getLogger(__name__)
 
@@ -125,6 +126,8 @@ class Changes:
         as_msgpack = wants_msgpack(request)
         rows, after = fill_page(read, after, rows_max, limits.page_bytes_max, as_msgpack=as_msgpack)
         rest = {"next": after, "start": f"{context.epoch}.{queries.revision(view)}"}
+        if wanted == known == ALL:
+            rest["total"] = read_head(view).images
         return context.encoded(wire.encode_page("images", rows, rest, as_msgpack=as_msgpack), as_msgpack)
 
     def _filter(self, request: web.Request, prefix: str = "") -> FeedFilter:

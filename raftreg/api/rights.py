@@ -50,6 +50,7 @@ ROUTES: Mapping[str, Rights] = {
     f"POST {_V1}/images/by-data": _ALL,
     f"GET {_V1}/changes": _ALL,
     f"GET {_V1}/bootstrap": _ALL,
+    f"GET {_V1}/copy": _ALL,
     f"GET {_V1}/projects": _ALL,
     f"GET {_V1}/projects/{{project}}": _ALL,
     f"GET {_V1}/metadefs": _ALL,

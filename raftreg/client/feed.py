@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import AsyncGenerator
-from typing import TypedDict, cast
+from typing import NotRequired, TypedDict, cast
 
 import aiohttp
 import msgpack
@@ -36,6 +36,7 @@ class BootstrapChunk(TypedDict):
     images: list[Image]
     start: str
     next: int | None
+    total: NotRequired[int]
 
 
 class FeedRequests(Requests):

@@ -169,7 +169,7 @@ def _status(arguments: argparse.Namespace) -> int:
 
 def _status_table(document: dict[str, Any]) -> PlainTable:
     table = PlainTable(title=f"gateway {document['gateway']} of zone {document['zone']}", show_header=False)
-    block = document["block"]
+    block, copy = document["block"], document.get("bulk_copy")
     rows = {
         "state": document["state"],
         **_group_rows(document),
@@ -182,6 +182,7 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
         "block": f"{block['first']} to {block['last']}, next {block['next']}" if block else "none",
         "feed position": document["feed_position"],
         "catalogue": f"{document['catalogue_images']} images",
+        **({"bulk copy": f"{copy['percent']}% of {copy['images']} images"} if copy else {}),
         "images lacking data": str(document["images_lacking_data"]),
         **_empty_start(document.get("began_empty")),
         "sessions lost": str(len(document["sessions_lost"])),

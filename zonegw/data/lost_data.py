@@ -14,6 +14,7 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection
 from contextlib import aclosing
+from heapq import merge
 from itertools import islice
 from typing import Literal, Protocol
 
@@ -27,8 +28,9 @@ from zonegw.blobs.ledger import manifests, owners
 from zonegw.blobs.mounts import Mounts
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
-from zonegw.database import listing, replicas
+from zonegw.database import replicas
 from zonegw.database.quarantine import skipped
+from zonegw.database.store import pack, uuid_text
 from zonegw.errors import DataUnavailable, GatewayError
 from zonegw.images.images import Changes, Images, Request
 from zonegw.records import Image, Location
@@ -235,14 +237,20 @@ class LostData:
         return found is not None and location["size"] in (None, found.size)
 
     def _copies(self, after: bytes | None, stores: Collection[str]) -> list[tuple[bytes, str, list[Location]]]:
-        """The next images with their locations in these stores; each with its place in the order."""
+        """Of the next images, the last one and those with data in this zone: key, UUID, locations in these stores.
+        In a large cloud most images are elsewhere, so rows are read in their order and searched without decoding."""
         read, catalogue = self._images.store.read(), self._images.catalogue
-        walker = listing.walk(read, listing.EVERY, "created_at", reverse=False, after=after)
+        start, here = b"" if after is None else after + b"\x00", pack("zone") + pack(self._own.zone)
+        stored = merge(read.scan("catalogue", start), read.scan("overlay", start))
+        found = list(islice(stored, self._limits.list_chunk_rows))
         rows: list[tuple[bytes, str, list[Location]]] = []
-        for place, uuid in islice(walker, self._limits.list_chunk_rows):
-            rows.append((place, uuid, []))
+        for key in dict.fromkeys(key for key, row in found if here in row or key == found[-1][0]):
+            uuid = uuid_text(key)
+            rows.append((key, uuid, []))
             with skipped(f"image {uuid}"):
                 image = catalogue.registered(read, uuid)
+                if catalogue.has_pending(read, uuid) and catalogue.get(read, uuid) is None:
+                    continue  # deleted here
                 checked = [at for at in (image["locations"] if image else ()) if self._is_in(stores, at)]
                 checked = [at for at in checked if not owners.is_damaged(read, at["key"])]
                 rows[-1][2].extend(at for at in checked if image and owners.owns(read, image, at))

@@ -91,7 +91,9 @@ class Catalogue:
         one is forgotten."""
         txn.put("deleted", key_of(uuid), b"")
         if txn.count("deleted") > rows_max:
-            txn.delete("deleted", next(txn.scan("deleted"))[0])
+            # Always the lowest key would leave only high ones, and nearly every new one would be the lowest.
+            other = next(txn.scan("deleted", key_of(uuid) + b"\x00"), None) or next(txn.scan("deleted"))
+            txn.delete("deleted", other[0])
 
     def forget_deleted(self, txn: Txn, uuid: str) -> None:
         """The UUID is free again, since its import was undone."""
@@ -438,6 +440,12 @@ class Catalogue:
     def begin_bootstrap(self, txn: Txn) -> None:
         """Begin a pass. Images that it does not bring again are `unseen`."""
         txn.put_row("meta", _PASS, self._pass(txn) + 1)
+        if self.position(txn) is None:  # what an unfinished pass has left may be of any epoch
+            txn.put_row("meta", _EPOCH_PASS, self._pass(txn))
+
+    def present_pass(self, txn: Txn) -> int:
+        """The number of the last pass that has begun. A row of the catalogue is [pass, image]."""
+        return self._pass(txn)
 
     def unseen(self, txn: Txn, after: bytes, rows: int) -> tuple[list[bytes], bytes | None]:
         """Keys among the next `rows` that the present pass has not brought, and where to continue."""

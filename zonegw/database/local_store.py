@@ -16,6 +16,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -95,6 +96,17 @@ class _LocalTxn(Txn):
     def count(self, table: str) -> int:
         return int(self._txn.stat(self._dbs[table])["entries"])
 
+    def append(self, table: str, rows: list[tuple[bytes, bytes]]) -> None:
+        """LMDB fills pages only at the end of a table, so the rows that follow are taken out and appended too."""
+        following = list(islice(self.scan(table, rows[0][0]), len(rows))) if rows else []
+        are_few = len(following) < len(rows)
+        if following and are_few:
+            for key, _ in following:
+                self.delete(table, key)
+            rows = sorted(dict(following + rows).items())
+        with self._txn.cursor(db=self._dbs[table]) as cursor:
+            cursor.putmulti(rows, append=are_few)
+
     def pages(self) -> int:
         """How many pages hold rows."""
         stats = (self._txn.stat(db) for db in self._dbs.values())
@@ -123,7 +135,7 @@ class LocalStore(Store):
         refuse_empty(directory)
         self.env = lmdb.open(
             str(directory), map_size=limits.store_map_size_bytes, max_dbs=len(TABLES) + 1, max_readers=16, mode=0o600,
-            sync=sync,
+            sync=sync, readahead=False,
         )  # fmt: skip
         mapped_file.complete(self.env, directory)
         self._dbs = {name: self.env.open_db(name.encode()) for name in TABLES}

@@ -117,6 +117,11 @@ class Txn(ABC):
     @abstractmethod
     def count(self, table: str) -> int: ...
 
+    def append(self, table: str, rows: list[tuple[bytes, bytes]]) -> None:
+        """Put rows that are sorted by key, and that few rows of the table follow. Equal keys have equal values."""
+        for key, value in rows:
+            self.put(table, key, value)
+
     def after_commit(self, callback: Callable[[], None]) -> None:
         """Call `callback` once the rows of this transaction are on the disk; never if the transaction fails. It is
         called once per commit, however often it was registered, and may write to the store."""

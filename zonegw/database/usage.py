@@ -14,6 +14,8 @@ from zonegw.records import Image
 
 # Set once all images are counted.
 _COUNTED = b"usage.kept"
+SHARE_BYTES = 28
+_NO_SHARE = bytes(SHARE_BYTES)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +46,19 @@ def update(txn: Txn, before: Image | None, after: Image | None) -> None:
         _add(txn, *new, sign=1)
 
 
+def packed_share(image: Image) -> bytes:
+    """What the image adds to the sums, in SHARE_BYTES."""
+    project, _, size_bytes = _share(image)
+    return _NO_SHARE if project is None else _key(project) + size_bytes.to_bytes(SHARE_BYTES - 16)
+
+
+def add_packed(txn: Txn, shares: Iterable[bytes]) -> None:
+    """Readers see new images with these results of `packed_share`."""
+    for share in shares:
+        if share != _NO_SHARE:
+            _add_at(txn, share[:16], 1, int.from_bytes(share[16:]))
+
+
 def begin(txn: Txn, images: Iterable[Image]) -> None:
     """Count all `images` of a store in which that was not done yet, or must be done again."""
     if txn.get("meta", _COUNTED) is None:
@@ -70,16 +85,19 @@ def _share(image: Image | None) -> tuple[str | None, int, int]:
 
 
 def _add(txn: Txn, project: str | None, images: int, size_bytes: int, *, sign: int) -> None:
-    if project is None:
-        return
-    used = of(txn, project)
-    total = used.size_bytes + sign * size_bytes
+    if project is not None:
+        _add_at(txn, _key(project), sign * images, sign * size_bytes)
+
+
+def _add_at(txn: Txn, key: bytes, images: int, size_bytes: int) -> None:
+    used = txn.row("usage", key) or (0, 0)
+    total = int(used[1]) + size_bytes
     # Sizes that a gateway has made up can sum to more than a packed integer holds.
-    row = [used.images + sign * images, total if total < 1 << 64 else str(total)]
+    row = [used[0] + images, total if total < 1 << 64 else str(total)]
     if row[0]:
-        txn.put_row("usage", _key(project), row)
+        txn.put_row("usage", key, row)
     else:
-        txn.delete("usage", _key(project))
+        txn.delete("usage", key)
 
 
 def _key(project: str) -> bytes:

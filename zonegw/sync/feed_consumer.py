@@ -22,6 +22,9 @@ from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store, Txn
 from zonegw.errors import Degraded, FeedGone, RegistryAway, RegistryRefused, StorageFull
 from zonegw.records import BootstrapChunk, FeedMessage, Image, Metadef, Position
+from zonegw.sync import bulk_copy
+from zonegw.sync.bulk_copy import BulkCopy
+from zonegw.sync.catch_up import CatchUp
 from zonegw.sync.history import History
 from zonegw.sync.intake import Intake
 from zonegw.sync.last_contact import LastContact, machine_clocks
@@ -68,7 +71,7 @@ class FeedConsumer:
     def __init__(
         self, store: Store, catalogue: Catalogue, source: Source, session: Session, data: DataLifecycle, zones: Zones,
         tenants: TenantSet, intake: Intake, history: History, limits: Limits, *,
-        clock: Callable[[], float] = time.monotonic,
+        clock: Callable[[], float] = time.monotonic, copy: BulkCopy | None = None, catch_up: CatchUp | None = None,
     ) -> None:  # fmt: skip
         self._store = store
         self._catalogue = catalogue
@@ -80,13 +83,14 @@ class FeedConsumer:
         self._session = session
         self._data = data
         self._zones = zones
+        self._copy, self._catch_up = copy, catch_up
         self._clock = clock
         self._began_at = clock()
         self._complete_to: float | None = None
         lasting = machine_clocks if clock is age_now else lambda: {"simulated": clock()}
         self._last_contact = LastContact(store, clock, lasting)
         self._confirmations: deque[tuple[Position, float]] = deque()
-        self._resync = False
+        self._resync = self._has_gap = False
         self.current = False
         self.last_error: str | None = None
         self.resyncs = 0
@@ -168,7 +172,7 @@ class FeedConsumer:
                 await self._consume()
             except FeedGone as error:
                 logger.warning("changefeed: resync because of %s", error)
-                self._resync = True
+                self._has_gap = True
                 self.resyncs += 1
             except (RegistryAway, RegistryRefused, StorageFull, TimeoutError) as error:
                 self.last_error = str(error) or "the feed fell silent"
@@ -177,17 +181,40 @@ class FeedConsumer:
                 self.current = False
             await asyncio.sleep(self._backoff.next_s())
 
-    async def _consume(self) -> None:
-        await self._history.settle()
+    async def remove_copied_files(self) -> None:
+        """At any gateway of a group: remove the files of a bulk copy once the catalogue is complete; never returns."""
+        await self.reached((0, 1))
+        if self._copy is not None:
+            await self._copy.remove_files()
+        await asyncio.Event().wait()
+
+    async def _make_complete(self) -> None:
+        """Bring the catalogue to a position from which the changefeed continues."""
+        if self._copy is not None and (start := await self._copy.complete(self._is_copy_wanted)):
+            await self._enter(start, {})
+        if self._has_gap:
+            is_enough = not self._resync and self._tenants.wants_all and self._tenants.holds_all(self._store.read())
+            if is_enough and self._catch_up is not None and (start := await self._catch_up.run()):
+                await self._enter(start, {})
+            else:
+                self._resync = True
+            self._has_gap = False
         read = self._store.read()
         if self._resync or self._catalogue.position(read) is None or self._tenants.needs_bootstrap(read):
             self._resync = False  # before, since the bootstrap may have passed an image that is asked for meanwhile
             try:
                 await self._bootstrap()
             except BaseException:
-                self._resync = True
+                # Without a position the next attempt comes anyway, and may go on with a bulk copy.
+                self._resync |= self._catalogue.position(self._store.committed()) is not None
                 raise
-            self._zones.refresh_soon()  # the feed will not contain changes from before the bootstrap
+
+    def _is_copy_wanted(self, start: Position) -> bool:
+        return self._tenants.wants_all and (self._session.entered_at() or start)[0] == start[0]
+
+    async def _consume(self) -> None:
+        await self._history.settle()
+        await self._make_complete()
         if not metadefs.are_complete(self._store.read()):
             found = await self._source.metadefs()
             with self._store.transaction(reserved=True) as txn:
@@ -274,7 +301,6 @@ class FeedConsumer:
         """Copy every image, merged by version; then drop those that the registry no longer has."""
         with self._store.transaction() as txn:
             self._catalogue.begin_bootstrap(txn)
-            metadefs.begin_bootstrap(txn)
             self._tenants.begin(txn)
             set_aside = self._intake.quarantine.begin_resync(txn)
         start: Position | None = None
@@ -282,23 +308,43 @@ class FeedConsumer:
             if start is None:
                 start = chunk["start"]
                 await self._check_epoch(start)
+                if await self._copied(start, chunk.get("total", 0)):
+                    return await self._enter(start, set_aside)
             self._check_start(start)
             self._intake.images(chunk["images"], start[1])
             await self._store.durable()
         if start is None:
             raise RegistryAway("the bootstrap was empty: not even its position arrived")
         await self._piecewise(self._forget_unseen)
+        return await self._enter(start, set_aside)
+
+    async def _copied(self, start: Position, images: int) -> bool:
+        """Make a bulk copy, if that suits so many images."""
+        if self._copy is None or not self._copy.suits(images):
+            return False
+        self._check_start(start)
+        self.last_error = None
+        await self._copy.begin(start, images)
+        if await self._copy.complete(self._is_copy_wanted) is None:
+            raise RegistryAway("the bulk copy was given up, and the images are read again")
+        return True
+
+    async def _enter(self, start: Position, set_aside: dict[bytes, int]) -> None:
+        """The catalogue has the registry's images as of `start` or later, and no others."""
         await self._piecewise(self._miss_acked)
         await self._piecewise(partial(self._catalogue.settle_overlay, revision=start[1]))
         with self._store.transaction() as txn:
             self._catalogue.begin_epoch(txn, start)
             self._catalogue.advance(txn, start)
             self._tenants.done(txn)
+            bulk_copy.end(txn)
+            metadefs.begin_bootstrap(txn)
             self._intake.quarantine.end_resync(txn, set_aside)
             txn.after_commit(self.position_moved)
         await self._store.durable()
         self._session.wake()
         self._data.resynced()
+        self._zones.refresh_soon()  # the feed will not contain changes from before the bootstrap
         logger.info("bootstrapped up to %s", start)
 
     async def _check_epoch(self, start: Position) -> None:

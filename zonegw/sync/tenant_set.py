@@ -24,6 +24,14 @@ class TenantSet:
         self._wanted = wanted
         self._query_max_bytes = query_max_bytes
 
+    @property
+    def wants_all(self) -> bool:
+        return not self._wanted
+
+    def holds_all(self, txn: Txn) -> bool:
+        """Whether the catalogue is one of all images, and no change of that has begun."""
+        return self._noted(txn) == (frozenset(), None)
+
     def needs_bootstrap(self, txn: Txn) -> bool:
         """Whether the configured set can be reached only by a new bootstrap."""
         held, filling = self._noted(txn)

@@ -38,6 +38,7 @@ from zonegw.records import (
     Position,
     SessionOperation,
 )
+from zonegw.sync.bulk_reads import BulkReads
 from zonegw.sync.takeover import Takeover
 
 logger = logging.getLogger(__name__)
@@ -108,6 +109,7 @@ class Uplink:
         self._client = client or _registry_client(config, holder)
         self._holder = holder
         self._wanted = FeedFilter(tenants=frozenset(config.tenants), replica_zone=config.zone)
+        self.bulk = BulkReads(self._client, _translated)
         self.takeover = Takeover(self._client, config.zone, _translated)
         self._failures = config.limits.heartbeat_failures_max - was_up
         self._registered = False
@@ -332,7 +334,8 @@ class Uplink:
         """All images of the configured tenants."""
         with _translated():
             async for chunk in self._client.bootstrap(wanted=self._wanted):
-                yield {"images": cast("list[Image]", chunk["images"]), "start": _position(chunk["start"])}
+                images = cast("list[Image]", chunk["images"])
+                yield {"images": images, "start": _position(chunk["start"]), "total": chunk.get("total", 0)}
 
     def shows(self, image: Access) -> bool:
         """Whether the image belongs to the configured tenants or is replicated here, so that the feed has it."""

@@ -313,6 +313,7 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
     await checked("GET", f"images/{UUID}/history?after=0", accept=accept)
     fates = [{"number": number, "uuid": UUID} for number in (1, 999)]
     await checked("POST", "images/fates?consistency=stale", {"images": fates}, accept=accept)
+    await checked("GET", "copy?since=1", accept=accept)
     await checked("POST", "images/by-data", {"keys": ["k", "none"]}, accept=accept)
     await checked("POST", "zones/ams/deletions", {"numbers": [1, 2]}, accept=accept)
     await checked("POST", "ids", {"count": 3}, accept=accept)

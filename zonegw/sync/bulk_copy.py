@@ -1,0 +1,283 @@
+"""Bulk copy: fills an empty catalogue with all images of a large cloud.
+
+Put one by one, each image would rewrite a dozen pages of the database, and leave them half empty. So the rows of all
+tables are first sorted on the disk (`spool`), and then appended. The indexes come first: readers ignore entries without
+an image, and an image that clients can change has all of its entries.
+
+The progress is a row that commits with the work. The spool belongs to one machine: without it the copy is given up.
+"""
+
+import asyncio
+import logging
+import shutil
+import struct
+from bisect import bisect_right
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from itertools import islice, repeat
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+import msgspec
+
+from zonegw.database import listing, replicas, usage
+from zonegw.database.catalogue import Catalogue
+from zonegw.database.quarantine import skipped
+from zonegw.database.store import Store, Txn, pack, u64, unpack, uuid_text
+from zonegw.records import Image, Position
+from zonegw.sync import registry_images
+from zonegw.sync.bulk_reads import Batch, BulkReads, NoBulkReads
+from zonegw.sync.intake import DataLifecycle, Intake
+from zonegw.sync.spool import Spool, SpoolLost
+
+logger = logging.getLogger(__name__)
+
+# Fewer take a few seconds one by one.
+IMAGES_MIN = 10_000
+# Of records that are sorted in memory; those of about 15,000 images.
+RUN_BYTES = 32 << 20
+# What is done between two turns of other tasks: some milliseconds, also in a group.
+STEP_IMAGES, STEP_ROWS = 200, 2000
+
+_ROW = b"feed.copy"
+_TABLES = ("listing", "numbers", "catalogue")
+# What precedes a row of the catalogue in the spool: key, number, whether the zone has or owes its data, its usage.
+_HEAD = struct.Struct(f">16sQ?{usage.SHARE_BYTES}s")
+
+
+class _Progress(msgspec.Struct):
+    """`after` is the last image number in the spool, None once it has all. The first `tables` are written, and the next
+    one up to the record that begins with `last`. `spool` is empty if the copy is being given up."""
+
+    spool: str
+    feed_pass: int
+    start: Position
+    images: int
+    after: int | None = 0
+    fetched: int = 0
+    runs: int = 0
+    spooled_bytes: int = 0
+    tables: int = 0
+    last: bytes = b""
+    written_bytes: int = 0
+
+    @classmethod
+    def read(cls, txn: Txn) -> "_Progress | None":
+        row = txn.row("meta", _ROW)
+        return None if row is None else msgspec.convert(row, cls)
+
+    def save(self, txn: Txn) -> None:
+        txn.put_row("meta", _ROW, msgspec.structs.asdict(self))
+
+
+def document(txn: Txn) -> dict[str, Any] | None:
+    """The progress for the status. Fetching and writing count half each."""
+    if (at := _Progress.read(txn)) is None:
+        return None
+    fetched = 1 if at.after is None else min(1, at.fetched / max(1, at.images))
+    percent = int(50 * (fetched + at.written_bytes / max(1, at.spooled_bytes)))
+    return {"images": at.images, "fetched": at.fetched, "percent": percent}
+
+
+def end(txn: Txn) -> None:
+    """In the transaction that gives the catalogue its position."""
+    txn.delete("meta", _ROW)
+
+
+async def batches(reads: BulkReads, after: int, since: int = 0) -> AsyncGenerator[Batch]:
+    """All batches after an image number. The next one is on its way while the caller works."""
+    coming = asyncio.create_task(reads.batch(after, since))
+    try:
+        while (batch := await coming).next is not None:
+            coming = asyncio.create_task(reads.batch(batch.next, since))
+            yield batch
+        yield batch
+    finally:
+        coming.cancel()
+        await asyncio.gather(coming, return_exceptions=True)
+
+
+class _Outdated(Exception):
+    """What was copied so far is not what the catalogue needs."""
+
+
+class BulkCopy:
+    """Keeps its spool below `directory`."""
+
+    def __init__(
+        self, store: Store, catalogue: Catalogue, reads: BulkReads, intake: Intake, data: DataLifecycle, zone: str,
+        directory: Path,
+    ) -> None:  # fmt: skip
+        self._store, self._catalogue, self._reads, self._intake, self._data = store, catalogue, reads, intake, data
+        self._zone, self._directory = zone, directory
+
+    def suits(self, images: int) -> bool:
+        """Whether the catalogue is empty, and so many images are worth a copy."""
+        read = self._store.read()
+        return images >= IMAGES_MIN and self._catalogue.position(read) is None and not self._catalogue.count(read)
+
+    async def begin(self, start: Position, images: int) -> None:
+        """Prepare `complete`. At `start` the registry had so many images."""
+        await self.remove_files()
+        progress = _Progress(uuid4().hex, self._catalogue.present_pass(self._store.read()), start, images)
+        (self._directory / progress.spool).mkdir(mode=0o700, parents=True)
+        await self._save(progress)
+        logger.info("copying %d images from the registry; `zonegw status` shows the progress", images)
+
+    async def complete(self, is_wanted: Callable[[Position], bool]) -> Position | None:
+        """Complete the copy that has begun, and return from where to follow the changefeed. None: there is no copy, or
+        it was given up, also because a copy from its position no longer `is_wanted`."""
+        if (progress := _Progress.read(self._store.read())) is None:
+            return None
+        try:
+            if not progress.spool or not (self._directory / progress.spool).is_dir():
+                raise SpoolLost("its files are not on this machine")
+            self._check(progress, is_wanted)
+            if progress.after is not None:
+                await self._fetch(progress, progress.after)
+            for table in _TABLES[progress.tables :]:
+                await self._write(progress, table)
+            self._check(progress, is_wanted)
+        except (SpoolLost, NoBulkReads, _Outdated) as error:
+            logger.warning("the bulk copy is given up, and the images are read again: %s", error)
+            await self._give_up(progress)
+            return None
+        return progress.start
+
+    def _check(self, progress: _Progress, is_wanted: Callable[[Position], bool]) -> None:
+        if progress.feed_pass != self._catalogue.present_pass(self._store.read()):
+            raise _Outdated("an earlier release has read images meanwhile")
+        if not is_wanted(progress.start):
+            raise _Outdated("the registry's epoch or the zone's projects have changed")
+
+    async def remove_files(self) -> None:
+        if self._directory.exists():
+            await asyncio.to_thread(shutil.rmtree, self._directory, ignore_errors=True)
+
+    async def _save(self, progress: _Progress) -> None:
+        with self._store.transaction() as txn:
+            progress.save(txn)
+        await self._store.durable()
+
+    # From the registry to the spool.
+
+    async def _fetch(self, progress: _Progress, after: int) -> None:
+        run: tuple[list[bytes], ...] = [], [], []
+        size = 0
+        async with aclosing(batches(self._reads, after)) as coming:
+            async for batch in coming:
+                if batch.start[0] != progress.start[0]:
+                    raise _Outdated("the registry has begun a new epoch")
+                for first in range(0, len(batch.images), STEP_IMAGES):
+                    made = self._records(batch.images[first : first + STEP_IMAGES], progress)
+                    for records, more in zip(run, made, strict=True):
+                        records.extend(sorted(more))  # shortens the run's sort, which holds the interpreter
+                        size += sum(map(len, more))
+                    await asyncio.sleep(0)
+                progress.fetched += len(batch.images)
+                if size >= RUN_BYTES or batch.next is None:
+                    self._store.check_room(self._store.limits.store_reserve_bytes)
+                    for table, records in zip(_TABLES, run, strict=True):
+                        spool = Spool(self._directory / progress.spool, table)
+                        await asyncio.to_thread(spool.write, progress.runs, records)
+                    progress.after, progress.runs = batch.next, progress.runs + 1
+                    progress.spooled_bytes += size
+                    await self._save(progress)
+                    run, size = ([], [], []), 0
+
+    def _records(self, images: list[msgspec.Raw], progress: _Progress) -> tuple[list[bytes], ...]:
+        """The records for each of _TABLES."""
+        entries: list[bytes] = []
+        numbers, rows, zone = [], [], self._zone
+        row_start = pack([progress.feed_pass, None])[:-1]
+        for encoded in map(bytes, images):
+            image: Image = unpack(encoded)
+            if not registry_images.is_valid(image):
+                self._intake.images([image], progress.start[1])  # sets it aside
+                continue
+            key = bytes.fromhex(image["uuid"].replace("-", ""))
+            is_here = zone in replicas.of(image) or zone in [at["zone"] for at in image["locations"]]
+            entries += listing.keys(image, zone=zone)
+            numbers.append(u64(image["number"]) + key)
+            rows.append(_HEAD.pack(key, image["number"], is_here, usage.packed_share(image)) + row_start + encoded)
+        return entries, numbers, rows
+
+    # From the spool to the database.
+
+    async def _write(self, progress: _Progress, table: str) -> None:
+        spool = Spool(self._directory / progress.spool, table)
+        merged, written = spool.merged(progress.runs), progress.last and progress.last + b"\xff"
+        while (records := await asyncio.to_thread(next, merged, None)) is not None:
+            for first in range(bisect_right(records, written), len(records), STEP_ROWS):
+                step = records[first : first + STEP_ROWS]
+                with self._store.transaction(reserved=True) as txn:
+                    if table == "listing":
+                        txn.append(table, list(zip(step, repeat(b""))))
+                    elif table == "numbers":
+                        txn.append(table, [(record[:8], record[8:]) for record in step])
+                    else:
+                        self._write_images(txn, step)
+                    progress.last = step[-1][: _HEAD.size] if table == "catalogue" else step[-1]
+                    progress.written_bytes += sum(map(len, step))
+                    progress.save(txn)
+                await self._store.pause()
+        progress.tables, progress.last = progress.tables + 1, b""
+        await self._save(progress)
+        await asyncio.to_thread(spool.remove, progress.runs)
+
+    def _write_images(self, txn: Txn, records: list[bytes]) -> None:
+        rows: dict[bytes, bytes] = {}
+        shares, known, here = [], [], []
+        for record in records:
+            key, _, is_here, share = _HEAD.unpack_from(record)
+            # This zone has created it meanwhile, or it came twice, because its import was undone and repeated.
+            if key in rows or txn.get("overlay", key) or txn.get("catalogue", key):
+                known.append(unpack(record[_HEAD.size :])[1])
+            else:
+                rows[key] = record[_HEAD.size :]
+                shares.append(share)
+            if is_here:
+                here.append(uuid_text(key))
+        txn.append("catalogue", list(rows.items()))
+        usage.add_packed(txn, shares)
+        for image in known:
+            self._merge(txn, image)
+        for uuid in here:
+            with skipped(f"the data of image {uuid}"):
+                self._data.image_arrived(txn, uuid)
+
+    def _merge(self, txn: Txn, image: Image) -> None:
+        """Take the image's entries back, and put it as a bootstrap does."""
+        txn.delete("numbers", u64(image["number"]))
+        for entry in listing.keys(image, zone=self._zone):
+            txn.delete("listing", entry)
+        listing.reindex(txn, None, self._catalogue.get(txn, image["uuid"]), self._zone)
+        self._catalogue.put_bootstrapped(txn, image)
+
+    # Giving up.
+
+    async def _give_up(self, progress: _Progress) -> None:
+        """Remove the entries of images that were not written. Those that were stay for the next bootstrap."""
+        progress.spool = ""
+        await self._save(progress)
+        await self.remove_files()
+        is_untouched = progress.feed_pass == self._catalogue.present_pass(self._store.read())
+        for table in ("listing", "numbers") if progress.written_bytes else ():
+            after = b""
+            while rows := list(islice(self._store.read().scan(table, after), STEP_ROWS)):
+                with self._store.transaction() as txn:
+                    for entry, value in rows:
+                        if not self._belongs(txn, entry, value or entry[-16:], is_untouched=is_untouched):
+                            txn.delete(table, entry)
+                after = rows[-1][0] + b"\x00"
+                await self._store.pause()
+        with self._store.transaction() as txn:
+            end(txn)
+
+    def _belongs(self, txn: Txn, entry: bytes, key: bytes, *, is_untouched: bool) -> bool:
+        if txn.get("overlay", key) is None and is_untouched:
+            return txn.get("catalogue", key) is not None
+        if (image := self._catalogue.get(txn, uuid_text(key))) is None:
+            return False
+        return entry in {u64(image["number"] or 0), *listing.keys(image, zone=self._zone), *listing.keys(image)}

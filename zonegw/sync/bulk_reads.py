@@ -1,0 +1,75 @@
+"""Reads of many images from the registry (`raftreg.api.bulk`). They go to the leader only if no other peer answers."""
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from math import inf
+from typing import Any
+
+import msgspec
+import zstandard
+
+from raftreg import errors
+from raftreg.client.client import Client
+from raftreg.client.requests import Attempt, query_of
+from raftreg.protocol import wire
+from zonegw.errors import AnswerUnreadable
+from zonegw.records import Position
+
+# For one batch at 150 kbit/s.
+_BATCH_MAX_S = 30.0
+# Above a full batch and one more step of the largest images.
+_BATCH_MAX_BYTES = 128 << 20
+
+
+class NoBulkReads(Exception):
+    """The peers that answer have an earlier release."""
+
+
+@dataclass(frozen=True, slots=True)
+class Batch:
+    """Images by number, each still encoded, as of `start` or later. `next` is None after the last one."""
+
+    images: list[msgspec.Raw]
+    unchanged: list[int]
+    next: int | None
+    start: Position
+
+
+class BulkReads:
+    """All calls raise RegistryAway and RegistryRefused."""
+
+    def __init__(self, client: Client, translated: Callable[[], AbstractContextManager[None]]) -> None:
+        self._client, self._translated = client, translated
+
+    async def batch(self, after: int, since: int = 0) -> Batch:
+        """The images after a number; those without a change after the revision `since` are `unchanged`. Raises
+        NoBulkReads."""
+        query = query_of({"after": after, "since": since})
+        with self._translated():
+            answer = await self._ask(Attempt("GET", f"{wire.PREFIX}/copy", query, None, dict(self._client.headers)))
+        try:
+            if not 0 < zstandard.frame_content_size(answer["images"]) <= _BATCH_MAX_BYTES:
+                raise ValueError("it is too large")
+            images = msgspec.msgpack.decode(zstandard.decompress(answer["images"]), type=list[msgspec.Raw])
+            start = wire.parse_cursor(answer["start"])
+            return Batch(images, answer["unchanged"], answer["next"], (start.epoch, start.revision))
+        except (zstandard.ZstdError, msgspec.DecodeError, LookupError, TypeError, ValueError) as error:
+            raise AnswerUnreadable(f"a batch of images from the registry can't be read: {error}") from error
+
+    async def _ask(self, attempt: Attempt) -> Any:
+        """Ask each peer once, the nearest first."""
+        endpoints = self._client.endpoints
+        self._client.nearest()  # measures those that have failed
+        failure: Exception | None = None
+        for endpoint in sorted(
+            endpoints.readers(), key=lambda one: (one.failures > 0, one is endpoints.preferred, one.rtt_s or inf)
+        ):
+            try:
+                return await self._client.once(attempt, endpoint, _BATCH_MAX_S)
+            except errors.NotFound:
+                failure = NoBulkReads("the registry has an earlier release")
+            except (errors.Unavailable, errors.TooManyRequests, errors.Indefinite) as error:
+                endpoints.avoid(endpoint)
+                failure = failure or error
+        raise failure or errors.Unreachable("no peer is known")

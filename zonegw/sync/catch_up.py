@@ -1,0 +1,80 @@
+"""Catch-up: the resync of a large catalogue whose next changes were compacted, as after a long copy or outage.
+
+The registry sends the images that have changed since the catalogue's position, and only the numbers of the others. An
+image whose number it doesn't name is gone.
+"""
+
+from collections.abc import Callable
+from contextlib import aclosing
+from itertools import islice
+
+from zonegw.database.catalogue import Catalogue, key_of
+from zonegw.database.store import Store, Txn, u64, unpack
+from zonegw.records import Image, Position
+from zonegw.sync import bulk_copy
+from zonegw.sync.bulk_reads import Batch, NoBulkReads
+from zonegw.sync.intake import Intake
+from zonegw.sync.uplink import Uplink
+
+
+class CatchUp:
+    """For a catalogue of all images. `missing` gets each image that it drops."""
+
+    def __init__(
+        self, store: Store, catalogue: Catalogue, uplink: Uplink, intake: Intake, missing: Callable[[Txn, Image], None]
+    ) -> None:
+        self._store, self._catalogue, self._uplink, self._intake = store, catalogue, uplink, intake
+        self._missing = missing
+
+    async def run(self) -> Position | None:
+        """Returns from where to follow the changefeed; None if all images must be read."""
+        read = self._store.read()
+        position = self._catalogue.position(read)
+        if position is None or self._catalogue.count(read) < bulk_copy.IMAGES_MIN:
+            return None
+        start, after = None, 0
+        try:
+            async with aclosing(bulk_copy.batches(self._uplink.bulk, after, position[1])) as coming:
+                async for batch in coming:
+                    if batch.start[0] != position[0] or batch.start < position:
+                        return None
+                    await self._take(batch, after)
+                    start, after = start or batch.start, batch.next or 0
+        except NoBulkReads:
+            return None
+        await self._ask_for_overlaid()
+        return start
+
+    async def _take(self, batch: Batch, after: int) -> None:
+        live = set(map(u64, batch.unchanged))
+        for first in range(0, len(batch.images), bulk_copy.STEP_IMAGES):
+            images = [unpack(bytes(image)) for image in batch.images[first : first + bulk_copy.STEP_IMAGES]]
+            self._intake.images(images, batch.start[1])
+            live.update(u64(image["number"]) for image in images)
+            await self._store.pause()
+        start, end = u64(after + 1), None if batch.next is None else u64(batch.next + 1)
+        while rows := list(islice(self._store.read().scan("numbers", start, end), bulk_copy.STEP_IMAGES)):
+            self._forget([(int.from_bytes(number), key) for number, key in rows if number not in live])
+            start = rows[-1][0] + b"\x00"
+            await self._store.pause()
+
+    async def _ask_for_overlaid(self) -> None:
+        """An image that a pending write hides is not in the table of numbers."""
+        store, after = self._store, b""
+        while rows := list(islice(store.read().scan("overlay", after), store.limits.deletions_batch_max)):
+            if images := [image for key, _ in rows if (image := self._catalogue.intact_copy(store.read(), key))]:
+                statuses = await self._uplink.deletion_status(
+                    [{"number": image["number"], "uuid": image["uuid"]} for image in images]
+                )
+                gone = (image for image, status in zip(images, statuses, strict=True) if status != "live")
+                self._forget([(image["number"], key_of(image["uuid"])) for image in gone])
+            after = rows[-1][0] + b"\x00"
+            await store.pause()
+
+    def _forget(self, images: list[tuple[int, bytes]]) -> None:
+        for number, key in images:
+            known = self._catalogue.intact_copy(self._store.read(), key)
+            if known is not None and known["number"] == number:
+                with self._store.transaction() as txn:
+                    for image in self._catalogue.forget(txn, key):
+                        self._missing(txn, image)

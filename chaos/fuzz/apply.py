@@ -284,6 +284,17 @@ class Fuzzer:
         expiry = self.random.choice(({}, {"history_keep_s": 0}, {"history_keep_s": NUMBER_MAX}))
         return {"op": "compact_changes", "floor": self.random.choice((1, self.revision + 1, NUMBER_MAX)), **expiry}
 
+    def add_archive_file(self) -> Document:
+        return {"op": "add_archive_file", "digest": bytes(16), "size": self.size()}
+
+    def archive_images(self) -> Document:
+        checksums = self.random.choice(({}, {"checksums": [0]}))
+        return {"op": "archive_images", "serial": self.some(1, 2, 9), "numbers": self.numbers[-40:], **checksums}
+
+    def expire_archive_files(self) -> Document:
+        keep_s = self.random.choice((0, NUMBER_MAX))
+        return {"op": "expire_archive_files", "serials": [self.some(1, 2, 9)], "history_keep_s": keep_s}
+
     def set_quota(self) -> Document:
         most = self.random.choice((None, None, None, 0, 5, NUMBER_MAX))
         return {"op": "set_quota", "project": self.random.choice(("p1", "p2")), "images_max": most, "bytes_max": most}

@@ -129,6 +129,9 @@ COMMANDS: Mapping[str, Rights] = {
     "set_zone_lease": _INTERNAL,
     "apply_rules": _INTERNAL,
     "begin_epoch": _INTERNAL,
+    "add_archive_file": _INTERNAL,
+    "archive_images": _INTERNAL,
+    "expire_archive_files": _INTERNAL,
 }
 
 UNKNOWN = "unknown"

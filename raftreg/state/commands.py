@@ -146,6 +146,13 @@ def _numbers(value: Any, name: str) -> None:
         _number(number, f"a number in {name}")
 
 
+def _checksums(value: Any, name: str) -> None:
+    check_list(value, name, CONFIRMATIONS_MAX)
+    check = integer(0, 2**32 - 1)
+    for checksum in value:
+        check(checksum, f"a checksum in {name}")
+
+
 def check_reference(value: Any, name: str) -> None:
     """Check a reference to an image. Raises Invalid."""
     check_fields(value, name, {"number": integer(1), "uuid": uuid, "sequence": integer(1)}, ())
@@ -299,6 +306,9 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
         ("role", "name", "issued_until", "signature"),
     ),
     "compact_changes": ({"floor": integer(1), "history_keep_s": integer(0)}, ("floor",)),
+    "add_archive_file": ({"digest": octets(HASH_BYTES, HASH_BYTES), "size": integer(1)}, ("digest", "size")),
+    "archive_images": ({"serial": integer(1), "numbers": _numbers, "checksums": _checksums}, ("serial", "numbers")),
+    "expire_archive_files": ({"serials": _numbers, "history_keep_s": integer(0)}, ("serials", "history_keep_s")),
     "set_quota": (
         {
             "project": text(NAME_CHARS_MAX, empty=False), "images_max": or_null(integer(0)),
@@ -324,7 +334,9 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
 }  # fmt: skip
 
 IMPORT_OPS = ("import_image", "withdraw_import", "finish_import")
+ARCHIVE_OPS = ("add_archive_file", "archive_images", "expire_archive_files")
 NEWER: Mapping[str, int] = {
+    **dict.fromkeys(ARCHIVE_OPS, 4),
     **dict.fromkeys((*IMPORT_OPS, "create_image.listed_in"), 4),
     "set_metadef": 2,
     "retire_zone": 2,

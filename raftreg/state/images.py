@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, cast
 
-from raftreg.state import late_hashes, locations, replication
+from raftreg.state import archived, late_hashes, locations, replication
 from raftreg.state.commands import (
     ATTRIBUTE_VERSIONS_MAX,
     DEFAULTS,
@@ -79,6 +79,8 @@ def create_image(ctx: Context, command: CreateImage, session: Session | None = N
     taken = ctx.get(uuid_key(uuid))
     if taken is not None:
         raise Refused("uuid_taken", f"UUID {uuid} was used already", uuid=uuid, number=int.from_bytes(taken, "big"))
+    if remains := archived.by_uuid(ctx.view, uuid):
+        raise Refused("uuid_taken", f"UUID {uuid} was used already", uuid=uuid, number=remains.number)
     if home_zone is not None:
         require_zone(ctx, home_zone)
         sender = (command.get("actor") or {}).get("zone")
@@ -191,6 +193,7 @@ def find_image(ctx: Context, ref: ImageRef, session: Session | None) -> tuple[by
     if packed is None:
         tombstone: Tombstone | None = ctx.row(tombstone_key(number))
         if tombstone is None:
+            _refuse_archived(ctx, ref, number)
             raise Refused("image_not_found", f"no image has {_named(ref)}")
         _require_same(tombstone, ref)
         raise Refused(
@@ -200,6 +203,13 @@ def find_image(ctx: Context, ref: ImageRef, session: Session | None) -> tuple[by
     image: Image = unpack(packed)
     _require_same(image, ref)
     return packed, image
+
+
+def _refuse_archived(ctx: Context, ref: ImageRef, number: int) -> None:
+    remains = archived.by_uuid(ctx.view, ref["uuid"]) if "uuid" in ref else None
+    if remains := remains or archived.find(ctx.view, {"number": number}):
+        _require_same(remains._asdict(), ref)
+        raise Refused("image_deleted", f"the image with {_named(ref)} was deleted", **remains._asdict(), version=None)
 
 
 def _number_of(ctx: Context, ref: ImageRef, session: Session | None) -> int:
@@ -227,7 +237,7 @@ def _created_by(ctx: Context, sequence: int, session: Session | None) -> int:
     raise Refused("image_not_found", f"operation {sequence} of this session created no image, or is too old to tell")
 
 
-def _require_same(image: Image | Tombstone, ref: ImageRef) -> None:
+def _require_same(image: Mapping[str, object], ref: ImageRef) -> None:
     if ref.get("number", image["number"]) != image["number"] or ref.get("uuid", image["uuid"]) != image["uuid"]:
         raise Refused(
             "image_mismatch", f"{_named(ref)} are not the same image; name it by one of them",

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple, cast
 
-from raftreg.state import images, locations
+from raftreg.state import archived, images, locations
 from raftreg.state.context import Context, Refused
 from raftreg.state.image_rules import (
     ATTRIBUTES,
@@ -99,7 +99,7 @@ def _plan(ctx: Context, command: ImportImage) -> _Plan:
         raise Refused("forbidden", f"an import of zone {zone} can name data in that zone only")
     record = _image_of(ctx, command)
     taken = ctx.get(uuid_key(record["uuid"]))
-    if taken is None:
+    if taken is None and archived.by_uuid(ctx.view, record["uuid"]) is None:
         return _Plan("created", None, _with_copies(ctx, None, record, given), [])
     _, before = images.find_image(ctx, {"uuid": record["uuid"]}, None)
     mark = before.get("imported", {}).get(zone)

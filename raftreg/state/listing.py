@@ -100,7 +100,7 @@ def list_images(
     *,
     sort: str = "created_at",
     descending: bool = False,
-    marker: int | None = None,
+    marker: int | Tombstone | None = None,
     limit: int,
     **filters: Any,
 ) -> tuple[list[Image], int | None]:
@@ -115,13 +115,13 @@ def list_images(
     - `lost`: only active and deactivated images whose data is in no live zone.
 
     A page may be short, even empty, before the end: one call reads at most SCAN_ROWS_MAX rows. Images with the same
-    sort value are ordered by creation, then by number. The marker may be the number of a deleted image. Raises
-    BadRequest.
+    sort value are ordered by creation, then by number. The marker may be the number of a deleted image, or
+    the tombstone of an archived one. Raises BadRequest.
     """
     if sort not in SORT_KEYS:
         raise errors.BadRequest(f"images are not sorted by {sort[:40]!r}; use one of {', '.join(SORT_KEYS)}")
     wanted = _wanted(view, filters)
-    after = None if marker is None else _row(view, marker)
+    after = _row(view, marker) if isinstance(marker, int) else marker
     if limit <= 0:
         return [], None
     path = min(_paths(wanted, sort), key=lambda path: (*path.ranks, _NO_RANK))

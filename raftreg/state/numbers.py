@@ -6,6 +6,7 @@ are never issued again, but a gateway that sends an image of that epoch again ma
 
 from __future__ import annotations
 
+from raftreg.state import archived
 from raftreg.state.commands import BLOCKS_PER_SESSION_MAX, FLOOR_RAISE_MAX
 from raftreg.state.context import Context, Refused, gateway_of
 from raftreg.state.schema import (
@@ -161,7 +162,7 @@ def claim(ctx: Context, command: Command, number: int, session: Session | None) 
             f"image number {number} is not in a live block of the caller; leave it out and the registry issues one",
             number=number,
         )
-    if ctx.get(image_key(number)) is not None or ctx.get(tombstone_key(number)) is not None:
+    if ctx.get(image_key(number)) or ctx.get(tombstone_key(number)) or archived.serial_of(ctx.view, number):
         raise Refused("number_taken", f"image number {number} was used already", number=number)
 
 

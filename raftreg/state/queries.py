@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from raftreg.state import archived, deletions
 from raftreg.state.schema import (
     Block,
     Change,
@@ -57,7 +58,7 @@ SCAN_ROWS_MAX = 1000
 
 
 def get_image(view: View, ref: ImageRef) -> Image | DeletedImage | None:
-    """Return an image by number or UUID; with both, the UUID is ignored. None if it is unknown.
+    """Return an image by number or UUID; with both, the UUID is ignored. None if it is unknown or archived.
 
     `holders` of a deleted image are the registered zones that have not confirmed yet that they removed its data. A
     retired zone never will, and is left out.
@@ -75,7 +76,7 @@ def get_image(view: View, ref: ImageRef) -> Image | DeletedImage | None:
     tombstone = _tombstone(view, number)
     if tombstone is None:
         return None
-    holders = [name for name in tombstone["holders"] if (zone := get_zone(view, name)) and "retired" not in zone]
+    holders = deletions.awaited(view, tombstone)
     return {
         "deleted": True, "number": tombstone["number"], "uuid": tombstone["uuid"], "version": tombstone["version"],
         "revision": tombstone["revision"], "deleted_at": tombstone["deleted_at"], "holders": holders,
@@ -88,6 +89,8 @@ def deletion_status(view: View, ref: ImageRef) -> DeletionStatus:
     It is `unknown` if number and UUID belong to different images, too.
     """
     found = get_image(view, {"number": ref["number"]})
+    if found is None and (remains := archived.find(view, ref)) and remains.revision:
+        return {"fate": "deleted", "revision": remains.revision}
     if found is None or found["uuid"] != ref["uuid"]:
         return {"fate": "unknown"}
     return {"fate": "deleted", "revision": found["revision"]} if "deleted" in found else {"fate": "live"}

@@ -150,6 +150,7 @@ class Tombstone(TypedDict):
     deleted_at: int
     holders: list[str]
     imported: NotRequired[list[str]]
+    confirmed_at: NotRequired[int]  # when a holder last confirmed
 
 
 class UnfinishedImport(TypedDict):
@@ -633,6 +634,27 @@ class CompactChanges(_Command):
     history_keep_s: NotRequired[int]
 
 
+class AddArchiveFile(_Command):
+    op: Literal["add_archive_file"]
+    digest: bytes
+    size: int
+
+
+class ArchiveImages(_Command):
+    """`checksums` belong to `numbers`, in their order."""
+
+    op: Literal["archive_images"]
+    serial: int
+    numbers: list[int]
+    checksums: NotRequired[list[int]]
+
+
+class ExpireArchiveFiles(_Command):
+    op: Literal["expire_archive_files"]
+    serials: list[int]
+    history_keep_s: int
+
+
 class SetQuota(_Command):
     op: Literal["set_quota"]
     project: str
@@ -708,6 +730,9 @@ Command = (
     | RetireZone
     | RevokeCertificates
     | CompactChanges
+    | AddArchiveFile
+    | ArchiveImages
+    | ExpireArchiveFiles
     | SetQuota
     | SetMetadef
     | SetRule
@@ -861,6 +886,13 @@ class RuleSet(_Revised):
 
 
 @final
+class ArchiveChanged(_Revised):
+    """`serial` is that of the newest file."""
+
+    serial: int
+
+
+@final
 class RulesApplied(_Revised):
     """`images`: how many were changed. `more`: the command must be repeated."""
 
@@ -901,6 +933,7 @@ Ok = (
     | ZoneRetiring
     | CertificatesRevoked
     | ChangesCompacted
+    | ArchiveChanged
     | QuotaSet
     | MetadefSet
     | RuleSet

@@ -26,6 +26,7 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 | `Q` | see `raftreg.state.replication` | replication rules, their sums, the images without their copies |
 | `H` | number | acts of an image whose change records were compacted |
 | `X` | revision of the delete | the same of a deleted image: time for its age, number, acts |
+| `F`, `N`, `W` | see `raftreg.state.archived` | archive files; numbers and UUIDs of archived images |
 | `M` | - | position of the running migration to the next feature level |
 | `J` | - | microseconds by which the state's clock has jumped, if it ever did |
 """
@@ -71,8 +72,9 @@ EPOCHS, PROJECTS, METADEFS = b"P", b"O", b"D"
 MIGRATION, CLOCK_JUMPS, REVOCATIONS = b"M", b"J", b"V"
 HISTORIES, ENDED_HISTORIES = b"H", b"X"
 REPLICATION = b"Q"
+ARCHIVE_FILES, ARCHIVED_NUMBERS, ARCHIVED_UUIDS = b"F", b"N", b"W"
 
-DIGESTED = frozenset(b"AITCBZGSRKPODMJVHXQ")
+DIGESTED = frozenset(b"AITCBZGSRKPODMJVHXQFNW")
 """Prefixes of canonical rows. `U`, `L` and `E` are derived from them. The digest also covers the head's counters."""
 
 DIGEST_MODULUS = 1 << 128

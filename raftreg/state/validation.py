@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, get_args
 
-from raftreg.state import history, replication
+from raftreg.state import archived, history, replication
 from raftreg.state.commands import BLOCKS_PER_SESSION_MAX, SESSION_WINDOW, SESSIONS_PER_GATEWAY_MAX
 from raftreg.state.definitions import METADEFS_MAX
 from raftreg.state.projects import charged_copies
@@ -90,6 +90,7 @@ def validate_state(view: View, *, data_keys: bool = True) -> None:
     _check_keys(view)
     _check_metadefs(view, head)
     replication.check_rows(view, images)
+    archived.check_rows(view, ((row["number"], row["uuid"]) for row in (*images, *tombstones)))
     assert (view.get(MIGRATION) is not None) == bool(head.raising), (
         "the position of a migration exists without a migration, or is missing"
     )

@@ -71,7 +71,10 @@ def populated(view: View, *, validate: bool = False) -> Life:
     life.do({"op": "set_metadef", "namespace": "OS::Compute::Hypervisor", "definition": {}})
     life.do(imported("from Glance"))
     life.do(delete(13))
+    gone = life.ok(create("archived"))["number"]
+    life.do(delete(gone), {"op": "add_archive_file", "digest": bytes(16), "size": 1})
     life.do({"op": "compact_changes", "floor": 1000})  # which makes the histories
+    life.do({"op": "archive_images", "serial": 1, "numbers": [gone]})
     life.do(delete(15))
     life.do({"op": "begin_epoch", "epoch": 2})
     return life

@@ -1,0 +1,136 @@
+"""Archiving in apply: a file is announced, tombstones and histories leave the state for it, and it expires.
+
+Apply never sees a file. The leader proposes `archive_images` only when enough voters have it (`raftreg.archive`).
+"""
+
+from __future__ import annotations
+
+import zlib
+from typing import Any, NamedTuple
+
+from raftreg.state import archived, deletions
+from raftreg.state.archived import File, file_key
+from raftreg.state.context import Context
+from raftreg.state.schema import AddArchiveFile, ArchiveChanged, ArchiveImages, ExpireArchiveFiles, Tombstone
+from raftreg.state.tables import (
+    ARCHIVE_FILES,
+    IMPORTS,
+    TOMBSTONES,
+    View,
+    ended_history_key,
+    import_key,
+    pack,
+    prefix_end,
+    read_head,
+    tombstone_key,
+    unpack,
+    uuid_key,
+)
+
+# Of one step of the search, and so of one command: some milliseconds.
+_STEP_ROWS_MAX, _STEP_BYTES_MAX = 200, 512 * 1024
+
+
+class Record(NamedTuple):
+    """What an archive file has of an image. `acts` have the fields of `history.Stored`."""
+
+    tombstone: Tombstone
+    acts: list[Any]
+
+
+class Due(NamedTuple):
+    """An image to archive, with its packed `Record` and the checksum of the rows that this was made of."""
+
+    number: int
+    record: bytes
+    checksum: int
+
+
+class _Settled:
+    """Tells which tombstones no command will need or change any more."""
+
+    def __init__(self, view: View, floor: int) -> None:
+        self._view, self._floor = view, floor
+        self._importing: list[str] = []
+        start = IMPORTS
+        while row := next(view.scan(start, prefix_end(IMPORTS)), None):
+            self._importing.append(row[0][len(IMPORTS) :].partition(b"\x00")[0].decode())
+            start = prefix_end(import_key(self._importing[-1]))
+
+    def __contains__(self, tombstone: Tombstone) -> bool:
+        return (
+            tombstone["revision"] < self._floor
+            and not deletions.awaited(self._view, tombstone)
+            and not any(self._view.get(import_key(zone, tombstone["uuid"])) for zone in self._importing)
+        )
+
+
+def due(view: View, after: int, until_us: int) -> tuple[list[Due], int | None]:
+    """Return images above number `after` whose deletion was confirmed by `until_us`, and the next `after`, or None at
+    the end. One call reads few rows, so it may find none before the end."""
+    settled, size = _Settled(view, read_head(view).floor), 0
+    found: list[Due] = []
+    for rows, (_, packed) in enumerate(view.scan(tombstone_key(after + 1), prefix_end(TOMBSTONES))):
+        if rows == _STEP_ROWS_MAX or size >= _STEP_BYTES_MAX:
+            return found, after
+        tombstone: Tombstone = unpack(packed)
+        after, size = tombstone["number"], size + len(packed)
+        if tombstone.get("confirmed_at", tombstone["deleted_at"]) <= until_us and tombstone in settled:
+            ended = view.get(ended_history_key(tombstone["revision"])) or b""
+            size += len(ended)
+            record = Record(tombstone, unpack(ended)[2] if ended else [])
+            found.append(Due(after, pack(record), zlib.crc32(packed + ended)))
+    return found, None
+
+
+def is_expired(file: File, age_us: int, keep_s: int) -> bool:
+    """Whether all histories in a file are old enough. One without images was left by an interrupted leader."""
+    return not file.images or age_us - file.ended_us >= keep_s * 1_000_000
+
+
+def add_archive_file(ctx: Context, command: AddArchiveFile) -> ArchiveChanged:
+    """Give a file the next serial. All peers fetch it then."""
+    serial = archived.totals(ctx.view).added + 1
+    ctx.insert(file_key(serial), pack(File(serial, command["digest"], command["size"])))
+    return _counted(ctx, added=1)
+
+
+def archive_images(ctx: Context, command: ArchiveImages) -> ArchiveChanged:
+    """Remove tombstones and histories that a file has. Those that differ from their checksum stay: a leader with a
+    damaged row must not make the others drop their good ones."""
+    file, settled = archived.get_file(ctx.view, command["serial"]), _Settled(ctx.view, ctx.head.floor)
+    if file is None:
+        return _counted(ctx)
+    checksums = dict(zip(command["numbers"], command.get("checksums", ()), strict=False))
+    count, ended_us = 0, file.ended_us
+    for number in command["numbers"]:
+        packed = ctx.get(tombstone_key(number))
+        if packed is None or (tombstone := unpack(packed)) not in settled:
+            continue
+        ended = ctx.get(ended_history_key(tombstone["revision"])) or b""
+        if checksums.get(number) not in (None, zlib.crc32(packed + ended)):
+            continue
+        ctx.delete(tombstone_key(number))
+        ctx.delete(ended_history_key(tombstone["revision"]))
+        ctx.delete_derived(uuid_key(tombstone["uuid"]))
+        archived.remember(ctx, file.serial, number, tombstone["uuid"], tombstone["revision"])
+        count, ended_us = count + 1, max(ended_us, unpack(ended)[0] if ended else ctx.age_us)
+    ctx.head.tombstones -= count
+    ctx.put(file_key(file.serial), pack(file._replace(images=file.images + count, ended_us=ended_us)))
+    return _counted(ctx, images=count)
+
+
+def expire_archive_files(ctx: Context, command: ExpireArchiveFiles) -> ArchiveChanged:
+    """Take those of the files off the list that have expired. All peers delete them then."""
+    count = 0
+    for serial in command["serials"]:
+        file = archived.get_file(ctx.view, serial)
+        if file is not None and is_expired(file, ctx.age_us, command["history_keep_s"]):
+            count += ctx.delete(file_key(serial))
+    return _counted(ctx, removed=count)
+
+
+def _counted(ctx: Context, added: int = 0, removed: int = 0, images: int = 0) -> ArchiveChanged:
+    before = archived.totals(ctx.view)
+    ctx.put(ARCHIVE_FILES, pack([before.added + added, before.removed + removed, before.images + images]))
+    return {"serial": before.added + added, "revision": ctx.head.revision}

@@ -280,6 +280,9 @@ class Limits(ListenerLimits):
     history_keep_s: Amount = 400 * 24 * 3600.0
     """Shortest time for which `raftreg image history` knows a deleted image: a year, and a month for its review. That
     of the leader counts."""
+    archive_after_s: Amount = 2 * 24 * 3600.0
+    """Time from the last zone's confirmation of a delete until tombstone and history move from the database to archive
+    files. That of the leader counts."""
 
     # Zones.
     zone_lease_s: Amount = 15.0

@@ -33,6 +33,8 @@ from raftreg.listeners.event_loop import Loop
 from raftreg.listeners.metrics import ConnectionMetrics
 from raftreg.listeners.monitoring import serve_monitoring
 from raftreg.logs import STATE_CHANGE
+from raftreg.peer.archive_keeper import ArchiveKeeper
+from raftreg.peer.archiver import Archiver, GuardedVoterChanges
 from raftreg.peer.census import Census, count_lost, count_zones
 from raftreg.peer.compaction import ChangeCompactor
 from raftreg.peer.failed_commands import FailedCommands
@@ -46,7 +48,6 @@ from raftreg.peer.readiness import readiness
 from raftreg.peer.revocations import RevocationWatch
 from raftreg.peer.rule_pass import RulePass
 from raftreg.peer.state_checks import STATE_CHECKS
-from raftreg.peer.voter_changes import VoterChanges
 from raftreg.settings import split_address
 from raftreg.state import machine, queries, replication
 from raftreg.storage.errors import StoreError
@@ -125,13 +126,17 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
     compactor = ChangeCompactor(
         peer, queries.revision, queries.compaction_floor, queries.first_change_since, now_us=peer.time.now_us
     )
+    archive = ArchiveKeeper(peer)
+    archiver = Archiver(peer, archive)
     backups = _backups(config, identity.cluster_id, peer, metrics)
     metrics.registry.register(ConnectionMetrics("raftreg", peer.connections))
     metrics.registry.register(CertificateMetrics("raftreg", peer.holder))
     zones, lost = Census(peer.reads.view, count_zones), Census(peer.reads.view, count_lost)
 
     def status() -> dict[str, Any]:
-        return _status(peer, backups, ids, failed, levels)
+        found = _status(peer, backups, ids, failed, levels)
+        found["errors"] += archive.errors() + archiver.errors()
+        return {**found, "archive": archive.status()}
 
     metrics.at_scrape(lambda: of_status(status()))
     metrics.at_scrape(lambda: _metrics_of(peer, failed))
@@ -154,7 +159,8 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
         leases=leases,
         integrity=peer.integrity,
         levels=levels,
-        voters=VoterChanges(peer),
+        archive=archive,
+        voters=GuardedVoterChanges(peer, archive),
         connections=peer.connections,
         answers=Answers(peer.connections, config.limits),
         now_us=peer.time.now_us,
@@ -168,9 +174,10 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
         routes = Status(app[api.CONTEXT], checks).monitoring_routes()
         monitoring = await serve_monitoring(routes, split_address(config.monitoring_listen), peer.connections)
     # An observer never leads, and only a leader has anything to do there.
-    duties = () if config.observer else (proposer, leases, compactor, RulePass(peer))
+    duties = () if config.observer else (proposer, leases, compactor, archiver, RulePass(peer))
     tasks = [asyncio.create_task(each.run()) for each in duties]
     tasks += [asyncio.create_task(zones.run()), asyncio.create_task(lost.run())]
+    tasks.append(asyncio.create_task(archive.run()))
     tasks.append(asyncio.create_task(_keep_certificate(peer)))
     if backups is not None:
         tasks.append(asyncio.create_task(backups.run()))
@@ -188,6 +195,7 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
         await peer.leadership.leave()
         await drain(runner, app[api.CONTEXT])
         await runner.cleanup()
+        await archive.close()
         if monitoring is not None:
             await monitoring.cleanup()
         await peer.stop()

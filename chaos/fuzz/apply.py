@@ -291,9 +291,9 @@ class Fuzzer:
         checksums = self.random.choice(({}, {"checksums": [0]}))
         return {"op": "archive_images", "serial": self.some(1, 2, 9), "numbers": self.numbers[-40:], **checksums}
 
-    def expire_archive_files(self) -> Document:
+    def expire_archive(self) -> Document:
         keep_s = self.random.choice((0, NUMBER_MAX))
-        return {"op": "expire_archive_files", "serials": [self.some(1, 2, 9)], "history_keep_s": keep_s}
+        return {"op": "expire_archive", "serials": [self.some(1, 2, 9)], "history_keep_s": keep_s}
 
     def set_quota(self) -> Document:
         most = self.random.choice((None, None, None, 0, 5, NUMBER_MAX))

@@ -31,6 +31,7 @@ A [reload](guide/install.md#debian-package) suffices for policy and property pro
 _OF_PEERS = """
     raft.listen api.listen monitoring.listen backup.* log.* timing.raft_m??_timeout_s
     limits.db_soft_limit_bytes limits.map_size_bytes limits.disk_reserve_bytes limits.history_keep_s
+    limits.archive_after_s
     limits.snapshot_reader_max_s limits.connections_max
 """
 _OF_GATEWAYS = """

@@ -19,6 +19,7 @@ from prometheus_client.metrics_core import Metric
 from raftreg import config as configuration
 from raftreg import errors
 from raftreg.api import rights
+from raftreg.api.archive import Archive
 from raftreg.api.bulk import Bulk
 from raftreg.api.certificates import Certificates
 from raftreg.api.changefeed import Feed
@@ -52,6 +53,7 @@ from raftreg.listeners.connections import Connections, Site
 from raftreg.listeners.monitoring import Check
 from raftreg.listeners.request_log import logged, note, request_id
 from raftreg.listeners.shares import Shares
+from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.protocol import wire
 
@@ -81,6 +83,7 @@ def build_app(
     feed: Feed,
     leases: LeaseKeeper,
     integrity: StateChecks,
+    archive: ArchiveKeeper,
     levels: Raising,
     voters: VoterChanges,
     connections: Connections,
@@ -121,10 +124,12 @@ def build_app(
     )
     app[CONTEXT] = context
     console = Console(context, holder.api_client_context(observers=False) if config.api_tls else None)
+    archived = Archive(context, archive)
     for handlers in (
-        Images(context), Deletions(context), Projects(context), Metadefs(context), Zones(context), Changes(context),
+        Images(context, archived), archived, Integrity(context, integrity, archive),
+        Deletions(context), Projects(context), Metadefs(context), Zones(context), Changes(context),
         Imports(context), Bulk(context),
-        Leader(context), Voters(context, voters), Joins(context), Level(context, levels), Integrity(context, integrity),
+        Leader(context), Voters(context, voters), Joins(context), Level(context, levels),
         Retirement(context), Certificates(context), Heartbeats(context), OpenApi(context), Status(context, checks),
         Rules(context), console,
     ):  # fmt: skip

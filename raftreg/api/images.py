@@ -11,6 +11,7 @@ from aiohttp import web
 from multidict import MultiMapping
 
 from raftreg import errors
+from raftreg.api.archive import Archive
 from raftreg.api.bodies import Body
 from raftreg.api.context import (
     Caller,
@@ -23,7 +24,7 @@ from raftreg.api.context import (
     wants_msgpack,
 )
 from raftreg.protocol import wire
-from raftreg.state import history, listing, queries
+from raftreg.state import archived, history, listing, queries
 from raftreg.state.commands import PROPERTY_PREFIX
 from raftreg.state.idempotency import SCOPE
 from raftreg.state.listing import BETWEEN, EQUAL
@@ -74,8 +75,8 @@ class BatchBody(Body):
 class Images:
     """Handlers of /registry/v1/images and /registry/v1/batch."""
 
-    def __init__(self, context: Context) -> None:
-        self._context = context
+    def __init__(self, context: Context, archive: Archive) -> None:
+        self._context, self._archive = context, archive
 
     def routes(self) -> list[web.RouteDef]:
         images, image = f"{wire.PREFIX}/images", f"{wire.PREFIX}/images/{{image}}"
@@ -102,13 +103,18 @@ class Images:
         """{"image": image}"""
         ref = reference(request)
         view = await self._context.view(request)
-        return self._context.answer(request, {"image": _found(queries.get_image(view, ref), ref)})
+        image = queries.get_image(view, ref)
+        if image is None and (remains := archived.find(view, ref)):
+            raise await self._archive.deleted(remains, ref)
+        return self._context.answer(request, {"image": _found(image, ref)})
 
     async def history(self, request: web.Request) -> web.Response:
         """{"number", "uuid", "is_kept", "acts", "next": the `after` of the next page, or null}"""
         ref, after = reference(request), number_parameter(request.query, "after") or 0
         view = await self._context.view(request)
         image = queries.get_image(view, ref)
+        if image is None and (remains := archived.find(view, ref)):
+            return self._context.answer(request, await self._archive.history(remains, ref, after))
         if image is None or not ref.items() <= image.items():
             image = _found(image, ref)
         acts, following = history.page(view, image, after)
@@ -166,9 +172,14 @@ class Images:
         marker = number_parameter(query, "marker")
         sort, descending = _order(query.get("sort", "created_at:desc"))
         view = await self._context.view(request)
+        gone = None
+        if marker is not None and archived.serial_of(view, marker):
+            gone = await self._archive.tombstone(marker)
+            view = self._context.reads.view()
 
         def read(marker: int | None, count: int) -> tuple[list[Image], int | None]:
-            return listing.list_images(view, **filters, sort=sort, descending=descending, marker=marker, limit=count)
+            after = gone if gone is not None and gone["number"] == marker else marker
+            return listing.list_images(view, **filters, sort=sort, descending=descending, marker=after, limit=count)
 
         as_msgpack = wants_msgpack(request)
         rows, marker = fill_page(read, marker, rows_max, limits.page_bytes_max, as_msgpack=as_msgpack)

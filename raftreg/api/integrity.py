@@ -8,6 +8,7 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.context import Context, Document, number_parameter
+from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.protocol import wire
 
 
@@ -22,8 +23,8 @@ class StateChecks(Protocol):
 class Integrity:
     """Handlers of /registry/v1/digest and scrub. Both concern this peer only and are never forwarded."""
 
-    def __init__(self, context: Context, checks: StateChecks) -> None:
-        self._context, self._checks = context, checks
+    def __init__(self, context: Context, checks: StateChecks, archive: ArchiveKeeper) -> None:
+        self._context, self._checks, self._archive = context, checks, archive
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -37,14 +38,17 @@ class Integrity:
         `index` asks for the digest at that log index. An index that is not applied yet appears in `digests` later.
         """
         wanted = number_parameter(request.query, "index", int)
-        return self._context.answer(request, self._checks.report(wanted))
+        report = self._checks.report(wanted)
+        report |= {"archive": self._archive.status(), "errors": [*report["errors"], *self._archive.errors()]}
+        return self._context.answer(request, report)
 
     async def scrub(self, request: web.Request) -> web.Response:
-        """{"pass": number}: start to read all rows again.
+        """{"pass": number}: start to read all rows and archive files again.
 
-        It is done when `scrub.finished` of a digest has this number.
+        It is done when `scrub.finished` of a digest has this number, and `archive.scrubbing` is false.
         """
         number = self._checks.scrub()
         if number is None:
             raise errors.NotFound("this peer has no state to scrub", code="unknown_route")
+        self._archive.hurry()
         return self._context.answer(request, {"pass": number})

@@ -82,6 +82,7 @@ def of_status(status: Document) -> Iterator[Metric]:
     yield from _of_clocks(status["clock"])
     yield from _of_integrity(status["integrity"])
     yield from _of_backups(status["backup"])
+    yield from _of_archive(status["archive"])
     yield from of_ids(status["ids"])
 
 
@@ -129,6 +130,16 @@ def _of_integrity(integrity: Document) -> Iterator[Metric]:
         ("scrub_progress_ratio", "Progress of the running scrub; 1 without one.", progress),
         ("scrub_passes_total", "Finished scrubs.", scrub["finished"]),
         ("scrub_pass_age_seconds", "Age of the last finished scrub; NaN: none yet.", scrub["finished_age_s"]),
+    )
+
+
+def _of_archive(archive: Document) -> Iterator[Metric]:
+    return named(
+        ("archive_images", "Deleted images that have left the database.", archive["images"]),
+        ("archive_files", "Archive files that have not expired.", archive["files"]),
+        ("archive_bytes", "Size of these files.", archive["bytes"]),
+        ("archive_missing_files", "Archive files that this peer lacks, or has found damaged.", archive["missing"]),
+        ("archive_damaged_files_total", "Archive files that were found damaged.", archive["damaged"]),
     )
 
 

@@ -81,6 +81,7 @@ ROUTES: Mapping[str, Rights] = {
     f"POST {_V1}/sessions": _GATEWAY,
     f"POST {_V1}/sessions/{{session}}/operations": _GATEWAY,
     f"GET {_V1}/images/{{image}}/history": _AUDITORS,
+    f"GET {_V1}/archive/{{file}}": {**_CLUSTER, "observer": "yes"},
     f"GET {_V1}/blocks": _CLUSTER,
     f"GET {_V1}/sessions": _CLUSTER,
     f"GET {_V1}/sessions/{{session}}": _CLUSTER,
@@ -131,7 +132,7 @@ COMMANDS: Mapping[str, Rights] = {
     "begin_epoch": _INTERNAL,
     "add_archive_file": _INTERNAL,
     "archive_images": _INTERNAL,
-    "expire_archive_files": _INTERNAL,
+    "expire_archive": _INTERNAL,
 }
 
 UNKNOWN = "unknown"

@@ -13,11 +13,16 @@ import shutil
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
+from itertools import chain
 from pathlib import Path
+from typing import BinaryIO
 
+from raftreg.archive.directory import Directory
 from raftreg.backup.file import VERSION, Backup, BackupError, BackupWriter, Label, Progress, no_progress, read_label
 from raftreg.config import MIB, Limits, PeerConfig
 from raftreg.raft.membership import present_identity
+from raftreg.state import archived
 from raftreg.state.scrub import checked_rows
 from raftreg.state.tables import DamagedRecord, read_head
 from raftreg.storage.durable import sync_directory
@@ -43,7 +48,7 @@ class NoRoom(BackupError):
 
 def create(settings: PeerConfig, file: Path, *, now_us: int | None = None, progress: Progress = no_progress) -> Label:
     """Copy the state of a peer, which may be running, into `file`. This pins pages of the database for at most
-    `snapshot_reader_max_s`. `progress` gets numbers of rows.
+    `snapshot_reader_max_s`. `progress` gets numbers of rows, then of archive files.
 
     Raises BackupError, StoreError, OSError (including TimeoutError); then no file is left.
     """
@@ -91,10 +96,19 @@ def create_at(
     room = _Room(partial.parent, limits.disk_reserve_bytes)
     watch = _Watch(limits.snapshot_reader_max_s, go_on)
     try:
-        with opened_at(data_dir, name, limits.map_size_bytes) as store:
-            label = _label(name, store, now_us if now_us is not None else time.time_ns() // 1000)
-            room.expect(store.used_bytes() // _SHRINKS_AT_LEAST)
-            _write(partial, store, label, limits.snapshot_chunk_bytes, room, watch, progress)
+        with open(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as output:
+            writer = BackupWriter(output, limits.snapshot_chunk_bytes)
+            with opened_at(data_dir, name, limits.map_size_bytes) as store:
+                label = _label(name, store, now_us if now_us is not None else time.time_ns() // 1000)
+                needed = _archive_files(store)
+                room.expect(store.used_bytes() // _SHRINKS_AT_LEAST + sum(needed.values()))
+                _write(output, writer, store, label, room, watch, progress)
+            start = output.tell()
+            if missing := needed.keys() - _write_archive(writer, Directory(data_dir), room, watch, progress):
+                with opened_at(data_dir, name, limits.map_size_bytes) as store:
+                    missing &= _archive_files(store).keys()  # the others have expired meanwhile
+            label = replace(label, archive_bytes=output.tell() - start, archive_missing=len(missing))
+            writer.finish(label)
         _publish(partial, file)
     except DamagedRecord as damage:
         raise BackupError(f"{name} is damaged ({damage}): take the backup from another peer") from damage
@@ -161,6 +175,9 @@ class _Watch:
                 f"the backup took more than {self._reader_max_s} s, the longest time that it may pin pages of the "
                 "database; use a faster disk, or raise limits.snapshot_reader_max_s"
             )
+        self.check_wanted()
+
+    def check_wanted(self) -> None:
         if not self._go_on():
             raise InterruptedError("the peer that wanted this backup has ended")
 
@@ -189,29 +206,48 @@ def _label(name: str, store: Store, now_us: int) -> Label:
 
 
 def _write(
-    partial: Path, store: Store, label: Label, chunk_bytes: int, room: _Room, watch: _Watch, progress: Progress
+    file: BinaryIO, writer: BackupWriter, store: Store, label: Label, room: _Room, watch: _Watch, progress: Progress
 ) -> None:
     total = store.state_rows()
+
+    def after_log_chunk() -> None:
+        room.follow(file.tell())
+        watch.check()
+
+    def after_chunk(rows: int) -> None:
+        after_log_chunk()
+        progress(rows, total)
+
     collects = gc.isenabled()
     gc.disable()  # rows are many and hold no cycles
     try:
-        with open(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-            writer = BackupWriter(file, chunk_bytes)
-
-            def after_log_chunk() -> None:
-                room.follow(file.tell())
-                watch.check()
-
-            def after_chunk(rows: int) -> None:
-                after_log_chunk()
-                progress(rows, total)
-
-            write_snapshot(store.begin_read(), label.log_index, writer, after_chunk, checked_rows)
-            writer.write_log(store.log_after(label.log_index), after_log_chunk)
-            writer.finish(label)
+        write_snapshot(store.begin_read(), label.log_index, writer, after_chunk, checked_rows)
+        writer.write_log(store.log_after(label.log_index), after_log_chunk)
     finally:
         if collects:
             gc.enable()
+
+
+def _archive_files(store: Store) -> dict[str, int]:
+    return {file.name: file.size for file in archived.files(store.view()) if file.images}
+
+
+def _write_archive(
+    writer: BackupWriter, directory: Directory, room: _Room, watch: _Watch, progress: Progress
+) -> set[str]:
+    """Copy all sound files, also those that only the log after the state needs; return their names."""
+    names, copied = directory.names(), set()
+    for done, name in enumerate(names, 1):
+        watch.check_wanted()
+        progress(done, len(names))
+        try:
+            data = directory.read(name)
+        except OSError:
+            continue  # a lost history is no reason to leave the live images without a backup
+        room.expect(len(data))
+        writer.write_archived(name, data)
+        copied.add(name)
+    return copied
 
 
 def verify(path: Path, progress: Progress = no_progress) -> tuple[Label, int]:
@@ -221,6 +257,6 @@ def verify(path: Path, progress: Progress = no_progress) -> tuple[Label, int]:
     """
     with Backup(path, progress) as backup:
         rows = sum(len(chunk) for chunk in backup.rows())
-        for _ in backup.log():
+        for _ in chain(backup.log(), backup.archived()):
             pass
         return backup.label, rows

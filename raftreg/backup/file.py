@@ -1,9 +1,10 @@
 """The format of a backup: the replicated state of one commit, compressed, with the log after it.
 
-    file      magic, frame..., label, footer
+    file      magic, frame..., archived..., label, footer
     magic     "raftreg-backup", 0, version of this format                                              16 bytes
     frame     see `raftreg.storage.snapshot_file`: the chunks of a snapshot, then chunks of the log after it
     log       the body of such a chunk: ["log", compressed (zstd) log entries, one after the other]
+    archived  an archive file (feature level 4): length of name (1) and content (4), crc32 of name (4), name, content
     label     msgpack map, the fields of `Label`
     footer    magic (16 bytes), offset of the label (8), crc32 of label, magic and offset (4)
 
@@ -24,6 +25,8 @@ from typing import Annotated, BinaryIO, TypeVar
 import msgpack
 import msgspec
 
+from raftreg.archive.directory import matches
+from raftreg.archive.file import BYTES_MAX
 from raftreg.config import MIB
 from raftreg.state.tables import DIGEST_MODULUS, DIGESTED, HEAD, DamagedHead, Head, UnknownLevel, decode_head, row_hash
 from raftreg.storage.errors import StoreError
@@ -36,6 +39,7 @@ _MAGIC = b"%s%c" % (_MAGIC_START, VERSION)
 _FOOTER = struct.Struct(">16sQI")
 _FOOTER_FACTS = struct.Struct(">16sQ")
 _CRC = struct.Struct(">I")
+_ARCHIVED = struct.Struct(">BII")
 _LOG = "log"
 _LABEL_BYTES_MAX = 1 * MIB
 
@@ -56,7 +60,10 @@ class BackupError(StoreError):
 
 @dataclass(frozen=True)
 class Label:
-    """Where a backup comes from. Its state has applied `log_index`; its log goes on to `log_last`."""
+    """Where a backup comes from. Its state has applied `log_index`; its log goes on to `log_last`.
+
+    Its archive files take the `archive_bytes` before the label. `archive_missing` counts those that the peer lacked.
+    """
 
     version: _Count
     cluster_id: str
@@ -71,6 +78,8 @@ class Label:
     revision: _Count
     next_id: _Count
     images: _Count
+    archive_bytes: _Count = 0
+    archive_missing: _Count = 0
 
     def age_s(self, now_us: int) -> float:
         return max(0.0, (now_us - self.created_us) / 1_000_000)
@@ -80,7 +89,7 @@ class Label:
 
 
 class BackupWriter(ChunkWriter):
-    """Writes into an empty file: first `write_snapshot`, then `write_log`, then `finish`."""
+    """Writes into an empty file: first `write_snapshot`, then `write_log`, `write_archived` and `finish`."""
 
     def __init__(self, file: BinaryIO, chunk_bytes: int) -> None:
         super().__init__(file, chunk_bytes)
@@ -100,6 +109,9 @@ class BackupWriter(ChunkWriter):
                 after_chunk()
         if packed:
             self.write_compressed(_LOG, b"".join(packed))
+
+    def write_archived(self, name: str, data: bytes) -> None:
+        self._file.writelines((_ARCHIVED.pack(len(name), len(data), zlib.crc32(name.encode())), name.encode(), data))
 
     def finish(self, label: Label) -> None:
         """Write label and footer; afterwards the whole file is durable."""
@@ -156,8 +168,8 @@ def _check_magic(path: Path, magic: bytes, where: str) -> None:
 
 
 class Backup:
-    """A backup that is open for reading. Read all of `rows`, then all of `log`, once each; both verify their content at
-    the end. `progress` gets numbers of bytes."""
+    """A backup that is open for reading. Read all of `rows`, then of `log`, then of `archived`, once each; they verify
+    their content. `progress` gets numbers of bytes."""
 
     def __init__(self, path: Path, progress: Progress = no_progress) -> None:
         """Raises BackupError, OSError."""
@@ -223,7 +235,7 @@ class Backup:
     def log(self) -> Iterator[LogEntry]:
         """The log entries after the state, in order."""
         expected = self.label.log_index
-        while self._file.tell() < self._end:
+        while self._file.tell() < self._end - self.label.archive_bytes:
             for entry in self._checked(self._next_entries):
                 expected += 1
                 if entry[1] != expected:
@@ -231,7 +243,18 @@ class Backup:
                 yield entry
         if expected != self.label.log_last:
             raise self._damaged(f"its log ends at {expected}, not at {self.label.log_last}")
-        self._progress(self._end, self._end)
+        self._progress(self._file.tell(), self._end)
+
+    def archived(self) -> Iterator[tuple[str, bytes]]:
+        """The archive files: name and content."""
+        while self._file.tell() < self._end:
+            name_bytes, size, crc = _ARCHIVED.unpack(self._file.read(_ARCHIVED.size))
+            name = self._file.read(name_bytes).decode(errors="replace")
+            data = self._file.read(min(size, 2 * BYTES_MAX))
+            if zlib.crc32(name.encode()) != crc or not matches(name, data):
+                raise self._damaged("an archive file does not match its name")
+            self._progress(self._file.tell(), self._end)
+            yield name, data
 
     def _next_entries(self) -> list[LogEntry]:
         kind, *parts = self._content.open(self._next_chunk())

@@ -7,6 +7,7 @@ peer. It reports events on stdout, one JSON map per line:
     {"event": "found", "file", "created_us", "bytes"}     the newest backup that existed before
     {"event": "not_due"}                                  that one is younger than the period; nothing was done
     {"event": "nothing_yet"}                              the peer has not applied any entry yet
+    {"event": "working"}                                  now and then: a large archive takes long
     {"event": "copied"}                                   pages of the database are no longer pinned
     {"event": "done", "file", "created_us", "bytes", "seconds"}
     {"event": "removed", "count"}
@@ -92,15 +93,26 @@ def _make(job: Job, directory: Path, tell: Tell, go_on: Callable[[], bool], now_
     file = directory / backup_retention.file_name(job.cluster_id, job.peer, now_us)
     data_dir, limits = Path(job.data_dir), Limits(**job.limits)
     until_committed(data_dir, job.peer, limits)
-    backup.create_at(data_dir, job.peer, limits, file, now_us=now_us, go_on=go_on)
+    told_at = started
+
+    def progress(_done: int, _total: int) -> None:
+        nonlocal told_at
+        if time.monotonic() - told_at > limits.snapshot_reader_max_s / 4:
+            told_at = time.monotonic()
+            tell("working")
+
+    backup.create_at(data_dir, job.peer, limits, file, now_us=now_us, progress=progress, go_on=go_on)
     tell("copied")
     try:
-        backup.verify(file)
+        label, _ = backup.verify(file, progress)
     except BackupError as error:
         file.unlink()
         raise _Unreadable(f"the backup was not read back as it was written: {error}") from error
     made = Kept(file, now_us, file.stat().st_size)
     tell("done", **_facts(made), seconds=time.monotonic() - started)
+    if label.archive_missing:
+        lacks = f"it has the whole state, but lacks {label.archive_missing} archive files; run `raftreg verify --scrub`"
+        tell("failed", reason=OTHER, message=lacks)
     return made
 
 

@@ -69,7 +69,11 @@ def described(label: Label) -> str:
     made = datetime.datetime.fromtimestamp(label.created_us / 1e6, datetime.UTC).isoformat(timespec="seconds")
     hours = label.age_s(time.time_ns() // 1000) / _HOUR_S
     entries = label.log_last - label.log_index
+    archive = f", {label.archive_bytes} bytes of archive" if label.archive_bytes else ""
+    if label.archive_missing:
+        archive += f", WITHOUT {label.archive_missing} archive files that were missing or damaged on {label.peer}"
     return (
         f"cluster {label.cluster_id}, epoch {label.epoch}, revision {label.revision}, {label.images} images and "
         f"{entries} later log entries, from {label.peer} at {made} ({hours:.1f} hours ago, raftreg {label.release})"
+        f"{archive}"
     )

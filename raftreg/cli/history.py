@@ -32,7 +32,7 @@ def _history(arguments: argparse.Namespace) -> int:
     if arguments.json:
         print_json(found)
         return DONE
-    lines = [f"image {found['number']} ({found['uuid']})"]
+    lines = [f"image {found['number']} ({found['uuid'] or 'deleted'})"]
     if not found["acts"] or found["acts"][0]["act"] != "created":
         lines.append(f"Earlier acts have expired, or were compacted before feature level {history.LEVEL}.")
     for act in found["acts"]:

@@ -55,7 +55,7 @@ def add(commands: Commands) -> None:
         "in DIR read-only, while its peer is stopped; it needs memory for all images.",
         examples=_EXAMPLES,
     )
-    parser.add_argument("--scrub", action="store_true", help="let every peer read all its rows first")
+    parser.add_argument("--scrub", action="store_true", help="let every peer read its rows and archive files first")
     parser.add_argument("--offline", type=Path, metavar="DIR", help="check the store of this stopped peer instead")
 
 
@@ -195,7 +195,7 @@ class _Scrubbed:
         self._progress.update(self._bar, description=answer["name"], total=total, completed=scrub["rows"])
         if self.number is None or self.over:
             return
-        if scrub["finished"] >= self.number:
+        if scrub["finished"] >= self.number and not answer.get("archive", {}).get("scrubbing"):
             self._progress.update(self._bar, completed=total)
             self._end(None)
         elif scrub["pass"] < self.number:
@@ -263,7 +263,7 @@ def _offline(arguments: argparse.Namespace) -> int:
     with bar("reading rows") as progress:
         report = check(data_dir, progress)
     if arguments.json:
-        print_json({"sound": not report.findings, **dataclasses.asdict(report)})
+        print_json({"sound": not (report.findings or report.archive_missing), **dataclasses.asdict(report)})
     else:
         print(
             f"peer {report.peer}: {report.log_entries} log entries, {report.rows} rows, applied {report.applied}, "
@@ -271,5 +271,9 @@ def _offline(arguments: argparse.Namespace) -> int:
         )
         for finding in report.findings:
             print(finding)
-        print("damaged: move the directory away and run `raftreg rejoin`" if report.findings else "sound")
-    return FAILED if report.findings else DONE
+        for name in report.archive_missing:
+            print(f"archive file {name} is missing or damaged")
+        lacking = "the database is sound: start the peer, then `raftreg verify --scrub` has it fetch these files"
+        sound = lacking if report.archive_missing else "sound"
+        print("damaged: move the directory away and run `raftreg rejoin`" if report.findings else sound)
+    return FAILED if report.findings or report.archive_missing else DONE

@@ -6,7 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from raftreg.state import machine
+from raftreg.archive.directory import Directory
+from raftreg.state import archived, machine
 from raftreg.state.scrub import Pass
 from raftreg.state.tables import Rules, read_head
 from raftreg.storage.errors import StoreError
@@ -28,6 +29,7 @@ class Report:
     rows: int = 0
     digest: str | None = None
     findings: list[str] = field(default_factory=list)
+    archive_missing: list[str] = field(default_factory=list)
 
 
 def check(data_dir: Path, progress: Callable[[int, int], None] = lambda _done, _total: None) -> Report:
@@ -41,12 +43,22 @@ def check(data_dir: Path, progress: Callable[[int, int], None] = lambda _done, _
         report = Report(store.identity.peer)
         _check_log(store, report)
         _check_rows(store, report, progress)
+        if not report.findings:
+            _check_archive(store, Directory(data_dir), report)
         marked = store.damage()
         if marked is not None and (report.findings or not may_be_wrongly_marked(store)):
             report.findings.insert(0, f"this peer stopped for good because {marked}")
         return report
     finally:
         store.close()
+
+
+def _check_archive(store: Store, directory: Directory, report: Report) -> None:
+    for name in [file.name for file in archived.files(store.view()) if file.images]:
+        try:
+            directory.read(name)
+        except OSError:
+            report.archive_missing.append(name)
 
 
 def _check_log(store: Store, report: Report) -> None:

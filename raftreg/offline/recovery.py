@@ -23,6 +23,7 @@ from typing import Any
 import msgpack
 
 from raftreg import stored_peer
+from raftreg.archive.directory import Directory
 from raftreg.backup.file import Backup, Label, Progress, no_progress
 from raftreg.config import PeerConfig
 from raftreg.offline import init as cluster_init
@@ -33,7 +34,7 @@ from raftreg.peer.proposer import ENTRY_VERSION
 from raftreg.raft.engine import regular_entry
 from raftreg.raft.journal import Journal
 from raftreg.raft.membership import Members, present_identity
-from raftreg.state import machine, tables
+from raftreg.state import archived, machine, tables
 from raftreg.state.commands import CLOCK_BACK_IGNORED_US, EPOCH_IDS, Invalid, validate
 from raftreg.storage.directories import move_aside
 from raftreg.storage.identity import DATA, Identity, initialise, new_store, store_path
@@ -127,6 +128,11 @@ def losses(found: StoredPeer) -> list[str]:
         lines.append(f"{other} was last known to hold index {known_index} in term {known_term}: {lacks}")
     if index > found.commit_index:
         lines.append("images that were created after the surely committed index keep their UUIDs and get new numbers")
+    with stored_peer.opened(found.settings) as store:
+        needed = {file.name for file in archived.files(store.view()) if file.images}
+    directory = Directory(found.settings.data_dir)
+    if lacking := needed.difference(directory.names()):
+        lines.append(f"{directory.path} lacks {len(lacking)} archive files; copy them from another peer or a backup")
     lines.append(LOST_REVOCATIONS)
     lines.append(
         "writes that a majority without it acknowledged since its last contact are lost. Compare all survivors and "
@@ -300,6 +306,8 @@ def _restored(
     owner = readable(Store(data_dir, map_size_bytes=settings.limits.map_size_bytes))
     try:
         _install(owner, backup)
+        for name, data in backup.archived():
+            Directory(settings.data_dir).write(name, data)
         begin_epoch(owner, epoch, id_floor=id_floor, now_us=now_us, others=label.voters)
         owner.commit()
         return owner.identity

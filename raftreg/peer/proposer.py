@@ -29,7 +29,7 @@ ENTRY_VERSION = 1
 _HEADER_BYTES = 32
 # These free more space than they need, so they are accepted while the database is full.
 _SHRINKING = frozenset({
-    "add_archive_file", "archive_images", "expire_archive_files",
+    "add_archive_file", "archive_images", "expire_archive",
     "delete_image", "confirm_deletions", "compact_changes", "seal_blocks", "set_zone_lease", "withdraw_import",
     "register_zone", "register_gateway", "open_session",  # a gateway sends its deletes after these
 })  # fmt: skip

@@ -5,7 +5,7 @@
 | `F` | `Totals` |
 | `F`, serial | `File`, until it expires |
 | `N`, image number without its last byte | for each file: its serial, and the last bytes of its numbers |
-| `W`, the highest UUID that the row may hold | sorted entries: UUID (16 bytes), number (7), revision of the delete (6) |
+| `W`, the highest UUID that it may hold | sorted entries: UUID (16 bytes), number (7), revision of the delete (6) |
 
 Many images share a row, since scrubs, snapshots and backups take their time by the row.
 """
@@ -137,7 +137,7 @@ def remember(ctx: Context, serial: int, number: int, uuid: str, revision: int) -
 def check_rows(view: View, others: Iterable[tuple[int, str]]) -> None:
     """Raise AssertionError if the rows contradict each other, or have a number or UUID of the other images."""
     for number, uuid in others:
-        assert not (serial_of(view, number) or by_uuid(view, uuid)), f"image {number} is archived too"
+        assert (serial_of(view, number), by_uuid(view, uuid)) == (0, None), f"image {number} is archived too"
     total, listed, lower = totals(view), files(view), b""
     counts = dict.fromkeys(range(1, total.added + 1), 0)
     difference = uuids = 0

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from raftreg.state import archived, deletions
 from raftreg.state.archived import File, file_key
 from raftreg.state.context import Context
-from raftreg.state.schema import AddArchiveFile, ArchiveChanged, ArchiveImages, ExpireArchiveFiles, Tombstone
+from raftreg.state.schema import AddArchiveFile, ArchiveChanged, ArchiveImages, ExpireArchive, Tombstone
 from raftreg.state.tables import (
     ARCHIVE_FILES,
     IMPORTS,
@@ -120,7 +120,7 @@ def archive_images(ctx: Context, command: ArchiveImages) -> ArchiveChanged:
     return _counted(ctx, images=count)
 
 
-def expire_archive_files(ctx: Context, command: ExpireArchiveFiles) -> ArchiveChanged:
+def expire_archive(ctx: Context, command: ExpireArchive) -> ArchiveChanged:
     """Take those of the files off the list that have expired. All peers delete them then."""
     count = 0
     for serial in command["serials"]:

@@ -308,7 +308,7 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
     "compact_changes": ({"floor": integer(1), "history_keep_s": integer(0)}, ("floor",)),
     "add_archive_file": ({"digest": octets(HASH_BYTES, HASH_BYTES), "size": integer(1)}, ("digest", "size")),
     "archive_images": ({"serial": integer(1), "numbers": _numbers, "checksums": _checksums}, ("serial", "numbers")),
-    "expire_archive_files": ({"serials": _numbers, "history_keep_s": integer(0)}, ("serials", "history_keep_s")),
+    "expire_archive": ({"serials": _numbers, "history_keep_s": integer(0)}, ("serials", "history_keep_s")),
     "set_quota": (
         {
             "project": text(NAME_CHARS_MAX, empty=False), "images_max": or_null(integer(0)),
@@ -334,7 +334,7 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
 }  # fmt: skip
 
 IMPORT_OPS = ("import_image", "withdraw_import", "finish_import")
-ARCHIVE_OPS = ("add_archive_file", "archive_images", "expire_archive_files")
+ARCHIVE_OPS = ("add_archive_file", "archive_images", "expire_archive")
 NEWER: Mapping[str, int] = {
     **dict.fromkeys(ARCHIVE_OPS, 4),
     **dict.fromkeys((*IMPORT_OPS, "create_image.listed_in"), 4),

@@ -17,7 +17,7 @@ from typing import Any
 import lmdb
 
 from raftreg.state import first_release, history
-from raftreg.state.archiving import add_archive_file, archive_images, expire_archive_files
+from raftreg.state.archiving import add_archive_file, archive_images, expire_archive
 from raftreg.state.commands import COMPACT_BYTES_MAX, COMPACT_ROWS_MAX, OPS, Invalid, validate
 from raftreg.state.context import Context, Refused, command_failed, context, outcome
 from raftreg.state.deletions import confirm_deletions
@@ -235,7 +235,7 @@ _OPS: dict[str, Callable[[Context, Any], Ok]] = {
     "compact_changes": compact_changes,
     "add_archive_file": add_archive_file,
     "archive_images": archive_images,
-    "expire_archive_files": expire_archive_files,
+    "expire_archive": expire_archive,
     "set_quota": set_quota,
     "set_metadef": set_metadef,
     "set_rule": set_rule,

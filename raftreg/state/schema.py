@@ -649,8 +649,8 @@ class ArchiveImages(_Command):
     checksums: NotRequired[list[int]]
 
 
-class ExpireArchiveFiles(_Command):
-    op: Literal["expire_archive_files"]
+class ExpireArchive(_Command):
+    op: Literal["expire_archive"]
     serials: list[int]
     history_keep_s: int
 
@@ -732,7 +732,7 @@ Command = (
     | CompactChanges
     | AddArchiveFile
     | ArchiveImages
-    | ExpireArchiveFiles
+    | ExpireArchive
     | SetQuota
     | SetMetadef
     | SetRule

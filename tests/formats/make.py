@@ -26,6 +26,8 @@ from raftreg.client.client import Client
 from raftreg.config import Limits
 from raftreg.credentials.revocations import Revocation
 from raftreg.offline import recovery
+from raftreg.peer.archive_keeper import ArchiveKeeper
+from raftreg.peer.archiver import Archiver
 from raftreg.peer.peer import Peer
 from raftreg.protocol import wire
 from raftreg.raft import engine
@@ -74,6 +76,9 @@ async def fill(client: Client, peer: Peer) -> None:
     await client.update_image(number, {"name": "changed"}, unset=["properties.os_distro"], base_version=1)
     await client.update_image(number, set_members={"p2": {"status": "accepted"}}, remove_locations=["k2"])
     gone = await client.create_image(attributes={"name": "gone", "owner": "other", "visibility": "public"})
+    archived = await client.create_image(attributes={"name": "archived"})
+    await client.delete_image(archived["number"])
+    archived_us = queries.counts(peer.reads.view())["time_us"]
     await client.delete_image(gone["number"])
     kept = await client.create_image(locations=[location("k3"), location("k4", "ams")])
     await client.delete_image(kept["number"])
@@ -93,6 +98,8 @@ async def fill(client: Client, peer: Peer) -> None:
     await client.set_rule("twice", {"copies": 2, "projects": ["demo"], "keep_s": 60})
     await peer.proposer.propose([{"op": "apply_rules", "actor": {}}])
     await client.compact(floor=(await client.image_history(gone["number"]))["acts"][-1]["revision"] + 1)
+    await peer.proposer.propose([{"op": "add_archive_file", "digest": bytes(16), "size": 1}])  # which expires
+    await Archiver(peer, ArchiveKeeper(peer)).run_pass(archived_us)
 
 
 async def drain(client: Client) -> None:
@@ -276,6 +283,8 @@ def pack_store(store: Path, archive: Path) -> None:
             env.copy(str(copy), compact=True)
         with tarfile.open(archive, "w:xz") as tar:
             tar.add(copy / "data.mdb", "data.mdb")
+            if (store / "archive").exists():
+                tar.add(store / "archive", "archive")
 
 
 def unpack_store(archive: Path, store: Path) -> None:

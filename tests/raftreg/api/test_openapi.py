@@ -435,6 +435,7 @@ async def test_every_answer_of_a_running_registry_is_as_documented(checked: Chec
     }
     # For the holder of the token only: tests/raftreg/cli/test_voters.py.
     successes.discard(("GET", f"{wire.PREFIX}/joins/{{join}}", "200"))
+    successes.discard(("GET", f"{wire.PREFIX}/archive/{{file}}", "200"))  # tests/raftreg/archive
     assert successes <= checked.seen, successes - checked.seen
 
 

@@ -67,7 +67,7 @@ GOOD: list[dict[str, Any]] = [
     {"op": "apply_rules"},
     {"op": "add_archive_file", "digest": bytes(16), "size": 1},
     {"op": "archive_images", "serial": 1, "numbers": [1], "checksums": [0]},
-    {"op": "expire_archive_files", "serials": [1], "history_keep_s": 0},
+    {"op": "expire_archive", "serials": [1], "history_keep_s": 0},
     {"op": "revoke_certificates", "role": "gateway", "name": "gw1", "issued_until": 1, "signature": b"s"},
     {"op": "compact_changes", "floor": 1},
     {"op": "set_quota", "project": "demo", "images_max": 10, "bytes_max": None},

@@ -1,0 +1,70 @@
+"""The archive over HTTP: its files for other peers, and what the routes of images answer for an archived one."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from aiohttp import web
+
+from raftreg import errors
+from raftreg.api.context import Context, Document, number_parameter
+from raftreg.peer.archive_keeper import ArchiveKeeper
+from raftreg.protocol import wire
+from raftreg.state import archived, history
+from raftreg.state.archived import Remains
+from raftreg.state.schema import ImageRef, Tombstone
+
+_OF_DELETED = ("uuid", "version", "revision", "deleted_at")
+
+
+class Archive:
+    """Handler of /registry/v1/archive/{file}, which concerns this peer only."""
+
+    def __init__(self, context: Context, keeper: ArchiveKeeper) -> None:
+        self._context, self._keeper = context, keeper
+
+    def routes(self) -> list[web.RouteDef]:
+        return [web.get(f"{wire.PREFIX}/archive/{{file}}", self.read, allow_head=False)]
+
+    async def read(self, request: web.Request) -> web.Response:
+        """{"data": a piece from `offset` on, or the record of image `number`}. Without both, the file is verified."""
+        name = request.match_info["file"]
+        offset, number = number_parameter(request.query, "offset"), number_parameter(request.query, "number")
+        serial = number_parameter({"serial": name.partition("-")[0]}, "serial")
+        file, data = archived.get_file(self._context.reads.view(), serial), None
+        if file is not None and file.name == name:
+            if number is not None:
+                data = await self._keeper.own_record(file, number)
+            elif offset is not None:
+                with suppress(OSError):
+                    data = await self._keeper.piece(file, offset)
+            elif await self._keeper.holds(file):
+                data = b""
+        if data is None:
+            raise errors.NotFound(f"this peer can't read that from archive file {name[:60]!r}", code="archive_missing")
+        return self._context.answer(request, {"data": data})
+
+    async def deleted(self, remains: Remains, ref: ImageRef) -> errors.ImageDeleted:
+        """Return the error for an archived image. What only its file knows is null without that."""
+        known: Document = remains._asdict()
+        with suppress(errors.Unavailable):
+            if record := await self._keeper.record(remains.number):
+                known = dict(record.tombstone)
+        named = " and ".join(f"{kind} {value}" for kind, value in ref.items())
+        details: Document = {name: known.get(name) for name in _OF_DELETED}
+        message = f"the image with {named} was deleted"
+        return errors.ImageDeleted(message, deleted=True, number=remains.number, holders=[], **details)
+
+    async def history(self, remains: Remains, ref: ImageRef, after: int) -> Document:
+        """Return the only page of a history. Raises Unavailable, and ImageDeleted if `ref` names two images."""
+        if ref.get("uuid") != remains.uuid:
+            raise await self.deleted(remains, ref)
+        record = await self._keeper.record(remains.number)
+        uuid, kept = (record.tombstone["uuid"], record.acts) if record else (remains.uuid, [])
+        acts = [act._asdict() for act in map(history.Stored._make, kept) if act.revision > after]
+        return {"number": remains.number, "uuid": uuid, "is_kept": True, "acts": acts, "next": None}
+
+    async def tombstone(self, number: int) -> Tombstone | None:
+        """Return the tombstone of an archived image, or None. Raises Unavailable."""
+        record = await self._keeper.record(number)
+        return None if record is None else record.tombstone

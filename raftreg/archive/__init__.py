@@ -1,0 +1,1 @@
+"""Files with the tombstones and histories of deleted images. `raftreg.peer.archiver` writes them."""

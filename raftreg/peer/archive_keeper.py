@@ -1,0 +1,267 @@
+"""Keeps the archive files of one peer as its state lists them: fetches, verifies and deletes them, and reads records.
+
+Files travel over the HTTP API of the voters. Whether a peer is new, rejoined, restored or an observer, or has a damaged
+file, makes no difference: it fetches what it lacks, and until then asks the others for single records.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+import random
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from raftreg import errors
+from raftreg.archive.directory import Directory, matches
+from raftreg.archive.file import Damaged
+from raftreg.backoff import Backoff
+from raftreg.client.endpoints import Endpoint
+from raftreg.client.requests import Attempt, Requests
+from raftreg.peer.peer import Peer
+from raftreg.protocol import wire
+from raftreg.state import archived
+from raftreg.state.archived import File, Totals
+from raftreg.state.archiving import Record
+from raftreg.state.tables import unpack
+
+logger = logging.getLogger(__name__)
+
+_Done = TypeVar("_Done")
+
+_CHECK_PERIOD_S = 1.0
+# One file in this time: five days for the files of a million deletes a day.
+_SCRUB_STEP_S = 60.0
+# At most 12 MiB/s, so that the log keeps most of a link.
+_PIECE_BYTES, _PIECE_PAUSE_S = 256 * 1024, 0.02
+_ANSWER_S, _RECORD_S = 30.0, 2.0
+_THREADS_MAX = 3  # each may hold a whole file
+
+
+class ArchiveKeeper:
+    """`run` is a task of the process."""
+
+    def __init__(self, peer: Peer) -> None:
+        self._peer, self._directory = peer, Directory(peer.config.data_dir)
+        tls = peer.holder.api_client_context(observers=False) if peer.config.api_tls else None
+        # Requests name their endpoint, since the voters change.
+        self._requests = Requests([f"{'https' if tls else 'http'}://{peer.config.api_listen}"], ssl=tls)
+        self._threads = asyncio.Semaphore(_THREADS_MAX)
+        self._wake, self._hurry = asyncio.Event(), asyncio.Event()
+        self._totals = Totals()
+        self._files: list[File] = []
+        self._held: set[str] = set()
+        self._lacking: dict[str, set[str]] = {}  # by missing file: the peers that said they lack it too
+        self._why = "it is fetching them"
+        self._damaged = 0
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._keep())
+            tasks.create_task(self._scrub())
+
+    async def close(self) -> None:
+        await self._requests.close()
+
+    async def _in_thread(self, work: Callable[..., _Done], *arguments: Any) -> _Done:
+        async with self._threads:
+            return await asyncio.to_thread(work, *arguments)
+
+    # -- own files ------------------------------------------------------------------------------------------------
+
+    async def store(self, file: File, data: bytes) -> None:
+        """Write a file durably. It may use half of the disk's reserve, since it frees pages. Raises OSError."""
+        if self._peer.store.free_disk_bytes() - len(data) < self._peer.limits.disk_reserve_bytes // 2:
+            raise OSError(f"the disk of {self._peer.name} has no room for archive files")
+        await self._in_thread(self._directory.write, file.name, data)
+        self._held.add(file.name)
+
+    async def holds(self, file: File) -> bool:
+        """Read a whole file, and return whether it is sound and durable. If not, it is fetched."""
+        try:
+            await self._in_thread(self._directory.read, file.name)
+            await self._in_thread(self._directory.sync)
+        except OSError as error:
+            if isinstance(error, Damaged) or error.errno in (errno.EIO, errno.EACCES):
+                logger.error("archive file %s is damaged, and will be fetched from another peer: %s", file.name, error)
+                with suppress(OSError):
+                    await self._in_thread(self._directory.set_aside, file.name)
+                self._damaged += 1
+            elif not isinstance(error, FileNotFoundError):
+                logger.error("an archive file cannot be read: %s", error)
+            # Not for a file that is known to be missing: two peers that lack it would wake each other for ever.
+            if file.name in self._held or file.serial > self._totals.added:
+                self._held.discard(file.name)
+                self._wake.set()
+            return False
+        return True
+
+    async def piece(self, file: File, offset: int) -> bytes:
+        """Return some bytes of a file; none at its end. Raises OSError."""
+        return await self._in_thread(self._directory.piece, file.name, min(offset, file.size), _PIECE_BYTES)
+
+    async def own_record(self, file: File, number: int) -> bytes | None:
+        """Return a packed record, or None if this peer can't read it."""
+        with suppress(OSError):
+            if record := await self._in_thread(self._directory.record, file.name, number):
+                return record
+        await self.holds(file)
+        return None
+
+    async def record(self, number: int) -> Record | None:
+        """Return the record of an archived image; None if it has expired. Raises Unavailable if no peer gives it."""
+        view = self._peer.reads.view()
+        file = archived.get_file(view, archived.serial_of(view, number))
+        if file is None:
+            return None
+        packed, others = await self.own_record(file, number), self._others()
+        while packed is None and others:
+            with suppress(errors.RegistryError):
+                packed = (await self._ask(others.pop(0), file, _RECORD_S, number=number))["data"]
+        if packed is None:
+            raise errors.Unavailable(
+                f"image {number} was deleted, and no peer that answers has its archive file {file.name}; "
+                "see `raftreg status`"
+            )
+        return Record(*unpack(packed))
+
+    # -- other peers ----------------------------------------------------------------------------------------------
+
+    def _others(self) -> list[str]:
+        """The voters and learners to ask: connected ones first, and of those the leader last."""
+        raft, names = self._peer.raft, self._peer.addresses.api().keys() - {self._peer.name}
+        return sorted(names, key=lambda name: (not raft.is_connected(name), name == raft.leader, name))
+
+    async def _ask(self, name: str, file: File, timeout_s: float = _ANSWER_S, **query: int) -> dict[str, Any]:
+        url = self._peer.addresses.api().get(name)
+        if url is None:
+            raise errors.Unreachable(f"api.peers has no URL of {name}")
+        endpoint, parameters = Endpoint(url.rstrip("/")), [(key, str(value)) for key, value in query.items()]
+        path = f"{wire.PREFIX}/archive/{file.name}"
+        attempt = Attempt("GET", path, parameters, None, dict(self._requests.headers), is_single=True)
+        answer = await self._requests.once(attempt, endpoint, timeout_s)
+        if endpoint.name != name:
+            raise errors.Unreachable(f"{endpoint.name} answers at {url}, not {name}; correct api.peers")
+        return answer
+
+    async def is_held_by(self, name: str, file: File) -> bool:
+        """Whether another peer says that it has verified the file on its disk."""
+        try:
+            await self._ask(name, file)
+        except errors.RegistryError:
+            return False
+        return True
+
+    async def needed_from(self, name: str) -> int:
+        """Return how many files this peer lacks which that one may have."""
+        with suppress(OSError):  # then all files count as missing
+            await self._look()
+        return sum(name not in self._lacking.get(file.name, ()) for file in self._missing())
+
+    # -- fetching -------------------------------------------------------------------------------------------------
+
+    async def _keep(self) -> None:
+        retry, due_at, seen = Backoff(_CHECK_PERIOD_S, _SCRUB_STEP_S), 0.0, Totals()
+        while True:
+            totals = archived.totals(self._peer.reads.view())
+            if self._wake.is_set() or totals != seen:
+                retry.reset()
+                due_at, seen = 0.0, totals
+            self._wake.clear()
+            if totals.added and time.monotonic() >= due_at:
+                try:
+                    await self._look()
+                    await self._fetch_missing()
+                except OSError as error:
+                    logger.error("archive: %s", error)
+                    self._why = str(error)
+                due_at = time.monotonic() + retry.next_s()
+            await _set_within(self._wake, _CHECK_PERIOD_S)
+
+    async def _look(self) -> None:
+        view = self._peer.reads.view()
+        totals, files = archived.totals(view), archived.files(view)
+        held: set[str] = set()
+        try:
+            if totals.added:
+                held = await self._in_thread(self._directory.sweep, files, totals.added)
+        finally:
+            self._totals, self._files, self._held = totals, files, held
+            self._lacking = {one.name: self._lacking.get(one.name, set()) for one in files if one.name not in held}
+
+    async def _fetch_missing(self) -> None:
+        """The newest first, since the leader may wait for it."""
+        sources, self._why = self._others(), "it is fetching them"
+        why = "no other peer has them: take them from a backup (see the guide)"
+        for file in [file for file in reversed(self._files) if file.name not in self._held]:
+            for name in list(sources):
+                try:
+                    await self._fetch(name, file)
+                except errors.NotFound:
+                    self._lacking.setdefault(file.name, set()).add(name)
+                except errors.RegistryError as error:
+                    sources.remove(name)
+                    why = error.message
+                else:
+                    if self._wake.is_set():
+                        return
+                    break
+        self._why = why
+
+    async def _fetch(self, name: str, file: File) -> None:
+        await self._ask(name, file)  # it verifies its copy
+        pieces = []
+        offset = 0
+        while offset < file.size and (piece := (await self._ask(name, file, offset=offset))["data"]):
+            pieces.append(piece)
+            offset += len(piece)
+            await asyncio.sleep(_PIECE_PAUSE_S)
+        data = b"".join(pieces)
+        if not await self._in_thread(matches, file.name, data):
+            raise errors.Unavailable(f"{name} has sent a damaged copy of {file.name}")
+        await self.store(file, data)
+
+    # -- scrub and status -----------------------------------------------------------------------------------------
+
+    def hurry(self) -> None:
+        """Verify all files now; the status has `scrubbing` until that is done."""
+        self._hurry.set()
+
+    async def _scrub(self) -> None:
+        position = random.getrandbits(30)  # so that restarts leave out no file for ever
+        while True:
+            if await _set_within(self._hurry, _SCRUB_STEP_S):
+                with suppress(OSError):  # then all files count as missing
+                    await self._look()
+                for file in self._files:
+                    await self.holds(file)
+                self._hurry.clear()
+            elif self._files:
+                position = (position + 1) % len(self._files)
+                await self.holds(self._files[position])
+
+    def _missing(self) -> list[File]:
+        return [file for file in self._files if file.images and file.name not in self._held]
+
+    def status(self) -> dict[str, Any]:
+        """`images` were ever archived; `damaged` files were found since the start."""
+        return {
+            "images": self._totals.images, "files": len(self._files), "bytes": sum(file.size for file in self._files),
+            "missing": len(self._missing()), "damaged": self._damaged, "scrubbing": self._hurry.is_set(),
+        }  # fmt: skip
+
+    def errors(self) -> list[str]:
+        if not (missing := self._missing()):
+            return []
+        return [f"{self._peer.name} lacks {len(missing)} of its archive files, such as {missing[0].name}; {self._why}"]
+
+
+async def _set_within(event: asyncio.Event, seconds: float) -> bool:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await event.wait()
+    return event.is_set()

@@ -1,0 +1,153 @@
+"""The leader's part of the archive: writes files of old tombstones, and removes their rows when the voters have them.
+
+A pass reads all tombstones, so those of earlier releases need no migration. It keeps nothing in the state: after an
+interruption, the next pass puts the remaining tombstones into a new file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from typing import cast
+
+from raftreg import errors
+from raftreg.archive.file import Writer, digest_of
+from raftreg.backoff import Backoff
+from raftreg.peer.archive_keeper import ArchiveKeeper
+from raftreg.peer.peer import Peer
+from raftreg.peer.voter_changes import VoterChanges
+from raftreg.state import archived, archiving, queries
+from raftreg.state.archived import File
+from raftreg.state.commands import CONFIRMATIONS_MAX
+from raftreg.state.context import Context
+from raftreg.state.schema import ArchiveChanged, Command
+from raftreg.state.tables import NUMBER_MAX
+
+logger = logging.getLogger(__name__)
+
+_CHECK_PERIOD_S = 1.0
+# Each pass ends with a small file. A short `archive_after_s` shortens the pause only while there are few files.
+_PAUSE_S, _FEW_FILES = 6 * 3600.0, 1000
+_RETRY_MAX_S = 600.0
+_COPIES_LATE_S = 60.0
+# Clients go first: a pass takes about a quarter of the event loop.
+_READ_PAUSE_S, _MOVE_PAUSE_S = 0.005, 0.02
+_REMOVAL_LOOKS, _REMOVAL_LOOK_S = 10, 0.3
+
+
+class Archiver:
+    """`run` is a task of the process; only a leader works."""
+
+    def __init__(self, peer: Peer, keeper: ArchiveKeeper) -> None:
+        self._peer, self._keeper = peer, keeper
+        self._trouble: str | None = None
+
+    def errors(self) -> list[str]:
+        is_current = self._trouble is not None and self._peer.raft.is_leader
+        return [f"deleted images stay in the database: {self._trouble}"] if is_current else []
+
+    async def run(self) -> None:
+        """Check until cancelled."""
+        peer, retry = self._peer, Backoff(_CHECK_PERIOD_S, _RETRY_MAX_S)
+        while True:
+            await asyncio.sleep(_CHECK_PERIOD_S)
+            if not peer.raft.is_leader or queries.level(peer.reads.view()) < archived.LEVEL:
+                continue
+            try:
+                await self.run_pass(peer.time.now_us() - int(min(peer.limits.archive_after_s * 1e6, NUMBER_MAX)))
+            except (errors.RegistryError, OSError) as error:
+                logger.info("archive: %s; the next pass tries again", error)
+                self._trouble = str(error) if isinstance(error, OSError) else None
+                await asyncio.sleep(retry.next_s())
+                continue
+            retry.reset()
+            self._trouble = None
+            has_few = self._keeper.status()["files"] < _FEW_FILES
+            await asyncio.sleep(min(_PAUSE_S, peer.limits.archive_after_s / 8) if has_few else _PAUSE_S)
+
+    async def run_pass(self, until_us: int) -> None:
+        """Expire old files, and archive deletions that were confirmed by `until_us`. Raises RegistryError, OSError."""
+        await self._expire()
+        after: int | None = 0
+        while after is not None:
+            writer, steps = Writer(), []
+            while after is not None and not writer.is_full:
+                self._require_leadership()
+                due, after = archiving.due(self._peer.reads.view(), after, until_us)
+                if due:
+                    await asyncio.to_thread(writer.add, due)
+                    steps.append(([one.number for one in due], [one.checksum for one in due]))
+                await asyncio.sleep(_READ_PAUSE_S)
+            if steps:
+                await self._move(await asyncio.to_thread(writer.finish), steps)
+
+    async def _expire(self) -> None:
+        view, keep_s = self._peer.reads.view(), int(min(self._peer.limits.history_keep_s, NUMBER_MAX))
+        age_us = Context(view).age_us
+        expired = [file.serial for file in archived.files(view) if archiving.is_expired(file, age_us, keep_s)]
+        for start in range(0, len(expired), CONFIRMATIONS_MAX):
+            serials = expired[start : start + CONFIRMATIONS_MAX]
+            await self._propose({"op": "expire_archive", "serials": serials, "history_keep_s": keep_s})
+
+    async def _move(self, data: bytes, steps: list[tuple[list[int], list[int]]]) -> None:
+        digest = await asyncio.to_thread(digest_of, data)
+        serial = (await self._propose({"op": "add_archive_file", "digest": digest, "size": len(data)}))["serial"]
+        file = File(serial, digest, len(data))
+        await self._keeper.store(file, data)
+        await self._until_copied(file)
+        for numbers, checksums in steps:
+            await self._propose({"op": "archive_images", "serial": serial, "numbers": numbers, "checksums": checksums})
+            await asyncio.sleep(_MOVE_PAUSE_S)
+        logger.info("archive: %d deleted images are in %s", sum(len(numbers) for numbers, _ in steps), file.name)
+
+    async def _until_copied(self, file: File) -> None:
+        """Wait until a majority of the voters has the file, and every connected one: each may be the only survivor."""
+        raft, began, pause = self._peer.raft, time.monotonic(), Backoff(0.05, 10.0)
+        while True:
+            self._require_leadership()
+            if not await self._keeper.holds(file):
+                raise OSError(f"archive file {file.name} was not read back as it was written")
+            asked = [name for name in raft.status.voters if name != raft.name and raft.is_connected(name)]
+            lacking = [name for name in asked if not await self._keeper.is_held_by(name, file)]
+            voters = set(raft.status.voters)
+            if not lacking and 2 * len(voters & {raft.name, *asked}) > len(voters):
+                self._trouble = None
+                return
+            if lacking and time.monotonic() - began > _COPIES_LATE_S:
+                self._trouble = (
+                    f"archive file {file.name} has not reached {', '.join(sorted(lacking))}; check the disk there, "
+                    "and that the voters reach each other at the URLs of api.peers"
+                )
+            await asyncio.sleep(pause.next_s())
+
+    def _require_leadership(self) -> None:
+        if not self._peer.raft.is_leader:
+            raise errors.NotLeader(self._peer.raft.leader)
+
+    async def _propose(self, command: Command) -> ArchiveChanged:
+        (result,) = await self._peer.proposer.propose([command])
+        if "error" in result:
+            raise errors.refusal(result["error"])
+        return cast(ArchiveChanged, result["ok"])
+
+
+class GuardedVoterChanges(VoterChanges):
+    """New voters have the log long before the archive. Replacing all voters in a row must not lose it."""
+
+    def __init__(self, peer: Peer, keeper: ArchiveKeeper) -> None:
+        super().__init__(peer)
+        self._keeper = keeper
+
+    async def remove(self, name: str) -> None:
+        """Also raises Conflict while this leader lacks files that the running peer may have."""
+        raft = self._raft
+        for _ in range(_REMOVAL_LOOKS):
+            can_give = raft.is_leader and name != raft.name and raft.is_connected(name)
+            if not can_give or not (count := await self._keeper.needed_from(name)):
+                return await super().remove(name)
+            await asyncio.sleep(_REMOVAL_LOOK_S)
+        raise errors.Conflict(
+            f"the leader {raft.name} lacks {count} archive files that {name} may have; repeat this when "
+            f"`raftreg status` shows none as missing, or stop {name} to remove it anyway"
+        )

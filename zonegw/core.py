@@ -75,6 +75,7 @@ from zonegw.sync.drainer import Drainer
 from zonegw.sync.feed_consumer import FeedConsumer
 from zonegw.sync.history import History
 from zonegw.sync.intake import Intake
+from zonegw.sync.own_changes import OwnChanges
 from zonegw.sync.retirement import Retirement
 from zonegw.sync.retries import Retries
 from zonegw.sync.revocations import Revocations
@@ -179,18 +180,19 @@ class Core:
         self.sessions = Sessions(
             self.store, self.queue, self.ids, self.catalogue, history, uplink, config, clock=clock, new_uuid=new_uuid
         )
+        self.intake = Intake(self.store, self.catalogue, lifecycle, self.quarantine, limits)
+        own = OwnChanges(self.store, self.queue, self.catalogue, self.intake, history, limits)
         self.drainer = Drainer(
             self.store, self.queue, self.ids, self.catalogue, uplink, self.sessions, lifecycle, self.quarantine,
-            limits, self.metrics,
+            limits, self.metrics, own,
         )  # fmt: skip
         self.retries = Retries(
             self.store, self.queue, self.catalogue, self.quarantine, limits, on_queued=self.drainer.wake
         )
-        self.intake = Intake(self.store, self.catalogue, lifecycle, self.quarantine, limits)
         tenants = TenantSet(frozenset(config.tenants), query_max_bytes=limits.tenants_query_max_bytes)
         self.feed = FeedConsumer(
             self.store, self.catalogue, uplink, self.drainer, lifecycle, self.zones, tenants, self.intake, history,
-            limits, clock=age_now if clock is time.monotonic else clock,
+            limits, own=own, clock=age_now if clock is time.monotonic else clock,
             copy=BulkCopy(
                 self.store, self.catalogue, uplink.bulk, self.intake, lifecycle, zone, config.data_dir / "bulk-copy"
             ),

@@ -388,14 +388,16 @@ class HandshakeAnswer(TypedDict):
     epoch_revision: int
     epoch_began: int
     revision: int
+    window: NotRequired[int]
 
 
 class SessionOperation(TypedDict):
-    """A queued write as it is sent; `payload` is the packed command."""
+    """A queued write as it is sent; `payload` is the packed command. `ahead`: earlier batches are unanswered."""
 
     sequence: int | None
     previous_hash: bytes | None
     payload: bytes | None
+    ahead: NotRequired[bool]
 
 
 class Applied(TypedDict):
@@ -469,7 +471,7 @@ class ImageChange(TypedDict):
     uuid: str
     version: int
     revision: int
-    time: int
+    time: NotRequired[int]
     changed: list[str]
     image: NotRequired[Image]
     deleted: NotRequired[Literal[True]]
@@ -533,7 +535,15 @@ class Filled(TypedDict):
     position: Position
 
 
-FeedMessage = ImageChange | MetadefChange | OtherChange | ImageGone | FeedHeartbeat | ImageFilled | Filled
+class OwnRun(TypedDict):
+    """In place of the `count` changes up to `position`, which this gateway has made."""
+
+    type: Literal["own"]
+    position: Position
+    count: int
+
+
+FeedMessage = ImageChange | OwnRun | MetadefChange | OtherChange | ImageGone | FeedHeartbeat | ImageFilled | Filled
 
 # Image data. A row without "store" was written before stores had names.
 

@@ -20,6 +20,7 @@ from raftreg.protocol import wire
 from raftreg.state import commands, queries
 from raftreg.state.queries import get_image
 from raftreg.state.schema import Result
+from raftreg.state.sessions import window
 from raftreg.storage.identity import Identity
 
 if TYPE_CHECKING:
@@ -118,7 +119,8 @@ async def _propose_in_session(server: RegistryProcess, body: Document) -> list[R
         await reads.barrier("linearizable")
         beyond = first["highest_sequence"] + 1
     else:
-        beyond = first["sequence"] + commands.SESSION_WINDOW
+        found = queries.get_session(reads.view(), first["session"])
+        beyond = first["sequence"] + (len(window(found)) if found else 0)
     if queries.is_passed(reads.view(), first["session"], beyond):
         raise errors.SessionDiverged(f"the session has reached operation {beyond}")
     return await _propose(server, body)
@@ -137,7 +139,7 @@ async def _changes(server: RegistryProcess, body: Document) -> list[Document]:
     peer, after = server.running, wire.parse_cursor(body["after"])
     feed = Feed(peer.reads, epoch=peer.store.identity.epoch, limits=peer.limits)
     feed.check(after)
-    changes, revision = feed.chunk(after.revision, as_msgpack=True)
+    changes, revision = feed.chunk(after.revision, as_msgpack=True, own=body["own"])
     messages = msgpack.Unpacker()
     messages.feed(changes + feed.heartbeat(revision, as_msgpack=True))
     return list(messages)

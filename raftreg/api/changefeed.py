@@ -12,6 +12,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from itertools import groupby
 from typing import Any, Protocol
 
 from raftreg import errors
@@ -21,6 +22,7 @@ from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import ALL, FeedFilter
 from raftreg.protocol.wire import Cursor
 from raftreg.state import queries
+from raftreg.state.commands import SESSION_OPS
 from raftreg.state.schema import Audience, Change
 from raftreg.state.tables import View, audience
 
@@ -46,7 +48,8 @@ _LATEST_BYTES_MAX = 16_384
 class _Change:
     """An encoded change, and what filters need: who saw the image before and after it (None: no tenant).
 
-    `gone` is sent to consumers whose filter included the image before and does not now.
+    `gone` is sent to consumers whose filter included the image before and does not now. `author` is the gateway
+    that got the change as the answer to a write.
     """
 
     whole: bytes
@@ -55,6 +58,7 @@ class _Change:
     project: str = ""
     before: Audience | None = None
     after: Audience | None = None
+    author: str | None = None
 
     @property
     def size(self) -> int:
@@ -104,7 +108,7 @@ class Feed:
         self._encoded = {as_msgpack: _Encoded(limits.feed_encoded_max_bytes // 2) for as_msgpack in (False, True)}
         self._newest: int | None = None
         # The last chunk for each encoding and filter: consumers that are up to date all get the same.
-        self._latest: dict[tuple[bool, FeedFilter], tuple[int, bytes, int]] = {}
+        self._latest: dict[tuple[bool, FeedFilter], tuple[int, bytes, int, set[str | None]]] = {}
         self._news = False
         self._waking: asyncio.Task[None] | None = None
         self._ticker: asyncio.TimerHandle | None = None
@@ -181,7 +185,7 @@ class Feed:
 
     async def follow(
         self, after: Cursor, write: Write, *, caller: str, as_msgpack: bool, heartbeat_s: float,
-        wanted: FeedFilter = ALL,
+        wanted: FeedFilter = ALL, own: str | None = None,
     ) -> None:  # fmt: skip
         """Write changes and heartbeats until `close`. `write` waits while the consumer's buffer is full.
 
@@ -191,7 +195,7 @@ class Feed:
         """
         self.admit(caller)
         self._places.take(caller)
-        consumer = _Consumer(self, after.revision, as_msgpack, wanted)
+        consumer = _Consumer(self, after.revision, as_msgpack, wanted, own)
         self._consumers.add(consumer)
         if self._ticker is None:
             self._tick()
@@ -207,24 +211,41 @@ class Feed:
     def closing(self) -> bool:
         return self._closing
 
-    def chunk(self, after: int, *, as_msgpack: bool, wanted: FeedFilter = ALL) -> tuple[bytes, int]:
+    def chunk(
+        self, after: int, *, as_msgpack: bool, wanted: FeedFilter = ALL, own: str | None = None
+    ) -> tuple[bytes, int]:
         """Return encoded changes after revision `after`, and the last revision read (`after` if there is none).
 
-        Raises Compacted.
+        Each run of changes by the gateway `own` becomes {"type": "own", "cursor", "count"}. Raises Compacted.
         """
         latest = self._latest.get((as_msgpack, wanted))
-        if latest is not None and latest[0] == after:
+        if latest is not None and latest[0] == after and own not in latest[3]:
             return latest[1], latest[2]
-        data, revision = self._chunk(after, as_msgpack, wanted)
+        rows, revision = self._chunk(after, as_msgpack, wanted)
+        authors = {change.author for change, _ in rows} - {None}
+        if own in authors:
+            return self._brief(rows, after, own, as_msgpack), revision
+        data = b"".join([part for _, part in rows])
         if len(data) <= _LATEST_BYTES_MAX:
             if len(self._latest) >= self._limits.feed_consumers_max:
                 self._latest.clear()
-            self._latest[as_msgpack, wanted] = after, data, revision
+            self._latest[as_msgpack, wanted] = after, data, revision, authors
         return data, revision
 
-    def _chunk(self, after: int, as_msgpack: bool, wanted: FeedFilter) -> tuple[bytes, int]:
+    def _brief(self, rows: list[tuple[_Change, bytes]], revision: int, own: str | None, as_msgpack: bool) -> bytes:
+        parts: list[bytes] = []
+        for is_own, group in groupby(rows, lambda row: row[0].author == own and row[1] is row[0].whole):
+            run = [part for _, part in group]
+            revision += len(run)
+            if is_own:
+                run = [_encode({"type": "own", "cursor": f"{self._epoch}.{revision}", "count": len(run)}, as_msgpack)]
+            parts += run
+        return b"".join(parts)
+
+    def _chunk(self, after: int, as_msgpack: bool, wanted: FeedFilter) -> tuple[list[tuple[_Change, bytes]], int]:
+        """Return the change of each next revision with the consumer's part of it, and the last revision."""
         cache, limits, newest = self._encoded[as_msgpack], self._limits, self.newest
-        rows: list[bytes] = []
+        rows: list[tuple[_Change, bytes]] = []
         size, revision, end = 0, after, min(newest, after + limits.feed_chunk_rows)
         while revision < end and size < limits.feed_chunk_bytes:
             change = cache.get(revision + 1)
@@ -232,12 +253,12 @@ class Feed:
                 self.check(Cursor(self._epoch, revision))
                 left = end - revision, limits.feed_chunk_bytes - size
                 changes = self._read(revision, *left, as_msgpack)
-                rows += [change.part(wanted) for _, change in changes]
+                rows += [(change, change.part(wanted)) for _, change in changes]
                 revision = changes[-1][0] if changes else newest
                 break
-            rows.append(change.part(wanted))
-            size, revision = size + len(rows[-1]), revision + 1
-        return b"".join(rows), revision
+            rows.append((change, change.part(wanted)))
+            size, revision = size + len(rows[-1][1]), revision + 1
+        return rows, revision
 
     def _read(self, after: int, rows_max: int, bytes_max: int, as_msgpack: bool) -> list[tuple[int, _Change]]:
         """Read changes from the state, with their revisions, and cache them."""
@@ -255,8 +276,9 @@ class Feed:
             return _Change(whole, "project", project=record["project"]["project"])
         if record["kind"] != "image":
             return _Change(whole, record["kind"])
+        author = record["actor"].get("gateway") if record["op"] in SESSION_OPS else None
         if "deleted" in record:
-            return _Change(whole, "image", before=before)
+            return _Change(whole, "image", before=before, author=author)
         gone = b""
         if before is not None:
             gone = _encode(
@@ -266,7 +288,7 @@ class Feed:
                 },
                 as_msgpack,
             )  # fmt: skip
-        return _Change(whole, "image", gone=gone, before=before, after=audience(record["image"]))
+        return _Change(whole, "image", gone=gone, before=before, after=audience(record["image"]), author=author)
 
     def heartbeat(self, revision: int, *, as_msgpack: bool) -> bytes:
         """Return a heartbeat for a consumer at `revision`: its cursor, and the staleness of this peer's state.
@@ -283,7 +305,8 @@ class Feed:
 class _Consumer:
     """One connection that follows the feed. `wakeup` is set when there may be something to send."""
 
-    def __init__(self, feed: Feed, revision: int, as_msgpack: bool, wanted: FeedFilter) -> None:
+    def __init__(self, feed: Feed, revision: int, as_msgpack: bool, wanted: FeedFilter, own: str | None) -> None:
+        self._own = own
         self._feed, self._revision, self._as_msgpack, self._wanted = feed, revision, as_msgpack, wanted
         self.wakeup, self.heartbeat_due = asyncio.Event(), 0.0
 
@@ -292,7 +315,7 @@ class _Consumer:
         feed, as_msgpack, behind = self._feed, self._as_msgpack, True
         while not feed.closing:
             self.wakeup.clear()
-            data, self._revision = feed.chunk(self._revision, as_msgpack=as_msgpack, wanted=self._wanted)
+            data, self._revision = feed.chunk(self._revision, as_msgpack=as_msgpack, wanted=self._wanted, own=self._own)
             caught_up = self._revision >= feed.newest
             now = time.monotonic()
             # A heartbeat that is due soon is sent with the changes: that saves a write.

@@ -82,6 +82,7 @@ class Changes:
             await self._refuse_future(cursor)
         caller = context.caller(request).subject.key
         context.feed.admit(caller)
+        own = context.caller(request).actor.get("gateway") if request.headers.get(wire.HEADER_OWN) == "brief" else None
         as_msgpack = wants_msgpack(request)
         response = web.StreamResponse(headers=context.headers())
         response.content_type = wire.MSGPACK if as_msgpack else wire.NDJSON
@@ -89,7 +90,7 @@ class Changes:
         write = _Writer(request, response, limits.feed_buffer_max_bytes, limits.feed_stall_max_s)
         try:
             await context.feed.follow(
-                cursor, write, caller=caller, as_msgpack=as_msgpack, heartbeat_s=heartbeat_s, wanted=wanted
+                cursor, write, caller=caller, as_msgpack=as_msgpack, heartbeat_s=heartbeat_s, wanted=wanted, own=own
             )
         except TimeoutError:
             context.metrics.feed_cut_off.inc()

@@ -9,11 +9,13 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api import rights
+from raftreg.api.batch_order import BatchOrder
 from raftreg.api.bodies import Binary, Body
 from raftreg.api.context import Caller, Context, Unchecked, number_parameter
 from raftreg.protocol import wire
 from raftreg.state import queries
-from raftreg.state.commands import IDENTIFIER_CHARS_MAX, SESSION_WINDOW
+from raftreg.state.commands import IDENTIFIER_CHARS_MAX
+from raftreg.state.sessions import window
 
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE | re.ASCII)
 
@@ -65,6 +67,7 @@ class OperationBody(Body):
     sequence: int
     previous_hash: Binary
     payload: Binary
+    ahead: bool | None = None
 
 
 class OperationsBody(Body):
@@ -79,6 +82,7 @@ class Zones:
 
     def __init__(self, context: Context) -> None:
         self._context = context
+        self._order = BatchOrder()
 
     def routes(self) -> list[web.RouteDef]:
         prefix = wire.PREFIX
@@ -220,14 +224,20 @@ class Zones:
             raise errors.TooLarge(f"one request carries 1 to {context.limits.session_operations_max} operations")
         session = request.match_info["session"]
         proposed = [_session_operation(operation, session, gateway, caller) for operation in body.operations]
-        first, view = body.operations[0].sequence, context.reads.view()
-        if _UUID.fullmatch(session) and queries.is_passed(view, session.lower(), first + SESSION_WINDOW):
-            raise errors.SessionDiverged(f"the session is far beyond operation {first}: this request was delayed")
+        first = body.operations[0].sequence
+        found = queries.get_session(context.reads.view(), session.lower()) if _UUID.fullmatch(session) else None
+        if found is not None and (kept := window(found)):
+            if 0 < first < kept.start:
+                raise errors.SessionDiverged(f"the session is far beyond operation {first}: this request was delayed")
+            if body.operations[0].ahead and first > kept.stop and context.leadership.leader == context.peer_name:
+                await self._order.wait_for(session, first - 1)
+        is_proposed = self._order.proposed(session, body.operations[-1].sequence)
+        is_proposed.set()
         return context.answer(request, {"results": await context.propose_all(request, proposed)})
 
 
 def _session_operation(operation: OperationBody, session: str, gateway: str, caller: Caller) -> Unchecked:
-    return {
+    command = {
         "op": "session_operation",
         "actor": caller.actor,
         "gateway": gateway,
@@ -236,3 +246,4 @@ def _session_operation(operation: OperationBody, session: str, gateway: str, cal
         "previous_hash": wire.as_bytes(operation.previous_hash, "previous_hash"),
         "payload": wire.as_bytes(operation.payload, "payload"),
     }
+    return command | {"ahead": True} if operation.ahead else command

@@ -79,6 +79,7 @@ class FeedRequests(Requests):
         wanted: FeedFilter = ALL,
         widened_from: FeedFilter | None = None,
         heartbeat_s: float = 0.5,
+        brief: bool = False,
     ) -> AsyncGenerator[FeedMessage, None]:
         """Yield the changes after a cursor in order, each once, and heartbeats. Changes to another peer if needed.
 
@@ -89,6 +90,8 @@ class FeedRequests(Requests):
         `widened_from` is the consumer's former filter, if it was narrower. Then the images that it excluded come first
         (ImageAdded), followed by Filled; their cursor is `after`. Merge them by version, and keep the former filter
         stored until `filled`. The consumer itself drops the images that the new filter excludes (`FeedFilter.shows`).
+
+        With `brief`, a gateway may get OwnRun in place of its own creates, updates and deletes.
         """
         if widened_from is not None:
             async with contextlib.aclosing(self._fill(after, wanted, widened_from)) as images:
@@ -100,7 +103,7 @@ class FeedRequests(Requests):
         while True:
             endpoint = self.nearest(outdated)
             try:
-                async with contextlib.aclosing(self._follow(endpoint, feed, heartbeat_s)) as messages:
+                async with contextlib.aclosing(self._follow(endpoint, feed, heartbeat_s, brief)) as messages:
                     async for message in messages:
                         backoff.reset()
                         yield message
@@ -137,13 +140,14 @@ class FeedRequests(Requests):
                 await asyncio.sleep(backoff.next_s())
 
     async def _follow(
-        self, endpoint: Endpoint, feed: _Position, heartbeat_s: float
+        self, endpoint: Endpoint, feed: _Position, heartbeat_s: float, brief: bool
     ) -> AsyncGenerator[FeedMessage, None]:
         """Yield the messages of one connection, from the feed's position."""
         params = query_of({"after": str(feed.cursor), "heartbeat_s": heartbeat_s, **feed.wanted.to_query()})
         timeout = self._timeouts(endpoint.may_be_far, read_s=FEED_SILENCE_S)
+        headers = self.headers | ({wire.HEADER_OWN: "brief"} if brief else {})  # old peers would refuse a parameter
         async with self.http().get(
-            f"{endpoint.url}{wire.PREFIX}/changes", params=params, headers=self.headers, timeout=timeout
+            f"{endpoint.url}{wire.PREFIX}/changes", params=params, headers=headers, timeout=timeout
         ) as answer:
             if answer.status != 200:
                 raise error_of(answer, await answer.read())

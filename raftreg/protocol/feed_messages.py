@@ -73,6 +73,14 @@ class ImageGone(TypedDict):
     version: int
 
 
+class OwnRun(TypedDict):
+    """In a brief feed: the `count` changes up to the cursor are writes of the consumer, whose answers have them."""
+
+    type: Literal["own"]
+    cursor: str
+    count: int
+
+
 class Heartbeat(TypedDict):
     """`staleness_s` is None while the consumer lags behind the peer."""
 
@@ -107,4 +115,4 @@ Changed = (
     | MetadefChanged
     | RuleChanged
 )
-FeedMessage = Changed | ImageGone | Heartbeat | ImageAdded | Filled
+FeedMessage = Changed | ImageGone | OwnRun | Heartbeat | ImageAdded | Filled

@@ -102,6 +102,8 @@ CLOCK_BACK_IGNORED_US = 10 * 1_000_000
 # The most by which one entry makes idempotency keys older, whatever its time. Without entries, no key needs to expire.
 CLOCK_STEP_MAX_US = 600 * 1_000_000
 SESSION_WINDOW = 256
+# The same while a gateway has several batches in flight: 2,000 writes per second over a link of 500 ms.
+SESSION_WINDOW_AHEAD = 1024
 ZONES_MAX = 10_000
 GATEWAYS_PER_ZONE_MAX = 64
 # Names with revoked certificates. Each takes 130 bytes of a list that every gateway reads whole.
@@ -281,7 +283,7 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
     "session_operation": (
         {
             **_SESSION, "sequence": integer(1), "previous_hash": octets(HASH_BYTES, HASH_BYTES),
-            "payload": octets(1, PAYLOAD_BYTES_MAX),
+            "payload": octets(1, PAYLOAD_BYTES_MAX), "ahead": boolean,
         },
         ("gateway", "session", "sequence", "previous_hash", "payload"),
     ),
@@ -338,6 +340,7 @@ ARCHIVE_OPS = ("add_archive_file", "archive_images", "expire_archive")
 NEWER: Mapping[str, int] = {
     **dict.fromkeys(ARCHIVE_OPS, 4),
     **dict.fromkeys((*IMPORT_OPS, "create_image.listed_in"), 4),
+    "session_operation.ahead": 4,
     "set_metadef": 2,
     "retire_zone": 2,
     "revoke_certificates": 3,

@@ -319,6 +319,8 @@ class Session(TypedDict):
     blocks: list[int]
     follows: str | None
     lacked: int
+    # The first operation with a stored result, while there are more than SESSION_WINDOW.
+    oldest: NotRequired[int]
 
 
 class SessionResult(NamedTuple):
@@ -588,6 +590,7 @@ class SessionOperation(_Command):
     sequence: int
     previous_hash: bytes
     payload: bytes
+    ahead: NotRequired[bool]
 
 
 class RegisterZone(_Command):
@@ -826,6 +829,8 @@ class SessionOpened(_Revised):
     epoch: int
     epoch_revision: int
     epoch_began: int
+    # How many operations may be unanswered, if they can be sent `ahead`.
+    window: NotRequired[int]
 
 
 @final

@@ -5,6 +5,10 @@ last `SESSION_WINDOW` operations. An operation is applied only if it has the nex
 older one gets its stored result. Any contradiction means that the gateway's disk was rolled back or cloned: its session
 is fenced.
 
+An operation is `ahead` if it was sent before earlier batches were answered. It widens the window, up to
+`SESSION_WINDOW_AHEAD`, until the next ordinary operation. It never fences: the gateway may since have taken back a
+write before it, and given its sequence number to another.
+
 A gateway may have more acknowledged operations from an older epoch than this state has. That is no contradiction: the
 epoch ended without them. The gateway learns the last operation of the session here, and sends the later ones again, in
 the same session and with the same image numbers.
@@ -17,9 +21,11 @@ from typing import Any, Literal
 
 from raftreg.state import first_release
 from raftreg.state.commands import (
+    NEWER,
     PAYLOAD_DEPTH_MAX,
     SESSION_OPS,
     SESSION_WINDOW,
+    SESSION_WINDOW_AHEAD,
     SESSIONS_PER_GATEWAY_MAX,
     Invalid,
     validate,
@@ -162,12 +168,15 @@ def _opened(
     follows: SessionBefore | None,
 ) -> SessionOpened:  # fmt: skip
     epoch = ctx.epoch()
-    return {
+    opened: SessionOpened = {
         "session": session, "last_sequence": last_sequence, "last_hash": last_hash,
         "token": token, "diverged": diverged, "follows": follows,
         "epoch": epoch["epoch"], "epoch_revision": epoch["revision"], "epoch_began": epoch["time"],
         "revision": ctx.head.revision,
     }  # fmt: skip
+    if ctx.head.level >= NEWER["session_operation.ahead"]:
+        opened["window"] = SESSION_WINDOW_AHEAD
+    return opened
 
 
 def _record_lacking(ctx: Context, command: OpenSession, session: Session) -> None:
@@ -207,10 +216,11 @@ def _contradicts(ctx: Context, session: Session, command: OpenSession, older_epo
 
 def fence(ctx: Context, command: Command, session: Session, reason: Fenced) -> None:
     """Refuse all further operations of a session, seal its blocks and delete its window."""
+    kept = window(session)
     session["fenced"] = reason
+    session.pop("oldest", None)
     seal_all(ctx, session)
-    last = session["last_sequence"]
-    for sequence in range(max(1, last - SESSION_WINDOW + 1), last + 1):
+    for sequence in kept:
         ctx.delete(result_key(session["session"], sequence))
     _record(ctx, command, session)
 
@@ -226,6 +236,12 @@ def _record(ctx: Context, command: Command, session: Session) -> None:
 
 
 # -- operations ---------------------------------------------------------------------------------------------------
+
+
+def window(session: Session) -> range:
+    """Return the sequence numbers whose results a session stores; none if it is fenced."""
+    end = session["last_sequence"] + 1
+    return range(0) if session["fenced"] else range(session.get("oldest") or max(1, end - SESSION_WINDOW), end)
 
 
 def session_operation(ctx: Context, command: SessionOperation) -> OperationApplied:
@@ -262,6 +278,11 @@ def _replay(ctx: Context, command: SessionOperation, session: Session) -> Operat
 
 
 def _diverged(ctx: Context, command: SessionOperation, session: Session) -> Refused:
+    if command.get("ahead"):
+        return Refused(
+            "sequence_gap", f"operation {command['sequence']} does not follow those before it; send it without `ahead`",
+            last_sequence=session["last_sequence"],
+        )  # fmt: skip
     fence(ctx, command, session, "diverged")
     return Refused(
         "session_diverged",
@@ -280,7 +301,12 @@ def _advance(ctx: Context, command: SessionOperation, session: Session) -> Opera
         result_key(session["session"], sequence), pack(SessionResult(session["last_hash"], without_images(ctx, result)))
     )
     if sequence > SESSION_WINDOW:
-        ctx.delete(result_key(session["session"], sequence - SESSION_WINDOW))
+        oldest = session.pop("oldest", sequence - SESSION_WINDOW)
+        kept_from = sequence + 1 - (SESSION_WINDOW_AHEAD if command.get("ahead") else SESSION_WINDOW)
+        for old in range(oldest, kept_from):
+            ctx.delete(result_key(session["session"], old))
+        if command.get("ahead"):
+            session["oldest"] = max(oldest, kept_from)
     return {"sequence": sequence, "result": result}
 
 

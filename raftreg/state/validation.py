@@ -6,10 +6,11 @@ from collections.abc import Iterator
 from typing import Any, get_args
 
 from raftreg.state import archived, history, replication
-from raftreg.state.commands import BLOCKS_PER_SESSION_MAX, SESSION_WINDOW, SESSIONS_PER_GATEWAY_MAX
+from raftreg.state.commands import BLOCKS_PER_SESSION_MAX, SESSIONS_PER_GATEWAY_MAX
 from raftreg.state.definitions import METADEFS_MAX
 from raftreg.state.projects import charged_copies
 from raftreg.state.schema import ActKind, Image, Session, Tombstone
+from raftreg.state.sessions import window
 from raftreg.state.tables import (
     BLOCKS,
     CHANGES,
@@ -263,12 +264,6 @@ def _check_sessions(view: View) -> None:
     blocks = [block for _, block in rows(view, BLOCKS)]
     unsealed = {block["first"] for block in blocks if not block["sealed"] and block["session"] is not None}
     assert unsealed == live_blocks, "the unsealed blocks do not match those of live sessions"
-
-
-def window(session: Session) -> range:
-    """Return the sequence numbers whose results a session stores; none if it is fenced."""
-    last = session["last_sequence"]
-    return range(0) if session["fenced"] else range(max(1, last - SESSION_WINDOW + 1), last + 1)
 
 
 def _check_session(view: View, session: Session) -> set[int]:

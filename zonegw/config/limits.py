@@ -86,9 +86,9 @@ class Limits(ListenerLimits):
         Meta(ge=1, le=SESSION_WINDOW_MAX, description=f"a whole number above 0 and at most {SESSION_WINDOW_MAX}, since "
         "the registry remembers no more results"),
     ] = SESSION_WINDOW_MAX  # fmt: skip
-    """Operations sent to the registry and not yet acked."""
+    """Pending writes in one request to the registry. From feature level 4 on, up to four requests are in flight."""
     turn_rows_max: Count = 2
-    """Acks, or changes of the feed, processed in one loop iteration: less than a millisecond."""
+    """Changes of the feed processed in one loop iteration, or eight times as many acks: about a millisecond."""
     commit_postponed_turns_max: Count = 32
     """Loop iterations with such work that may share one commit while no client waits for it."""
     drain_batch_max_bytes: Count = 512 * KIB

@@ -302,18 +302,26 @@ class Catalogue:
 
     # Changes of the registry.
 
-    def apply_change(self, txn: Txn, change: ImageChange) -> Image | None:
-        """Apply a change of the feed, unless a newer version is here; returns the image if the change deleted it."""
+    def apply_change(self, txn: Txn, change: ImageChange, acked: int | None = None) -> Image | None:
+        """Apply a change of the feed, unless a newer version is here; returns the image if the change deleted it.
+        `acked` is the position of the pending write that has made the change, and is acknowledged with it."""
         key = key_of(change["uuid"])
         known, row, before = self._rows(txn, key)
         if change.get("deleted"):
             txn.delete("catalogue", key)
             overlay.mark_deleted(row, change["revision"])
+            registered = None
         else:
-            self._put_newer(txn, key, known, change["image"])
+            if acked is not None:
+                self._settle(txn, key, row, acked)
+                overlay.acknowledge(row, acked, change["revision"], change["version"], change["image"])
+            registered = self._put_newer(txn, key, known, change["image"])
             self._drop_registered_create(txn, key, row)
-        overlay.drop_reached(row, change["revision"])
-        self._save(txn, key, row, before, reached=change["revision"])
+        if overlay.drop_reached(row, change["revision"]):
+            txn.delete("overlay", key)
+            self._index(txn, before, registered)
+        else:
+            self._save(txn, key, row, before, reached=change["revision"])
         return known if change.get("deleted") else None
 
     def hide(self, txn: Txn, key: bytes) -> None:
@@ -389,10 +397,11 @@ class Catalogue:
         listing_after = overlay.effective(self._registered(txn, key), txn.row("overlay", key))
         self._index(txn, before, listing_after)
 
-    def _put_newer(self, txn: Txn, key: bytes, known: Image | None, image: Image) -> None:
+    def _put_newer(self, txn: Txn, key: bytes, known: Image | None, image: Image) -> Image:
         if known is None or _is_as_new(image, known) or self.is_of_another_epoch(txn, key):
             known = image
         txn.put_row("catalogue", key, [self._pass(txn), known])
+        return known
 
     # Feed position and bootstrap.
 

@@ -4,6 +4,10 @@ A write counts for the project of the client that made it. The sums change in th
 start reads no queue. Rows that were set aside as damaged can make them inexact, until no write is left.
 """
 
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import lru_cache
 from hashlib import blake2b
 from typing import Any
 
@@ -11,6 +15,8 @@ from zonegw.database.store import Txn
 
 # Rows of `meta`.
 _FIRST, _END = b"queue.share.", b"queue.share/"
+
+Add = Callable[[Txn, Any, int, int], None]
 
 
 def of(txn: Txn, project: str) -> tuple[int, int]:
@@ -21,8 +27,31 @@ def of(txn: Txn, project: str) -> tuple[int, int]:
 
 def add(txn: Txn, command: Any, writes: int, size_bytes: int) -> None:
     """The row of `command` was added, changed or removed."""
+    _add(txn, _project(command), writes, size_bytes)
+
+
+@contextmanager
+def summed(txn: Txn) -> Iterator[Add]:
+    """An `add` for many rows, which writes the sums once, at the end."""
+    sums: defaultdict[str, list[int]] = defaultdict(lambda: [0, 0])
+
+    def count(_txn: Txn, command: Any, writes: int, size_bytes: int) -> None:
+        own = sums[_project(command)]
+        own[0] += writes
+        own[1] += size_bytes
+
+    yield count
+    for project, (writes, size_bytes) in sums.items():
+        _add(txn, project, writes, size_bytes)
+
+
+def _project(command: Any) -> str:
     actor = command.get("actor") if isinstance(command, dict) else None
-    key = _key(str(actor.get("project")) if isinstance(actor, dict) else "")
+    return str(actor.get("project")) if isinstance(actor, dict) else ""
+
+
+def _add(txn: Txn, project: str, writes: int, size_bytes: int) -> None:
+    key = _key(project)
     had_writes, had_bytes = txn.row("meta", key) or (0, 0)
     row = [max(0, had_writes + writes), max(0, had_bytes + size_bytes)]
     if any(row):
@@ -34,5 +63,6 @@ def add(txn: Txn, command: Any, writes: int, size_bytes: int) -> None:
             txn.delete("meta", left)
 
 
+@lru_cache(1024)
 def _key(project: str) -> bytes:
     return _FIRST + blake2b(project.encode(), digest_size=16).digest()

@@ -203,7 +203,14 @@ class WriteQueue:
     def save_session(self, txn: Txn, session: Session) -> None:
         txn.put_row("meta", b"session", {name: getattr(session, name) for name in Session.__slots__})
 
-    def mark_sent(self, txn: Txn, session: Session, write: PendingWrite, command: Command) -> None:
+    def mark_sent(
+        self,
+        txn: Txn,
+        session: Session,
+        write: PendingWrite,
+        command: Command,
+        count: queue_shares.Add = queue_shares.add,
+    ) -> None:
         """Fix sequence, payload and previous hash of `write`; `command` is its final form."""
         write.sequence = session.highest_sequence + 1
         write.payload = pack(command)
@@ -211,7 +218,7 @@ class WriteQueue:
         write.epoch = session.epoch
         session.highest_sequence = write.sequence
         session.highest_hash = chain_hash(write.previous_hash, write.payload)
-        self._put(txn, write)
+        _put_row(txn, "queue", write, write.row(), count)
 
     def go_back(self, txn: Txn, session: Session, last: int, last_hash: bytes) -> None:
         """The registry's session ends with operation `last`: writes that were sent after it get new sequences."""
@@ -237,16 +244,16 @@ class WriteQueue:
 
     def ack(self, txn: Txn, session: Session, write: PendingWrite, result: Ack) -> None:
         """The registry applied `write`: it leaves the queue and is retained."""
-        self._settle(txn, session, write, result)
+        self.settle(txn, session, [(write, result)])
 
     def park(self, txn: Txn, session: Session, write: PendingWrite, reason: Refusal, behind: int | None = None) -> None:
         """The registry refused `write`: park it, `behind` the image's create if that is parked too."""
-        self._settle(txn, session, write)
+        self.settle(txn, session, [(write, None)])
         self._move_to_parked(txn, write, reason, behind, session.uuid)
 
     def refuse(self, txn: Txn, session: Session, write: PendingWrite) -> None:
         """The registry refused a write whose client gets the refusal as its answer: it is removed and not parked."""
-        self._settle(txn, session, write)
+        self.settle(txn, session, [(write, None)])
 
     def retract(self, txn: Txn, session: Session, write: PendingWrite, reason: Refusal) -> None:
         """The registry took neither `write` nor those sent after it into the session: park it, and have the others sent
@@ -256,20 +263,23 @@ class WriteQueue:
         self.save_session(txn, session)
         self._move_to_parked(txn, write, reason, None, session.uuid)
 
-    def _settle(self, txn: Txn, session: Session, write: PendingWrite, result: Ack | None = None) -> None:
-        """Remove a sent write from the queue and retain it; without `result` only its sequence and hash."""
-        if write.payload is None or write.previous_hash is None or write.sequence != session.acked_sequence + 1:
-            raise AssertionError(f"answer for position {write.position} out of order")
-        session.acked_sequence += 1
-        session.acked_hash = chain_hash(write.previous_hash, write.payload)
-        _delete_row(txn, "queue", write)
+    def settle(self, txn: Txn, session: Session, answered: Iterable[tuple[PendingWrite, Ack | None]]) -> None:
+        """Remove sent writes from the queue and retain them; of one without an ack only its sequence and hash."""
+        acked_us = self._age_us(txn)
+        with queue_shares.summed(txn) as count:
+            for write, result in answered:
+                if write.payload is None or write.previous_hash is None or write.sequence != session.acked_sequence + 1:
+                    raise AssertionError(f"answer for position {write.position} out of order")
+                session.acked_sequence += 1
+                session.acked_hash = chain_hash(write.previous_hash, write.payload)
+                _delete_row(txn, "queue", write, count)
+                row: RetainedRow = {
+                    "session": session.uuid, "ordinal": session.ordinal, "sequence": session.acked_sequence,
+                    "hash": session.acked_hash, "acked_us": acked_us, "result": result,
+                    "write": None if result is None else write.row(),
+                }  # fmt: skip
+                txn.put_row("retained", u64(write.position), row)
         self.save_session(txn, session)
-        row: RetainedRow = {
-            "session": session.uuid, "ordinal": session.ordinal, "sequence": session.acked_sequence,
-            "hash": session.acked_hash, "acked_us": self._age_us(txn), "result": result,
-            "write": None if result is None else write.row(),
-        }  # fmt: skip
-        txn.put_row("retained", u64(write.position), row)
 
     # Parked writes.
 
@@ -429,19 +439,25 @@ def read_retained(txn: Txn, key: bytes, data: bytes) -> RetainedRow:
     return row
 
 
-def _put_row(txn: Txn, table: str, write: PendingWrite, row: PendingWriteRow | ParkedRow) -> None:
+def _put_row(
+    txn: Txn,
+    table: str,
+    write: PendingWrite,
+    row: PendingWriteRow | ParkedRow,
+    count: queue_shares.Add = queue_shares.add,
+) -> None:
     """Store the row of a pending or parked write, and count it for its project."""
     key, data = u64(write.position), pack(row)
     old = txn.get(table, key)
     txn.put(table, key, data)
-    queue_shares.add(txn, write.command, int(old is None and table == "queue"), len(data) - len(old or b""))
+    count(txn, write.command, int(old is None and table == "queue"), len(data) - len(old or b""))
 
 
-def _delete_row(txn: Txn, table: str, write: PendingWrite) -> None:
+def _delete_row(txn: Txn, table: str, write: PendingWrite, count: queue_shares.Add = queue_shares.add) -> None:
     key = u64(write.position)
     if (old := txn.get(table, key)) is not None:
         txn.delete(table, key)
-        queue_shares.add(txn, write.command, -int(table == "queue"), -len(old))
+        count(txn, write.command, -int(table == "queue"), -len(old))
 
 
 def _share_used_up(project: str) -> StorageFull:

@@ -1,15 +1,16 @@
 """Drainer: sends pending writes to the registry, in order and exactly once; keeps the session open and IDs on hand.
 
-One batch is in flight at a time. Its writes are marked as sent durably before they leave, and are sent again unchanged
-until the registry has answered. A refused write is parked, and so is one whose answers can't be understood. If the
-session is lost, IDs are sealed, all pending writes are parked, and a new session begins. A registry in a new epoch
-first gets the writes that it lacks (`rewind`), once the catalogue is in that epoch too.
+Writes are marked as sent durably before they leave, and are sent again unchanged until the registry has answered.
+Several batches of a long queue are in flight; if one fails, all are sent again. A refused write is parked, and so is
+one whose answers can't be understood. If the session is lost, IDs are sealed, all pending writes are parked, and a new
+session begins. A registry in a new epoch first gets the writes that it lacks (`rewind`), once the catalogue is in that
+epoch too.
 """
 
 import asyncio
 import math
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from itertools import takewhile, zip_longest
 from typing import Protocol, cast
 
@@ -21,7 +22,7 @@ from zonegw.database import overlay
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.id_pool import IdPool
 from zonegw.database.quarantine import Quarantine, concerns_record
-from zonegw.database.store import Store, Txn, pack
+from zonegw.database.store import Store, Txn
 from zonegw.database.write_queue import PendingWrite, Session, WriteQueue
 from zonegw.errors import (
     AnswerUnreadable,
@@ -39,23 +40,19 @@ from zonegw.metrics import GatewayMetrics
 from zonegw.records import (
     Ack,
     Applied,
-    Command,
     Image,
-    ImageReference,
     Location,
     OperationResult,
-    PendingWriteRow,
     Position,
     Refusal,
     SessionOperation,
 )
 from zonegw.sync import registry_images
+from zonegw.sync.batches import Batch, Batches
+from zonegw.sync.in_flight import InFlight
+from zonegw.sync.own_changes import SHARED_ROWS_FACTOR, OwnChanges
 from zonegw.sync.sessions import LOST, SessionLost, Sessions, refusing_fence
 
-# A recovery of the registry begins two epochs: one for its uncertain entries.
-_EPOCH_STEP = 2
-# Of the images that one batch changes. The registry writes each twice and returns it, however small the change.
-BATCH_IMAGES_MAX_BYTES = 8 << 20
 # A batch costs a request and three commits here, however few writes it has. So a zone that is busy for long begins one
 # round of batches in this time, unless a client waits for the registry. A quiet zone saves up some rounds.
 ROUND_S = 0.1
@@ -90,6 +87,7 @@ class Drainer:
     def __init__(
         self, store: Store, queue: WriteQueue, ids: IdPool, catalogue: Catalogue, link: Link, sessions: Sessions,
         data: DataLifecycle, quarantine: Quarantine, limits: Limits, metrics: GatewayMetrics,
+        own: OwnChanges,
     ) -> None:  # fmt: skip
         self._store = store
         self._queue = queue
@@ -102,6 +100,9 @@ class Drainer:
         self._data = data
         self._quarantine = quarantine
         self._sessions = sessions
+        self._own = own
+        self._batches = Batches(store, queue, ids, catalogue, limits)
+        self._in_flight = InFlight(limits)
         self._wake = asyncio.Event()
         self._verdicts: dict[int, asyncio.Future[None]] = {}
         self._catch_up_to = 0
@@ -193,7 +194,7 @@ class Drainer:
                 self._sessions.reopen()
                 await asyncio.sleep(backoff.next_s())
             except Exception as error:
-                if not concerns_record(error) or not self._quarantine.sweep("queue", self._check_sendable):
+                if not concerns_record(error) or not self._quarantine.sweep("queue", self._batches.check_sendable):
                     raise
 
     async def _gather(self) -> None:
@@ -210,12 +211,6 @@ class Drainer:
                         await self._wake.wait()
         self._round_to, self._round_at = self._queue.highest_position(self._store.read()), min(due, clock())
 
-    def _check_sendable(self, row: PendingWriteRow) -> None:
-        """Raises anything for a pending write that can't be read or sent."""
-        write, read = PendingWrite(**row), self._store.read()
-        if write.sequence is None:
-            pack(self._final(read, self._queue.session(read) or Session("", 0), write))
-
     async def _check_caught_up(self) -> None:
         if not self.caught_up:
             await self._store.durable()  # the state must not be ahead of the queue that the status shows
@@ -230,7 +225,7 @@ class Drainer:
             pass
 
     async def _step(self) -> bool:
-        """Do the handshake, get IDs, send one batch; returns whether there may be more to send.
+        """Do the handshake, get IDs, send batches until none is in flight; returns whether there may be more to send.
 
         Base versions are compared with the catalogue's, so nothing is sent before the catalogue has entered the epoch.
         """
@@ -240,11 +235,25 @@ class Drainer:
         session = await self._sessions.open()
         if self._catalogue.epoch(self._store.read()) not in (0, session.epoch):
             return False
-        batch = await self._next_batch(session)
-        if batch:
-            await self._send(session, batch)
+        try:
+            await self._send(session)
+            has_sent = bool(self._in_flight.batches)
+            while self._in_flight.batches:
+                await self._take_answer(session)
+                if self._in_flight.batches:
+                    await self._go_on(session)
+        finally:
+            self._in_flight.abandon()
         self._prune()  # last, so that it shares the commit of the results, and its failure keeps no write back
-        return bool(batch)
+        return has_sent
+
+    async def _go_on(self, session: Session) -> None:
+        """Between two answers, do what is otherwise done between two steps."""
+        self._prune()
+        await self._park()
+        if await self._sessions.keep_open(session):
+            await self._send(session)
+        await self._check_caught_up()
 
     async def _park(self) -> None:
         """Continue with writes that are still to be parked, and answer clients that wait for them."""
@@ -259,120 +268,54 @@ class Drainer:
 
     # Batches.
 
-    async def _next_batch(self, session: Session) -> list[PendingWrite]:
-        """The writes that were sent and not answered, else new ones, durably marked as sent."""
-        read = self._store.read()
-        sent: list[PendingWrite] = []
-        for write in self._queue.pending(read):
-            if write.sequence is None or len(sent) >= self._limits.session_window:
-                break
-            sent.append(write)
-        if sent:
-            await self._store.durable()
-            return sent
-        fresh = self._pick(read)
-        if parked := self._sessions.parking.follow_creates(fresh):
-            self._answer_parked(parked)
-            return await self._next_batch(session)
-        if fresh:
-            with self._store.transaction() as txn:
-                for write in fresh:
-                    self._number(txn, write)
-                    command = self._final(txn, session, write)
-                    # The session names the gateway, which may have got another name since.
-                    command["actor"] = command["actor"].copy()
-                    command["actor"].pop("gateway", None)
-                    self._queue.mark_sent(txn, session, write, command)
-                self._queue.save_session(txn, session)
-            await self._store.durable()
-        return fresh
+    async def _send(self, session: Session) -> None:
+        """Send as many batches as may be in flight."""
+        while self._in_flight.has_room(self._sessions.window) and (batch := await self._next_batch(session)).writes:
+            self._in_flight.add(self._link.session_operations, session.uuid, batch)
+            await asyncio.sleep(0)
 
-    def _number(self, txn: Txn, write: PendingWrite) -> None:
-        """Give a number to an image that was created while the zone had none. It identifies the image from now on."""
-        command = write.command
-        if command["op"] == "create_image" and command.get("number") is None and not write.reoffered:
-            number = self._ids.take(txn, again=True)
-            if number is not None:
-                write.command = command | {"number": number}
-                self._catalogue.number_create(txn, write.uuid, number)
+    async def _next_batch(self, session: Session) -> Batch:
+        """Writes that were sent and not answered, else new ones, durably marked as sent."""
+        batch = self._batches.pick(self._store.read(), self._in_flight.batches)
+        if not batch.writes:
+            return batch
+        if batch.writes[0].sequence is None:
+            if parked := self._sessions.parking.follow_creates(batch.writes):
+                self._answer_parked(parked)
+                return await self._next_batch(session)
+            self._batches.mark_sent(session, batch.writes)
+        await self._store.durable()
+        return batch
 
-    def _pick(self, txn: Txn) -> list[PendingWrite]:
-        """Writes in order, until the batch is full or the next write depends on an answer that is not there yet.
-
-        A create may be followed by one write to its image: that names the create, so the registry refuses both or none.
-        """
-        picked: list[PendingWrite] = []
-        changed: set[str] = set()
-        size = rewritten = 0
-        for write in self._queue.pending(txn):
-            size += len(pack(write.command))
-            rewritten += self._catalogue.stored_bytes(txn, write.uuid)
-            full = len(picked) >= self._limits.session_window or size > self._limits.drain_batch_max_bytes
-            if write.uuid in changed or (picked and (full or rewritten > BATCH_IMAGES_MAX_BYTES)):
-                break
-            if write.command["op"] != "create_image":
-                changed.add(write.uuid)
-            picked.append(write)
-        return picked
-
-    def _final(self, txn: Txn, session: Session, write: PendingWrite) -> Command:
-        """The command as it is sent: with the safest reference to its image and an up-to-date base version."""
-        if write.command["op"] == "create_image":
-            return write.command
-        create = self._queue.get(txn, write.create_position) if write.create_position is not None else None
-        if write.command["op"] == "delete_image":
-            return write.command | {"image": self._reference(txn, write, write.command["image"], create)}
-        command = write.command | {"image": self._reference(txn, write, write.command["image"], create)}
-        if create is not None:
-            command.pop("base_version", None)
-        if "base_version" in command:
-            older = write.epoch not in (0, session.epoch)
-            if older and write.epoch < session.epoch - _EPOCH_STEP:
-                # Nothing tells what others have changed between two recoveries.
-                base = self._catalogue.base_for(txn, write.uuid, 1, overlay.written(command))
-                return command | {"base_version": base}
-            base = self._catalogue.base_for(
-                txn, write.uuid, command["base_version"], overlay.written(command),
-                older_than_revision=session.epoch_revision if older else None,
-            )  # fmt: skip
-            command["base_version"] = max(1, base)
-        return command
-
-    def _reference(
-        self, txn: Txn, write: PendingWrite, image: ImageReference, create: PendingWrite | None
-    ) -> ImageReference:
-        if create is not None:
-            return {"sequence": create.sequence}
-        if image.get("number") is not None:
-            return image  # never replace a known number: after a restore the UUID may name another zone's image
-        number = self._queue.number_given(txn, write.create_position)
-        registered = self._catalogue.registered(txn, write.uuid)
-        if number is None and registered is not None:
-            number = registered["number"]
-        return {"uuid": image["uuid"]} if number is None else {"uuid": image["uuid"], "number": number}
-
-    async def _send(self, session: Session, batch: list[PendingWrite]) -> None:
-        operations: list[SessionOperation] = [
-            {"sequence": write.sequence, "previous_hash": write.previous_hash, "payload": write.payload}
-            for write in batch
-        ]
+    async def _take_answer(self, session: Session) -> None:
+        """Wait for the answer to the oldest batch in flight, and apply it."""
+        batch = self._in_flight.batches[0]
+        writes = batch.writes
         try:
-            results = await refusing_fence(self._link.session_operations(session.uuid, operations))
+            results = await refusing_fence(self._in_flight.take())
         except RegistryFull:  # deletes make room, so they must not wait for what follows them
-            deletes = list(takewhile(lambda write: write.command["op"] == "delete_image", batch))
-            if not 0 < len(deletes) < len(batch):
+            deletes = list(takewhile(lambda write: write.command["op"] == "delete_image", writes))
+            if not 0 < len(deletes) < len(writes):
                 raise
-            await self._send(session, deletes)
-            return
+            await self._send_alone(session, deletes)
         except (RegistryRefused, AnswerUnreadable) as problem:
             if isinstance(problem, RegistryRefused) and not problem.malformed:
                 raise
-            if len(batch) > 1:  # find the write that is at fault
-                await self._send(session, batch[:1])
+            if len(writes) > 1 or batch.is_ahead:  # find the write that is at fault
+                await self._send_alone(session, writes[:1])
             else:
-                await self._set_aside(session, batch[0], problem)
-            return
-        await self._settle(session, batch, results)
+                await self._set_aside(session, writes[0], problem)
+        else:
+            if batch.is_ahead and _came_early(results):
+                self._in_flight.abandon()
+            else:
+                await self._settle(session, writes, results)
+
+    async def _send_alone(self, session: Session, writes: list[PendingWrite]) -> None:
+        self._in_flight.abandon()
+        await self._store.durable()
+        self._in_flight.add(self._link.session_operations, session.uuid, Batch(writes))
+        await self._take_answer(session)
 
     async def _set_aside(
         self, session: Session, write: PendingWrite, problem: RegistryRefused | AnswerUnreadable
@@ -382,6 +325,7 @@ class Drainer:
         An attempt may have been applied and its answer lost, so the handshake decides, not the refusal. The write is
         sent for its result `unreadable_answers_max` times. If it was not applied, later writes get new sequences.
         """
+        self._in_flight.abandon()
         epoch = session.epoch
         applied = await self._sessions.compare(session) > session.acked_sequence
         if session.epoch != epoch:
@@ -411,29 +355,48 @@ class Drainer:
             raise RegistryAway(f"the answer to position {write.position} can't be understood: {problem}")
 
     async def _settle(self, session: Session, batch: list[PendingWrite], results: list[OperationResult]) -> None:
-        """Apply the registry's results in order, each in one transaction with the overlay. Clients are served in
-        between. If the process ends in the middle, the remaining writes are sent again and get the same results."""
-        for number, (write, result) in enumerate(zip_longest(batch, results[: len(batch)]), 1):
-            if not registry_images.is_result(result):
+        """Apply the registry's results in order, in transactions with the overlay. Clients are served in between. If
+        the process ends in the middle, the remaining writes are sent again and get the same results."""
+        applied: list[tuple[PendingWrite, Applied]] = []
+        for write, result in zip_longest(batch, results[: len(batch)]):
+            is_result = registry_images.is_result(result)
+            if is_result and "ok" in result and "ok" in result["ok"]["result"]:
+                applied.append((write, result["ok"]["result"]["ok"]))
+                continue
+            await self._acknowledge(session, applied)
+            applied = []
+            if not is_result:
                 got = f"{len(results)} of {len(batch)} results" if result is None else f"the result {result!r:.200}"
                 await self._set_aside(session, write, AnswerUnreadable(f"the registry sent {got}"))
                 return
-            if number % self._limits.turn_rows_max == 0:
-                await self._store.pause()
             if "error" in result:
                 self._check_outer(result["error"])
-                return
-            outcome = result["ok"]["result"]
-            followers: list[PendingWrite] | None = None
-            refusal: GatewayError | None = None
+            error = result["ok"]["result"]["error"]
             with self._store.transaction() as txn:
-                if "ok" in outcome:
-                    self._acked(txn, session, write, outcome["ok"])
-                else:
-                    followers = self._refused(txn, session, write, outcome["error"])
-                    refusal = None if followers is None else _refusal(outcome["error"])
-            self._answer(write, refusal)
+                followers = self._refused(txn, session, write, error)
+            self._answer(write, None if followers is None else _refusal(error))
             self._answer_parked(followers or [])
+            await self._store.pause()
+        await self._acknowledge(session, applied)
+
+    async def _acknowledge(self, session: Session, applied: list[tuple[PendingWrite, Applied]]) -> None:
+        rows = SHARED_ROWS_FACTOR * self._limits.turn_rows_max
+        for first in range(0, len(applied), rows):
+            if first:
+                await self._store.pause()
+            some, before = applied[first : first + rows], (session.acked_sequence, session.acked_hash)
+            try:
+                with self._store.transaction() as txn:
+                    self._acked(txn, session, some, self._own)
+            except Exception as error:
+                if not concerns_record(error):
+                    raise
+                session.acked_sequence, session.acked_hash = before
+                for one in some:  # the feed brings their images, and sets aside the one that is at fault
+                    with self._store.transaction() as txn:
+                        self._acked(txn, session, [one])
+            for write, _ in some:
+                self._answer(write, None)
 
     @staticmethod
     def _check_outer(error: Refusal) -> None:
@@ -443,18 +406,23 @@ class Drainer:
             raise RegistryAway(f"sequence_gap: {error['message']}")
         raise RegistryRefused(error["code"], error["message"])
 
-    def _acked(self, txn: Txn, session: Session, write: PendingWrite, ok: Applied) -> None:
-        deleted = self._catalogue.registered(txn, write.uuid) if write.command["op"] == "delete_image" else None
-        version = ok.get("version")
-        image = ok.get("image")
-        if image is not None and not registry_images.is_valid(image):
-            image = None  # the feed brings it too, and what is wrong with it is reported there
-        ack: Ack = {"number": ok.get("number"), "version": version, "revision": ok["revision"]}
-        self._queue.ack(txn, session, write, ack)
-        self._catalogue.acknowledge(txn, write.uuid, write.position, ok["revision"], version, image)
-        if deleted is not None:
-            self._data.own_delete_done(txn, deleted)
-        self._acks.inc()
+    def _acked(
+        self, txn: Txn, session: Session, applied: list[tuple[PendingWrite, Applied]], own: OwnChanges | None = None
+    ) -> None:
+        self._queue.settle(txn, session, [(write, _ack(ok)) for write, ok in applied])
+        with own.answers(txn, session.epoch) if own else nullcontext() as take:
+            for write, ok in applied:
+                deleted = self._catalogue.registered(txn, write.uuid) if write.command["op"] == "delete_image" else None
+                image = ok.get("image")
+                if image is not None and not registry_images.is_valid(image):
+                    image = None  # the feed brings it too, and what is wrong with it is reported there
+                if not (take and take(write, ok, image)):
+                    self._catalogue.acknowledge(
+                        txn, write.uuid, write.position, ok["revision"], ok.get("version"), image
+                    )
+                if deleted is not None:
+                    self._data.own_delete_done(txn, deleted)
+        self._acks.inc(len(applied))
 
     def _refused(self, txn: Txn, session: Session, write: PendingWrite, error: Refusal) -> list[PendingWrite] | None:
         """Returns the writes that were parked because they depend on this one; None if the refusal shows that the
@@ -469,7 +437,7 @@ class Drainer:
                 "number": ours["number"], "uuid": ours["uuid"], "revision": ours["revision"], "version": 1,
                 "image": ours,
             }  # fmt: skip
-            self._acked(txn, session, write, ok)
+            self._acked(txn, session, [(write, ok)])
             return None
         number = error.get("number")
         if error["code"] == "block_not_held" and number is not None and self._ids.covers(txn, number):
@@ -534,6 +502,18 @@ class Drainer:
         with self._store.transaction() as txn:
             self._queue.prune(txn, under_pressure=pressed)
         self._wake.set()
+
+
+def _ack(ok: Applied) -> Ack:
+    return {"number": ok.get("number"), "version": ok.get("version"), "revision": ok["revision"]}
+
+
+def _came_early(results: list[OperationResult]) -> bool:
+    """Whether the batch has overtaken the one before it."""
+    return any(
+        registry_images.is_result(one) and "error" in one and one["error"]["code"] == "sequence_gap"
+        for one in results[:1]
+    )
 
 
 def _refusal(error: Refusal) -> GatewayError:

@@ -8,7 +8,8 @@ import asyncio
 import logging
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import aclosing
 from functools import partial
 from itertools import count
 from typing import Protocol
@@ -28,6 +29,7 @@ from zonegw.sync.catch_up import CatchUp
 from zonegw.sync.history import History
 from zonegw.sync.intake import Intake
 from zonegw.sync.last_contact import LastContact, machine_clocks
+from zonegw.sync.own_changes import OwnChanges
 from zonegw.sync.tenant_set import TenantSet
 from zonegw.sync.zones import Zones
 
@@ -43,7 +45,9 @@ class Source(Protocol):
 
     async def metadefs(self) -> list[Metadef]: ...
 
-    def changes(self, position: Position, widened_from: Tenants | None) -> AsyncIterator[FeedMessage]: ...
+    def changes(
+        self, position: Position, widened_from: Tenants | None, *, brief: bool
+    ) -> AsyncGenerator[FeedMessage, None]: ...
 
 
 class Session(Protocol):
@@ -70,7 +74,7 @@ class FeedConsumer:
 
     def __init__(
         self, store: Store, catalogue: Catalogue, source: Source, session: Session, data: DataLifecycle, zones: Zones,
-        tenants: TenantSet, intake: Intake, history: History, limits: Limits, *,
+        tenants: TenantSet, intake: Intake, history: History, limits: Limits, *, own: OwnChanges,
         clock: Callable[[], float] = time.monotonic, copy: BulkCopy | None = None, catch_up: CatchUp | None = None,
     ) -> None:  # fmt: skip
         self._store = store
@@ -79,6 +83,7 @@ class FeedConsumer:
         self._limits = limits
         self._tenants = tenants
         self._intake = intake
+        self._own = own
         self._history = history
         self._session = session
         self._data = data
@@ -223,8 +228,14 @@ class FeedConsumer:
         if position is None:
             raise AssertionError("a bootstrap leaves a position")
         widened_from = self._begin_fill()
-        messages = self._source.changes(position, widened_from)
-        filling = widened_from is not None
+        changes = self._source.changes
+        messages = self._own.follow(
+            changes(position, widened_from, brief=True), lambda at, brief: changes(at, None, brief=brief), self._advance
+        )
+        async with aclosing(messages):
+            await self._follow(messages, filling=widened_from is not None)
+
+    async def _follow(self, messages: AsyncIterator[FeedMessage], *, filling: bool) -> None:
         for number in count(1):
             if number % self._limits.turn_rows_max == 0:
                 await self._store.pause()  # many messages may have arrived at once
@@ -273,12 +284,7 @@ class FeedConsumer:
 
     def _apply(self, message: FeedMessage) -> None:
         """Apply a message in one transaction with the position."""
-
-        def advance(txn: Txn) -> None:
-            self._catalogue.advance(txn, message["position"])
-            self._missing(txn, self._catalogue.drop_outside(txn, message["position"][1], self._limits.list_chunk_rows))
-            txn.after_commit(self.position_moved)
-
+        advance = partial(self._advance, position=message["position"])
         if message["type"] == "change" and message["kind"] == "image":
             self._intake.change(message, advance)
         elif message["type"] == "gone":
@@ -290,6 +296,11 @@ class FeedConsumer:
                 elif message["type"] == "change" and message["kind"] == "zone":
                     self._zones.take(txn, message.get("zone"))
                 advance(txn)
+
+    def _advance(self, txn: Txn, position: Position) -> None:
+        self._catalogue.advance(txn, position)
+        self._missing(txn, self._catalogue.drop_outside(txn, position[1], self._limits.list_chunk_rows))
+        txn.after_commit(self.position_moved)
 
     def _missing(self, txn: Txn, images: list[Image]) -> None:
         """These images no longer belong to the configured tenants. One with own pending writes stays until the feed has

@@ -14,7 +14,7 @@ from zonegw.database import overlay
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.quarantine import REGISTRY, Quarantine, concerns_record, packed
 from zonegw.database.store import Store, Txn, unpack
-from zonegw.records import Actor, Image, ImageChange, ImageGone, Location
+from zonegw.records import Actor, Image, ImageChange, ImageGone, Location, Position
 from zonegw.sync import registry_images
 
 logger = logging.getLogger(__name__)
@@ -56,6 +56,28 @@ class Intake:
                 self._apply(txn, change | {"image": image, "changed": [], "revision": image["revision"]})
 
         self._take(_field(change, "uuid"), change, lambda txn: self._apply(txn, change), restrict, then)
+
+    def changes(self, changes: list[ImageChange], advance: Callable[[Txn, Position], None]) -> None:
+        """Apply changes in one transaction, or each in its own if one of them can't be processed."""
+
+        def taken(change: ImageChange) -> Step:
+            return lambda txn: advance(txn, change["position"])
+
+        try:
+            self._do(*(partial(self._apply, change=change) for change in changes), taken(changes[-1]))
+        except Exception as error:
+            if not concerns_record(error):
+                raise
+            for change in changes:
+                self.change(change, taken(change))
+
+    def answer(self, txn: Txn, change: ImageChange, acked: int) -> None:
+        """Apply a checked change together with the ack of the pending write at position `acked`, which has made it."""
+        if change.get("deleted"):
+            self._catalogue.acknowledge(txn, change["uuid"], acked, change["revision"], change["version"])
+            self._apply(txn, change)
+        else:
+            self._apply(txn, change, acked)
 
     def gone(self, message: ImageGone, missing: Callable[[Txn, list[Image]], None], then: Step) -> None:
         """An image no longer belongs to the configured tenants; `missing` gets it if it can be dropped now."""
@@ -139,7 +161,7 @@ class Intake:
             for step in steps:
                 step(txn)
 
-    def _apply(self, txn: Txn, change: ImageChange) -> None:
+    def _apply(self, txn: Txn, change: ImageChange, acked: int | None = None) -> None:
         is_deleted = change.get("deleted", False)
         if is_deleted and self._catalogue.has_successor(txn, change):
             return
@@ -148,10 +170,11 @@ class Intake:
         elif is_deleted:
             self._catalogue.remember_deleted(txn, change["uuid"], self._limits.deleted_uuids_max)
         else:
-            registry_images.check(change["image"])
+            if acked is None:
+                registry_images.check(change["image"])
             if "locations" in change["changed"]:
                 self._remove_locations(txn, change["image"])
-        deleted = self._catalogue.apply_change(txn, change)
+        deleted = self._catalogue.apply_change(txn, change, acked)
         if deleted is not None and change.get("withdrawn"):
             self._data.import_undone(txn, deleted)
         elif deleted is not None:

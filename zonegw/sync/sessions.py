@@ -64,6 +64,8 @@ class Sessions:
         self._new_uuid = new_uuid
         self._opened = False
         self._grant_at = 0.0
+        # Operations that may be unanswered; 0 if the registry takes one batch at a time.
+        self.window = 0
         self.grant_error: str | None = None
         self.rewind = Rewind(store, queue, catalogue, config.limits)
         self.parking = Parking(store, queue, catalogue, config.limits)
@@ -98,6 +100,12 @@ class Sessions:
         await self._fill_pool(session)
         return session
 
+    async def keep_open(self, session: Session) -> bool:
+        """`open` while batches are in flight; False if a handshake is due, which must wait for their answers."""
+        if self._opened and not self._history.is_doubtful:
+            await self._fill_pool(session)
+        return self._opened and not self._history.is_doubtful
+
     async def compare(self, session: Session) -> int:
         """Do the handshake; returns the last sequence that the registry applied. Raises SessionLost."""
         await self._store.durable()
@@ -116,7 +124,7 @@ class Sessions:
         lost = lost or (last < session.acked_sequence and not is_new_epoch)
         if session.epoch != answer["epoch"]:
             session.entered_revision = answer["revision"]
-        session.token = answer["token"]
+        session.token, self.window = answer["token"], answer.get("window", 0)
         session.epoch, session.epoch_revision = answer["epoch"], answer["epoch_revision"]
         session.epoch_began = answer["epoch_began"]
         with self._store.transaction() as txn:

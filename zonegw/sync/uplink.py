@@ -6,7 +6,7 @@ requests of clients do not try it until a heartbeat succeeds.
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, cast
 
@@ -342,14 +342,14 @@ class Uplink:
         return self._wanted.shows(image)
 
     async def changes(
-        self, position: Position, widened_from: frozenset[str] | None = None
-    ) -> AsyncIterator[FeedMessage]:
+        self, position: Position, widened_from: frozenset[str] | None = None, *, brief: bool = False
+    ) -> AsyncGenerator[FeedMessage, None]:
         """The changefeed after `position`. If the tenant set was `widened_from` a smaller one, the images that this
         adds come first, as "image", then "filled". Raises FeedGone if a resync is needed."""
         known = None if widened_from is None else FeedFilter(tenants=widened_from)
         after = str(wire.Cursor(*position))
         with _translated():
-            async for message in self._client.changes(after, wanted=self._wanted, widened_from=known):
+            async for message in self._client.changes(after, wanted=self._wanted, widened_from=known, brief=brief):
                 if _retires(message, self._config.zone):
                     # The next changes take this zone's locations from its images, and would make garbage of its data.
                     self._report_retired()

@@ -27,9 +27,10 @@ class FollowingClient(RegistryClient):
             yield chunk
             after = chunk["next"]
 
-    async def changes(self, after: str, **_options: Any) -> AsyncGenerator[Any, None]:
+    async def changes(self, after: str, *, brief: bool = False, **_options: Any) -> AsyncGenerator[Any, None]:
         while True:
-            for message in await self._gateway.ask("changes", {"after": after}, deadline_s=LIMITS.uplink_deadline_s):
+            body = {"after": after, "own": self._config.gateway if brief else None}
+            for message in await self._gateway.ask("changes", body, deadline_s=LIMITS.uplink_deadline_s):
                 after = message["cursor"]
                 yield message
             await asyncio.sleep(self._gateway.world.random.choice(FEED_PAUSES_S))

@@ -179,13 +179,13 @@ async def test_a_batch_has_any_length_and_is_for_the_own_zone_only(cluster, clie
 
 @pytest.mark.slow
 async def test_small_changes_of_large_images_drain_in_small_batches(fra, monkeypatch):
-    monkeypatch.setattr("zonegw.sync.drainer.BATCH_IMAGES_MAX_BYTES", 250_000)
+    monkeypatch.setattr("zonegw.sync.batches.BATCH_IMAGES_MAX_BYTES", 250_000)
     large = [await put(fra, alias, properties={"a": "x" * 100_000}) for alias in "abc"]
     gateway, request = fra.gateway, Request(Identity("alice", "demo", frozenset()))
     with gateway.store.transaction() as txn:
         for image in large:
             gateway.images.append_update(txn, request, gateway.catalogue.get(txn, image["id"]), Changes({"name": "n"}))
-        assert len(gateway.drainer._pick(txn)) == 2
+        assert len(gateway.drainer._batches.pick(txn).writes) == 2
     await fra.drained()
     assert await fra.names() == ["n"] * 3
 

@@ -249,7 +249,7 @@ async def test_a_response_without_results_is_reported_as_an_error(fra: Zone) -> 
 async def test_clients_are_served_while_the_results_of_a_batch_are_applied(tmp_path: Path) -> None:
     async with running(tmp_path / "fra") as zone:
         await asyncio.gather(*(zone.create(name=f"n{number}") for number in range(60)))
-    few = {"turn_rows_max": 16}
+    few = {"turn_rows_max": 2}
     async with registry(tmp_path) as cluster, running(tmp_path / "fra", registry=cluster, **few) as zone:
         depths: set[int] = set()
 
@@ -260,4 +260,4 @@ async def test_clients_are_served_while_the_results_of_a_batch_are_applied(tmp_p
         async with asyncio.timeout(20):
             while not look():  # noqa: ASYNC110 - every turn of the loop is looked at
                 await asyncio.sleep(0)
-        assert {60 - 15, 60 - 31, 60 - 47} <= depths
+        assert {60 - 16, 60 - 32, 60 - 48} <= depths

@@ -224,7 +224,7 @@ class Registry:
     async def metadefs(self) -> list[Any]:
         return []
 
-    async def changes(self, position: Any, widened_from: Any = None) -> AsyncIterator[Any]:
+    async def changes(self, position: Any, widened_from: Any = None, **_: Any) -> AsyncIterator[Any]:
         for revision, made in ((5, self.bad), (6, self.good)):
             if (1, revision) > tuple(position):
                 yield {

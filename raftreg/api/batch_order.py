@@ -1,0 +1,28 @@
+"""Puts the batches of a session back in order. Each has its own connection, so one may overtake another.
+
+This only saves retries: apply refuses an operation that comes too early.
+"""
+
+import asyncio
+from contextlib import suppress
+from weakref import WeakValueDictionary
+
+# Time for a new connection or a lost packet, and well below a gateway's timeout.
+WAIT_MAX_S = 1.0
+
+
+class BatchOrder:
+    """Knows only of requests that are under way."""
+
+    def __init__(self) -> None:
+        self._proposed: WeakValueDictionary[tuple[str, int], asyncio.Event] = WeakValueDictionary()
+
+    def proposed(self, session: str, last: int) -> asyncio.Event:
+        """To be set when the batch that ends with operation `last` is proposed. Keep it until that has its results."""
+        return self._proposed.setdefault((session, last), asyncio.Event())
+
+    async def wait_for(self, session: str, last: int) -> None:
+        """Wait until that batch is proposed, for at most WAIT_MAX_S."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(WAIT_MAX_S):
+                await self.proposed(session, last).wait()

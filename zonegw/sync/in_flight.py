@@ -1,0 +1,72 @@
+"""The batches that are on their way to the registry. Their answers are taken in order.
+
+Batches share the link, so on a thin one several would all time out where one gets through. Their number begins at one,
+grows with each quick answer, and shrinks with each slow one.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+
+from zonegw.config.limits import Limits
+from zonegw.records import OperationResult, SessionOperation
+from zonegw.sync.batches import Batch
+
+# Gateway, link, leader and followers then all have work at the same time.
+BATCHES_MAX = 4
+# An answer within this part of `uplink_attempt_s` is quick: it would be in time with twice the load.
+_QUICK_PART = 0.4
+
+Send = Callable[[str, list[SessionOperation]], Awaitable[list[OperationResult]]]
+
+
+class InFlight:
+    """`batches` are those whose answers were not taken yet, the oldest first."""
+
+    def __init__(self, limits: Limits) -> None:
+        self._limits = limits
+        self.batches: deque[Batch] = deque()
+        self._requests: deque[asyncio.Task[list[OperationResult]]] = deque()
+        self._allowed = 1
+
+    def has_room(self, window: int) -> bool:
+        """Whether to send another batch to a registry that keeps `window` results."""
+        most = min(self._allowed, (window - 1) // self._limits.session_window)
+        return not self.batches or (self.batches[-1].is_full and len(self.batches) < most)
+
+    def add(self, send: Send, session: str, batch: Batch) -> None:
+        """Send the batch. All answers that were taken must be on the disk: the registry may forget them now."""
+        self.batches.append(batch)
+        self._requests.append(asyncio.create_task(self._request(send, session, batch)))
+
+    async def _request(self, send: Send, session: str, batch: Batch) -> list[OperationResult]:
+        operations: list[SessionOperation] = [
+            {"sequence": write.sequence, "previous_hash": write.previous_hash, "payload": write.payload}
+            for write in batch.writes
+        ]
+        if batch.is_ahead:
+            for operation in operations:
+                operation["ahead"] = True
+        clock = asyncio.get_running_loop().time
+        began = clock()
+        results = await send(session, operations)
+        if clock() - began > _QUICK_PART * self._limits.uplink_attempt_s:
+            self._allowed = max(1, self._allowed - 1)
+        elif batch.is_full:
+            self._allowed = min(BATCHES_MAX, self._allowed + 1)
+        return results
+
+    async def take(self) -> list[OperationResult]:
+        """The results of the oldest batch. Raises what its request does."""
+        results = await self._requests[0]
+        self.batches.popleft()
+        self._requests.popleft()
+        return results
+
+    def abandon(self) -> None:
+        """End all requests, whose batches may still be applied. Their writes stay marked as sent."""
+        self.batches.clear()
+        while self._requests:
+            request, self._allowed = self._requests.pop(), 1
+            request.cancel()
+            request.add_done_callback(lambda ended: ended.cancelled() or ended.exception())

@@ -1,0 +1,163 @@
+"""This gateway's own changes enter its catalogue from the registry's answers, so the changefeed need not repeat them.
+
+The catalogue still takes all changes in the order of their revisions. An answer that has the very next one is applied
+in the transaction of its ack. Others wait in memory until the feed marks their place. If an answer is not there then,
+because it was lost or the process has restarted, the feed is read in full for a while.
+"""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import AsyncGenerator, Callable, Iterator
+from contextlib import aclosing, contextmanager
+from itertools import takewhile
+
+from zonegw.config.limits import Limits
+from zonegw.database.catalogue import Catalogue
+from zonegw.database.store import Store, Txn, pack, unpack
+from zonegw.database.write_queue import PendingWrite, WriteQueue
+from zonegw.records import Applied, FeedMessage, Image, ImageChange, OwnRun, Position
+from zonegw.sync.history import History
+from zonegw.sync.intake import Intake
+
+# So many times `turn_rows_max` acks share a transaction, which then takes about a millisecond.
+SHARED_ROWS_FACTOR = 8
+# Of the answers that wait for the feed: some ten thousand.
+KEPT_MAX_BYTES = 16 << 20
+# The feed may be quicker than the answer. While it waits, it holds back the changes of others.
+ANSWER_WAIT_MAX_S = 1.0
+# For how long the feed is read in full, at least. Each switch costs a connection.
+FULL_MIN_S = 10.0
+
+Advance = Callable[[Txn, Position], None]
+"""Records that the catalogue has all changes up to a position."""
+Take = Callable[[PendingWrite, Applied, Image | None], bool]
+
+
+class OwnChanges:
+    """Joins the answers that the drainer gets with the feed that the consumer reads."""
+
+    def __init__(
+        self, store: Store, queue: WriteQueue, catalogue: Catalogue, intake: Intake, history: History, limits: Limits
+    ) -> None:
+        self._store = store
+        self._queue = queue
+        self._catalogue = catalogue
+        self._intake = intake
+        self._history = history
+        # More than the drainer takes in a turn, so that a feed that lags catches up with it.
+        self._rows = 2 * SHARED_ROWS_FACTOR * limits.turn_rows_max
+        self._kept: OrderedDict[Position, bytes] = OrderedDict()
+        self._kept_bytes = 0
+        self._newest: Position = (0, 0)
+        self._answered = asyncio.Event()
+        self._advance: Advance | None = None  # while the consumer follows the feed
+
+    # For the drainer.
+
+    @contextmanager
+    def answers(self, txn: Txn, epoch: int) -> Iterator[Take]:
+        """Yields `take(write, its result, the checked image in that)`, to be called in order. It returns whether the
+        change is in the catalogue now, and the write's patch gone."""
+        began = reached = self._position(txn)
+        advance = None if self._history.is_doubtful else self._advance
+
+        def take(write: PendingWrite, ok: Applied, image: Image | None) -> bool:
+            nonlocal reached
+            position = self._newest = epoch, ok["revision"]
+            if position <= reached or (change := _change(write, ok, image, position)) is None:
+                return False
+            if advance and reached == (epoch, position[1] - 1) and (image is None or self._catalogue.shows(image)):
+                self._intake.answer(txn, change, write.position)
+                reached = position
+                return True
+            if self._kept_bytes < KEPT_MAX_BYTES and position not in self._kept:
+                self._kept[position] = pack(change)
+                self._kept_bytes += len(self._kept[position])
+            return False
+
+        self._drop_up_to(began)
+        self._answered.set()
+        yield take
+        if advance and reached != began:
+            advance(txn, reached)
+
+    # For the feed consumer.
+
+    async def follow(
+        self, messages: AsyncGenerator[FeedMessage, None],
+        reopen: Callable[[Position, bool], AsyncGenerator[FeedMessage, None]], advance: Advance,
+    ) -> AsyncGenerator[FeedMessage, None]:  # fmt: skip
+        """The `messages` of a brief feed; own changes are applied when their mark is yielded. `reopen(position, brief)`
+        gives the same feed from another position. Close this before a bootstrap."""
+        clock = asyncio.get_running_loop().time
+        full_until: float | None = None
+        try:
+            while True:
+                async with aclosing(messages):
+                    async for message in messages:
+                        if message["type"] == "own" and not await self._apply(message, advance):
+                            full_until = clock() + FULL_MIN_S
+                            break
+                        yield message
+                        self._advance = None if message["type"] == "image" else advance
+                        if message["type"] == "heartbeat":
+                            self._drop_up_to(message["position"])
+                            if full_until is not None and clock() > full_until and message["position"] >= self._newest:
+                                full_until = None
+                                break
+                    else:
+                        return
+                messages = reopen(self._position(self._store.read()), full_until is None)
+        finally:
+            self._advance = None
+
+    async def _apply(self, run: OwnRun, advance: Advance) -> bool:
+        """Apply the changes that the mark stands for; False if an answer is missing."""
+        epoch, last = run["position"]
+        while (reached := self._position(self._store.read())) < run["position"] and reached[0] == epoch:
+            self._history.check()
+            first = max(reached[1], last - run["count"]) + 1
+            wanted = ((epoch, revision) for revision in range(first, min(first + self._rows, last + 1)))
+            if found := list(takewhile(self._kept.__contains__, wanted)):
+                self._intake.changes([unpack(self._kept[at]) | {"position": at} for at in found], advance)
+                await self._store.pause()
+            elif (epoch, first) <= self._newest or not await self._next_answer():
+                return False
+        return True
+
+    async def _next_answer(self) -> bool:
+        """Wait for an answer, if one is due; returns whether it came."""
+        session = self._queue.session(self._store.read())
+        if session is None or session.acked_sequence == session.highest_sequence:
+            return False
+        self._answered.clear()
+        try:
+            async with asyncio.timeout(ANSWER_WAIT_MAX_S):
+                return await self._answered.wait()
+        except TimeoutError:
+            return self._answered.is_set()
+
+    def _drop_up_to(self, position: Position) -> None:
+        while self._kept and next(iter(self._kept)) <= position:
+            self._kept_bytes -= len(self._kept.popitem(last=False)[1])
+
+    def _position(self, txn: Txn) -> Position:
+        return self._catalogue.position(txn) or (0, 0)
+
+
+def _change(write: PendingWrite, ok: Applied, image: Image | None, position: Position) -> ImageChange | None:
+    """The change as the feed would have it. None if the answer doesn't tell: a repeated one has the present image."""
+    number, version, op = ok.get("number"), ok.get("version"), write.command["op"]
+    if number is None or version is None:
+        return None
+    change: ImageChange = {
+        "type": "change", "kind": "image", "position": position, "number": number, "uuid": write.uuid,
+        "version": version, "revision": position[1], "changed": ["locations"] if op == "update_image" else [],
+    }  # fmt: skip
+    if op == "delete_image":
+        change["deleted"], change["actor"] = True, write.command["actor"]
+    elif image is not None and image["revision"] == position[1]:
+        change["image"] = image
+    else:
+        return None
+    return change

@@ -21,7 +21,7 @@ help:
 	@echo 'make check     lint, format, types, import rules, locks, links'
 	@echo 'make sim       random faults on simulated clusters: SEEDS=50 BASE=0 PEERS=3|5; GROUPS=1: on the gateways of a zone'
 	@echo 'make chaos     faults on a real cluster under load, whose history is checked: TIME=60 SEED= FAULTS=kill,pause WORKLOAD=register,set; GROUPS=1: three gateways in fra; WORKLOAD=night: hundreds of transfers at once'
-	@echo 'make bench     speed against etcd and Glance, which it installs (twenty minutes; QUICK=1: three); ARGS=scale: growth; ARGS=ceilings; ARGS=--help'
+	@echo 'make bench     speed against release 922449c, etcd and Glance, which it installs (twenty minutes; QUICK=1: three); ARGS=scale: growth; ARGS=ceilings; ARGS=--help'
 	@echo 'make soak      long measured runs: kills, restarts, a million images and others (ARGS: which ones)'
 	@echo 'make backup-load  daily backups of many servers, with outages (ARGS=--help lists the options)'
 	@echo 'make package   build the wheel, the Debian package and the container image into dist/'

@@ -1,9 +1,12 @@
-"""Benchmarks: `make bench` measures the registry against etcd and a gateway against Glance. See docs/performance.md.
+"""Benchmarks: `make bench` measures against an earlier release, etcd and Glance. See docs/performance.md.
 
 parts        what a run consists of: comparisons in turns, drain, backups, failover
 targets      figures, targets and the verdict
 report       tables and plots
 load         a turn of load, and what the servers use meanwhile
+wrk          a turn of reads by wrk
+drain        a turn of the drain after an outage
+baseline     installs and runs the earlier release
 data         uploads and downloads
 registry     requests to the registry
 images_api   requests to a gateway or to Glance

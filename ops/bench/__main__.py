@@ -1,7 +1,7 @@
-"""`make bench`: measure the registry against etcd and a gateway against Glance, and hold the figures against targets.
+"""`make bench`: measure against release 922449c, etcd and Glance, and hold the figures against targets.
 
     make bench                     everything, in twenty minutes; QUICK=1: in three, with one short turn each
-    make bench ARGS="registry --only-ours --work create"
+    make bench ARGS="registry --no-rivals --work create"
     make bench ARGS=ceph           a Ceph store beside Glance's, and what a nearly empty disk costs
     make bench ARGS=data           one upload and download beside sha512 alone, Glance and nginx
     make bench ARGS=dedup          30 daily backups in deduplicating stores, beside restic; needs 12 GB of disk
@@ -26,7 +26,7 @@ from functools import partial
 
 from chaos.checkout import commit
 from chaos.cluster.processes import python_command
-from ops.bench import data, etcd, glance, parts, report, targets
+from ops.bench import baseline, data, etcd, glance, parts, report, targets
 from ops.bench.load import Missing
 from ops.bench.parts import PARTS, Plan
 from ops.bench.targets import Figures
@@ -55,7 +55,8 @@ def _parser() -> argparse.ArgumentParser:
     works = list(dict.fromkeys(work.key for work, _ in (*targets.REGISTRY, *targets.GATEWAY)))
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)}; default: all")
     parser.add_argument("--quick", action="store_true", help="fewer and shorter measurements")
-    parser.add_argument("--only-ours", action="store_true", help="run neither etcd, Glance, nginx nor the empty server")
+    parser.add_argument("--only-ours", action="store_true", help="run no other system or release")
+    parser.add_argument("--no-rivals", action="store_true", help="registry and gateway: without etcd and Glance")
     parser.add_argument("--work", action="append", default=[], choices=works, help="only this work; can be repeated")
     parser.add_argument("--seconds", type=_positive, help=f"length of one turn (default {parts.FULL.turn_s})")
     parser.add_argument(
@@ -66,7 +67,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--disk-mib", type=partial(_at_least, 32), help="size of their disk (default 1024)")
     parser.add_argument("--compression", choices=("zstd", "zlib"), help="of their compressed qcow2 (default zstd)")
     parser.add_argument("--write", action="store_true", help="write the figures and plots into docs/performance.md")
-    parser.add_argument("--install", action="store_true", help="install etcd, Glance and PostgreSQL, and end")
+    parser.add_argument("--install", action="store_true", help="install the systems to compare with, and end")
     return parser
 
 
@@ -90,7 +91,7 @@ def main(arguments: Sequence[str]) -> int:
     series = {name: value for name in ("days", "disk_mib", "compression") if (value := getattr(options, name))}
     plan = dataclasses.replace(
         plan, turn_s=options.seconds or plan.turn_s, steady_s=options.steady, compares=not options.only_ours,
-        works=tuple(options.work), series=dataclasses.replace(plan.series, **series),
+        has_rivals=not options.no_rivals, works=tuple(options.work), series=dataclasses.replace(plan.series, **series),
     )  # fmt: skip
     command = f"make bench ARGS={shlex.quote(' '.join(arguments))}" if arguments else "make bench"
     run = f"`{command}` on commit {commit()}; {report.machine()}"
@@ -105,7 +106,12 @@ def main(arguments: Sequence[str]) -> int:
 
 def _install() -> int:
     status = 0
-    for name, install in ((etcd.NAME, etcd.install), (glance.NAME, glance.install), (data.NGINX, data.install_nginx)):
+    for name, install in (
+        (targets.BASELINE, baseline.install),
+        (etcd.NAME, etcd.install),
+        (glance.NAME, glance.install),
+        (data.NGINX, data.install_nginx),
+    ):
         try:
             install()
             print(f"{name} is installed")

@@ -11,7 +11,7 @@ from pathlib import Path
 from chaos.cluster.ports import HOST, Reservation
 from chaos.cluster.processes import Process, python_command
 from ops.bench import load, programs
-from ops.bench.load import System, Work
+from ops.bench.load import Reads, System, Work
 from ops.measure import bare_server
 from ops.measure.connections import Http, connect, expect, http_request
 from raftreg import certificates
@@ -42,8 +42,9 @@ async def running(work: Work, *, has_tls: bool) -> AsyncIterator[System[Http]]:
                 return True
             return False
 
+        reads = {} if has_tls else {work: Reads(port.address, [_REQUEST], bare_server.ANSWER)}
         async with programs.serving([server], is_ready):
-            yield System(NAME, importlib.metadata.version("aiohttp"), [server], connected, {work: _ask})
+            yield System(NAME, importlib.metadata.version("aiohttp"), [server], connected, {work: _ask}, reads=reads)
 
 
 async def _ask(connection: Http) -> None:

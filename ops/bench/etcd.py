@@ -9,25 +9,20 @@ import asyncio
 import contextlib
 import itertools
 import os
-import shutil
 import ssl
 import tempfile
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
-from chaos.checkout import RUN_DIR
 from chaos.cluster.ports import HOST, Reservation
 from chaos.cluster.processes import Process, until
 from ops.bench import load, programs
-from ops.bench.load import BATCH, STORED, Missing, Numbers, System, new_uuid
-from ops.dev import deps, setup
+from ops.bench.load import BATCH, STORED, Numbers, System, new_uuid
 from ops.measure.connections import Grpc, WrongAnswer, connect, expect
 from raftreg import certificates
 from raftreg.config import TlsFiles
 
 NAME = "etcd"
-# Distributions have releases that are years old, and slower.
-RELEASE, _MODULE = "v3.7.4", "go.etcd.io/etcd/server/v3"
 MEMBERS = ("a", "b", "c")
 # About the size of an image's metadata.
 VALUE_BYTES = 300
@@ -119,23 +114,8 @@ class _Requests:
 
 
 def install() -> Path:
-    """The program: RELEASE, built once by Go; without Go, the one in PATH. Raises Missing."""
-    program = RUN_DIR / "etcd" / f"etcd-{RELEASE}"
-    if program.exists():
-        return program
-    go = deps.find_go()
-    if go is None:
-        if found := shutil.which("etcd"):
-            return Path(found)
-        raise Missing("there is no Go to build it, and no etcd in PATH; install one of them")
-    setup.say(f"building etcd {RELEASE} into .run/etcd; this takes minutes")
-    program.parent.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=program.parent) as building:
-        # `go install` refuses the module because of its replace directives.
-        for step in (("mod", "init", "bench"), ("get", f"{_MODULE}@{RELEASE}"), ("build", "-o", "etcd", _MODULE)):
-            programs.run([go, *step], building, deps.go_environment())
-        Path(building, "etcd").replace(program)
-    return program
+    """The program in PATH, or else that of conda-forge. Raises Missing."""
+    return programs.find(NAME, NAME)
 
 
 @contextlib.asynccontextmanager

@@ -94,7 +94,15 @@ async def running(store: Store | None = None) -> AsyncIterator[System[Http]]:
         await requests.store()
         release = programs.run([postgresql / "postgres", "--version"]).split()[2]
         version = f"{setup.locked('glance.txt')['glance']} on PostgreSQL {release}"
-        yield System(NAME, version, [server, database], requests.connect, requests.works, images=requests.server)
+        yield System(
+            NAME,
+            version,
+            [server, database],
+            requests.connect,
+            requests.works,
+            images=requests.server,
+            reads=requests.reads,
+        )
 
 
 @contextlib.asynccontextmanager

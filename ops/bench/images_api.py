@@ -11,7 +11,7 @@ from chaos.cluster.cluster import Cluster
 from chaos.cluster.processes import until
 from chaos.workloads.images_api import ImagesApi
 from ops.bench import load
-from ops.bench.load import BLANK_UUID, LISTED, STORED, System, Work, new_uuid
+from ops.bench.load import BLANK_UUID, LISTED, STORED, Reads, System, Work, new_uuid
 from ops.measure.connections import Http, connect, expect, http_request
 from ops.measure.stream_client import Server
 from ops.soak import peers
@@ -21,6 +21,7 @@ DRAINED_MAX_S = 180.0
 # Each look costs the gateway a request.
 LOOK_S = 0.05
 _BLANK = BLANK_UUID.encode()
+_NAME = b'"nightly"'
 _IMAGE = {
     "id": BLANK_UUID, "name": "nightly", "disk_format": "qcow2", "container_format": "bare", "visibility": "private",
     "image_type": "backup", "backup_type": "daily", "os_type": "linux",
@@ -43,6 +44,13 @@ class Requests:
     def works(self) -> dict[Work, Callable[[Http], Awaitable[None]]]:
         return {load.GET: self.get, load.LIST: self.page, load.POST: self.post}
 
+    @property
+    def reads(self) -> dict[Work, Reads]:
+        return {
+            load.GET: Reads(self._address, [self._get.replace(_BLANK, uuid) for uuid in self._stored], _NAME),
+            load.LIST: Reads(self._address, [self._list], _NAME, LISTED),
+        }
+
     async def connect(self, count: int) -> list[Http]:
         return await connect(Http, self._address, None, count)
 
@@ -60,7 +68,7 @@ class Requests:
 
     async def page(self, connection: Http) -> None:
         answer = await connection.ask(self._list)
-        expect(answer.count(b'"nightly"') == LISTED, "a full page", answer)
+        expect(answer.count(_NAME) == LISTED, "a full page", answer)
 
     async def post(self, connection: Http, uuid: bytes | None = None) -> None:
         uuid = uuid or new_uuid()
@@ -83,6 +91,5 @@ async def gateway(cluster: Cluster) -> System[Http]:
 
     await requests.store()
     await settle()
-    return System(
-        NAME, commit(), list(cluster.processes.values()), requests.connect, requests.works, settle, requests.server
-    )
+    processes = list(cluster.processes.values())
+    return System(NAME, commit(), processes, requests.connect, requests.works, settle, requests.server, requests.reads)

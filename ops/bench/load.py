@@ -8,7 +8,7 @@ import os
 import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Generic
@@ -49,7 +49,18 @@ class Work:
 CREATE, CREATE_BATCH = Work("create", "create"), Work("batch", f"create in batches of {BATCH}", BATCH)
 ID, READ = Work("id", "ID"), Work("read", "linearizable read")
 GET, LIST, POST = Work("get", "GET"), Work("list", f"list of {LISTED}"), Work("post", "POST")
+DRAIN = Work("drain", "drain after an outage")
 UPLOAD, DOWNLOAD = Work("upload", "uploaded MiB"), Work("download", "downloaded MiB")
+
+
+@dataclass(frozen=True)
+class Reads:
+    """Requests in plain HTTP that can be repeated in any order. A right answer contains `mark`, `marks` times."""
+
+    address: str
+    requests: Sequence[bytes]
+    mark: bytes
+    marks: int = 1
 
 
 async def _nothing() -> None:
@@ -70,6 +81,7 @@ class System(Generic[C]):
     requests: Mapping[Work, Callable[[C], Awaitable[None]]]
     settle: Callable[[], Awaitable[None]] = _nothing
     images: Server | None = None  # its Images API
+    reads: Mapping[Work, Reads] = field(default_factory=dict)  # those of `requests` that wrk can send
 
     @contextlib.asynccontextmanager
     async def clients(self, work: Work, count: int) -> AsyncIterator[list[Client]]:

@@ -7,23 +7,36 @@ import contextlib
 import itertools
 import statistics
 import tempfile
-import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from chaos.cluster.cluster import Cluster
 from chaos.cluster.disturbances import Disturbances
-from chaos.cluster.readout import registry_images
-from chaos.workloads.images_api import ImagesApi
-from ops.bench import ceph, data, dedup, empty_server, etcd, glance, images_api, load, registry, targets
-from ops.bench.images_api import DRAINED_MAX_S, GATEWAY, LOOK_S, ZONE
-from ops.bench.load import System, Work
-from ops.bench.targets import Comparison, Figures, Target, rounded
+from ops.bench import (
+    baseline,
+    ceph,
+    data,
+    dedup,
+    drain,
+    empty_server,
+    etcd,
+    glance,
+    images_api,
+    load,
+    registry,
+    targets,
+    wrk,
+)
+from ops.bench.images_api import GATEWAY, ZONE
+from ops.bench.load import System, Turn, Work
+from ops.bench.targets import BASELINE, Comparison, Figures, Target, rounded
 from ops.soak import peers
 from ops.soak.runs import kills, many_gateways
+
+Running = Callable[[], AbstractAsyncContextManager[System[Any]]]
 
 _WRITERS = 16
 # The part `slow-disk` lasts as long as so many turns: in a full run, for twenty commits.
@@ -35,7 +48,10 @@ _STEADY_TURN_S = 10.0
 
 @dataclass(frozen=True)
 class Plan:
-    """The size of a run. Without `compares`, etcd and Glance are left out; `works` restricts the turns by name."""
+    """The size of a run. `works` restricts the turns by name.
+
+    Without `compares`, all other systems are left out; without `has_rivals`, etcd and Glance in the parts for metadata.
+    """
 
     turns: int
     turn_s: float
@@ -45,15 +61,16 @@ class Plan:
     data_mib: int
     steady_s: float = 0.0
     compares: bool = True
+    has_rivals: bool = True
     works: tuple[str, ...] = ()
     series: dedup.Size = field(default_factory=dedup.Size)
 
 
-FULL = Plan(turns=3, turn_s=1.5, pending_writes=20_000, backups_s=15.0, kills=9, data_mib=512)
+FULL = Plan(turns=3, turn_s=1.5, pending_writes=5000, backups_s=15.0, kills=9, data_mib=512)
 QUICK = Plan(
     turns=1,
     turn_s=0.5,
-    pending_writes=5000,
+    pending_writes=2000,
     backups_s=5.0,
     kills=3,
     data_mib=128,
@@ -65,7 +82,12 @@ async def registry_and_etcd(plan: Plan, figures: Figures) -> None:
     async with peers.running() as cluster:
         ours = await registry.system(cluster)
         term = await asyncio.to_thread(registry.term, cluster)
-        await _compare(plan, figures, ours, etcd.NAME, etcd.running, targets.REGISTRY, load.READ)
+        others: dict[str, Running] = {
+            BASELINE: partial(baseline.running, registry.system, has_gateway=False),
+            **({etcd.NAME: etcd.running} if plan.has_rivals else {}),
+            empty_server.NAME: partial(empty_server.running, load.READ, has_tls=True),
+        }
+        await _compare(plan, figures, ours, others, targets.REGISTRY)
         await _steady(plan, figures, ours)
         figures.elections += await asyncio.to_thread(registry.term, cluster) - term
 
@@ -74,8 +96,18 @@ async def gateway_and_glance(plan: Plan, figures: Figures) -> None:
     async with peers.running(gateways={GATEWAY: ZONE}) as cluster:
         ours = await images_api.gateway(cluster)
         term = await asyncio.to_thread(registry.term, cluster)
-        await _compare(plan, figures, ours, glance.NAME, glance.running, targets.GATEWAY, load.GET)
+        others: dict[str, Running] = {
+            BASELINE: partial(baseline.running, images_api.gateway, has_gateway=True),
+            **({glance.NAME: glance.running} if plan.has_rivals else {}),
+            empty_server.NAME: partial(empty_server.running, load.GET, has_tls=False),
+        }
+        with figures.unless_missing(wrk.NAME):
+            wrk.find()
+        await _compare(plan, figures, ours, others, targets.GATEWAY)
         figures.elections += await asyncio.to_thread(registry.term, cluster) - term
+    what = f"processor time of a GET ÷ {empty_server.NAME}"
+    ratios = [one.ratio(empty_server.NAME, "cpu_us") for one in figures.comparisons if one.work == load.GET]
+    figures.targets += [Target(what, ratio, targets.GET_CPU_TO_EMPTY_MAX, False) for ratio in ratios]
 
 
 async def image_data(plan: Plan, figures: Figures) -> None:
@@ -94,34 +126,35 @@ async def _compare(
     plan: Plan,
     figures: Figures,
     ours: System[Any],
-    other: str,
-    running: Callable[[], AbstractAsyncContextManager[System[Any]]],
+    others: Mapping[str, Running],
     ratios: Mapping[tuple[Work, int], float | None],
-    cheapest: Work,
 ) -> None:
-    """Measure both systems in turns, so that a slow moment of the machine hits both. An empty server takes part in the
-    turns of the `cheapest` work."""
     async with contextlib.AsyncExitStack() as stack:
         systems = [ours]
-        if plan.compares:
-            with figures.unless_missing(other):
+        for name, running in others.items() if plan.compares else ():
+            with figures.unless_missing(name):
                 systems.append(await stack.enter_async_context(running()))
-            with figures.unless_missing(empty_server.NAME):
-                empty = empty_server.running(cheapest, has_tls=ours.name == registry.NAME)
-                systems.append(await stack.enter_async_context(empty))
         figures.versions |= {system.name: system.version for system in systems}
         for (work, clients), ratio_min in ratios.items():
             if plan.works and work.key not in plan.works:
                 continue
-            able = [system for system in systems if work in system.requests]
-            comparison = Comparison(work, clients, {system.name: [] for system in able}, {other: ratio_min})
-            for number in range(plan.turns):
-                for system in reversed(able) if number % 2 else able:
-                    comparison.turns[system.name].append(await load.turn(system, work, clients, plan.turn_s))
-                figures.load_s += plan.turn_s
-            figures.add(comparison)
-            rates = ", ".join(f"{name} {rounded(turn.per_s)}/s" for name, turn in comparison.medians.items())
-            print(f"  {comparison.title}: {rates}", flush=True)
+            turn = wrk.turn if work in ours.reads and wrk.NAME not in figures.missing else load.turn
+            able = {one.name: partial(turn, one, work, clients, plan.turn_s) for one in systems if work in one.requests}
+            held = dict.fromkeys(name for name in others if name in able) | {BASELINE: ratio_min}
+            await _in_turns(plan, figures, Comparison(work, clients, {}, held), able)
+            figures.load_s += plan.turns * plan.turn_s
+
+
+async def _in_turns(
+    plan: Plan, figures: Figures, comparison: Comparison, turns: Mapping[str, Callable[[], Awaitable[Turn]]]
+) -> None:
+    """Measure the systems alternately, so that a slow moment of the machine hits all."""
+    for number in range(plan.turns):
+        for name in reversed(list(turns)) if number % 2 else turns:
+            comparison.turns.setdefault(name, []).append(await turns[name]())
+    figures.add(comparison)
+    rates = ", ".join(f"{name} {rounded(turn.per_s)}/s" for name, turn in comparison.medians.items())
+    print(f"  {comparison.title}: {rates}", flush=True)
 
 
 async def _steady(plan: Plan, figures: Figures, ours: System[Any]) -> None:
@@ -135,34 +168,21 @@ async def _steady(plan: Plan, figures: Figures, ours: System[Any]) -> None:
         left_s -= seconds
 
 
-async def drain(plan: Plan, figures: Figures) -> None:
-    """Create images in a zone while the registry is stopped, then start the registry."""
-    async with peers.running(gateways={GATEWAY: ZONE}) as cluster:
-        gateway = await images_api.gateway(cluster)
-        await asyncio.to_thread(cluster.kill, *cluster.peers)
-        async with gateway.clients(load.POST, _WRITERS) as clients:
-            answers = await load.answers_of(clients, range(plan.pending_writes), DRAINED_MAX_S)
-        if answers.errors:
-            figures.problems.append(f"creates during the outage: {answers.errors} errors, first {answers.failures[0]}")
-        per_s = await _drained_per_s(cluster)
-        async with cluster.client() as client:
-            stored, acknowledged = len(await registry_images(client)), load.STORED + len(answers.took)
-    if stored != acknowledged:
-        figures.problems.append(f"after the drain the registry has {stored} images of {acknowledged}")
-    note = f"{len(answers.took):,} pending creates"
-    figures.targets.append(Target("drain after an outage, writes/s", per_s, targets.DRAINED_PER_S_MIN, True, note))
-
-
-async def _drained_per_s(cluster: Cluster) -> float:
-    """From the last look that finds the queue untouched to the first one that finds it empty."""
-    async with ImagesApi(cluster.zones[ZONE]) as api, asyncio.timeout(DRAINED_MAX_S):
-        began, pending = time.monotonic(), int((await peers.status_of(api))["queue_depth"])
-        await asyncio.to_thread(cluster.start_processes, cluster.peers)
-        while depth := (await peers.status_of(api))["queue_depth"]:
-            if depth == pending:
-                began = time.monotonic()
-            await asyncio.sleep(LOOK_S)
-        return pending / (time.monotonic() - began)
+async def drain_after_outage(plan: Plan, figures: Figures) -> None:
+    async with contextlib.AsyncExitStack() as stack:
+        clusters = {images_api.NAME: await stack.enter_async_context(peers.running(gateways={GATEWAY: ZONE}))}
+        if plan.compares:
+            with figures.unless_missing(BASELINE):
+                clusters[BASELINE] = await stack.enter_async_context(baseline.cluster(has_gateway=True))
+        turns = {
+            name: partial(drain.turn, cluster, await images_api.gateway(cluster), plan.pending_writes)
+            for name, cluster in clusters.items()
+        }
+        await _in_turns(plan, figures, Comparison(load.DRAIN, 1, {}, {BASELINE: targets.DRAIN_RATIO_MIN}), turns)
+        created = plan.turns * plan.pending_writes
+        for name, cluster in clusters.items():
+            if (arrived := await drain.arrived(cluster)) != created:
+                figures.problems.append(f"{name}: after the drain the registry has {arrived} images of {created}")
 
 
 async def slow_disk(plan: Plan, figures: Figures) -> None:
@@ -217,7 +237,7 @@ PARTS: dict[str, Callable[[Plan, Figures], Awaitable[None]]] = {
     "gateway": gateway_and_glance,
     "data": image_data,
     "dedup": deduplication,
-    "drain": drain,
+    "drain": drain_after_outage,
     "ceph": data_in_ceph,
     "slow-disk": slow_disk,
     "backups": backups,

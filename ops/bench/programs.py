@@ -30,7 +30,7 @@ def find(program: str, package: str, elsewhere: Iterable[Path] = ()) -> Path:
     if shutil.which("micromamba") is None:
         raise Missing(f"{program} is not in PATH, nor is micromamba, which could install it; install one of them")
     setup.say(f"installing {package} from conda-forge into .run/{package}")
-    run(["micromamba", "create", "--quiet", "--yes", "--prefix", prefix, "--channel", "conda-forge", package])
+    run(["micromamba", "create", "-q", "-y", "--prefix", prefix, "--override-channels", "-c", "conda-forge", package])
     return prefix / "bin" / program
 
 

@@ -145,8 +145,8 @@ _PLOTS = (
     ("throughput.svg", "per_s", "Operations per second (more is better)"),
     ("processor.svg", "cpu_us", "Processor time of all servers per operation, in µs (less is better)"),
 )
-# Ours, theirs. They differ for the colour-blind and in grey.
-_COLOURS = ("#0b62a4", "#e8a33d")
+# Ours, and the next two systems. They differ for the colour-blind and in grey.
+_COLOURS = ("#0b62a4", "#e8a33d", "#c8c8c8")
 _LABEL_PX, _BAR_PX, _WIDTH_PX, _ROW_PX, _GAP_PX = 230, 400, 760, 15, 7
 
 

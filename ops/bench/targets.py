@@ -9,19 +9,16 @@ from dataclasses import dataclass, field
 
 from ops.bench.load import CREATE, CREATE_BATCH, GET, ID, LIST, POST, READ, Missing, Turn, Work
 
-CLIENTS = (1, 16, 64, 256)
-# (work, clients) -> the least ratio of our operations per second to the other system's; None without a target.
+BASELINE = "922449c"
+# (work, clients) -> the least ratio of our operations per second to those of that release; None without a target.
 REGISTRY: dict[tuple[Work, int], float | None] = {
-    **{(READ, clients): 1.8 for clients in CLIENTS},
-    **{(ID, clients): 1.5 if clients >= 16 else None for clients in CLIENTS},
-    **{(CREATE, clients): 1.0 if clients >= 16 else 0.8 for clients in CLIENTS},
-    (CREATE_BATCH, 16): 0.6,
-}
-# Reads come first, while both systems have the same number of images.
-GATEWAY: dict[tuple[Work, int], float | None] = {(GET, 16): 100, (LIST, 16): 60, (POST, 16): 60}
-BATCH_CPU_RATIO_MAX = 0.4
+    (READ, 1): None, (READ, 64): 1.5, (ID, 64): 1.5, (CREATE, 1): None, (CREATE, 64): 1.5, (CREATE_BATCH, 16): None,
+}  # fmt: skip
+# Reads come first, while all systems have the same number of images.
+GATEWAY: dict[tuple[Work, int], float | None] = {(GET, 16): 2, (LIST, 16): 3, (POST, 16): 1.8}
+DRAIN_RATIO_MIN = 2.5
+GET_CPU_TO_EMPTY_MAX = 1.8
 UPLOAD_TO_SHA512_MIN, UPLOAD_TO_GLANCE_MIN = 0.6, 4.0
-DRAINED_PER_S_MIN = 5000.0
 SLOW_SYNC_MS = 400
 # A GET that waited for such a sync would take at least twice as long.
 GET_BESIDE_SLOW_SYNC_MS_MAX = 200.0
@@ -124,9 +121,6 @@ class Figures:
             if turn.errors:
                 self.problems.append(f"{system}, {comparison.title}: {turn.errors} errors, first {turn.first_error}")
         self.targets += comparison.targets
-        for other in comparison.others if comparison.work == CREATE_BATCH else ():
-            what = f"{comparison.work.name}: processor time ÷ {other}"
-            self.targets.append(Target(what, comparison.ratio(other, "cpu_us"), BATCH_CPU_RATIO_MAX, False))
 
     @property
     def all_targets(self) -> list[Target]:

@@ -294,6 +294,14 @@ def disk_tools() -> str:
     return "are installed"
 
 
+def wrk() -> str:
+    """The HTTP load generator wrk."""
+    if shutil.which("wrk"):
+        return "is installed"
+    _install_package("wrk", or_else="apk add wrk, or brew install wrk")
+    return "installed"
+
+
 def rabbitmq_server() -> str | None:
     """The script that runs RabbitMQ in the foreground, as the calling user."""
     found = (path for root in (RABBITMQ_DIR, Path("/")) for path in root.glob(RABBITMQ_SCRIPT))
@@ -332,6 +340,7 @@ DEPENDENCIES = (
     Dependency(f"SeaweedFS and Python {NEWEST_PYTHON}", "tests of S3, and with the newest Python", conda_programs),
     Dependency("Ceph", "tests of the RBD store, and of clones", ceph),
     Dependency("qemu-img, e2fsprogs and restic", "tests of conversions, and the benchmark of backups", disk_tools),
+    Dependency("wrk", "the benchmark of reads", wrk),
     Dependency("RabbitMQ", "tests of notifications", rabbitmq),
     Dependency("Chromium", "tests of the console in a browser", chromium),
     Dependency("Toxiproxy", "tests of links with Toxiproxy beside the built-in proxy", toxiproxy),

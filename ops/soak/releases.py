@@ -24,13 +24,13 @@ _GATEWAY_CONFIG = """\
 zone = "{zone}"
 gateway = "{gateway}"
 data_dir = "data"
-images = {{ listen = "{images}", trusted_proxies = ["127.0.0.1"] }}
+images = {{ listen = "{images}", trusted_proxies = {proxies} }}
 interzone = {{ listen = "{interzone}", advertise = "https://{advertise}" }}
 registry = {{ endpoints = {endpoints} }}
 tls = {{ ca = "tls/ca.pem", cert = "tls/cert.pem", key = "tls/key.pem" }}
 auth = {{ methods = ["tokens"], tokens_file = "../{gateway}/tokens.json" }}
-group = {{ directory = "group", raft_listen = "{raft}", api_listen = "{api}" }}
 """
+_GROUP_CONFIG = 'group = {{ directory = "group", raft_listen = "{raft}", api_listen = "{api}" }}\n'
 
 
 @dataclass(frozen=True)
@@ -84,10 +84,10 @@ def _newest_tag() -> str | None:
 
 
 class InstalledCluster(Cluster):
-    """Three peers, and a zone of three gateways behind their balancer, all created and started by `first`."""
+    """Three peers, and one gateway or a group of three behind a balancer, all created and started by `first`."""
 
-    def __init__(self, base: Path, first: Release) -> None:
-        super().__init__(base, gateways={GATEWAY: ZONE}, groups={ZONE: 3})
+    def __init__(self, base: Path, first: Release, *, has_group: bool = True) -> None:
+        super().__init__(base, gateways={GATEWAY: ZONE}, groups={ZONE: 3} if has_group else None)
         self.first = first
 
     def prepare(self) -> None:
@@ -101,20 +101,23 @@ class InstalledCluster(Cluster):
             (shared / file).write_text(self.first.run("zonegw", "token", "create", *options).strip(), encoding="utf-8")
         for name in self.gateway_processes:
             self._write_gateway(name)
-        group = self.groups[ZONE] = _InstalledGroup(self)
-        self.processes[group.balancer.process.name] = group.balancer.process
+        if wiring.groups:
+            group = self.groups[ZONE] = _InstalledGroup(self)
+            self.processes[group.balancer.process.name] = group.balancer.process
         for name in (*self.peers, *self.gateway_processes):
             self.install(name, self.first)
 
     def _write_gateway(self, name: str) -> None:
         path, listen = self.wiring.gateway_dir(name), self.wiring.listen
-        path.mkdir()
+        path.mkdir(exist_ok=True)
         run("cp", "-pR", self.wiring.registry / "gateways" / GATEWAY / "tls", path)
         text = _GATEWAY_CONFIG.format(
             zone=ZONE, gateway=GATEWAY, images=listen(f"images-{name}"), interzone=listen(f"interzone-{name}"),
             advertise=listen(f"interzone-{GATEWAY}"), endpoints=json.dumps(self.registry_urls),
-            raft=listen(f"group-raft-{name}"), api=listen(f"group-api-{name}"),
+            proxies=json.dumps(["127.0.0.1"] if self.wiring.groups else []),
         )  # fmt: skip
+        if self.wiring.groups:
+            text += _GROUP_CONFIG.format(raft=listen(f"group-raft-{name}"), api=listen(f"group-api-{name}"))
         (path / "zonegw.toml").write_text(text, encoding="utf-8")
 
     def install(self, name: str, chosen: Release) -> None:

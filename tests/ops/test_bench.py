@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
+import shutil
 import socket
 import sys
 from collections.abc import AsyncIterator, Callable
@@ -14,10 +16,9 @@ import pytest
 
 from chaos.cluster.processes import Process, wait_until
 from chaos.cluster.readout import registry_images
-from ops.bench import ceilings, data, empty_server, etcd, images_api, load, registry, report
+from ops.bench import ceilings, data, empty_server, etcd, images_api, load, programs, registry, report, wrk
 from ops.bench.load import Missing, Numbers, Turn
 from ops.bench.targets import Comparison, Figures, Target
-from ops.dev import deps
 from ops.measure.connections import C, Grpc, Http, WrongAnswer
 from ops.soak import peers
 
@@ -62,9 +63,8 @@ def test_a_system_that_can_not_be_installed_is_missing_and_reaches_no_target(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(etcd, "RUN_DIR", tmp_path)
-    monkeypatch.setattr(deps, "GO_DIRECTORIES", ())
-    with pytest.raises(Missing, match="no Go to build it, and no etcd in PATH") as raised:
+    monkeypatch.setattr(programs, "RUN_DIR", tmp_path)
+    with pytest.raises(Missing, match="etcd is not in PATH, nor is micromamba") as raised:
         etcd.install()
     figures = compared([turn(1)], None)
     figures.missing["etcd"] = str(raised.value)
@@ -175,6 +175,17 @@ def test_integers_are_found_in_nested_protocol_buffers() -> None:
 async def test_the_empty_server_answers_the_work_that_it_stands_beside(has_tls: bool) -> None:
     async with empty_server.running(load.READ, has_tls=has_tls) as system, system.clients(load.READ, 2) as clients:
         await asyncio.gather(*(client() for client in clients))
+
+
+@pytest.mark.exhaustive
+@pytest.mark.skipif(not shutil.which("wrk"), reason="needs wrk: make deps")
+async def test_wrk_counts_only_right_answers() -> None:
+    async with empty_server.running(load.GET, has_tls=False) as system:
+        right = await wrk.turn(system, load.GET, 2, 1)
+        reads = {load.GET: dataclasses.replace(system.reads[load.GET], marks=2)}
+        wrong = await wrk.turn(dataclasses.replace(system, reads=reads), load.GET, 2, 1)
+    assert right.per_s > 0 == right.errors
+    assert wrong.errors > 0 == wrong.per_s
 
 
 @pytest.mark.slow

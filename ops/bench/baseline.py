@@ -1,0 +1,53 @@
+"""The release that the targets are relative to, on this interpreter and with its own locked dependencies."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import sys
+import tempfile
+import zlib
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+
+from chaos.cluster.cluster import Cluster, started
+from ops.bench.load import Missing, System
+from ops.bench.targets import BASELINE
+from ops.dev import setup
+from ops.measure.connections import Http
+from ops.package.release import BuildError
+from ops.soak import images, releases
+
+
+def install() -> releases.Release:
+    """Build and install it below .run, once for each interpreter. Raises Missing."""
+
+    def build(directory: Path) -> None:
+        setup.say(f"installing release {BASELINE} into .run/soak")
+        releases.earlier(directory, BASELINE)
+
+    try:
+        directory = images.made_once(f"release-{BASELINE}-{zlib.crc32(sys.version.encode()):08x}", build)
+    except BuildError as error:
+        raise Missing(str(error)) from error
+    return releases.Release(BASELINE, directory / "env" / "bin" / "python")
+
+
+@contextlib.asynccontextmanager
+async def cluster(*, has_gateway: bool) -> AsyncIterator[Cluster]:
+    """Three peers of the release, and a single gateway. Raises Missing."""
+    release = await asyncio.to_thread(install)
+    with tempfile.TemporaryDirectory(prefix="bench-") as base:
+        made = releases.InstalledCluster(Path(base), release, has_group=False)
+        async with started(made, gateways_run=has_gateway):
+            yield made
+
+
+@contextlib.asynccontextmanager
+async def running(
+    system: Callable[[Cluster], Awaitable[System[Http]]], *, has_gateway: bool
+) -> AsyncIterator[System[Http]]:
+    """The system that `system` makes of such a cluster. Raises Missing."""
+    async with cluster(has_gateway=has_gateway) as made:
+        yield dataclasses.replace(await system(made), name=BASELINE, version="on the same Python")

@@ -10,6 +10,7 @@ import argparse
 import functools
 import time
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 
 from chaos.checkout import RUN_DIR
 from ops.measure import runner
@@ -28,6 +29,7 @@ from ops.soak.runs import (
     kills,
     long_queue,
     many_gateways,
+    millions,
     near_observer,
     no_quorum,
     offline,
@@ -52,6 +54,7 @@ RUNS: dict[str, Callable[..., Awaitable[Outcome]]] = {
     "feed": feed.run,
     "first-hour": first_hour.run,
     "scale": scale.run,
+    "millions": millions.run,
     "gateway-lists": gateway_lists.run,
     "group-outages": group_outages.run,
     "group-speed": group_speed.run,
@@ -77,7 +80,7 @@ LONG_RUN_MAX_S = {
     "console": 600.0,
     "feed": 600.0, "fuzz": 7200.0, "gateway-lists": 1800.0, "gateways": 900.0, "hostile": 600.0, "offline": 3600.0,
     "queue": 3600.0, "rejoin": 1800.0, "scale": 2400.0, "streams": 2400.0, "uplink": 900.0, "uplink-traffic": 600.0,
-    "first-hour": 3600.0, "upgrade": 1200.0, "takeover": 900.0, "takeover-memory": 3600.0,
+    "first-hour": 3600.0, "upgrade": 1200.0, "takeover": 900.0, "takeover-memory": 3600.0, "millions": 21_600.0,
 }  # fmt: skip
 
 
@@ -87,7 +90,10 @@ def main() -> int:
     parser.add_argument("--count", type=int, metavar="N", help="size of the run; the default fits the targets")
     parser.add_argument("--any-speed", action="store_true", help="ignore missed targets of time, for a busy machine")
     parser.add_argument("--previous", metavar="COMMIT|WHEEL", help="for upgrade: the release to begin with")
+    parser.add_argument("--directory", type=Path, help="for millions: where it works, and resumes; needs 50 GB")
     options = parser.parse_args()
+    if options.directory:
+        RUNS["millions"] = functools.partial(millions.run, directory=options.directory.resolve())
     if options.previous:
         RUNS["upgrade"] = functools.partial(upgrade.run, previous=options.previous)
     if unknown := [name for name in options.names if name not in RUNS]:

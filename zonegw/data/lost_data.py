@@ -12,6 +12,7 @@ container, and nothing counts as lost there.
 
 import asyncio
 import logging
+import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection
 from contextlib import aclosing
 from heapq import merge
@@ -42,6 +43,8 @@ logger = logging.getLogger(__name__)
 FILES, REMOTE = "files", "remote"  # kinds of stores
 Copy = tuple[str, Location]
 """An image's UUID and a location of its data in this zone."""
+# The first images take a second or two. Millions would occupy the event loop for minutes, so they get a part of it.
+_UNPACED_IMAGES, _BUSY_PART = 100_000, 0.1
 
 
 class Zones(Protocol):
@@ -178,8 +181,12 @@ class LostData:
         lost: list[Copy] = []
         found: list[Copy] = []
         after: bytes | None = None
-        while (files := self._usable()) and (copies := self._copies(after, files)):
-            after = copies[-1][0]
+        seen = 0
+        while files := self._usable():
+            began = time.perf_counter()
+            if not (copies := self._copies(after, files)):
+                break
+            after, seen, busy_s = copies[-1][0], seen + len(copies), time.perf_counter() - began
             for store in files.values():
                 here = [(uuid, at) for _, uuid, locations in copies for at in locations if at["store"] == store.name]
                 try:
@@ -192,6 +199,8 @@ class LostData:
                         lost.append((uuid, location))
                     elif location["status"] == "pending":
                         found.append((uuid, location))
+            if seen > _UNPACED_IMAGES:
+                await asyncio.sleep(busy_s * (1 / _BUSY_PART - 1))
         if lost:  # an operator may have unmounted a file system meanwhile, because it hung
             self._silent |= await self._mounts.identify()
         usable = self._usable()

@@ -7,16 +7,18 @@ are read.
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Annotated, Any
 
 from msgspec import Meta
 
 from raftreg import aliases
+from raftreg.capacity.defaults import DiskKeys
 from raftreg.listener_limits import ListenerLimits
 from raftreg.logs import LogRules
 from raftreg.settings import (
+    NO_KEY,
     Amount,
     Count,
     File,
@@ -52,6 +54,7 @@ IDEMPOTENCY_RETENTION_MAX_H = 24.0
 # Difference between the clocks of two voters that is no error. NTP keeps them within milliseconds, and nothing that the
 # registry dates needs seconds.
 CLOCK_SKEW_MAX_S = 5.0
+DISK_KEYS = DiskKeys("db_soft_limit_bytes", "map_size_bytes", ("snapshot_reader_max_s", "bootstrap_max_s"))
 
 
 @dataclass(frozen=True)
@@ -133,10 +136,10 @@ class Limits(ListenerLimits):
 
     # Database.
     db_soft_limit_bytes: Count = 8 * GIB
-    """Size above which the registry refuses writes that add data."""
+    """Size above which the registry refuses writes that add data. Unless set, a third of the disk if that is more."""
     map_size_bytes: Count = 64 * GIB
     """Size of the LMDB map. It is sparse and far above the soft limit, since a map that is full during apply stops the
-    peer."""
+    peer. Unless set, the size of the disk or twice the soft limit, if that is more."""
     disk_reserve_bytes: Count = 256 * MIB
     """Free disk space below which the registry refuses writes that add data. Deletes, compaction and entries under way
     still fit."""
@@ -146,7 +149,7 @@ class Limits(ListenerLimits):
     """Size of one chunk. It must pass a slow link well within an election timeout."""
     snapshot_reader_max_s: Amount = 300.0
     """Longest read transaction for a copy of the state; it pins all pages that are freed meanwhile. 8 GiB in this time
-    are 28 MiB/s, a quarter of what an SSD does beside its other work."""
+    are 28 MiB/s, a quarter of what an SSD does beside its other work. Unless set, it grows with the soft limit."""
     snapshot_retry_s: Amount = 60.0
     """Pause after a failed copy (damaged, too slow), so that pages are pinned half of the time at most."""
     snapshot_resume_s: Amount = 60.0
@@ -276,7 +279,8 @@ class Limits(ListenerLimits):
     compact_rows_max: Count = 1_000
     """Changes deleted by one command, which keeps their acts: about 25 milliseconds. The state allows no more."""
     bootstrap_max_s: Amount = 600.0
-    """Changes younger than this are kept, so that a bootstrap of that length finds all changes since its start."""
+    """Changes younger than this are kept, so that a bootstrap of that length finds all changes since its start.
+    Unless set, it grows with the soft limit."""
     history_keep_s: Amount = 400 * 24 * 3600.0
     """Shortest time for which `raftreg image history` knows a deleted image: a year, and a month for its review. That
     of the leader counts."""
@@ -399,6 +403,8 @@ class PeerConfig:
     """Scheduled backups."""
     log: LogRules = field(default_factory=LogRules)
     """The log."""
+    from_disk: dict[str, Any] | None = field(default=None, compare=False, repr=False, metadata=NO_KEY)
+    """The limits that `load` took from the size of the disk, since the file lacks them."""
 
     @property
     def cluster_peers(self) -> tuple[str, ...]:
@@ -472,10 +478,18 @@ def load(path: Path) -> PeerConfig:
         document = aliases.settings(document).document
         if document.get("data_dir", "") == "":
             document["data_dir"] = "."
-        return read(PeerConfig, document, file.parent.resolve())
+        base = file.parent.resolve()
+        config = read(PeerConfig, DISK_KEYS.completed(Limits(), document, base), base)
+    unset = (key for key in DISK_KEYS.names if key not in document.get("limits", {}))
+    return replace(config, from_disk={key: getattr(config.limits, key) for key in unset})
 
 
 def render(config: PeerConfig, base: Path) -> str:
     """The TOML text that `load` reads back from a file in `base`, with the meaning of each key."""
     title = f"The registry peer {config.name}. `raftreg config check` finds mistakes in this file."
-    return commented(PeerConfig, to_table(config, base), title)
+    table = to_table(config, base)
+    if config.from_disk is not None:
+        # What followed the disk goes on following it. What was set stays set, even to its declared default.
+        limits = table.get("limits", {}) | {key: getattr(config.limits, key) for key in DISK_KEYS.names}
+        table["limits"] = {key: value for key, value in limits.items() if value != config.from_disk.get(key)}
+    return commented(PeerConfig, table, title)

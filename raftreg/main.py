@@ -178,6 +178,7 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
     tasks = [asyncio.create_task(each.run()) for each in duties]
     tasks += [asyncio.create_task(zones.run()), asyncio.create_task(lost.run())]
     tasks.append(asyncio.create_task(archive.run()))
+    tasks.append(asyncio.create_task(peer.forecast.run()))
     tasks.append(asyncio.create_task(_keep_certificate(peer)))
     if backups is not None:
         tasks.append(asyncio.create_task(backups.run()))
@@ -251,6 +252,7 @@ def _metrics_of(peer: Peer, failed: FailedCommands) -> Iterator[Metric]:
             "Used bytes beyond which writes are refused.",
             limits.db_soft_limit_bytes,
         ),
+        ("full_in_seconds", "Forecast of when disk or database are full; NaN: none.", peer.forecast.full().in_s),
         ("disk_free_bytes", "Free bytes on the disk of the database.", peer.store.free_disk_bytes()),
         ("disk_reserve_bytes", "Free bytes below which writes are refused.", limits.disk_reserve_bytes),
     )

@@ -31,6 +31,8 @@ from raftreg.mistakes import at, in_file, warn
 
 T = TypeVar("T")
 
+NO_KEY = {"is_key": False}
+"""Metadata of a field that the program fills."""
 _FILE_BYTES_MAX = 1 << 20  # a configuration has some kilobytes
 
 
@@ -224,6 +226,8 @@ def keys_of(kind: type) -> dict[str, dataclasses.Field[Any]]:
     hints = _hints(kind)
     found = {}
     for field in dataclasses.fields(kind):
+        if field.metadata == NO_KEY:
+            continue
         named = [extra.name for extra in getattr(hints[field.name], "__metadata__", ()) if isinstance(extra, Key)]
         found[named[0] if named else field.name] = field
     return found

@@ -309,6 +309,7 @@ class Core:
             "journals": self.copier.sweep,
             "deduplication": self.upkeep.run,
             "scrub": self.scrub.run,
+            "forecast": self.status.forecast.run,
             "room": self.held.watch,
             "bulk copy": self.feed.remove_copied_files,
         }

@@ -27,6 +27,7 @@ _GAUGES = {
     "feed_revision": "Revision that the catalogue has reached",
     "catalogue_images": "Images in the catalogue",
     "storage_full": "1 while writes that add data or metadata are refused for lack of room",
+    "full_in_seconds": "Forecast of when a disk, the metadata store or a data store in files is full; NaN: none",
     "disk_free_bytes": "Free bytes on the disk of the metadata store",
     "disk_reserve_bytes": "Free bytes of a disk below which writes are refused",
     "store_used_bytes": "Used bytes of the metadata store",

@@ -7,8 +7,10 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any
 
+from raftreg.capacity.forecast import RoomForecast
 from raftreg.credentials.holder import Holder
 from raftreg.listeners.monitoring import Check, failing_if
+from zonegw import room
 from zonegw.background import Background
 from zonegw.blobs.collector import Collector
 from zonegw.blobs.dedup.upkeep import Upkeep
@@ -70,6 +72,10 @@ class Status:
     replicator: Replicator
     started: float = field(default_factory=time.monotonic)
     publisher: Publisher | None = None
+    forecast: RoomForecast = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.forecast = RoomForecast(lambda: room.left(self.store, self.stores, self.cache))
 
     # State.
 
@@ -120,7 +126,7 @@ class Status:
         live = next((b for b in self.ids.blocks(read) if not b["sealed"]), None)
         session = self.queue.session(read)
         losses = read.row("meta", b"losses") or []
-        copied = totals(read)
+        copied, full = totals(read), self.forecast.full()
         return {
             "zone": self.config.zone, "gateway": self.config.gateway, "state": self.state,
             "staleness_s": self.staleness_s(), "feed_position": self.cursor(), "feed_resyncs": self.feed.resyncs,
@@ -139,7 +145,7 @@ class Status:
             "began_empty": zone_end.began_empty(read),
             "storage_full": int(bool(self.store.problem() or self.stores.local.problem())),
             "disk_free_bytes": free_bytes(self.store.directory), "store_used_bytes": self.store.used_bytes(),
-            "data_used_bytes": self.stores.local.used_bytes,
+            "data_used_bytes": self.stores.local.used_bytes, "full_first": full.first, "full_in_s": full.in_s,
             "cache_used_bytes": self.cache.used_bytes, "cache_pinned_bytes": self.cache.pinned_bytes,
             "copied_image_bytes": copied.image_bytes, "copied_link_bytes": copied.link_bytes,
             "staged_images": read.count("staged"),
@@ -184,7 +190,7 @@ class Status:
         return document | {
             "online": document["state"] == ONLINE, "staleness_seconds": document["staleness_s"],
             "state": {state: state == document["state"] for state in (ONLINE, CATCHING_UP, DEGRADED, zone_end.RETIRED)},
-            "data_scrub_age_seconds": document["data_scrub_age_s"],
+            "data_scrub_age_seconds": document["data_scrub_age_s"], "full_in_seconds": document["full_in_s"],
             "notifications_oldest_seconds": document["notifications_oldest_s"],
             "notifications_dropped_total": document["notifications_dropped"],
             "error": dict.fromkeys(document["errors"], 1),

@@ -9,6 +9,7 @@ from typing import Any
 from rich.table import Table
 
 from raftreg import config, errors
+from raftreg.capacity import forecast
 from raftreg.cli import level
 from raftreg.cli.connection import DONE, FAILED, Commands, add_command, ask, moment, print_json
 from raftreg.client.client import Client
@@ -49,7 +50,7 @@ def _status(arguments: argparse.Namespace) -> int:
         print_json({url: answer.to_wire() if _failed(answer) else answer for url, answer in answers.items()})
     else:
         print_table(_table(answers))
-        for line in filter(None, [numbers_left(answers), _clocks(answers), *_problems(answers)]):
+        for line in filter(None, [numbers_left(answers), _clocks(answers), *_forecasts(answers), *_problems(answers)]):
             print(line)
     return DONE if any(not _failed(answer) and answer["leader"] for answer in answers.values()) else FAILED
 
@@ -131,6 +132,15 @@ def numbers_left(answers: dict[str, Any]) -> str | None:
     elif ids["per_day"] is not None:
         lasts = "none were issued in the last day"
     return f"next image number: {ids['next']}; left up to 2^31-1: {ids['remaining']['int32']:,} ({lasts})"
+
+
+def _forecasts(answers: dict[str, Any]) -> list[str]:
+    """Return when each peer will be full. Those of earlier releases don't say."""
+    return [
+        f"{answer['name']} is full {forecast.described(answer['db']['full_first'], answer['db']['full_in_s'])}"
+        for answer in answers.values()
+        if not _failed(answer) and answer["db"].get("full_first")
+    ]
 
 
 def _problems(answers: dict[str, Any]) -> list[str]:

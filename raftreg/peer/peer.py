@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from raftreg.capacity.forecast import RoomForecast
 from raftreg.config import PeerConfig
 from raftreg.credentials.holder import Holder
 from raftreg.links.frames import FeatureLevels
@@ -82,6 +83,7 @@ class Peer(Host):
         )
         endpoint = Endpoint(config.raft_listen, config.raft_peers, config.api_peers, holder, connections)
         super().__init__(store, machine, endpoint, limits, config.timing, fatal=fatal, runtime=runtime)
+        self.forecast = RoomForecast(self._room)
         self.time = RegistryTime(
             config.name,
             self.raft.clocks,
@@ -162,11 +164,18 @@ class Peer(Host):
             return f"the disk of {self.config.name} has {free} bytes left; {limits.disk_reserve_bytes} are kept free"
         return None
 
+    def _room(self) -> dict[str, int]:
+        limits = self.config.limits
+        return {
+            "limits.db_soft_limit_bytes": limits.db_soft_limit_bytes - self.store.used_bytes(),
+            "disk": self.store.free_disk_bytes() - limits.disk_reserve_bytes,
+        }
+
     # -- status ---------------------------------------------------------------------------------------------------
 
     def status(self) -> dict[str, Any]:
         """Plain values for `/registry/v1/status`, `raftreg status` and metrics."""
-        raft = self.raft
+        raft, full = self.raft, self.forecast.full()
         return {
             "name": self.config.name,
             "role": raft.role,
@@ -200,6 +209,9 @@ class Peer(Host):
                 "used_bytes": self.store.used_bytes(),
                 "file_bytes": self.store.file_bytes(),
                 "map_bytes": self.config.limits.map_size_bytes,
+                "soft_limit_bytes": self.config.limits.db_soft_limit_bytes,
+                "full_first": full.first,
+                "full_in_s": full.in_s,
                 "log_entries": len(raft.journal),
                 "log_bytes": raft.journal.bytes,
             },

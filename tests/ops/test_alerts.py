@@ -96,6 +96,7 @@ CASES: list[tuple[str, Case]] = [
         [pair("a", raftreg_db_used_bytes=84, raftreg_db_soft_limit_bytes=100, raftreg_disk_free_bytes=41,
               raftreg_disk_reserve_bytes=10)],
     )),
+    ("RegistryStorageFillsUp", Case(A, ["a raftreg_full_in_seconds 1200000"], ["a raftreg_full_in_seconds 1220000"])),
     ("RegistryRequestsFailing", Case(
         A, [f"{LEADER}; {answers('a', ANSWERS, IMAGES, 6)}"],
         [f"{LEADER}; {answers('a', ANSWERS, IMAGES, 4)}", f"{LEADER}; {answers('a', ANSWERS, 'GET /readyz', 50)}",
@@ -162,6 +163,7 @@ CASES: list[tuple[str, Case]] = [
         [data_store(86 * GIB, 14 * GIB), data_store(86 * GIB, 900 * GIB, 100 * GIB), data_store(0, GIB - 1)],
         [data_store(84 * GIB, 16 * GIB, 100 * GIB)],
     )),
+    ("GatewayStorageFillsUp", Case(G, ["g zonegw_full_in_seconds 1200000"], ["g zonegw_full_in_seconds 1220000"])),
     ("GatewayRequestsFailing", Case(
         GATEWAY, [answers("g", "zonegw_requests_total", "POST /v2/images", 6)],
         [answers("g", "zonegw_requests_total", "POST /v2/images", 4),

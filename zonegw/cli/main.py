@@ -21,6 +21,7 @@ from typing import Any
 import lmdb
 
 from raftreg import logs, mistakes
+from raftreg.capacity import forecast
 from raftreg.causes import cause_of
 from raftreg.printing import PlainTable, grouped_help
 from zonegw.cli import cache, data, glance, group, id, init, parked, quarantine, queue, token
@@ -183,6 +184,7 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
         "feed position": document["feed_position"],
         "catalogue": f"{document['catalogue_images']} images",
         **({"bulk copy": f"{copy['percent']}% of {copy['images']} images"} if copy else {}),
+        **({"full": forecast.described(first, document["full_in_s"])} if (first := document.get("full_first")) else {}),
         "images lacking data": str(document["images_lacking_data"]),
         **_empty_start(document.get("began_empty")),
         "sessions lost": str(len(document["sessions_lost"])),

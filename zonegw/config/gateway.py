@@ -42,7 +42,7 @@ from zonegw.config.group import Address, GroupRules
 from zonegw.config.imports import ImportRules, Network
 from zonegw.config.inspection import InspectionRules
 from zonegw.config.keystone import KeystoneAuth
-from zonegw.config.limits import Limits
+from zonegw.config.limits import DISK_KEYS, Limits
 from zonegw.config.notifications import NotificationRules
 from zonegw.config.quotas import QuotaRules
 from zonegw.config.scrub import ScrubRules
@@ -310,7 +310,8 @@ def load_witness(path: Path) -> WitnessConfig:
     used = ("data_dir", "group", "monitoring", "limits", "log")
     raw = {key: value for key, value in read_toml(path).items() if key in used}
     with in_toml(path):
-        return read(WitnessConfig, aliases.settings(raw).document, path.resolve().parent)
+        base = path.resolve().parent
+        return read(WitnessConfig, DISK_KEYS.completed(Limits(), aliases.settings(raw).document, base), base)
 
 
 def load(path: Path) -> Config:
@@ -324,7 +325,7 @@ def load(path: Path) -> Config:
 
 def parse(raw: dict[str, Any], base: Path) -> Config:
     """Check the decoded file; `base` is what relative paths start from. Raises ConfigError."""
-    raw = aliases.settings(raw).document
+    raw = DISK_KEYS.completed(Limits(), aliases.settings(raw).document, base)
     # A [tls] whose lines are all commented out counts as missing.
     return read(Config, {key: value for key, value in raw.items() if (key, value) != ("tls", {})}, base)
 

@@ -7,10 +7,12 @@ from typing import Annotated
 
 from msgspec import Meta
 
+from raftreg.capacity.defaults import DiskKeys
 from raftreg.listener_limits import ListenerLimits
 from raftreg.settings import Amount, Count
 
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
+DISK_KEYS = DiskKeys("store_soft_limit_bytes", "store_map_size_bytes")
 
 # The registry remembers 256 results of a session. The handshake names the last acked operation, so that one must stay
 # remembered beside a batch whose response was lost; otherwise the session would count as diverged.
@@ -36,10 +38,10 @@ class Limits(ListenerLimits):
 
     # LMDB environment and disk.
     store_map_size_bytes: Count = 16 * GIB
-    """Size of the LMDB map. It is sparse and far above the soft limit, so that the map itself is never full."""
+    """Size of the LMDB map. It is sparse and far above the soft limit, so that the map itself is never full. Unless
+    set, the size of the disk or twice the soft limit, if that is more."""
     store_soft_limit_bytes: Count = 8 * GIB
-    """Size above which writes that add metadata are refused. Holds a million pending creates with their uploads and a
-    million images of other zones."""
+    """Size above which writes that add metadata are refused. Unless set, a third of the disk if that is more."""
     store_reserve_bytes: Count = 64 * MIB
     """Space above the soft limit for deletes, acks and the changefeed, which free space again."""
     disk_reserve_bytes: Count = 256 * MIB

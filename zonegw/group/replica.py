@@ -61,10 +61,12 @@ _LOG_KEEP_ENTRIES, _LOG_KEEP_BYTES = 20_000, 32 * MIB
 
 def engine_limits(limits: Limits, rules: GroupRules) -> EngineLimits:
     """The limits of the Raft engine in a gateway."""
+    growth = max(1, limits.store_soft_limit_bytes / EngineLimits.db_soft_limit_bytes)
     return EngineLimits(
         map_size_bytes=_MAP_FACTOR * limits.store_map_size_bytes, db_soft_limit_bytes=limits.store_map_size_bytes,
         disk_reserve_bytes=limits.disk_reserve_bytes, leader_wait_s=rules.leader_wait_s,
         log_keep_entries=_LOG_KEEP_ENTRIES, log_keep_bytes=_LOG_KEEP_BYTES,
+        snapshot_reader_max_s=growth * EngineLimits.snapshot_reader_max_s,
     )  # fmt: skip
 
 

@@ -86,6 +86,7 @@ class FilesystemStore:
             leftover.unlink()
         self.used_bytes = self._measured("??")
         self.free_bytes = free_bytes(directory)
+        self.device = directory.stat().st_dev
         self._disk_bytes = shutil.disk_usage(directory).total
         # The size of the last upload that found no room.
         self._refused_bytes = 0
@@ -102,7 +103,7 @@ class FilesystemStore:
         return sum(size for _, size, _ in self._files_in(directories))
 
     def _measure_free(self) -> None:
-        self.free_bytes = free_bytes(self.directory)
+        self.free_bytes, self.device = free_bytes(self.directory), self.directory.stat().st_dev
 
     def _count(self, size: int) -> None:
         with self._counting:

@@ -65,6 +65,14 @@ groups:
           summary: "Peer {{ $labels.instance }} is running out of space."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#registrystoragelow
 
+      - alert: RegistryStorageFillsUp
+        expr: raftreg_full_in_seconds < 14 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Peer {{ $labels.instance }} will be full within two weeks."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#registrystoragefillsup
+
       - alert: RegistryRequestsFailing
         expr: |
           sum by (job, instance) (rate(raftreg_http_requests_total{route=~".* /registry/.*", status=~"5.."}[5m]))
@@ -245,6 +253,14 @@ groups:
         annotations:
           summary: "Gateway or witness {{ $labels.instance }} is running out of space."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#gatewaystoragelow
+
+      - alert: GatewayStorageFillsUp
+        expr: zonegw_full_in_seconds < 14 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Gateway {{ $labels.instance }} will be full within two weeks."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#gatewaystoragefillsup
 
       - alert: GatewayRequestsFailing
         expr: |

@@ -17,7 +17,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any
 
-from raftreg.state import tables
+from raftreg.state import image_rows, tables
 from raftreg.state.tables import DATA_KEYS, IMAGES, Head, Rules, View, prefix_end
 from raftreg.state.values import Invalid
 
@@ -86,6 +86,8 @@ def adopt(view: View, logged: Rules = Rules.UNKNOWN, *, quickly: bool = False) -
         is_first = lacks_index if logged is Rules.UNKNOWN else logged is Rules.FIRST
         head.rules = Rules.FIRST if is_first and head.format == 1 else Rules.LATER
         tables.write_head(view, head)
+    if head.format >= image_rows.LEVEL:  # no earlier release has written it
+        return
     if quickly and head.keeps_data_keys and _count(view, DATA_KEYS) >= _count(view, _DATA_ZONES):
         return
     while rows := list(islice(view.scan(DATA_KEYS.prefix, prefix_end(DATA_KEYS.prefix)), _STEP_ROWS)):

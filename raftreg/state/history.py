@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple, cast
 
+from raftreg.state import kept_acts
 from raftreg.state.commands import COMPACT_BYTES_MAX, COMPACT_ROWS_MAX, MEMBER_PREFIX, MEMBERS_MAX
 from raftreg.state.context import Context
 from raftreg.state.schema import Act, ActKind, DeletedImage, Image, ImageChange
@@ -111,11 +112,11 @@ def _cut(text: str | None) -> str | None:
 class _History:
     """The acts of one image while compaction adds to them."""
 
-    def __init__(self, packed: bytes | None) -> None:
+    def __init__(self, acts: kept_acts.Acts) -> None:
         self.acts: list[Stored] = []
         # By user and kind: how many acts are kept, and where the last one is.
         self._kept: dict[tuple[str | None, str | None, ActKind], tuple[int, int]] = {}
-        for fields in unpack(packed) if packed else ():
+        for fields in acts:
             self._append(Stored._make(fields))
 
     def _append(self, act: Stored) -> None:
@@ -148,23 +149,23 @@ class Keeper:
         change = unpack(packed_change) if ctx.head.level >= LEVEL else None
         if change is None or change["kind"] != "image" or not (acts := acts_of(change)):
             return 0
-        number, packed = change["number"], None
+        number, size = change["number"], 0
         if number not in self._histories:
             if ctx.get(uuid_key(change["uuid"])) != u64(number):  # its import was undone
                 return 0
-            packed = ctx.get(history_key(number))
-            self._histories[number] = _History(packed)
+            kept, size = kept_acts.read(ctx.view, number)
+            self._histories[number] = _History(kept)
         for act in acts:
             self._histories[number].add(act)
         if "deleted" in change:
             ctx.delete(history_key(number))
             row = [ctx.age_us, number, self._histories.pop(number).acts]
             ctx.insert(ended_history_key(change["revision"]), pack(row))
-        return len(packed or b"")
+        return size
 
     def close(self) -> None:
         for number, history in self._histories.items():
-            self._ctx.put(history_key(number), pack(history.acts))
+            kept_acts.write(self._ctx, number, history.acts)
 
 
 def expire(ctx: Context, keep_s: int) -> None:
@@ -188,7 +189,7 @@ def page(view: View, image: Image | DeletedImage, after: int) -> tuple[list[Act]
     The changefeed has no index by image, so a page may be empty before the end.
     """
     ended = view.get(ended_history_key(image["revision"])) if "deleted" in image else None
-    kept = unpack(ended)[2] if ended else unpack(view.get(history_key(image["number"])) or pack([]))
+    kept = unpack(ended)[2] if ended else kept_acts.read(view, image["number"])[0]
     acts = [act for act in map(Stored._make, kept) if act.revision > after]
     name, size, following = pack(image["uuid"]), 0, None
     for rows, (key, packed) in enumerate(view.scan(change_key(after + 1), change_key(image["revision"] + 1))):

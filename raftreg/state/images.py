@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, cast
 
-from raftreg.state import archived, late_hashes, locations, replication
+from raftreg.state import archived, image_rows, kept_acts, late_hashes, locations, replication
 from raftreg.state.commands import (
     ATTRIBUTE_VERSIONS_MAX,
     DEFAULTS,
@@ -19,7 +19,9 @@ from raftreg.state.commands import (
 )
 from raftreg.state.context import Context, Refused
 from raftreg.state.deletions import holders
+from raftreg.state.image_rows import compact_row, is_compact, read_image, unpack_image
 from raftreg.state.image_rules import is_borrowed, rules_at
+from raftreg.state.indexes import PLAIN, compact_keys, layout_of
 from raftreg.state.numbers import claim
 from raftreg.state.projects import charges
 from raftreg.state.schema import (
@@ -47,7 +49,6 @@ from raftreg.state.tables import (
     plan_of_changed,
     tombstone_key,
     u64,
-    unpack,
     uuid_key,
 )
 from raftreg.state.zones import require_zone, zone_row
@@ -108,9 +109,14 @@ def save_new(
     packed = packed_row(ctx, image)
     number = ctx.issue(1) if number is None else number
     ctx.next_revision()
-    ctx.insert(image_key(number), packed)
+    if ctx.head.format >= image_rows.LEVEL:
+        ctx.insert(image_key(number), compact_row(image))
+        ctx.view.put_keys(compact_keys(image))
+    else:
+        ctx.insert(image_key(number), packed)
     ctx.put_derived(uuid_key(image["uuid"]), u64(number))
-    ctx.put_index_keys(index_keys(image))
+    if layout_of(ctx.view, ctx.head) is PLAIN:
+        ctx.put_index_keys(index_keys(image))
     for project in charged:
         ctx.charge(project)
     replication.count(ctx, None, image)
@@ -129,7 +135,7 @@ def _list_in(ctx: Context, image: Image, zones: list[str] | None) -> None:
 
 
 def packed_row(ctx: Context, image: Image, before: Image | None = None) -> bytes:
-    """Return the image as it is stored with the next revision. Raises Refused if it is too large.
+    """Return the image with the next revision, as its change record has it. Raises Refused if it is too large.
 
     Its history gives way to its content. A change that adds no content is never too large, so that a full image can be
     deactivated, unprotected and made smaller.
@@ -200,7 +206,7 @@ def find_image(ctx: Context, ref: ImageRef, session: Session | None) -> tuple[by
             "image_deleted", f"the image with {_named(ref)} was deleted",
             number=number, uuid=tombstone["uuid"], version=tombstone["version"], revision=tombstone["revision"],
         )  # fmt: skip
-    image: Image = unpack(packed)
+    image = unpack_image(packed)
     _require_same(image, ref)
     return packed, image
 
@@ -270,7 +276,7 @@ def with_current_images(ctx: Context, result: Result) -> Result:
     ((kind, body),) = result.items()
     current = dict(cast("Mapping[str, Any]", body))
     if "image" in current and "number" in current:
-        current["image"] = ctx.row(image_key(current["number"]))
+        current["image"] = read_image(ctx.view, current["number"])
     if "results" in current:
         current["results"] = [with_current_images(ctx, inner) for inner in current["results"]]
     return cast(Result, {kind: current})
@@ -380,11 +386,17 @@ def save_changed(
         _merge_attribute_versions(image, kept=ATTRIBUTE_VERSIONS_MAX // 2)
     new = packed_row(ctx, image, before)
     ctx.next_revision()
-    ctx.replace(image_key(image["number"]), packed, new)
+    if is_compact(packed):  # only the migration converts a row
+        row = kept_acts.carried_over(ctx, image["number"], packed, compact_row(image))
+        ctx.replace(image_key(image["number"]), packed, row)
+        _move_keys(ctx, compact_keys(before), compact_keys(image))
+    else:
+        ctx.replace(image_key(image["number"]), packed, new)
     for project in charged:
         ctx.charge(project)
     replication.count(ctx, before, image)
-    _reindex(ctx, before, image, changed)
+    if layout_of(ctx.view, ctx.head) is PLAIN:
+        _reindex(ctx, before, image, changed)
     seen_by = audience(before)
     _record(ctx, command, image, new, changed, None if seen_by == audience(image) else seen_by)
 
@@ -526,7 +538,11 @@ def _merge_attribute_versions(image: Image, kept: int) -> None:
 def _reindex(ctx: Context, before: Image, image: Image, changed: list[str]) -> None:
     moving = INDEXED.intersection([*changed, "updated_at"])
     plan = plan_of_changed(moving, any(name.startswith(MEMBER_PREFIX) for name in changed))
-    old, new = set(index_keys(before, plan)), set(index_keys(image, plan))
+    _move_keys(ctx, index_keys(before, plan), index_keys(image, plan))
+
+
+def _move_keys(ctx: Context, before: list[bytes], after: list[bytes]) -> None:
+    old, new = set(before), set(after)
     for key in sorted(old - new):
         ctx.delete_derived(key)
     ctx.put_index_keys(sorted(new - old))
@@ -558,8 +574,14 @@ def remove(ctx: Context, image: Image) -> None:
     for project in charges(ctx, image, None):
         ctx.charge(project)
     replication.count(ctx, image, None)
+    row = ctx.get(image_key(image["number"]))
+    assert row is not None
     ctx.delete(image_key(image["number"]))
-    for key in index_keys(image):
+    kept_acts.move_out(ctx, image["number"], row)
+    keys = compact_keys(image) if is_compact(row) else []
+    if layout_of(ctx.view, ctx.head) is PLAIN:
+        keys += index_keys(image)
+    for key in keys:
         ctx.delete_derived(key)
     ctx.head.images -= 1
 

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, cast
 
 from raftreg.state import archived, images, locations
 from raftreg.state.context import Context, Refused
+from raftreg.state.image_rows import read_image, unpack_image
 from raftreg.state.image_rules import (
     ATTRIBUTES,
     DEFAULTS,
@@ -22,6 +23,7 @@ from raftreg.state.image_rules import (
     canonical,
     is_borrowed,
 )
+from raftreg.state.indexes import layout_of
 from raftreg.state.projects import charges
 from raftreg.state.queries import is_retired
 from raftreg.state.schema import (
@@ -44,7 +46,6 @@ from raftreg.state.tables import (
     history_key,
     image_key,
     import_key,
-    number_with_data,
     pack,
     prefix_end,
     tombstone_key,
@@ -258,7 +259,7 @@ def finish_import(ctx: Context, command: FinishImport) -> ImportStep:
     number: int | None = ctx.row(import_key(zone, uuid))
     if number is None:
         return _step(ctx, uuid, None, "unchanged")
-    before: Image | None = ctx.row(image_key(number))
+    before = read_image(ctx.view, number)
     if before is None:
         tombstone: Tombstone = ctx.row(tombstone_key(number))
         tombstone.pop("imported", None)
@@ -275,7 +276,7 @@ def _renamed(ctx: Context, location: Location, keys: Mapping[str, str]) -> Locat
     key = keys.get(location["key"])
     if key is None:
         return location
-    if number_with_data(ctx.view, key) is not None:
+    if layout_of(ctx.view, ctx.head).number_with_data(ctx.view, key) is not None:
         raise Refused("data_key_taken", f"an image has data under key {key} already", key=key)
     return {**location, "key": key}
 
@@ -287,7 +288,7 @@ def withdraw_import(ctx: Context, command: WithdrawImport) -> ImportStep:
     number: int | None = ctx.row(import_key(zone, uuid))
     if number is None:
         return _step(ctx, uuid, None, "unchanged")
-    image: Image | None = ctx.row(image_key(number))
+    image = read_image(ctx.view, number)
     if image is not None and (len(image["imported"]) > 1 or "outlives_import" in image):
         _save(ctx, command, image, _without_part(ctx.view, image, zone))
     elif (image is None or "changed_here" in image) and not command.get("force"):
@@ -362,7 +363,7 @@ def unfinished(
             return page, page[-1]["uuid"]
         live = view.get(image_key(unpack(value)))
         packed = live or view.get(tombstone_key(unpack(value))) or b""
-        row = unpack(packed)
+        row = unpack_image(packed) if live else unpack(packed)
         size += len(packed)
         page.append({
             "uuid": row["uuid"], "number": row["number"], "mark": row["imported"][zone] if live else None,

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftreg.state import first_release, tables
+from raftreg.state import first_release, image_rows, tables, to_compact
 from raftreg.state.commands import MIGRATION_ROWS_MAX
 from raftreg.state.context import Context, Refused
 from raftreg.state.schema import LevelRaised, RaiseLevel
@@ -22,7 +22,7 @@ from raftreg.state.tables import MIGRATION, UnknownLevel, pack
 Migration = Callable[[Context, bytes, int], bytes | None]
 """Converts a number of rows from a position on (empty at first). Returns the next position, or None at the end."""
 
-MIGRATIONS: dict[int, Migration] = {}
+MIGRATIONS: dict[int, Migration] = {image_rows.LEVEL: to_compact.migrate}
 """Migrations by the level that they lead to. A level without one keeps all rows as they are."""
 
 

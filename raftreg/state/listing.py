@@ -9,12 +9,15 @@ Each call reads a bounded number of rows, so that it does not block the event lo
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from raftreg import errors
 from raftreg.state.commands import MEMBER_STATUSES
+from raftreg.state.image_rows import read_image
+from raftreg.state.indexes import LISTED, Layout, Run, layout_of
 from raftreg.state.queries import get_zone
 from raftreg.state.schema import Image, Tombstone
 from raftreg.state.tables import (
@@ -24,12 +27,8 @@ from raftreg.state.tables import (
     UUIDS,
     Index,
     View,
-    image_key,
     member_scope,
-    number_of_index_key,
-    scope_value,
     scope_values,
-    sort_end,
     tombstone_key,
     u64,
     unpack,
@@ -54,8 +53,8 @@ BETWEEN = ("size", "created_at", "updated_at")
 """Filters by a range: NAME_min, NAME_max."""
 
 _SELECTIVE = frozenset(EQUAL[: EQUAL.index("status")])
-# Every index key ends in the time of creation and the number.
-_END_BYTES = 16
+# Looking an image up under more prefixes takes longer than reading it.
+_LOOKUPS_MAX = 8
 _RANK = {name: rank for rank, name in enumerate(EQUAL)}
 _NO_RANK = len(EQUAL)
 Matches = Callable[[Image], bool]
@@ -63,27 +62,21 @@ Matches = Callable[[Image], bool]
 
 @dataclass(frozen=True, slots=True)
 class _Path:
-    """A way to read images in the wanted order: the rows with `prefix`.
+    """A way to read images in the wanted order: `source` is a listing index, or the prefix of a table.
 
-    `place` returns the rest of an image's key. `ranks` are those of the filters that the prefix covers. `is_index` is
-    true for a listing index.
+    `place` returns an image's position in it. `ranks` are those of the filters that it covers.
     """
 
-    prefix: bytes
+    source: Index | bytes
     place: Callable[[Image | Tombstone], bytes]
-    number: Callable[[bytes, bytes], int]
     ranks: tuple[int, ...] = ()
     start: bytes = b""
     end: bytes = b"\xff"
-    is_index: bool = True
 
     def range(self, marker: bytes | None, descending: bool) -> tuple[bytes, bytes]:
-        start, end = self.prefix + self.start, self.prefix + self.end
-        if marker is not None and descending:
-            end = min(end, self.prefix + marker)
-        elif marker is not None:
-            start = max(start, self.prefix + marker + b"\x00")
-        return start, end
+        if marker is None:
+            return self.start, self.end
+        return (self.start, min(self.end, marker)) if descending else (max(self.start, marker + b"\x00"), self.end)
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,15 +117,18 @@ def list_images(
     after = _row(view, marker) if isinstance(marker, int) else marker
     if limit <= 0:
         return [], None
-    path = min(_paths(wanted, sort), key=lambda path: (*path.ranks, _NO_RANK))
-    few = _few(view, wanted, path)
+    layout = layout_of(view)
+    path = min(_paths(layout, wanted, sort), key=lambda path: (*path.ranks, _NO_RANK))
+    few = _few(view, layout, wanted, path)
     if few is not None:
         return _page_of(few, path, after, descending, limit)
-    return _page_along(view, path, wanted, after, descending, limit)
+    return _page_along(view, layout, path, wanted, after, descending, limit)
 
 
 def _row(view: View, marker: int) -> Image | Tombstone:
-    value = view.get(image_key(marker)) or view.get(tombstone_key(marker))
+    if (image := read_image(view, marker)) is not None:
+        return image
+    value = view.get(tombstone_key(marker))
     if value is None:
         raise errors.BadRequest(f"marker {marker} is no image number; use the number of the last image of a page")
     row: Image | Tombstone = unpack(value)
@@ -143,71 +139,80 @@ def _row(view: View, marker: int) -> Image | Tombstone:
 
 
 def _page_along(
-    view: View, path: _Path, wanted: _Wanted, after: Image | Tombstone | None, descending: bool, limit: int
-) -> tuple[list[Image], int | None]:
+    view: View, layout: Layout, path: _Path, wanted: _Wanted, after: Image | Tombstone | None, descending: bool,
+    limit: int,
+) -> tuple[list[Image], int | None]:  # fmt: skip
     page: list[Image] = []
     number = 0
-    lists = _other_lists(path, wanted)
     start, end = path.range(None if after is None else path.place(after), descending)
-    for scanned, (key, value) in enumerate(view.scan(start, end, reverse=descending)):
+    if isinstance(path.source, Index):
+        runs, lists = layout.runs(view, path.source, dict(wanted.equal)), _other_lists(view, layout, path, wanted)
+        number_of = layout.number
+    else:
+        runs, lists, number_of = [Run(path.source)], [], int.from_bytes
+    rows = heapq.merge(*(_places(view, run, start, end, descending) for run in runs), reverse=descending)
+    for scanned, (place, value) in enumerate(rows):
         if len(page) == limit or scanned == SCAN_ROWS_MAX:
             return page, number
-        number = path.number(key, value)
-        if lists and not _is_in_all(view, lists, key[-_END_BYTES:]):
+        number = number_of(value if path.source is UUIDS else place)
+        if lists and not _is_in_all(view, lists, layout.end(place)):
             continue
-        stored = view.get(image_key(number))
-        if stored is not None:  # the UUIDs of deleted images stay
-            image: Image = unpack(stored)
-            if wanted.matches(image):
-                page.append(image)
+        image = read_image(view, number)
+        if image is not None and wanted.matches(image):  # the UUIDs of deleted images stay
+            page.append(image)
     return page, None
 
 
-def _other_lists(path: _Path, wanted: _Wanted) -> list[bytes]:
-    """Return the index prefixes of the filters that the path does not cover, each ordered by creation.
+def _places(view: View, run: Run, start: bytes, end: bytes, descending: bool) -> Iterator[tuple[bytes, bytes]]:
+    """Yield place and value of the rows of a run with start <= place < end."""
+    prefix, lead = run
+
+    def key_at(place: bytes) -> bytes:
+        if place.startswith(lead):
+            return prefix + place[len(lead) :]
+        return prefix if place < lead else prefix + b"\xff"
+
+    for key, value in view.scan(key_at(start), key_at(end), reverse=descending):
+        yield lead + key[len(prefix) :], value
+
+
+def _other_lists(view: View, layout: Layout, path: _Path, wanted: _Wanted) -> list[list[bytes]]:
+    """Return the index prefixes of each filter that the path does not cover.
 
     Looking up an image there is cheaper than reading and decoding it.
     """
-    if not path.is_index:
-        return []
-    others = [pair for pair in wanted.equal if _RANK[pair[0]] not in path.ranks]
-    return [prefix for name, value in others if (prefix := _prefix_of(name, value)) is not None]
+    others = [(name, value) for name, value in wanted.equal if name in LISTED and _RANK[name] not in path.ranks]
+    return [prefixes for name, value in others if len(prefixes := layout.lists(view, name, value)) <= _LOOKUPS_MAX]
 
 
-def _is_in_all(view: View, lists: list[bytes], end: bytes) -> bool:
-    return all(view.get(prefix + end) is not None for prefix in lists)
+def _is_in_all(view: View, lists: list[list[bytes]], end: bytes) -> bool:
+    for prefixes in lists:
+        for prefix in prefixes:
+            if view.get(prefix + end) is not None:
+                break
+        else:
+            return False
+    return True
 
 
 # -- few images ---------------------------------------------------------------------------------------------------
 
 
-def _few(view: View, wanted: _Wanted, path: _Path) -> list[Image] | None:
+def _few(view: View, layout: Layout, wanted: _Wanted, path: _Path) -> list[Image] | None:
     """Return all matching images if a filter that the path does not cover matches few; otherwise None."""
     best = min(path.ranks, default=_NO_RANK)
-    name, value = next(((name, value) for name, value in wanted.equal if _RANK[name] < best), (None, None))
-    prefix = None if name is None else _prefix_of(name, value)
-    if prefix is None:
+    name, value = next(((name, value) for name, value in wanted.equal if _RANK[name] < best), ("", None))
+    if name not in LISTED:
         return None
     most = SCAN_ROWS_MAX if name in _SELECTIVE else RARE_ROWS_MAX
-    numbers: list[int] = []
-    for key, _ in view.scan(prefix, prefix + b"\xff"):
-        if len(numbers) == most:
-            return None
-        numbers.append(number_of_index_key(key))
-    images: Iterator[Image] = (
-        unpack(value) for number in numbers if (value := view.get(image_key(number))) is not None
-    )
-    return [image for image in images if wanted.matches(image)]
-
-
-def _prefix_of(name: str, value: Any) -> bytes | None:
-    """Return the prefix of an index that holds all images with this value, in any order."""
-    for index in INDEXES:
-        if index.scope == name:
-            return index.prefix + scope_value(value)
-        if index.scope is None and index.sort == name:
-            return index.prefix + SORTS[name](value)
-    return None
+    keys: list[bytes] = []
+    for prefix in layout.lists(view, name, value):
+        for key, _ in view.scan(prefix, prefix + b"\xff"):
+            if len(keys) == most:
+                return None
+            keys.append(key)
+    images = (read_image(view, layout.number(key)) for key in keys)
+    return [image for image in images if image is not None and wanted.matches(image)]
 
 
 def _page_of(
@@ -224,54 +229,31 @@ def _page_of(
 # -- paths --------------------------------------------------------------------------------------------------------
 
 
-def _paths(wanted: _Wanted, sort: str) -> Iterator[_Path]:
+def _paths(layout: Layout, wanted: _Wanted, sort: str) -> Iterator[_Path]:
     """Yield all paths with the wanted order."""
     if sort == "uuid":
-        last = b"\xff" * 17  # a UUID may begin with 0xff
-        yield _Path(
-            UUIDS,
-            lambda row: uuid_bytes(row["uuid"]),
-            lambda _, value: int.from_bytes(value, "big"),
-            end=last,
-            is_index=False,
-        )
-    elif sort == "number":
-        yield _Path(IMAGES, lambda row: u64(row["number"]), lambda key, _: number_of_index_key(key), is_index=False)
-    else:
-        for index in INDEXES:
-            yield from _paths_in(index, wanted, sort)
+        yield _Path(UUIDS, lambda row: uuid_bytes(row["uuid"]), end=b"\xff" * 17)  # a UUID may begin with 0xff
+        return
+    if sort == "number":
+        yield _Path(IMAGES, lambda row: u64(row["number"]))
+        return
+    equal = dict(wanted.equal)
+    for index in INDEXES:
+        if index.scope is not None and index.scope not in equal:
+            continue
+        ranks = () if index.scope is None else (_RANK[index.scope],)
+        if index.sort in equal and sort in (index.sort, "created_at"):
+            yield _Path(index, lambda row: layout.place(row, "created_at"), tuple(sorted((*ranks, _RANK[index.sort]))))
+        elif index.sort == sort:
+            yield _Path(index, lambda row: layout.place(row, sort), ranks, *_bounds(layout, wanted, sort))
 
 
-def _paths_in(index: Index, wanted: _Wanted, sort: str) -> Iterator[_Path]:
-    prefix, ranks = index.prefix, []
-    if index.scope is not None:
-        value = dict(wanted.equal).get(index.scope)
-        if value is None:
-            return
-        prefix += scope_value(value)
-        ranks.append(_RANK[index.scope])
-    only = dict(wanted.equal).get(index.sort)
-    if only is not None and sort in (index.sort, "created_at"):
-        ranks.append(_RANK[index.sort])
-        place = _place("created_at")
-        yield _Path(prefix + SORTS[index.sort](only), place, _number, tuple(sorted(ranks)))
-    elif index.sort == sort:
-        yield _Path(prefix, _place(sort), _number, tuple(ranks), *_bounds(wanted, sort))
-
-
-def _place(sort: str) -> Callable[[Image | Tombstone], bytes]:
-    return lambda row: sort_end(row, sort)
-
-
-def _number(key: bytes, _value: bytes) -> int:
-    return number_of_index_key(key)
-
-
-def _bounds(wanted: _Wanted, sort: str) -> tuple[bytes, bytes]:
+def _bounds(layout: Layout, wanted: _Wanted, sort: str) -> tuple[bytes, bytes]:
     least, most = wanted.between.get(sort, (None, None))
     if (least, most) == (None, None):
         return b"", b"\xff"
-    return SORTS[sort](least or 0), b"\xff" if most is None else SORTS[sort](most) + b"\xff"
+    encode = layout.sorts[sort]
+    return encode(least or 0), b"\xff" if most is None else encode(most) + b"\xff"
 
 
 # -- filters ------------------------------------------------------------------------------------------------------
@@ -293,10 +275,12 @@ def _wanted(view: View, filters: dict[str, Any]) -> _Wanted:
 
     def matches(image: Image) -> bool:
         fields: Mapping[str, Any] = image
+        for name, value in equal:
+            if value not in scope_values(image, name):
+                return False
         return (
-            all(value in scope_values(image, name) for name, value in equal)
-            and all(_lies_between(fields[name], least, most) for name, least, most in limits)
-            and all(image["properties"].get(name) == value for name, value in properties.items())
+            (not limits or all(_lies_between(fields[name], least, most) for name, least, most in limits))
+            and properties.items() <= image["properties"].items()
             and not (reach is not None and reach.has_data(image))
         )
 

@@ -9,6 +9,8 @@ from collections.abc import Callable
 from typing import Any
 
 from raftreg.state import archived, deletions
+from raftreg.state.image_rows import unpack_image
+from raftreg.state.indexes import layout_of
 from raftreg.state.schema import (
     Block,
     Change,
@@ -38,7 +40,6 @@ from raftreg.state.tables import (
     image_key,
     metadef_key,
     new_project,
-    number_with_data,
     prefix_end,
     project_key,
     read_head,
@@ -71,8 +72,7 @@ def get_image(view: View, ref: ImageRef) -> Image | DeletedImage | None:
         number = int.from_bytes(found, "big")
     value = view.get(image_key(number))
     if value is not None:
-        image: Image = unpack(value)
-        return image
+        return unpack_image(value)
     tombstone = _tombstone(view, number)
     if tombstone is None:
         return None
@@ -98,9 +98,9 @@ def deletion_status(view: View, ref: ImageRef) -> DeletionStatus:
 
 def image_with_data(view: View, key: str) -> DataOwner | None:
     """Return the image that has data under this key. Each key belongs to one image."""
-    number = number_with_data(view, key)
+    number = layout_of(view).number_with_data(view, key)
     value = None if number is None else view.get(image_key(number))
-    return None if value is None else data_owner(unpack(value), key)
+    return None if value is None else data_owner(unpack_image(value), key)
 
 
 def data_owner(image: Image, key: str) -> DataOwner:
@@ -128,7 +128,7 @@ def state_chunk(
     for scanned, (_, value) in enumerate(view.scan(image_key(after_number + 1), prefix_end(image_key(0)[:1]))):
         if len(images) >= limit or scanned == SCAN_ROWS_MAX:
             return images, number
-        image: Image = unpack(value)
+        image = unpack_image(value)
         number = image["number"]
         if wanted is None or wanted(image):
             images.append(image)

@@ -12,6 +12,7 @@ from functools import lru_cache
 from itertools import chain, islice
 
 from raftreg.state.context import Context
+from raftreg.state.image_rows import unpack_image
 from raftreg.state.queries import get_zone, is_retired
 from raftreg.state.schema import Image, Replica, Replication, Rule, RuleReport, RulesReport, UpdateImage, Zone
 from raftreg.state.tables import (
@@ -261,7 +262,7 @@ def missing_images(view: View, name: str, after: bytes, rows_max: int) -> tuple[
         if len(images) == rows_max or size >= _PAGE_BYTES_MAX:
             return images, last
         row = view.get(image_key(int.from_bytes(place[8:], "big"))) or b""
-        images.append(unpack(row))
+        images.append(unpack_image(row))
         size, last = size + len(row), place
     return images, None
 

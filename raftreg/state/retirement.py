@@ -13,11 +13,12 @@ from __future__ import annotations
 
 from raftreg.state.commands import RETIREMENT_BYTES_MAX, RETIREMENT_IMAGES_MAX
 from raftreg.state.context import Context, Refused
+from raftreg.state.image_rows import unpack_image
 from raftreg.state.images import save_changed
 from raftreg.state.queries import get_zone, is_retired
 from raftreg.state.schema import Image, LostImage, RetirementReport, RetireZone, Zone, ZoneRetiring
 from raftreg.state.sessions import fence
-from raftreg.state.tables import IMAGES, View, image_key, pack, prefix_end, unpack, zone_key
+from raftreg.state.tables import IMAGES, View, image_key, pack, prefix_end, zone_key
 from raftreg.state.zones import gateway_row, save_zone
 
 
@@ -79,7 +80,7 @@ def _begin(ctx: Context, command: RetireZone, zone: Zone) -> None:
 def _continue(ctx: Context, command: RetireZone, zone: Zone, number: int) -> None:
     rows, following = part_of_images(ctx.view, number)
     for packed in rows:
-        before: Image = unpack(packed)
+        before = unpack_image(packed)
         image, changed = _without(ctx.view, before, zone["zone"], command["new_home"])
         if changed:
             save_changed(ctx, command, packed, before, image, changed)
@@ -135,7 +136,7 @@ def report(view: View, name: str, new_home: str, number: int) -> RetirementRepor
     rehomed = copies_removed = 0
     lost: list[LostImage] = []
     for packed in rows:
-        before: Image = unpack(packed)
+        before = unpack_image(packed)
         image, changed = _without(view, before, name, new_home)
         rehomed += "home_zone" in changed
         copies_removed += len(before["locations"]) - len(image["locations"])

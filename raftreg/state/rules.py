@@ -4,13 +4,14 @@ all others, in bounded steps that the leader proposes; its position is in the st
 from __future__ import annotations
 
 from raftreg.state.context import Context, Refused
+from raftreg.state.image_rows import unpack_image
 from raftreg.state.images import save_changed
 from raftreg.state.queries import get_zone
 from raftreg.state.replication import PASS, RULES, begin_pass, plan, rules_of
 from raftreg.state.retirement import part_of_images
 from raftreg.state.rule_format import RULES_MAX
 from raftreg.state.schema import ApplyRules, Image, RulesApplied, RuleSet, SetRule
-from raftreg.state.tables import pack, unpack
+from raftreg.state.tables import pack
 from raftreg.state.zones import refuse_retired
 
 
@@ -41,7 +42,7 @@ def apply_rules(ctx: Context, command: ApplyRules) -> RulesApplied:
     number, began_at = ctx.row(PASS), ctx.head.revision
     rows, following = ([], None) if number is None else part_of_images(ctx.view, number)
     for packed in rows:
-        before: Image = unpack(packed)
+        before = unpack_image(packed)
         image: Image = {**before, "attribute_versions": dict(before["attribute_versions"])}
         plan(ctx, before, image)
         if image.get("replication") != before.get("replication"):

@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from functools import partial
 
+from raftreg.state.image_rows import is_compact, read_image, unpack_image
+from raftreg.state.indexes import COMPACT, PLAIN, PREFIXES, compact_keys, layout_of
 from raftreg.state.schema import Image, Project, Tombstone
 from raftreg.state.tables import (
     DATA_KEYS,
@@ -33,6 +35,7 @@ from raftreg.state.tables import (
     index_keys,
     project_key,
     read_head,
+    read_shared_head,
     row_hash,
     tombstone_key,
     u64,
@@ -121,10 +124,13 @@ def _name(key: bytes) -> str:
 
 
 def _check_image(plan: IndexPlan, view: View, key: bytes, value: bytes) -> str | None:
-    image: Image = unpack(value)
+    image = unpack_image(value)
     if key != image_key(image["number"]):
         return f"it holds image {image['number']}"
-    missing = sum(view.get(listed) is None for listed in index_keys(image, plan))
+    keys = compact_keys(image) if is_compact(value) else []
+    if layout_of(view) is PLAIN:
+        keys += index_keys(image, plan)
+    missing = sum(view.get(listed) is None for listed in keys)
     if missing:
         return f"{missing} rows of its listing indexes are missing"
     return _check_uuid_of(view, image)
@@ -156,15 +162,26 @@ def _check_idempotency(view: View, key: bytes, value: bytes) -> str | None:
 
 def _check_uuid(view: View, key: bytes, value: bytes) -> str | None:
     number = int.from_bytes(value, "big")
-    row = view.get(image_key(number)) or view.get(tombstone_key(number))
-    return None if row is not None and uuid_key(unpack(row)["uuid"]) == key else f"{number} does not have this UUID"
+    tombstone = view.get(tombstone_key(number))
+    row = read_image(view, number) if tombstone is None else unpack(tombstone)
+    return None if row is not None and uuid_key(row["uuid"]) == key else f"{number} does not have this UUID"
 
 
 def _check_listed(view: View, key: bytes, value: bytes) -> str | None:
+    if layout_of(view) is not PLAIN:  # the migration is deleting these rows, or has done so
+        return None if read_shared_head(view).raising else _check_unknown(view, key, value)
     number = key[-8:]
     row = view.get(IMAGES + number)
-    if value or row is None or key not in index_keys(unpack(row), _PLAN_BY_CODE[key[1]]):
+    if value or row is None or key not in index_keys(unpack_image(row), _PLAN_BY_CODE[key[1]]):
         return f"image {int.from_bytes(number, 'big')} is not to be listed there"
+    return None
+
+
+def _check_compact_key(view: View, key: bytes, value: bytes) -> str | None:
+    number = COMPACT.number(key)
+    image = read_image(view, number)
+    if value or image is None or key not in compact_keys(image):
+        return f"image {number} is not to be listed there"
     return None
 
 
@@ -187,6 +204,7 @@ _CHECKS: dict[int, _Check] = {
     KEYS[0]: _check_idempotency,
     UUIDS[0]: _check_uuid,
     LISTING[0]: _check_listed,
+    **dict.fromkeys(PREFIXES, _check_compact_key),
     KEYS_BY_AGE[0]: _check_by_age,
 }
 _CHECKS_WITHOUT_DATA_KEYS: dict[int, _Check] = {

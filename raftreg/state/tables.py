@@ -6,10 +6,11 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 | prefix | rest of the key | value |
 |---|---|---|
 | `!` | - | head: checksum (crc32), then format, applied index, digest with `Rules`, counters |
-| `I` | number | image |
+| `I` | number | image (`raftreg.state.image_rows`) |
 | `T` | number | tombstone of a deleted image |
 | `U` | UUID (16 bytes) | number of the image or tombstone |
-| `L` | index, scope, sort value, number | nothing: a listing index |
+| `L` | index, scope, sort value, number | nothing: a listing index below feature level 4 |
+| `a` to `p` | see `raftreg.state.indexes` | nothing: the listing indexes from that level on |
 | `A` | zone, 0, UUID (16 bytes) | number of an image or tombstone whose import the zone has not finished |
 | `C` | revision | change record |
 | `B` | first number | ID block, or the numbers that a new epoch skipped |
@@ -24,7 +25,7 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 | `D` | namespace | metadata definitions of a namespace |
 | `V` | - | all revocations of certificates |
 | `Q` | see `raftreg.state.replication` | replication rules, their sums, the images without their copies |
-| `H` | number | acts of an image whose change records were compacted |
+| `H` | number | acts of an image whose change records were compacted, unless its row has them |
 | `X` | revision of the delete | the same of a deleted image: time for its age, number, acts |
 | `F`, `N`, `W` | see `raftreg.state.archived` | archive files; numbers and UUIDs of archived images |
 | `M` | - | position of the running migration to the next feature level |
@@ -75,7 +76,7 @@ REPLICATION = b"Q"
 ARCHIVE_FILES, ARCHIVED_NUMBERS, ARCHIVED_UUIDS = b"F", b"N", b"W"
 
 DIGESTED = frozenset(b"AITCBZGSRKPODMJVHXQFNW")
-"""Prefixes of canonical rows. `U`, `L` and `E` are derived from them. The digest also covers the head's counters."""
+"""Prefixes of canonical rows. The others are derived from them. The digest also covers the head's counters."""
 
 DIGEST_MODULUS = 1 << 128
 
@@ -273,14 +274,19 @@ def read_head(view: View) -> Head:
     return Head(0, 0, _EMPTY) if row is None else decode_head(row)
 
 
+def read_shared_head(view: View) -> Head:
+    """Return the head for a reader, which must not change it. Most reads find the same one as the read before."""
+    return _shared_head(view.get(HEAD))
+
+
 def read_revision(view: View) -> int:
-    """Return the head's revision. Every answer has it, and most come from the same head as the one before."""
-    return _revision_in(view.get(HEAD))
+    """Return the head's revision."""
+    return _shared_head(view.get(HEAD)).revision
 
 
 @functools.lru_cache(maxsize=1)
-def _revision_in(row: bytes | None) -> int:
-    return 0 if row is None else decode_head(row).revision
+def _shared_head(row: bytes | None) -> Head:
+    return Head(0, 0, _EMPTY) if row is None else decode_head(row)
 
 
 def decode_head(row: bytes) -> Head:

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, get_args
 
-from raftreg.state import archived, history, replication
+from raftreg.state import archived, history, image_rows, kept_acts, replication
 from raftreg.state.commands import BLOCKS_PER_SESSION_MAX, SESSIONS_PER_GATEWAY_MAX
 from raftreg.state.definitions import METADEFS_MAX
+from raftreg.state.image_rows import is_compact, unpack_image
+from raftreg.state.indexes import PLAIN, PREFIXES, compact_keys, layout_of
 from raftreg.state.projects import charged_copies
 from raftreg.state.schema import ActKind, Image, Session, Tombstone
 from raftreg.state.sessions import window
@@ -101,7 +103,7 @@ def validate_state(view: View, *, data_keys: bool = True) -> None:
 def rows(view: View, prefix: bytes) -> Iterator[tuple[bytes, Any]]:
     """Yield the rows of a table: the key without its prefix, and the decoded value."""
     for key, value in view.scan(prefix, prefix_end(prefix)):
-        yield key[len(prefix) :], unpack(value)
+        yield key[len(prefix) :], unpack_image(value) if prefix == IMAGES else unpack(value)
 
 
 def _keys(view: View, prefix: bytes) -> set[bytes]:
@@ -117,14 +119,28 @@ def _check_images(view: View, data_keys: bool) -> tuple[list[Image], list[Tombst
     assert len(numbers) == len(images) + len(tombstones), "a number is both an image's and a tombstone's"
     uuids = {uuid_key(row["uuid"]): u64(row["number"]) for row in (*images, *tombstones)}
     assert uuids == dict(view.scan(UUIDS, prefix_end(UUIDS))), "the UUID index does not match images and tombstones"
-    listing = {key for image in images for key in index_keys(image)}
-    wrong = [key for key in listing ^ _keys(view, LISTING) if data_keys or not key.startswith(DATA_KEYS.prefix)]
-    assert not wrong, "the listing indexes do not match the images"
+    _check_indexes(view, images, data_keys)
     for image in images:
         versions = image["attribute_versions"].values()
         assert all(1 < version <= image["version"] for version in versions), f"attribute versions of {image['number']}"
         assert image.get("epoch_version", 0) < image["version"], f"epoch version of {image['number']}"
     return images, tombstones
+
+
+def _check_indexes(view: View, images: list[Image], data_keys: bool) -> None:
+    head = read_head(view)
+    stored = zip(images, view.scan(IMAGES, prefix_end(IMAGES)), strict=True)
+    compact = [image for image, (_, row) in stored if is_compact(row)]
+    assert head.format >= image_rows.LEVEL or not compact, "there are compact rows before their feature level"
+    wrong = {key for image in compact for key in compact_keys(image)}
+    wrong ^= {key for key, _ in view.scan(PREFIXES[:1], prefix_end(PREFIXES[-1:]))}
+    if layout_of(view) is PLAIN:
+        plain = {key for image in images for key in index_keys(image)} ^ _keys(view, LISTING)
+        wrong |= {key for key in plain if data_keys or not key.startswith(DATA_KEYS.prefix)}
+    else:
+        assert len(compact) == len(images), "the migration has left plain rows"
+        assert head.level < image_rows.LEVEL or not _keys(view, LISTING), "the migration has left plain indexes"
+    assert not wrong, "the listing indexes do not match the images"
 
 
 def _check_counters(view: View, head: Head, images: list[Image], tombstones: list[Tombstone]) -> None:
@@ -181,6 +197,10 @@ def _check_histories(view: View, head: Head, images: list[Image], tombstones: li
     ended = {u64(row["revision"]): row["number"] for row in tombstones if row["revision"] < head.floor}
     unended = {row["number"] for row in (*images, *tombstones)} - set(ended.values())
     found = [(int.from_bytes(key, "big"), acts) for key, acts in rows(view, HISTORIES)]
+    for key, row in view.scan(IMAGES, prefix_end(IMAGES)):
+        if in_row := kept_acts.in_row(row):
+            found.append((int.from_bytes(key[len(IMAGES) :], "big"), in_row))
+    assert len(dict(found)) == len(found), "an image has two histories"
     assert {number for number, _ in found} <= unended, "a history has no image, or has not ended with its delete"
     for key, (_, number, acts) in rows(view, ENDED_HISTORIES):
         assert ended.get(key) == number, f"the ended history of image {number} has no tombstone"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from itertools import repeat, takewhile
@@ -84,6 +85,19 @@ class View:
         """Whether the row was there. Needs a write transaction."""
         deleted: bool = self.txn.delete(key, b"", self.db)
         return deleted
+
+    def delete_range(self, start: bytes, end: bytes, rows_max: float = math.inf) -> None:
+        """Delete the first `rows_max` rows with start <= key < end. Needs a write transaction."""
+        cursor: Any
+        with self.txn.cursor(self.db) as cursor:
+            while rows_max > 0 and cursor.set_range(start) and cursor.key() < end:
+                cursor.delete()
+                rows_max -= 1
+
+    def first_key(self, start: bytes) -> bytes:
+        """The lowest key from `start` on; empty if there is none."""
+        with self.txn.cursor(self.db) as cursor:
+            return bytes(cursor.key()) if cursor.set_range(start) else b""
 
     def count(self, start: bytes, end: bytes) -> int:
         """The number of rows with start <= key < end. Their values are not read."""

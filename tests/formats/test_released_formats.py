@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import shutil
 import tomllib
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -21,14 +22,15 @@ from raftreg.config import load
 from raftreg.offline import check as offline_check
 from raftreg.offline import init as cluster_init
 from raftreg.offline import recovery
-from raftreg.state import commands, first_release, machine, queries, tables
+from raftreg.state import commands, first_release, history, indexes, levels, listing, machine, queries, tables
 from raftreg.state.tables import read_head
 from raftreg.storage.store import Store
 from raftreg.stored_peer import Configured
+from raftreg.upgraded_store import UpgradedStore
 from tests.formats import freeze, make
 from tests.harness.gateway import running
 from tests.harness.registry import registry
-from tests.harness.state_life import a_state
+from tests.harness.state_life import Life, a_state
 from zonegw.database.store import TABLES
 
 RELEASES = sorted(file.parent for file in make.HERE.glob("*/expected.json"))
@@ -68,6 +70,35 @@ def test_the_store_of_a_peer_is_opened_whole_and_as_it_was_written(release: Path
     assert machine.recompute_digest(store.view()) == wanted["digest"]
     assert store.positions()
     assert store.recovered() is not None
+    store.close()
+
+
+def test_the_state_migrates_to_the_highest_level_with_a_crash_in_every_step(release, tmp_path, monkeypatch):
+    def shown(view):
+        images = queries.state_chunk(view, 0, 1000)[0]
+        lists = [listing.list_images(view, sort=sort, limit=1000) for sort in listing.SORT_KEYS]
+        return images, lists, [history.page(view, image, 0) for image in images]
+
+    def step():
+        life = Life(store.view(), validate=False)
+        life.ok({"op": "raise_level", "level": queries.level(life.view) + 1})
+        return life.digest()
+
+    monkeypatch.setattr(levels, "MIGRATION_ROWS_MAX", 8)
+    opened = partial(UpgradedStore, unpacked(release, tmp_path), map_size_bytes=make.MAP_SIZE_BYTES, sync=False)
+    store = opened()
+    before = shown(store.view())
+    for _ in range(100):
+        lost = step()
+        store.close()
+        store = opened()
+        assert step() == lost
+        store.commit()
+        machine.validate_state(store.view())
+        assert shown(store.view()) == before
+        if queries.level(store.view()) == tables.FEATURE_LEVEL:
+            break
+    assert queries.level(store.view()) == tables.FEATURE_LEVEL
     store.close()
 
 
@@ -149,7 +180,7 @@ async def test_the_fixtures_of_the_next_release_will_have_every_kind_of_row_and_
         prefix.hex() for prefix in (tables.HEAD, tables.UUIDS, tables.KEYS_BY_AGE)
     }
     rare = {tables.MIGRATION.hex(), tables.CLOCK_JUMPS.hex()}  # during a migration, and after a jump of the clock
-    assert set(wanted["rows"]) == (prefixes - rare) | {index.prefix.hex() for index in tables.INDEXES}
+    assert set(wanted["rows"]) == (prefixes - rare) | {f"{code:x}" for code in indexes.PREFIXES}
     assert set(wanted["ops"]) == commands.OPS
     make.unpack_store(tmp_path / "gateway.tar.xz", tmp_path / "store")
     assert set(TABLES) - tables_with_rows(tmp_path / "store") <= UNUSED_TABLES, "add a row in `make.make_gateway`"

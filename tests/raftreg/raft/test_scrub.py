@@ -19,21 +19,19 @@ from chaos.simulation.clock import Clock
 from raftreg.config import Limits, Timing
 from raftreg.raft.scrub import Scrubber
 from raftreg.state import machine
-from raftreg.state.schema import Image
+from raftreg.state.image_rows import unpack_image
+from raftreg.state.indexes import PREFIXES, compact_keys
 from raftreg.state.scrub import FINDINGS_MAX, Pass, checked_rows
 from raftreg.state.tables import (
     CLOCK_JUMPS,
     DIGESTED,
     HEAD,
     KEYS_BY_AGE,
-    LISTING,
     MIGRATION,
     UUIDS,
     DamagedRecord,
     View,
-    index_keys,
     pack,
-    unpack,
 )
 from raftreg.storage.identity import initialise
 from raftreg.storage.store import Store
@@ -92,7 +90,7 @@ def keys(view: View) -> list[bytes]:
 
 def test_the_population_of_these_tests_has_rows_in_every_table(view: View) -> None:
     populated(view, validate=True)
-    derived = {HEAD, UUIDS, LISTING, KEYS_BY_AGE}
+    derived = {HEAD, UUIDS, KEYS_BY_AGE, *(bytes((code,)) for code in PREFIXES)}
     # A migration has its row only while it is under way, and the clock only after it has jumped.
     assert {key[:1] for key in keys(view)} == {bytes((code,)) for code in DIGESTED} - {MIGRATION, CLOCK_JUMPS} | derived
 
@@ -202,7 +200,7 @@ def test_a_flipped_bit_in_any_row_and_its_loss_are_found_wherever_it_lies(view: 
 
 @pytest.mark.parametrize(
     ("table", "sentence"),
-    [(UUIDS, "does not have this UUID"), (LISTING, "is not to be listed"), (KEYS_BY_AGE, "is that old")],
+    [(UUIDS, "does not have this UUID"), (b"a", "is not to be listed"), (KEYS_BY_AGE, "is that old")],
 )
 def test_a_superfluous_derived_row_is_found_and_named(view: View, table: bytes, sentence: str) -> None:
     populated(view)
@@ -223,10 +221,10 @@ def test_rows_of_no_table_are_found(view: View) -> None:
 def test_a_listing_that_shows_an_image_as_it_was_is_found_though_the_digest_fits(view: View) -> None:
     populated(view)
     key = next(key for key in keys(view) if key[:1] == b"I")
-    image: Image = unpack(view.get(key) or b"")
-    right = index_keys(image)
+    image = unpack_image(view.get(key) or b"")
+    right = compact_keys(image)
     image["name"] = "an older name"
-    stale = index_keys(image)
+    stale = compact_keys(image)
     gone, left_over = sorted(set(right) - set(stale)), sorted(set(stale) - set(right))
     assert machine.digest(view) == machine.recompute_digest(view)
     for one in gone:
@@ -242,7 +240,7 @@ def test_a_listing_that_shows_an_image_as_it_was_is_found_though_the_digest_fits
 def test_findings_are_bounded(view: View) -> None:
     populated(view)
     for key in keys(view):
-        if key[:1] == LISTING:
+        if key[0] in PREFIXES:
             view.put(key, b"x")
     assert len(scrubbed(view)) == FINDINGS_MAX
 

@@ -14,16 +14,17 @@ from raftreg import errors
 from raftreg.state import listing
 from raftreg.state.tables import INDEXES, image_key, read_head
 from tests.harness.many_images import populate
-from tests.harness.state_life import Document, Life, a_state, create, delete, location, update, uuid_of
+from tests.harness.state_life import RAISES, Document, Life, a_state, create, delete, location, update, uuid_of
 
 Populated = tuple[Life, list[Document]]
 MANY = 1 << 30
 
 
-@pytest.fixture(scope="module")
-def populated(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Populated]:
+@pytest.fixture(scope="module", params=[[], RAISES], ids=["plain", "compact"])
+def populated(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Iterator[Populated]:
     with a_state(tmp_path_factory.mktemp("listing")) as view:
         life = Life(view)
+        life.do(*request.param)
         yield life, populate(life)
 
 
@@ -142,6 +143,7 @@ def test_a_marker_is_valid_after_its_image_was_deleted(
 ) -> None:
     with a_state(tmp_path) as view:
         life = Life(view)
+        life.do(*RAISES if descending else ())
         images = populate(life)
         whole = expected([image for image in images if not image["protected"]], filters, sort, descending)
         marker = whole[len(whole) // 2]
@@ -177,6 +179,11 @@ class CountedView:
         value: bytes | None = self._view.get(key)
         return value
 
+    def first_key(self, start: bytes) -> bytes:
+        self.rows += 1
+        key: bytes = self._view.first_key(start)
+        return key
+
     def scan(self, *range_: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         for row in self._view.scan(*range_, reverse=reverse):
             self.rows += 1
@@ -188,7 +195,7 @@ def crowd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Life]:
     """3,000 images: p0 owns every tenth; the last two have a unique name, tag or zone."""
     with a_state(tmp_path_factory.mktemp("crowd")) as view:
         life = Life(view)
-        life.do({"op": "register_zone", "zone": "fra"})
+        life.do(*RAISES, {"op": "register_zone", "zone": "fra"})
         for first in range(0, 3000, 500):
             life.do(*(_one(n) for n in range(first, first + 500)))
         yield life

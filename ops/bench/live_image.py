@@ -1,0 +1,201 @@
+"""Bytes of the replicated state for a live image, by table, and the processor time of its writes at one peer.
+
+Gateways create and upload the daily backups of their servers, as Nova makes them. The changefeed, whose length is a
+setting, is compacted into histories. A table's bytes are those of the LMDB pages that deleting it frees.
+"""
+
+from __future__ import annotations
+
+import argparse
+import random
+import tempfile
+import time
+import uuid
+from collections import Counter
+from dataclasses import dataclass
+from typing import Any
+
+import lmdb
+
+from raftreg.state import machine, tables
+from raftreg.state.tables import View, hash16, pack
+
+TARGET_BYTES = 1.3 * 1024
+DAYS, ZONES, SERVERS_PER_PROJECT, UPLOADS = 7, 5, 20, 50
+_TABLES = {
+    "images": (b"I", b"J"), "separate histories": (b"H", b"I"), "UUIDs": (b"U", b"V"),
+    "plain indexes": (b"L", b"M"), "compact indexes": (b"a", b"z"), "all others": (b"\x00", b"\xff"),
+}  # fmt: skip
+_INHERITED = {
+    "os_type": "linux", "os_distro": "ubuntu", "hw_cdrom_bus": "sata", "hw_disk_bus": "virtio", "hw_input_bus": "usb",
+    "hw_machine_type": "q35", "hw_pointer_model": "usbtablet", "hw_video_model": "virtio", "hw_vif_model": "virtio",
+}  # fmt: skip
+Command = dict[str, Any]
+
+
+@dataclass(frozen=True)
+class Figures:
+    """For one image: bytes by table, and processor microseconds of `apply` by kind of write."""
+
+    table_bytes: dict[str, float]
+    apply_us: dict[str, float]
+
+    @property
+    def total_bytes(self) -> float:
+        return sum(self.table_bytes.values())
+
+
+def _digits(name: str) -> str:
+    return hash16(name.encode()).hex()
+
+
+def _uuid(name: str) -> str:
+    return str(uuid.UUID(_digits(name)))
+
+
+def backup(server: int, day: int, zone: str, number: int) -> tuple[Command, Command]:
+    """The create and the upload of a backup with 20 properties, as a gateway sends them."""
+    tenant, name = server // SERVERS_PER_PROJECT, f"server-{server:06}-daily-202701{day + 1:02}"
+    project, user, image = _digits(f"project {tenant}"), _digits(f"user {tenant}"), _uuid(name)
+    actor = {"user": user, "project": project, "zone": zone, "roles": ["member", "reader"], "admin": False}
+    properties = {
+        **_INHERITED, "image_type": "backup", "backup_type": "daily", "instance_uuid": _uuid(f"server {server}"),
+        "base_image_ref": _uuid(f"base {server % 30}"), "boot_roles": "member,reader", "user_id": user,
+        "owner_user_name": f"user-{tenant}", "owner_project_name": f"project-{tenant}", "owner_id": project,
+        "image_location": "snapshot", "image_state": "available",
+    }  # fmt: skip
+    formats = {"disk_format": "qcow2", "container_format": "bare"}
+    create = {
+        "op": "create_image", "actor": actor | {"request_id": f"req-{_uuid('create' + name)}"}, "uuid": image,
+        "attributes": {"name": name, "owner": project, "visibility": "private", "min_disk": 20, **formats},
+        "properties": properties, "tags": [], "home_zone": zone, "number": number,
+    }  # fmt: skip
+    md5, sha512 = _digits("md5" + name), "".join(_digits(part + name) for part in "abcd")
+    size = (1 << 30) + int(md5[:8], 16)
+    location = {"zone": zone, "store": "default", "key": _digits("key" + name), "size": size, "md5": md5}
+    upload = {
+        "op": "update_image", "actor": actor | {"request_id": f"req-{_uuid('upload' + name)}"},
+        "image": {"number": number, "uuid": image}, "unset": [], "remove_locations": [],
+        "set": {
+            **formats, "status": "active", "size": size, "virtual_size": 20 << 30, "checksum": md5,
+            "os_hash_algo": "sha512", "os_hash_value": sha512,
+        },
+        "add_locations": [location | {"sha512": sha512, "status": "active"}],
+    }  # fmt: skip
+    return create, upload
+
+
+class _Registry:
+    """A state without a peer. Each entry is a transaction."""
+
+    def __init__(self, env: lmdb.Environment) -> None:
+        self.env, self.database, self._index = env, env.open_db(), 0
+        self.spent_ns: Counter[str] = Counter()
+
+    def do(self, kind: str, *commands: Command) -> Any:
+        """Apply an entry, and return the value of its last result."""
+        self._index += 1
+        entry = pack([machine.ENTRY_VERSION, 1_800_000_000_000_000 + self._index * 1_000_000, commands])
+        with self.env.begin(write=True) as txn:
+            began = time.process_time_ns()
+            results: list[Any] = machine.apply(View(txn, self.database, env=self.env), self._index, entry)
+            self.spent_ns[kind] += time.process_time_ns() - began
+        for result in results:
+            if "error" in result or "error" in result["ok"].get("result", ()):
+                raise RuntimeError(f"a command was refused: {result}")
+        return results[-1]["ok"]
+
+    def repeat(self, kind: str, command: Command) -> None:
+        while self.do(kind, command)["more"]:
+            pass
+
+    def bytes_by_table(self) -> dict[str, int]:
+        """Empties the state."""
+        found = {}
+        with self.env.begin(write=True) as txn:
+            for name, (start, end) in _TABLES.items():
+                before = txn.stat(self.database)
+                View(txn, self.database).delete_range(start, end)
+                after = txn.stat(self.database)
+                found[name] = before["psize"] * sum(
+                    sign * (stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"])
+                    for sign, stat in ((1, before), (-1, after))
+                )
+        return found
+
+
+class _Gateway:
+    def __init__(self, registry: _Registry, zone: str) -> None:
+        self.zone, self._own = zone, {"gateway": f"{zone}-1", "session": _uuid(zone)}
+        self._sequence, self._hash = 0, bytes(16)
+        account = {"highest_sequence": 0, "acked_sequence": 0, "acked_hash": self._hash}
+        opened = registry.do("", {"op": "open_session", "zone": zone, **self._own, **account})
+        self.grant = {"op": "grant_block", **self._own, "token": opened["token"]}
+
+    def carry(self, inner: Command) -> Command:
+        previous, payload = self._hash, pack(inner)
+        self._sequence, self._hash = self._sequence + 1, hash16(previous + payload)
+        chain = {"sequence": self._sequence, "previous_hash": previous, "payload": payload}
+        return {"op": "session_operation", **self._own, **chain}
+
+
+def _load(registry: _Registry, servers: int, uploads: int) -> None:
+    registry.do("", {"op": "allocate_ids", "count": 65_536})  # lower numbers would take fewer bytes
+    gateways = [_Gateway(registry, f"zone{number}") for number in range(ZONES)]
+    order, each = random.Random(1).sample(range(servers), servers), servers // ZONES
+    for day in range(DAYS):
+        firsts = [registry.do("", gateway.grant | {"size": each})["first"] for gateway in gateways]
+        for start in range(0, each, uploads):
+            for zone, gateway in enumerate(gateways):
+                turn = range(start, min(start + uploads, each))
+                made = [backup(order[zone * each + at], day, gateway.zone, firsts[zone] + at) for at in turn]
+                registry.do("create", *(gateway.carry(create) for create, _ in made))
+                registry.do("upload", *(gateway.carry(upload) for _, upload in made))
+        registry.repeat("compaction", {"op": "compact_changes", "floor": tables.NUMBER_MAX})
+
+
+def measure(
+    images: int = 21_000, *, level: int = tables.FEATURE_LEVEL, uploads: int = UPLOADS, migrated: bool = False
+) -> Figures:
+    """Load about so many images at a feature level, `uploads` at a time in each zone. `migrated`: raise it after."""
+    servers = max(1, images // (DAYS * ZONES)) * ZONES
+    with (
+        tempfile.TemporaryDirectory(prefix="bench-") as directory,
+        lmdb.open(directory, map_size=1 << 36, sync=False, meminit=False) as env,
+    ):
+        registry = _Registry(env)
+        for step in range(2, level + 1):
+            registry.repeat("", {"op": "raise_level", "level": step})
+        _load(registry, servers, uploads)
+        for step in range(level + 1, tables.FEATURE_LEVEL + 1) if migrated else ():
+            registry.repeat("migration", {"op": "raise_level", "level": step})
+        return Figures(
+            {name: size / (servers * DAYS) for name, size in registry.bytes_by_table().items()},
+            {kind: spent / (1000 * servers * DAYS) for kind, spent in registry.spent_ns.items() if kind},
+        )
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m ops.bench.live_image", description=__doc__)
+    parser.add_argument("--images", type=int, default=21_000, help="default: %(default)s")
+    parser.add_argument("--uploads", type=int, default=UPLOADS, help="at a time in each zone; default: %(default)s")
+    arguments = parser.parse_args()
+    if min(arguments.images, arguments.uploads) < 1:
+        parser.error("--images and --uploads must be at least 1")
+    runs = [
+        measure(arguments.images, level=level, uploads=arguments.uploads, migrated=migrated)
+        for level, migrated in ((3, False), (3, True), (tables.FEATURE_LEVEL, False))
+    ]
+    rows = {f"bytes of {name}": [run.table_bytes[name] for run in runs] for name in _TABLES}
+    rows["bytes in all"] = [run.total_bytes for run in runs]
+    rows |= {f"µs of {kind}": [run.apply_us.get(kind, 0) for run in runs] for kind in runs[1].apply_us}
+    print(f"| a live image | level 3 | migrated | level {tables.FEATURE_LEVEL} |\n| --- | ---: | ---: | ---: |")
+    for name, figures in rows.items():
+        print(f"| {name} | {' | '.join(f'{figure:.0f}' for figure in figures)} |")
+    is_met = runs[-1].total_bytes <= TARGET_BYTES
+    print(f"\nat most {TARGET_BYTES:.0f} bytes: {'PASS' if is_met else 'FAIL'}")
+    raise SystemExit(0 if is_met else 1)
+
+
+if __name__ == "__main__":
+    main()

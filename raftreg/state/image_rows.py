@@ -1,0 +1,153 @@
+"""The row of an image. A *plain* row is the image as a msgpack map. From feature level 4 on, rows are *compact*.
+
+A compact row is a msgpack list: the image's history (`raftreg.state.kept_acts`), then its fields by position, with
+strings in short forms (`raftreg.state.words`), then a map of its optional fields. Not repeated are: size and hashes
+in a location that agrees with the image, the owner in the property `owner_id`, and the version of what an upload sets.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Any
+
+import msgspec
+
+from raftreg.state.schema import Image
+from raftreg.state.tables import View, image_key, pack
+from raftreg.state.words import Short, short, short_digits, spelled, uuid_text
+
+LEVEL = 4
+"""From the first step of the migration to this feature level on, new images get compact rows."""
+HISTORY_BYTES_MAX = 255
+"""The longest history in a row, about six acts: its length takes one byte."""
+
+_LONG_LIST = 0xDC  # msgpack's mark, which two bytes of length follow, and here the mark and the length of the history
+_HISTORY_AT = 5
+_POSITIONAL = frozenset((
+    "number", "uuid", "version", "revision", "home_zone", "owner", "name", "status", "visibility", "disk_format",
+    "container_format", "min_disk", "min_ram", "size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value",
+    "protected", "os_hidden", "created_at", "updated_at", "tags", "properties", "locations", "members",
+    "attribute_versions",
+))  # fmt: skip
+_LOCATION_FIELDS = frozenset(("zone", "store", "key", "size", "md5", "sha512", "status"))
+_UPLOADED = ("status", "size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value", "locations")
+_OWNER_ID, _USER_ID = short("owner_id"), short("user_id")
+_decode = msgspec.msgpack.Decoder().decode
+
+
+def is_compact(row: bytes) -> bool:
+    return row[0] == _LONG_LIST
+
+
+def compact_row(image: Image) -> bytes:
+    """Return the compact row of an image, without a history."""
+    properties, versions = image["properties"], image["attribute_versions"]
+    size, md5, hashed = image["size"], image["checksum"], image["os_hash_value"]
+    names, values = [*map(short, properties)], [*map(short, properties.values())]
+    if properties.get("owner_id", 0) == image["owner"]:
+        values[names.index(_OWNER_ID)] = None
+    uploaded = versions.get("status", 0)
+    if uploaded and [*map(versions.get, _UPLOADED)].count(uploaded) == len(_UPLOADED):
+        versions = versions.copy()
+        for name in _UPLOADED:
+            del versions[name]
+    else:
+        uploaded = 0
+    locations = []
+    for at in image["locations"]:
+        fields: list[object] = [at["zone"], short(at["store"]), short_digits(at["key"])]
+        rest = len(at) > len(_LOCATION_FIELDS) and _others(at, _LOCATION_FIELDS)
+        if (at["size"], at["md5"], at["sha512"], at["status"]) != (size, md5, hashed, "active"):
+            fields += rest, at["size"], short(at["md5"]), short(at["sha512"]), short(at["status"])
+        elif rest:
+            fields.append(rest)
+        locations.append(fields)
+    return pack((
+        b"", image["number"], bytes.fromhex(image["uuid"].replace("-", "")), image["version"], image["revision"],
+        image["home_zone"], short(image["owner"]), image["name"], short(image["status"]), short(image["visibility"]),
+        short(image["disk_format"]), short(image["container_format"]), image["min_disk"], image["min_ram"], size,
+        image["virtual_size"], md5 and short_digits(md5), short(image["os_hash_algo"]), hashed and short_digits(hashed),
+        image["protected"], image["os_hidden"], image["created_at"], image["updated_at"] - image["created_at"],
+        image["tags"], names, values, locations, image["members"], uploaded,
+        versions and dict(zip(map(short, versions), versions.values(), strict=True)),
+        len(image) > len(_POSITIONAL) and _others(image, _POSITIONAL),
+    ))  # fmt: skip
+
+
+def _others(fields: Any, known: frozenset[str]) -> dict[str, object]:
+    return {name: fields[name] for name in sorted(fields.keys() - known)}
+
+
+def unpack_image(row: bytes) -> Image:
+    """Return the image in a plain or a compact row."""
+    image: Image
+    if row[0] != _LONG_LIST:
+        image = _decode(row)
+        return image
+    (
+        _, number, uuid, version, revision, home_zone, owner, name, status, visibility, disk_format, container_format,
+        min_disk, min_ram, size, virtual_size, md5, algorithm, hashed, protected, hidden, created_at, updated_after,
+        tags, names, values, places, members, uploaded, versions, optional,
+    ) = _decode(row)  # fmt: skip
+    if type(md5) is bytes:
+        md5 = md5.hex()
+    if type(hashed) is bytes:
+        hashed = hashed.hex()
+    locations: list[Any] = []
+    for zone, store, key, *own in places:
+        at = {
+            "size": size, "md5": md5, "sha512": hashed, "status": "active", "zone": zone, "store": spelled(store),
+            "key": key.hex() if type(key) is bytes else key,
+        }  # fmt: skip
+        if own:
+            at.update(own[0] or ())
+            if len(own) > 1:
+                at.update(size=own[1], md5=spelled(own[2]), sha512=spelled(own[3]), status=spelled(own[4]))
+        locations.append(at)
+    properties = dict(zip(map(spelled, names), map(spelled, values)))  # noqa: B905  # `strict` is slow
+    if properties.get("owner_id", 0) is None:
+        properties["owner_id"] = spelled(owner)
+    if versions:
+        versions = dict(zip(map(spelled, versions), versions.values(), strict=True))
+    if uploaded:
+        versions = {**_uploaded_at(uploaded), **versions}
+    image = {
+        "number": number, "uuid": uuid_text(uuid), "version": version, "revision": revision, "home_zone": home_zone,
+        "owner": spelled(owner), "name": name, "status": spelled(status), "visibility": spelled(visibility),
+        "disk_format": spelled(disk_format), "container_format": spelled(container_format), "min_disk": min_disk,
+        "min_ram": min_ram, "size": size, "virtual_size": virtual_size, "checksum": md5,
+        "os_hash_algo": spelled(algorithm), "os_hash_value": hashed, "protected": protected, "os_hidden": hidden,
+        "created_at": created_at, "updated_at": created_at + updated_after, "tags": tags,
+        "properties": properties, "locations": locations, "members": members, "attribute_versions": versions,
+    }  # fmt: skip
+    if optional:
+        image.update(optional)
+    return image
+
+
+@lru_cache(maxsize=16)
+def _uploaded_at(version: int) -> dict[str, int]:
+    return dict.fromkeys(_UPLOADED, version)
+
+
+def read_image(view: View, number: int) -> Image | None:
+    """Return a live image, or None."""
+    row = view.get(image_key(number))
+    return None if row is None else unpack_image(row)
+
+
+def origin_in(row: bytes) -> tuple[int, Short, Short, str | None]:
+    """Return what a compact row tells of its image's first act: time, Nova's `user_id`, owner and home zone."""
+    fields = _decode(row)
+    home_zone, owner, created_at, names, values = fields[5], fields[6], fields[21], fields[24], fields[25]
+    return created_at, values[names.index(_USER_ID)] if _USER_ID in names else None, owner, home_zone
+
+
+def history_in(row: bytes) -> bytes:
+    """Return the packed history in a row; empty if it has none."""
+    return row[_HISTORY_AT : _HISTORY_AT + row[_HISTORY_AT - 1]] if row[0] == _LONG_LIST else b""
+
+
+def with_history(row: bytes, history: bytes) -> bytes:
+    """Return a compact row with another history."""
+    return row[: _HISTORY_AT - 1] + bytes((len(history),)) + history + row[_HISTORY_AT + row[_HISTORY_AT - 1] :]

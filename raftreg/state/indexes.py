@@ -1,0 +1,269 @@
+"""The listing indexes (`tables.INDEXES`) in their two layouts, and which of these a state has.
+
+In the *plain* layout of `raftreg.state.tables`, each index has rows of its own. The *compact* one, for images with
+compact rows, has shorter keys, and one row serves several indexes: a reader merges a few runs of rows.
+
+| prefix | then, before creation and number | serves |
+|---|---|---|
+| `a`, `b`, `c` | nothing; size; time of the update | all images in these orders |
+| `d` | kind: status, visibility and both formats | each of these four |
+| `e` | visibility, name | names, also of one visibility |
+| `f`, `g`, `h`, `i` | owner, then nothing; name; size; time of the update | one owner's images |
+| `j` | zone, and whether it is the home, has data, or both | `home_zone`, `data_zone` |
+| `k` to `o` | the value | `tag`, `member`, `member_status`, `listed_in`, `held_by` |
+| `p` | data key; no time of creation follows | `number_with_data` |
+
+Owners, zones and other values are hashed, so a run may hold further images: readers check each one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
+from hashlib import blake2b
+from typing import Any, NamedTuple
+from zlib import crc32
+
+from raftreg.state import tables
+from raftreg.state.image_rows import LEVEL, read_image
+from raftreg.state.schema import Image, Tombstone
+from raftreg.state.tables import (
+    IMAGES,
+    INDEXES,
+    MANY_VALUED,
+    MIGRATION,
+    SORTS,
+    Head,
+    Index,
+    View,
+    pack,
+    text_sort_value,
+    unpack,
+)
+from raftreg.state.words import short, spelled
+
+PREFIXES = b"abcdefghijklmnop"
+"""The first bytes of all keys of the compact layout."""
+ANY_ZONE = "*"
+"""The value of `held_by` for an image without owner."""
+
+_KIND = ("status", "visibility", "disk_format", "container_format")
+_BY_NAME = {"private": b"e0", "shared": b"e1", "community": b"e2", "public": b"e3"}
+_OF_ALL = {"created_at": b"a", "size": b"b", "updated_at": b"c"}
+_OF_OWNER = {"created_at": b"f", "name": b"g", "size": b"h", "updated_at": b"i"}
+_OF_VALUES = {"tag": b"k", "member": b"l", "member_status": b"m", "listed_in": b"n", "held_by": b"o"}
+_HOME, _DATA, _BOTH = b"1", b"2", b"3"
+# Times before the year 4235 take 7 bytes, numbers below 2^29 take 4. The last two bits of a key tell which is longer.
+_SHORT_TIME_END, _SHORT_NUMBER_END = 0xFE << 48, 1 << 29
+_LONG_NUMBER, _LONG_TIME = 1, 2
+_END_BYTES = (11, 14, 13, 16)
+_LONG_NUMBER_MARK = 1 << 55
+
+
+# -- keys of the compact layout -----------------------------------------------------------------------------------
+
+
+def _time(time_us: int) -> bytes:
+    return time_us.to_bytes(7) if time_us < _SHORT_TIME_END else b"\xfe" + time_us.to_bytes(8)
+
+
+def _size(size: int | None) -> bytes:
+    if size is None:
+        return b"\x00"
+    length = (size.bit_length() + 7) >> 3
+    return ((length + 1) << 8 * length | size).to_bytes(length + 1)
+
+
+def _number(number: int, flags: int = 0) -> bytes:
+    if number < _SHORT_NUMBER_END:
+        return (number << 2 | flags).to_bytes(4)
+    return (_LONG_NUMBER_MARK | number << 2 | flags | _LONG_NUMBER).to_bytes(7)
+
+
+def _end(row: Image | Tombstone) -> bytes:
+    created_at = row["created_at"]
+    if created_at < _SHORT_TIME_END:
+        return created_at.to_bytes(7) + _number(row["number"])
+    return _time(created_at) + _number(row["number"], _LONG_TIME)
+
+
+def _hashed(value: str) -> bytes:
+    return crc32(value.encode()).to_bytes(4)
+
+
+def _of_data(key: str) -> bytes:
+    """Apply reads all images under this prefix, so collisions must be hard to make."""
+    return b"p" + blake2b(key.encode(), digest_size=7).digest()
+
+
+@lru_cache(maxsize=1024)
+def _of_kind(*kind: str | None) -> bytes:
+    return b"d" + pack([*map(short, kind)])[1:]
+
+
+@lru_cache(maxsize=1024)
+def _kind_of(prefix: bytes) -> Mapping[str, str | None]:
+    return dict(zip(_KIND, map(spelled, unpack(b"\x94" + prefix[1:])), strict=True))  # 0x94: a list of four
+
+
+def by_name(visibility: str) -> bytes:
+    """Return the prefix of all images with a visibility, which are ordered by name."""
+    return _BY_NAME[visibility]
+
+
+def compact_keys(image: Image) -> list[bytes]:
+    """Return the keys of an image in the compact layout. One may occur twice."""
+    end, owner, home = _end(image), image["owner"], image["home_zone"]
+    name, size = text_sort_value(image["name"]) + end, _size(image["size"]) + end
+    updated, visibility = _time(image["updated_at"]) + end, image["visibility"]
+    kind = _of_kind(image["status"], visibility, image["disk_format"], image["container_format"])
+    keys = [b"a" + end, b"b" + size, b"c" + updated, kind + end, _BY_NAME[visibility] + name]
+    if owner is not None:
+        of = _hashed(owner)
+        keys += b"f" + of + end, b"g" + of + name, b"h" + of + size, b"i" + of + updated
+    roles = {} if home is None else {_hashed(home): _HOME}
+    holders: list[str | None] = [*image["replication"]["zones"]] if "replication" in image else []
+    for at in image["locations"]:
+        keys.append(_of_data(at["key"]) + _number(image["number"]))
+        holders.append(at["zone"])
+        if at["status"] == "active" and at["zone"] is not None:
+            of = _hashed(at["zone"])
+            roles[of] = _DATA if roles.get(of, _DATA) == _DATA else _BOTH
+    for of, role in roles.items():
+        keys.append(b"j" + of + role + end)
+    if owner is None or "ownerless" in image:
+        holders.append(ANY_ZONE)
+    for zone in holders:  # `held_by`: zones beside its home that have a copy of the image, or are to get one
+        if zone is not None and zone != home:
+            keys.append(b"o" + _hashed(zone) + end)
+    if image["tags"] or image["members"] or "listed_in" in image:
+        keys += _keys_of_values(image, end)
+    return keys
+
+
+def _keys_of_values(image: Image, end: bytes) -> Iterator[bytes]:
+    for scope in ("tag", "member", "member_status", "listed_in"):
+        for value in MANY_VALUED[scope](image):
+            yield _OF_VALUES[scope] + _hashed(value) + end
+
+
+# -- reading ------------------------------------------------------------------------------------------------------
+
+
+class Run(NamedTuple):
+    """The rows with `prefix`. The place of each in the order of its index is `lead`, then the rest of its key."""
+
+    prefix: bytes
+    lead: bytes = b""
+
+
+class Layout:
+    """Reads the plain layout. `sorts` encodes the values by which indexes are ordered."""
+
+    sorts: Mapping[str, Callable[[Any], bytes]] = SORTS
+
+    def place(self, row: Image | Tombstone, sort: str) -> bytes:
+        """Return the position of an image in an order."""
+        return tables.sort_end(row, sort)
+
+    def end(self, key: bytes) -> bytes:
+        """Return the part of a key that is the same in all indexes: creation and number."""
+        return key[-16:]
+
+    def number(self, key: bytes) -> int:
+        return tables.number_of_index_key(key)
+
+    def runs(self, view: View, index: Index, equal: Mapping[str, Any]) -> list[Run]:
+        """Return runs that hold all images of an index with the values in `equal`, which has one for its scope.
+
+        If it has one for its sort too, they are ordered by creation.
+        """
+        only = self.sorts[index.sort](equal[index.sort]) if index.sort in equal else b""
+        return [Run(prefix + only) for prefix in self._prefixes(index, equal)]
+
+    def _prefixes(self, index: Index, equal: Mapping[str, Any]) -> list[bytes]:
+        return [index.prefix + (b"" if index.scope is None else tables.scope_value(equal[index.scope]))]
+
+    def lists(self, view: View, name: str, value: Any) -> list[bytes]:
+        """Return prefixes of rows, each ordered by creation, that hold all images with a value of one of LISTED."""
+        return [run.prefix for run in self.runs(view, LISTED[name], {name: value})]
+
+    def number_with_data(self, view: View, key: str) -> int | None:
+        """Return the number of the image that has data under this key."""
+        return tables.number_with_data(view, key)
+
+
+class _Compact(Layout):
+    sorts = SORTS | {"created_at": _time, "updated_at": _time, "size": _size}
+
+    def place(self, row: Image | Tombstone, sort: str) -> bytes:
+        fields: Mapping[str, Any] = row
+        return _end(row) if sort == "created_at" else self.sorts[sort](fields[sort]) + _end(row)
+
+    def end(self, key: bytes) -> bytes:
+        return key[-_END_BYTES[key[-1] & 3] :]
+
+    def number(self, key: bytes) -> int:
+        if key[-1] & _LONG_NUMBER:
+            return (int.from_bytes(key[-7:]) ^ _LONG_NUMBER_MARK) >> 2
+        return int.from_bytes(key[-4:]) >> 2
+
+    def runs(self, view: View, index: Index, equal: Mapping[str, Any]) -> list[Run]:
+        sort = index.sort
+        if sort not in _KIND and (index.scope, sort) != ("visibility", "created_at"):
+            return super().runs(view, index, equal)
+        wanted = {name: equal[name] for name in _KIND if name in equal}.items()
+        return [
+            Run(prefix, text_sort_value(kind[sort]) if sort in kind and sort not in equal else b"")
+            for prefix in self._kinds(view)
+            if wanted <= (kind := _kind_of(prefix)).items()
+        ]
+
+    def _kinds(self, view: View) -> Iterator[bytes]:
+        """Yield the prefixes of the kinds in use: some dozens, since all four attributes are enumerations."""
+        key = view.first_key(b"d")
+        while key.startswith(b"d"):
+            prefix = key[: -_END_BYTES[key[-1] & 3]]
+            yield prefix
+            key = view.first_key(max(prefix + b"\xff", key + b"\x00"))  # a damaged key must not make a loop
+
+    def _prefixes(self, index: Index, equal: Mapping[str, Any]) -> list[bytes]:
+        scope = index.scope
+        if scope is None or scope == "visibility":
+            if index.sort != "name":
+                return [_OF_ALL[index.sort]]
+            return [prefix for name, prefix in _BY_NAME.items() if equal.get("visibility", name) == name]
+        of = _hashed(equal[scope])
+        if scope in ("home_zone", "data_zone"):
+            return [b"j" + of + (_HOME if scope == "home_zone" else _DATA), b"j" + of + _BOTH]
+        return [(_OF_OWNER[index.sort] if scope == "owner" else _OF_VALUES[scope]) + of]
+
+    def lists(self, view: View, name: str, value: Any) -> list[bytes]:
+        """Also for `held_by`, which only this layout has."""
+        return [_OF_VALUES[name] + _hashed(value)] if name in _OF_VALUES else super().lists(view, name, value)
+
+    def number_with_data(self, view: View, key: str) -> int | None:
+        prefix = _of_data(key)
+        if not view.first_key(prefix).startswith(prefix):
+            return None
+        # Release 32406e3 let several images name a key. It belongs to the oldest.
+        images = (read_image(view, self.number(row)) for row, _ in view.scan(prefix, prefix + b"\xff" * 8))
+        ends = [_end(image) for image in images if image and any(at["key"] == key for at in image["locations"])]
+        return self.number(min(ends)) if ends else None
+
+
+PLAIN, COMPACT = Layout(), _Compact()
+LISTED = {index.scope or index.sort: index for index in INDEXES if index.scope is None or index.sort == "created_at"}
+"""For each attribute or scope that has one, the index that lists the images with one value."""
+
+
+def layout_of(view: View, head: Head | None = None) -> Layout:
+    """Return the layout that has all images. Apply must pass its own head, which it writes last.
+
+    That is the plain one until the migration has converted the last row (`raftreg.state.to_compact`).
+    """
+    head = head or tables.read_shared_head(view)
+    if head.level >= LEVEL:
+        return COMPACT
+    position = view.get(MIGRATION) if head.format == LEVEL else None
+    return PLAIN if position is None or unpack(position).startswith(IMAGES) else COMPACT

@@ -1,0 +1,89 @@
+"""Where the acts that compaction has kept of an image are stored (`raftreg.state.history`).
+
+A short history is part of the image's compact row. LMDB leaves pages half empty when it splits them, so bytes that come
+later cost next to nothing there. A long history, and that of a plain row or a deleted image, is a row of table `H`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from raftreg.state.context import Context
+from raftreg.state.image_rows import HISTORY_BYTES_MAX, history_in, is_compact, origin_in, with_history
+from raftreg.state.tables import View, history_key, image_key, pack, unpack
+from raftreg.state.words import short, spelled
+
+Acts = Sequence[Sequence[Any]]
+"""Each has the fields of `history.Stored`."""
+
+
+def read(view: View, number: int) -> tuple[Acts, int]:
+    """Return the acts of an image, and the bytes of the rows that `write` would replace."""
+    row, own = view.get(image_key(number)), view.get(history_key(number))
+    if own is not None:
+        return unpack(own), len(own)
+    return (in_row(row), len(row)) if row is not None and is_compact(row) else ([], 0)
+
+
+def write(ctx: Context, number: int, acts: Acts) -> None:
+    """Replace the acts of an image. A history that has left the image's row never returns."""
+    key = image_key(number)
+    if ctx.get(history_key(number)) is None and (row := ctx.get(key)) is not None and is_compact(row):
+        history = _packed_for(row, acts)
+        ctx.replace(key, row, with_history(row, history))
+        if history:
+            return
+    ctx.put(history_key(number), pack(acts))
+
+
+def move_out(ctx: Context, number: int, row: bytes) -> None:
+    """Keep the acts in a row that is being deleted or replaced."""
+    if acts := in_row(row):
+        ctx.insert(history_key(number), pack(acts))
+
+
+def carried_over(ctx: Context, number: int, old: bytes, new: bytes) -> bytes:
+    """Return the next row of an image with the history in its last one. If it no longer fits, it moves out."""
+    if not (history := history_in(old)):
+        return new
+    if origin_in(old) != origin_in(new) and not (history := _packed_for(new, in_row(old))):
+        move_out(ctx, number, old)
+    return with_history(new, history)
+
+
+def _before_first(row: bytes) -> tuple[int, int, tuple[Any, ...]]:
+    """Return what the first act is compared with: revision, time and last fields."""
+    time, user, project, zone = origin_in(row)
+    return 0, time, (user, project, zone, None, 0, None)
+
+
+def _packed_for(row: bytes, acts: Acts) -> bytes:
+    """Return acts as a row holds them; empty if they are too long for that.
+
+    Revision and time count from the act before, and last fields that equal its ones are left out.
+    """
+    found, (last_revision, last_time, last) = [], _before_first(row)
+    for revision, time, act, detail, user, project, zone, certificate, request, more, until in acts:
+        rest = (short(user), short(project), zone, certificate, more, until)
+        count = 0 if rest == last else len(rest)
+        while count and rest[count - 1] == last[count - 1]:
+            count -= 1
+        own = (revision - last_revision, time - last_time, short(act), short(detail), short(request))
+        found.append(own + rest[:count])
+        last_revision, last_time, last = revision, time, rest
+    packed = pack(found)
+    return packed if len(packed) <= HISTORY_BYTES_MAX else b""
+
+
+def in_row(row: bytes) -> Acts:
+    """Return the acts in the row of an image."""
+    if not (packed := history_in(row)):
+        return []
+    acts, (revision, time, last) = [], _before_first(row)
+    for revisions, passed, act, detail, request, *rest in unpack(packed):
+        revision, time, last = revision + revisions, time + passed, (*rest, *last[len(rest) :])
+        user, project, zone, certificate, more, until = last
+        who = (spelled(user), spelled(project), zone, certificate, spelled(request))
+        acts.append([revision, time, spelled(act), spelled(detail), *who, more, until])
+    return acts

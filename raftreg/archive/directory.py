@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 
 from raftreg.archive.file import Damaged, digest_of, record_in
@@ -81,11 +80,17 @@ class Directory:
 
     def set_aside(self, name: str) -> None:
         """Mark a file as damaged."""
-        with suppress(FileNotFoundError):
-            (self.path / name).replace(self.path / f"{name}.damaged")
+        (self.path / name).replace(self.path / f"{name}.damaged")
 
-    def sweep(self, listed: Sequence[File], added: int) -> set[str]:
-        """Delete the files that have expired, or are of another epoch; return the names of the others.
+    def reinstate(self, name: str) -> bool:
+        """Take the mark off a file if it is sound: the disk may have failed only once."""
+        marked = self.path / f"{name}.damaged"
+        if is_sound := matches(name, marked.read_bytes()):
+            marked.replace(self.path / name)
+        return is_sound
+
+    def sweep(self, listed: Sequence[File], added: int) -> set[int]:
+        """Delete the files that have expired, or are of another epoch; return the serials of the complete ones.
 
         Those with a serial above `added` stay: the state does not know them yet.
         """
@@ -95,4 +100,4 @@ class Directory:
             name = wanted.get(int(found[1]))
             if int(found[1]) <= added and (name is None or (name in held and not found[0].startswith(name))):
                 (self.path / found[0]).unlink(missing_ok=True)
-        return held
+        return {serial for serial, name in wanted.items() if name in held}

@@ -10,6 +10,7 @@ peer. It reports events on stdout, one JSON map per line:
     {"event": "working"}                                  now and then: a large archive takes long
     {"event": "copied"}                                   pages of the database are no longer pinned
     {"event": "done", "file", "created_us", "bytes", "seconds"}
+    {"event": "lacks", "count"}                           archive files that were missing or damaged
     {"event": "removed", "count"}
     {"event": "failed", "reason", "message"}              reason: one of REASONS
 """
@@ -111,8 +112,7 @@ def _make(job: Job, directory: Path, tell: Tell, go_on: Callable[[], bool], now_
     made = Kept(file, now_us, file.stat().st_size)
     tell("done", **_facts(made), seconds=time.monotonic() - started)
     if label.archive_missing:
-        lacks = f"it has the whole state, but lacks {label.archive_missing} archive files; run `raftreg verify --scrub`"
-        tell("failed", reason=OTHER, message=lacks)
+        tell("lacks", count=label.archive_missing)
     return made
 
 

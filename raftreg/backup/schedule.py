@@ -65,6 +65,7 @@ class BackupKeeper:
         self._running, self._started = False, 0.0
         self._trouble: str | None = None
         self._failures = 0
+        self._lacks = 0
         self._last: Last | None = None
 
     async def run(self) -> None:
@@ -130,6 +131,8 @@ class BackupKeeper:
         if kind == "not_due" and self._last is not None:
             age_s = max(0.0, time.time() - self._last.created_us / 1e6)
             wait_s = max(0.0, self._schedule.every_s - age_s)
+        if kind in ("done", "lacks"):
+            self._lacks = event.get("count", 0)
         if kind == "done":
             self._last, self._trouble = Last(**event), None
             logger.info("backup: %s, %d bytes in %.1f s", event["file"], event["bytes"], event["seconds"])
@@ -144,9 +147,10 @@ class BackupKeeper:
         self._failed(reason)
 
     def errors(self) -> list[str]:
-        """The last failure as a sentence that names the last good backup; empty when the last backup succeeded."""
+        """The last failure as a sentence that names the last good backup; empty when the last backup is whole."""
         if self._trouble is None:
-            return []
+            lacks = f"the last scheduled backup lacks {self._lacks} archive files; run `raftreg verify --scrub`"
+            return [lacks] if self._lacks else []
         since = "there is none yet" if self._last is None else f"the last one is {self._last.file}"
         return [f"the last scheduled backup failed, {since}: {self._trouble}"]
 

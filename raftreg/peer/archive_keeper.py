@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 _Done = TypeVar("_Done")
 
 _CHECK_PERIOD_S = 1.0
-# One file in this time: five days for the files of a million deletes a day.
+# One file in this time: a week for the files of a million deletes a day.
 _SCRUB_STEP_S = 60.0
 # At most 12 MiB/s, so that the log keeps most of a link.
 _PIECE_BYTES, _PIECE_PAUSE_S = 256 * 1024, 0.02
@@ -53,7 +53,7 @@ class ArchiveKeeper:
         self._wake, self._hurry = asyncio.Event(), asyncio.Event()
         self._totals = Totals()
         self._files: list[File] = []
-        self._held: set[str] = set()
+        self._held: set[int] = set()  # serials
         self._lacking: dict[str, set[str]] = {}  # by missing file: the peers that said they lack it too
         self._why = "it is fetching them"
         self._damaged = 0
@@ -78,7 +78,7 @@ class ArchiveKeeper:
         if self._peer.store.free_disk_bytes() - len(data) < self._peer.limits.disk_reserve_bytes // 2:
             raise OSError(f"the disk of {self._peer.name} has no room for archive files")
         await self._in_thread(self._directory.write, file.name, data)
-        self._held.add(file.name)
+        self._held.add(file.serial)
 
     async def holds(self, file: File) -> bool:
         """Read a whole file, and return whether it is sound and durable. If not, it is fetched."""
@@ -90,12 +90,12 @@ class ArchiveKeeper:
                 logger.error("archive file %s is damaged, and will be fetched from another peer: %s", file.name, error)
                 with suppress(OSError):
                     await self._in_thread(self._directory.set_aside, file.name)
-                self._damaged += 1
+                    self._damaged += 1
             elif not isinstance(error, FileNotFoundError):
                 logger.error("an archive file cannot be read: %s", error)
             # Not for a file that is known to be missing: two peers that lack it would wake each other for ever.
-            if file.name in self._held or file.serial > self._totals.added:
-                self._held.discard(file.name)
+            if file.serial in self._held or file.serial > self._totals.added:
+                self._held.discard(file.serial)
                 self._wake.set()
             return False
         return True
@@ -185,19 +185,19 @@ class ArchiveKeeper:
     async def _look(self) -> None:
         view = self._peer.reads.view()
         totals, files = archived.totals(view), archived.files(view)
-        held: set[str] = set()
+        held: set[int] = set()
         try:
             if totals.added:
                 held = await self._in_thread(self._directory.sweep, files, totals.added)
         finally:
             self._totals, self._files, self._held = totals, files, held
-            self._lacking = {one.name: self._lacking.get(one.name, set()) for one in files if one.name not in held}
+            self._lacking = {one.name: self._lacking.get(one.name, set()) for one in files if one.serial not in held}
 
     async def _fetch_missing(self) -> None:
         """The newest first, since the leader may wait for it."""
         sources, self._why = self._others(), "it is fetching them"
         why = "no other peer has them: take them from a backup (see the guide)"
-        for file in [file for file in reversed(self._files) if file.name not in self._held]:
+        for file in [file for file in reversed(self._files) if file.serial not in self._held]:
             for name in list(sources):
                 try:
                     await self._fetch(name, file)
@@ -214,6 +214,7 @@ class ArchiveKeeper:
 
     async def _fetch(self, name: str, file: File) -> None:
         await self._ask(name, file)  # it verifies its copy
+        self._lacking.get(file.name, set()).discard(name)
         pieces = []
         offset = 0
         while offset < file.size and (piece := (await self._ask(name, file, offset=offset))["data"]):
@@ -238,14 +239,20 @@ class ArchiveKeeper:
                 with suppress(OSError):  # then all files count as missing
                     await self._look()
                 for file in self._files:
-                    await self.holds(file)
+                    await self._verify(file)
                 self._hurry.clear()
             elif self._files:
                 position = (position + 1) % len(self._files)
-                await self.holds(self._files[position])
+                await self._verify(self._files[position])
+
+    async def _verify(self, file: File) -> None:
+        if not await self.holds(file):
+            with suppress(OSError):
+                if await self._in_thread(self._directory.reinstate, file.name):
+                    self._held.add(file.serial)
 
     def _missing(self) -> list[File]:
-        return [file for file in self._files if file.images and file.name not in self._held]
+        return [file for file in self._files if file.images and file.serial not in self._held]
 
     def status(self) -> dict[str, Any]:
         """`images` were ever archived; `damaged` files were found since the start."""

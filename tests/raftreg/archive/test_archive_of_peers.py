@@ -115,6 +115,7 @@ async def test_rows_wait_for_the_copies_and_every_peer_gets_or_reaches_them(tmp_
 
         damage(cluster, leader)
         assert await answers(cluster, leader) == before
+        await shows(cluster, leader, damaged=1, missing=0)
         damage(cluster, second)
         async with cluster.http(at=second) as http:
             await http("POST", "scrub")
@@ -155,16 +156,22 @@ async def test_a_backup_brings_back_a_lost_archive_which_expires_later(tmp_path)
             with pytest.raises(backup.BackupError, match="damaged"):
                 backup.verify(tmp_path / "bad")
 
+        sound = directory(cluster, "a").read(name)
         damage(cluster, "a")
         report = check(settings.data_dir)
         assert (report.findings, len(report.archive_missing)) == ([], 1)
-        assert backup.create(settings, tmp_path / "lacking.backup").archive_missing == 1
+        cluster.configs["a"] = dataclasses.replace(settings, backup=config.BackupSchedule(tmp_path / "backups", 3600))
         await cluster.start("a")
         await cluster.leader()
         lost = await answers(cluster, "a")
         assert [body["error"]["code"] for _, body in lost[:2]] == ["image_deleted", "unavailable"]
         assert lost[-1] == before[-1]
         await shows(cluster, "a", "take them from a backup", missing=1)
+        await shows(cluster, "a", "scheduled backup lacks 1 archive files")
+        (directory(cluster, "a").path / f"{name}.damaged").write_bytes(sound)  # as if the disk had failed only once
+        await client.request("POST", "scrub")
+        await shows(cluster, "a", missing=0)
+        cluster.configs["a"] = settings
 
         await cluster.stop("a")
         await asyncio.to_thread(shutil.rmtree, settings.data_dir / "store")

@@ -1,6 +1,6 @@
 """Archiving in apply, and the files, without a peer."""
 
-from contextlib import suppress
+from contextlib import closing, suppress
 from random import Random
 from uuid import UUID
 
@@ -9,9 +9,11 @@ import pytest
 from ops.bench.archive import archive_all
 from raftreg.archive import file
 from raftreg.archive.directory import Directory
-from raftreg.state import archived, archiving, queries
+from raftreg.state import archived, archiving, history, queries
 from raftreg.state.context import Context
 from raftreg.state.tables import unpack
+from raftreg.upgraded_store import UpgradedStore
+from tests.formats import make
 from tests.harness.state_life import RAISES, Gateway, Life, a_state, create, delete, imported, location, uuid_of
 
 COMPACT = {"op": "compact_changes", "floor": 1000}
@@ -51,6 +53,25 @@ def test_deletions_of_earlier_levels_are_archived_and_their_numbers_and_uuids_st
     records = [archiving.Record(*unpack(directory.record(directory.names()[0], number))) for number in (1, 2)]
     assert [(one.tombstone["name"], [act[2] for act in one.acts]) for one in records] == [("a", []), ("b", ["deleted"])]
     assert "ok" in gateway.send(create("c", number=3))
+
+
+@pytest.mark.parametrize("release", ["32406e3", "922449c"])
+def test_what_a_release_stored_of_deleted_images_moves_to_the_archive(tmp_path, release):
+    make.unpack_store(make.HERE / release / "peer.tar.xz", tmp_path / "store")
+    with closing(UpgradedStore(tmp_path, map_size_bytes=make.MAP_SIZE_BYTES)) as store:
+        life, directory = Life(store.view(), validate=False), Directory(tmp_path)
+        life.now_us = queries.counts(life.view)["time_us"]
+        for command in (*RAISES, COMPACT):
+            while life.ok(command)["more"]:
+                pass
+        deleted = [queries.get_image(life.view, {"number": number}) for number in due(life, life.now_us)]
+        before = {one["number"]: (one["uuid"], history.page(life.view, one, 0)[0]) for one in deleted}
+        life.validate = True
+        archive_all(life, directory)
+        assert archived.totals(life.view).images == len(before) > 0
+    for number, expected in before.items():
+        tombstone, acts = unpack(directory.record(directory.names()[0], number))
+        assert (tombstone["uuid"], [history.Stored._make(act)._asdict() for act in acts]) == expected
 
 
 def test_a_tombstone_stays_for_its_holders_its_import_and_the_changefeed(life):

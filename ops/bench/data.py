@@ -7,9 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
+import os
 import tempfile
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
@@ -23,8 +26,9 @@ from ops.bench.targets import Comparison, Figures
 from ops.measure.connections import Http
 from ops.measure.stream_client import KnownBytes, Server
 from ops.soak import peers
+from zonegw.stores.file_writer import SYNC_BYTES, sync_and_uncache
 
-SHA512, NGINX = "sha512 alone", "nginx"
+SHA512, BARE, NGINX = "sha512 alone", "digests and file alone", "nginx"
 _NGINX_CONFIGURATION = """daemon off; master_process off; pid nginx.pid; error_log stderr; events {}
 http {
     sendfile on; access_log off; client_body_temp_path t; proxy_temp_path t; fastcgi_temp_path t; uwsgi_temp_path t;
@@ -45,6 +49,7 @@ async def measure(figures: Figures, *, mib: int, turns: int, compares: bool) -> 
         systems = [await images_api.gateway(await stack.enter_async_context(running))]
         bounds: dict[str, Side] = {SHA512: partial(_hashed, known, mib)}
         if compares:
+            bounds[BARE] = partial(_hashed_and_written, known, mib)
             with figures.unless_missing(glance.NAME):
                 systems.append(await stack.enter_async_context(glance.running()))
             with figures.unless_missing(NGINX):
@@ -53,7 +58,7 @@ async def measure(figures: Figures, *, mib: int, turns: int, compares: bool) -> 
         sides = {system.name: partial(stored, system, known, mib) for system in systems} | bounds
         found = await in_turns(sides, turns)
     ratios_min = {glance.NAME: targets.UPLOAD_TO_GLANCE_MIN, SHA512: targets.UPLOAD_TO_SHA512_MIN}
-    figures.add(Comparison(UPLOAD, 1, found[UPLOAD], ratios_min))
+    figures.add(Comparison(UPLOAD, 1, found[UPLOAD], {**ratios_min, BARE: None}))
     figures.add(Comparison(DOWNLOAD, 1, found[DOWNLOAD], {glance.NAME: None, NGINX: None}))
 
 
@@ -78,6 +83,29 @@ def _turn(processes: Sequence[Process], mib: int, transfer: Callable[[], object]
 
 def _hashed(known: KnownBytes, mib: int) -> Iterator[tuple[Work, Turn]]:
     yield UPLOAD, _turn((), mib, partial(known.sha512, mib))
+
+
+def _hashed_and_written(known: KnownBytes, mib: int) -> Iterator[tuple[Work, Turn]]:
+    """What no upload can do without, from memory and side by side: md5, sha512 and a synced file."""
+
+    def md5() -> None:
+        digest = hashlib.md5(usedforsecurity=False)
+        for chunk in known.chunks(mib):
+            digest.update(chunk)
+
+    def all_three() -> None:
+        with ThreadPoolExecutor() as threads:
+            digests = threads.submit(md5), threads.submit(known.sha512, mib)
+            for chunk in known.chunks(mib):
+                file.write(chunk)
+                if file.tell() % SYNC_BYTES == 0:
+                    sync_and_uncache(file.fileno())
+            os.fsync(file.fileno())
+            for digest in digests:
+                digest.result()
+
+    with tempfile.TemporaryFile(buffering=0, dir=known.path.parent) as file:
+        yield UPLOAD, _turn((), mib, all_three)
 
 
 def stored(system: System[Http], known: KnownBytes, mib: int) -> Iterator[tuple[Work, Turn]]:

@@ -71,14 +71,7 @@ class FileWriter:
         self._after_write()
 
     def _sync_early(self) -> None:
-        """Sync, and free the page cache of what is synced. A night of backups, which nobody reads, would otherwise push
-        the catalogue and popular images out of it; and pages that were just freed are the cheapest to write to."""
-        if not hasattr(os, "posix_fadvise"):  # macOS
-            os.fsync(self._handle)
-            return
-        size = os.fstat(self._handle).st_size
-        os.fdatasync(self._handle)
-        os.posix_fadvise(self._handle, 0, size, os.POSIX_FADV_DONTNEED)
+        sync_and_uncache(self._handle)
 
     async def finish(self) -> None:
         """Make the data durable, then rename the file, then make the name durable."""
@@ -122,6 +115,17 @@ class FileWriter:
         handle, self._handle = self._handle, -1
         if handle >= 0:
             os.close(handle)
+
+
+def sync_and_uncache(handle: int) -> None:
+    """Sync, and free the page cache of what is synced. A night of backups, which nobody reads, would otherwise push
+    the catalogue and popular images out of it; and pages that were just freed are the cheapest to write to."""
+    if not hasattr(os, "posix_fadvise"):  # macOS
+        os.fsync(handle)
+        return
+    size = os.fstat(handle).st_size
+    os.fdatasync(handle)
+    os.posix_fadvise(handle, 0, size, os.POSIX_FADV_DONTNEED)
 
 
 def fsync_directory(path: Path) -> None:

@@ -79,6 +79,8 @@ class Cloud:
 def load(cloud: Cloud, peer: PeerConfig) -> Generator[tuple[int, int]]:
     """Add the images that the only voter lacks; it must know the zones. Yields images and used bytes at each commit."""
     with contextlib.closing(Store(peer.data_dir, map_size_bytes=peer.limits.map_size_bytes, sync=False)) as store:
+        for command, index, _ in list(store.log_after(machine.applied_index(store.view()))):
+            machine.apply(store.view(), index, command[1:] if command.startswith(regular_entry(b"")) else None)
         last: deque[tuple[int, bytes]] = deque(maxlen=2)  # Raft needs two entries, as after a snapshot
         while (head := tables.read_head(store.view())).images < cloud.images:
             for first in range(head.images, cloud.images, _ENTRY_IMAGES)[:_COMMIT_ENTRIES]:

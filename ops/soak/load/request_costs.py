@@ -39,11 +39,11 @@ class Kind:
 
 KINDS = {
     "gateway GET": Kind(GATEWAY, 2000, "/v2/images/{uuid}"),
-    "gateway first page": Kind(GATEWAY, 1000, "/v2/images?limit={limit}", is_of_tenant=True),
-    "gateway page after any image": Kind(GATEWAY, 300, "/v2/images?limit={limit}&marker={uuid}"),
+    "gateway first page": Kind(GATEWAY, 500, "/v2/images?limit={limit}", is_of_tenant=True),
+    "gateway page after any image": Kind(GATEWAY, 150, "/v2/images?limit={limit}&marker={uuid}"),
     # The filter matches all images. It makes each query a new one, which no cache of pages can answer.
-    "gateway page of any project": Kind(GATEWAY, 300, "/v2/images?limit={limit}&owner={owner}&size_max={huge}"),
-    "registry GET": Kind(PEER, 1500, PREFIX + "/images/{uuid}"),
+    "gateway page of any project": Kind(GATEWAY, 150, "/v2/images?limit={limit}&owner={owner}&size_max={huge}"),
+    "registry GET": Kind(PEER, 1000, PREFIX + "/images/{uuid}"),
     "registry page of any project": Kind(PEER, 300, PREFIX + "/images?limit={limit}&owner={owner}"),
     "gateway create": Kind(GATEWAY, 300, "/v2/images", json.dumps(_NEW).encode(), is_of_tenant=True),
     "registry create": Kind(PEER, 400, PREFIX + "/images", json.dumps({"attributes": _NEW}).encode()),

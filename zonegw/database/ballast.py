@@ -19,7 +19,7 @@ class Ballast:
 
     def __init__(self, directory: Path, size_bytes: int) -> None:
         self._path = directory / "ballast"
-        self._size = size_bytes
+        self._directory, self._size = directory, size_bytes
         self._held = self._path.exists()
         self.adjust()
 
@@ -28,7 +28,7 @@ class Ballast:
         each commit."""
         if not self._size:
             return
-        free = free_bytes(self._path.parent)
+        free = free_bytes(self._directory)
         if self._held and free < self._size:
             self._path.unlink(missing_ok=True)
             self._held = False

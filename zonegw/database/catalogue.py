@@ -19,13 +19,14 @@ from zonegw.records import Access, CreatePatch, Image, ImageChange, Location, Ov
 POSITION_ROW = b"feed.position"
 _PASS = b"feed.pass"
 _EPOCH_PASS = b"feed.epoch_pass"
-# A write needs the key of its image a dozen times, and parsing a UUID takes as long as decoding the image.
+# A write needs the key of its image a dozen times.
 _KEYS_KEPT_MAX = 4096
 
 
 @lru_cache(_KEYS_KEPT_MAX)
 def key_of(uuid: str) -> bytes:
-    return UUID(uuid).bytes
+    key = bytes.fromhex(uuid.replace("-", "")) if len(uuid) == 36 else b""
+    return key if len(key) == 16 else UUID(uuid).bytes
 
 
 def _succeeds(image: Image, other: Image | ImageChange) -> bool:
@@ -203,6 +204,14 @@ class Catalogue:
         return txn.count("catalogue")
 
     # Writes of this zone.
+
+    def add_create(self, txn: Txn, patch: CreatePatch) -> Image:
+        """`add_patch` for the pending create of an image whose UUID is not used."""
+        row, image = overlay.empty(), patch["image"]
+        row["patches"].append(patch)
+        txn.put_row("overlay", key_of(image["uuid"]), row)
+        self._index(txn, None, image)
+        return image
 
     def add_patch(self, txn: Txn, uuid: str, patch: Patch) -> Image | None:
         """Add the patch of a new write; returns the image as readers see it now."""

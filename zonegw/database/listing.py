@@ -9,6 +9,7 @@ Images that this zone does not list are in a second set of scopes, so that they 
 
 import heapq
 from collections.abc import Iterable, Iterator
+from functools import lru_cache
 from hashlib import blake2b
 from itertools import groupby
 from operator import itemgetter
@@ -36,6 +37,7 @@ SORT_CODES: dict[SortKey, bytes] = {
 _in_all_keys: Final = itemgetter("owner", "visibility", "members", "created_at")
 
 
+@lru_cache(1024)
 def owner_scope(owner: str) -> bytes:
     return b"o" + blake2b(owner.encode(), digest_size=16).digest()
 
@@ -102,24 +104,20 @@ def keys(image: Image | None, sorts: Iterable[SortKey] = SORT_CODES, zone: str |
 
 def reindex(txn: Txn, before: Image | None, after: Image | None, zone: str | None = None) -> None:
     """Replace the keys of `before` by those of `after`."""
+    if before is None:
+        txn.put_keys("listing", keys(after, zone=zone))
+        return
     sorts = [*SORT_CODES]
-    if (
-        before
-        and after
-        and _in_all_keys(before) == _in_all_keys(after)
-        and is_listed(before, zone)
-        and is_listed(after, zone)
-    ):
+    if after and _in_all_keys(before) == _in_all_keys(after) and is_listed(before, zone) and is_listed(after, zone):
         sorts = [sort for sort in sorts if sort != "id" and before[sort] != after[sort]]
         if not sorts:
             return
     old, new = keys(before, sorts, zone), keys(after, sorts, zone)
-    if before and not is_listed(before, zone) and txn.get("listing", min(old)) is None:
+    if not is_listed(before, zone) and txn.get("listing", min(old)) is None:
         old = keys(before)  # as an earlier release has indexed it
     for key in old - new:
         txn.delete("listing", key)
-    for key in new - old:
-        txn.put("listing", key, b"")
+    txn.put_keys("listing", new - old)
 
 
 def walk(

@@ -12,11 +12,11 @@ import asyncio
 import fcntl
 import os
 import time
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import islice, repeat
 from pathlib import Path
 from typing import Any
 
@@ -62,11 +62,15 @@ class _LocalTxn(Txn):
         self._txn = None
 
     def get(self, table: str, key: bytes) -> bytes | None:
-        value: bytes | None = self._txn.get(key, db=self._dbs[table])
+        value: bytes | None = self._txn.get(key, None, self._dbs[table])
         return value
 
     def put(self, table: str, key: bytes, value: bytes) -> None:
         self._txn.put(key, value, db=self._dbs[table])
+
+    def put_keys(self, table: str, keys: Iterable[bytes]) -> None:
+        with self._txn.cursor(self._dbs[table]) as cursor:
+            cursor.putmulti(zip(keys, repeat(b"")))
 
     def delete(self, table: str, key: bytes) -> bool:
         return bool(self._txn.delete(key, db=self._dbs[table]))

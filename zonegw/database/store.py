@@ -42,10 +42,16 @@ TABLES = (
 )  # fmt: skip
 
 
-pack: Callable[[Any], bytes] = msgpack.Packer(use_bin_type=True).pack
-"""The stored form of a row."""
-# Twice as fast as that of msgpack.
-_decode = msgspec.msgpack.Decoder().decode
+# At least twice as fast as those of msgpack, with the same bytes.
+_encode, _decode = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder().decode
+
+
+def pack(row: Any) -> bytes:
+    """The stored form of a row."""
+    try:
+        return _encode(row)
+    except TypeError:  # it takes no subclass of str, for example
+        return bytes(msgpack.packb(row))
 
 
 def unpack(data: bytes) -> Any:
@@ -116,6 +122,11 @@ class Txn(ABC):
 
     @abstractmethod
     def count(self, table: str) -> int: ...
+
+    def put_keys(self, table: str, keys: Iterable[bytes]) -> None:
+        """Put rows without values."""
+        for key in keys:
+            self.put(table, key, b"")
 
     def append(self, table: str, rows: list[tuple[bytes, bytes]]) -> None:
         """Put rows that are sorted by key, and that few rows of the table follow. Equal keys have equal values."""

@@ -6,6 +6,7 @@ replication rules have added.
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import lru_cache
 from hashlib import blake2b
 
 from zonegw.database import replicas
@@ -100,5 +101,6 @@ def _add_at(txn: Txn, key: bytes, images: int, size_bytes: int) -> None:
         txn.delete("usage", key)
 
 
+@lru_cache(1024)
 def _key(project: str) -> bytes:
     return blake2b(project.encode(), digest_size=16).digest()

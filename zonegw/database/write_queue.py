@@ -127,6 +127,8 @@ class WriteQueue:
     def check_share(self, txn: Txn, project: str) -> None:
         """Raises StorageFull if the queue is full, or the project must leave its last places to others. A project
         takes one while more are free than it has, or than `scarce_part` of all."""
+        if txn.count("queue") + 1 < (1 - self._limits.scarce_part) * self.depth_max:
+            return
         self.check_room(txn)
         own, _ = queue_shares.of(txn, project)
         if not has_share(min(own, int(self._limits.scarce_part * self.depth_max)), self.depth(txn), self.depth_max):
@@ -134,8 +136,8 @@ class WriteQueue:
 
     def check_bytes_share(self, txn: Txn, project: str, room_bytes: int) -> None:
         """The same for `room_bytes`, which the metadata store has left. Parked writes count too."""
-        _, own_bytes = queue_shares.of(txn, project)
-        if min(own_bytes, self._limits.scarce_part * self._limits.store_soft_limit_bytes) > room_bytes:
+        is_scarce = self._limits.scarce_part * self._limits.store_soft_limit_bytes > room_bytes
+        if is_scarce and queue_shares.of(txn, project)[1] > room_bytes:
             raise _share_used_up(project)
 
     def requeue(

@@ -44,6 +44,7 @@ from zonegw.records import (
     Attributes,
     Command,
     CreateImage,
+    CreatePatch,
     DeleteImage,
     Image,
     ImageReference,
@@ -268,9 +269,12 @@ class Images:
             command["number"] = number
         position = self.queue.append(txn, uuid, command)
         txn.after_commit(self._registry.wake)
-        self._add_patch(txn, request, uuid, overlay.patch_of(position, self.catalogue.now_us(), command))
+        patch = cast("CreatePatch", overlay.patch_of(position, command["created_at"], command))
+        image = self.catalogue.add_create(txn, patch)
+        if self.events:
+            self.events.image_changed(txn, None, image, 0 if request.wait_s is None else position)
         self._data.delete_acknowledged(txn, uuid)  # staged data of an earlier image that left without a tombstone
-        return overlay.initial(command)
+        return image
 
     def check_numbers(self, txn: Txn) -> None:
         """Raises Unavailable while this zone has no free image number."""

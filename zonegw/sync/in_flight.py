@@ -26,7 +26,7 @@ class InFlight:
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self.batches: deque[Batch] = deque()
-        self._requests: deque[asyncio.Task[list[OperationResult]]] = deque()
+        self._requests: deque[asyncio.Task[list[OperationResult] | Exception]] = deque()
         self._allowed = 1
 
     def has_room(self, window: int) -> bool:
@@ -39,7 +39,7 @@ class InFlight:
         self.batches.append(batch)
         self._requests.append(asyncio.create_task(self._request(send, session, batch)))
 
-    async def _request(self, send: Send, session: str, batch: Batch) -> list[OperationResult]:
+    async def _request(self, send: Send, session: str, batch: Batch) -> list[OperationResult] | Exception:
         operations: list[SessionOperation] = [
             {"sequence": write.sequence, "previous_hash": write.previous_hash, "payload": write.payload}
             for write in batch.writes
@@ -49,7 +49,10 @@ class InFlight:
                 operation["ahead"] = True
         clock = asyncio.get_running_loop().time
         began = clock()
-        results = await send(session, operations)
+        try:
+            results = await send(session, operations)
+        except Exception as error:  # it matters only if all earlier batches succeed
+            return error
         if clock() - began > _QUICK_PART * self._limits.uplink_attempt_s:
             self._allowed = max(1, self._allowed - 1)
         elif batch.is_full:
@@ -59,6 +62,8 @@ class InFlight:
     async def take(self) -> list[OperationResult]:
         """The results of the oldest batch. Raises what its request does."""
         results = await self._requests[0]
+        if isinstance(results, Exception):
+            raise results
         self.batches.popleft()
         self._requests.popleft()
         return results
@@ -67,6 +72,5 @@ class InFlight:
         """End all requests, whose batches may still be applied. Their writes stay marked as sent."""
         self.batches.clear()
         while self._requests:
-            request, self._allowed = self._requests.pop(), 1
-            request.cancel()
-            request.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
+            self._requests.pop().cancel()
+            self._allowed = 1

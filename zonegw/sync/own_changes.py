@@ -8,7 +8,7 @@ because it was lost or the process has restarted, the feed is read in full for a
 import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, Callable, Iterator
-from contextlib import aclosing, contextmanager
+from contextlib import contextmanager
 from itertools import takewhile
 
 from zonegw.config.limits import Limits
@@ -93,20 +93,20 @@ class OwnChanges:
         full_until: float | None = None
         try:
             while True:
-                async with aclosing(messages):
-                    async for message in messages:
-                        if message["type"] == "own" and not await self._apply(message, advance):
-                            full_until = clock() + FULL_MIN_S
+                async for message in messages:
+                    if message["type"] == "own" and not await self._apply(message, advance):
+                        full_until = clock() + FULL_MIN_S
+                        break
+                    yield message
+                    self._advance = None if message["type"] == "image" else advance
+                    if message["type"] == "heartbeat":
+                        self._drop_up_to(message["position"])
+                        if full_until is not None and clock() > full_until and message["position"] >= self._newest:
+                            full_until = None
                             break
-                        yield message
-                        self._advance = None if message["type"] == "image" else advance
-                        if message["type"] == "heartbeat":
-                            self._drop_up_to(message["position"])
-                            if full_until is not None and clock() > full_until and message["position"] >= self._newest:
-                                full_until = None
-                                break
-                    else:
-                        return
+                else:
+                    return
+                await messages.aclose()
                 messages = reopen(self._position(self._store.read()), full_until is None)
         finally:
             self._advance = None

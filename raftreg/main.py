@@ -161,7 +161,6 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
         levels=levels,
         archive=archive,
         voters=GuardedVoterChanges(peer, archive),
-        connections=peer.connections,
         answers=Answers(peer.connections, config.limits),
         now_us=peer.time.now_us,
         holder=peer.holder,

@@ -1,4 +1,4 @@
-"""Errors of a zone gateway. The middleware in `zonegw.api.app` turns each GatewayError into an HTTP answer.
+"""Errors of a zone gateway. `zonegw.api.refusals` turns each GatewayError into an HTTP answer.
 
 GatewayError
  +- BadRequest 400 · Unauthenticated 401 · Forbidden 403 · NotFound 404 · Conflict 409

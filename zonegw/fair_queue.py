@@ -39,10 +39,16 @@ class FairQueue:
         """Wait for a place, and hold it during the block. Raises Unavailable at once if too many wait already."""
         return _Place(self, project or "")
 
+    def take_if_free(self, project: str) -> bool:
+        """`take` without waiting. If a place is free for the project, none of its requests is waiting."""
+        is_taken = self._places.take_if_free(project)
+        self.running += is_taken
+        return is_taken
+
     async def take(self, project: str) -> None:
         """The start of `place`, for a place that outlives a block. The caller must `give_back`."""
-        if self._places.free_for(project):  # then none of its requests is waiting
-            return self._grant(project)
+        if self.take_if_free(project):
+            return None
         if not self._room.free_for(project):
             raise Unavailable(f"too many {self.what} are waiting; try again later")
         granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -63,7 +69,7 @@ class FairQueue:
     def give_back(self, project: str) -> None:
         self._places.give_back(project)
         self.running -= 1
-        while (chosen := next(filter(self._places.free_for, self._lines), None)) is not None:
+        while self._lines and (chosen := next(filter(self._places.free_for, self._lines), None)) is not None:
             granted = next(iter(self._lines[chosen]))
             if not granted.cancelled():
                 self._grant(chosen)

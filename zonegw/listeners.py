@@ -12,7 +12,8 @@ from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import Connections, Site
 from raftreg.listeners.metrics import AtScrape, ConnectionMetrics
 from raftreg.listeners.monitoring import serve_monitoring
-from zonegw.api.app import Status, build_images_app, images_routes
+from zonegw.api.admission import Status
+from zonegw.api.app import build_images_app, images_routes
 from zonegw.api.console import ParkedApi
 from zonegw.api.data_transfer import Downloads
 from zonegw.api.monitoring import Monitoring
@@ -102,9 +103,8 @@ class Listeners:
     def images_app(self, status: Status, routes: Routes) -> web.Application:
         machine = self._machine
         return build_images_app(
-            self._config, status, machine.metrics, routes, authenticator=machine.authenticator,
-            connections=self.connections, answers=self.answers,
-        )  # fmt: skip
+            self._config, status, machine.metrics, routes, authenticator=machine.authenticator, answers=self.answers
+        )
 
     # Start and stop.
 
@@ -117,12 +117,12 @@ class Listeners:
             self.images_app(status, images), config.listen, self.tls, read_bufsize=buffer_bytes
         )
         if config.interzone_listen and (holder := self._machine.holder):
-            app = build_interzone_app(interzone, self.connections, self.answers, config.zone, self._machine.zone_rows)
+            app = build_interzone_app(interzone, self.answers, config.zone, self._machine.zone_rows)
             self.interzone_address = await self.listen(app, config.interzone_listen, holder.server_context())
         if config.monitoring_listen:
             routes = Monitoring(status, self._machine.metrics).routes()
             self.runners.append(await serve_monitoring(routes, config.monitoring_listen, self.connections))
-        runner = web.AppRunner(build_operators_app(operators, config.limits), access_log=None)
+        runner = web.AppRunner(build_operators_app(operators, config.limits, self.answers), access_log=None)
         await runner.setup()
         self.runners.append(runner)
         await web.SockSite(runner, listen(config.data_dir)).start()

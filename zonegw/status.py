@@ -73,6 +73,9 @@ class Status:
     started: float = field(default_factory=time.monotonic)
     publisher: Publisher | None = None
     forecast: RoomForecast = field(init=False)
+    # Every answer needs these two. Each is kept with the version of the database in which it was read.
+    _retired: tuple[object, bool] = field(default=(None, False), init=False)
+    _cursor: tuple[object, str] = field(default=(None, ""), init=False)
 
     def __post_init__(self) -> None:
         self.forecast = RoomForecast(lambda: room.left(self.store, self.stores, self.cache))
@@ -81,19 +84,26 @@ class Status:
 
     @property
     def state(self) -> str:
-        if zone_end.is_retired(self.store.committed()):
+        if self.is_retired():
             return zone_end.RETIRED
         if not self.uplink.up:
             return DEGRADED
         return ONLINE if self.feed.current and self.drainer.caught_up else CATCHING_UP
+
+    def is_retired(self) -> bool:
+        if (version := self.store.version()) != self._retired[0]:
+            self._retired = version, zone_end.is_retired(self.store.committed())
+        return self._retired[1]
 
     def staleness_s(self) -> float | None:
         return self.feed.staleness_s()
 
     def cursor(self) -> str:
         """The feed position that clients read at."""
-        position = self.catalogue.position(self.store.committed())
-        return "none" if position is None else f"{position[0]}.{position[1]}"
+        if (version := self.store.version()) != self._cursor[0]:
+            position = self.catalogue.position(self.store.committed())
+            self._cursor = version, "none" if position is None else f"{position[0]}.{position[1]}"
+        return self._cursor[1]
 
     async def reached(self, cursor: str) -> None:
         """Wait until the catalogue has reached `cursor`, which another gateway returned. Raises BadRequest, and

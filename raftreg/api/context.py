@@ -1,6 +1,6 @@
 """What all handlers of the registry API share: the caller, the request's fields, the peer's services, the answer.
 
-Handlers raise the errors of `raftreg.errors`; the middleware in `raftreg.api.app` turns them into answers.
+Handlers raise the errors of `raftreg.errors`; `raftreg.api.admission` turns them into answers.
 """
 
 from __future__ import annotations
@@ -304,7 +304,7 @@ class Context:
 
     def free_room(self, request: web.Request) -> None:
         """The request has ended."""
-        if _ROOM in request:
+        if _ROOM in request._state:  # a miss in the request itself is slow
             self._bodies.give_back(*request[_ROOM])
 
     def deadline_s(self, request: web.Request) -> float:

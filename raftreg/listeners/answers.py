@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 
-from aiohttp import web
+from aiohttp import HttpVersion11, hdrs, web
+from aiohttp.helpers import rfc822_formatted_time
+from aiohttp.http import SERVER_SOFTWARE
+from aiohttp.http_writer import _serialize_headers
 
 from raftreg.listener_limits import ListenerLimits
 from raftreg.listeners.connections import Connections
@@ -33,12 +37,12 @@ class Answers:
     """The answers of a process that are in memory until their clients have read them."""
 
     def __init__(self, connections: Connections, limits: ListenerLimits) -> None:
-        self._connections, self._limits = connections, limits
+        self.connections, self._limits = connections, limits
         self._bytes = Shares(limits.answers_max_bytes)
 
     def has_room(self, request: web.Request, response: web.StreamResponse) -> bool:
         """Whether the answer may wait in memory for its client. Answers that were begun are not counted here."""
-        owner = self._connections.owner(request.protocol)
+        owner = self.connections.owner(request.protocol)
         return response.prepared or self._bytes.free_for(owner, _COPIES * (response.content_length or 0))
 
     async def send(self, request: web.Request, response: web.StreamResponse) -> None:
@@ -48,11 +52,11 @@ class Answers:
         size, limits = response.content_length or 0, self._limits
         try:
             is_in_memory = isinstance(response, web.Response) and isinstance(response.body, bytes | None)
-            if is_in_memory and size <= _SHORT_BYTES and _has_sent_all(request):
+            if is_in_memory and size <= _SHORT_BYTES and _idle_transport(request) is not None:
                 await response.prepare(request)
                 await response.write_eof()
                 return
-            with self._bytes.taken(self._connections.owner(request.protocol), _COPIES * size):
+            with self._bytes.taken(self.connections.owner(request.protocol), _COPIES * size):
                 async with outgoing(request.transport, limits.answer_idle_max_s, limits.transfer_bytes_per_s_min):
                     await response.prepare(request)
                     if request.method != "HEAD":
@@ -60,16 +64,45 @@ class Answers:
                     await response.write_eof()
         except TimeoutError:
             broken(request, f"the client reads an answer of {size} bytes too slowly: its connection is closed")
-            self._connections.cut(request.protocol, "slow_reader")
+            self.connections.cut(request.protocol, "slow_reader")
         except ConnectionError:  # aiohttp notices it by itself
             broken(request, "the client closed the connection before it had the answer")
 
 
-def _has_sent_all(request: web.Request) -> bool:
-    transport = request.transport
-    if transport is None or transport.is_closing() or request.protocol.writing_paused:
+def sent_at_once(
+    request: web.Request, response: web.StreamResponse, stamp: Callable[[web.Request, web.StreamResponse], None]
+) -> bool:
+    """Send the usual answer, if this is one: a short body of a stated type, on an idle connection that stays open.
+
+    The bytes are those that aiohttp would send, through ten coroutines. `stamp` stands for `on_response_prepare`.
+    """
+    body, headers, message, status = response._body, response._headers, request._message, response._status
+    is_usual = (
+        isinstance(body, bytes) and len(body) <= _SHORT_BYTES and status not in (204, 304)
+        and response._keep_alive is None  # neither begun nor the last one
+        and not (response._cookies or response._chunked or response._compression)
+        and hdrs.CONTENT_TYPE in headers and hdrs.CONTENT_LENGTH not in headers
+        and message.method != "HEAD" and message.version == HttpVersion11 and not message.should_close
+    )  # fmt: skip
+    if not is_usual or (transport := _idle_transport(request)) is None:
         return False
-    return not transport.get_write_buffer_size()
+    assert isinstance(body, bytes)
+    headers[hdrs.CONTENT_LENGTH] = str(len(body))
+    headers.setdefault(hdrs.DATE, rfc822_formatted_time())
+    headers.setdefault(hdrs.SERVER, SERVER_SOFTWARE)
+    stamp(request, response)
+    transport.write(_serialize_headers(f"HTTP/1.1 {status} {response._reason}", headers) + body)
+    response._keep_alive = response._eof_sent = True
+    return True
+
+
+def _idle_transport(request: web.Request) -> asyncio.Transport | None:
+    """The request's connection, if that has sent all that it was given."""
+    protocol = request.protocol
+    transport = protocol.transport
+    if transport is None or transport.is_closing() or protocol.writing_paused or transport.get_write_buffer_size():
+        return None
+    return transport
 
 
 async def _write_in_pieces(response: web.StreamResponse) -> None:

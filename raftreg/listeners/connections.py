@@ -41,6 +41,8 @@ _HANDSHAKES_AT_ONCE = 1
 _HANDSHAKE_AGAIN_S = 0.01
 # Begun in one loop iteration for one caller: what each begins can take half a millisecond.
 _REQUESTS_AT_ONCE = 4
+# For a caller that has been alone for long. They hold up Raft, and the first request of another caller.
+_MORE_IF_ALONE = 32
 # One request without a known caller is answered in this time. It takes up to half a millisecond.
 _STRANGER_EVERY_S = 0.002
 _SWEEP_S = 1.0
@@ -109,6 +111,25 @@ class _Connection:
     transport: asyncio.Transport | None = None  # None until its handshake is complete
     opening: asyncio.Task[None] | None = None  # until its handshake begins
     turn: asyncio.Future[None] | None = None  # that its request waits for
+    groups: tuple[_Group, ...] = ()  # in which it counts
+
+    def __enter__(self) -> None:
+        """A request is under way during the block."""
+        self.requests += 1
+        self.update()
+
+    def __exit__(self, *_error: object) -> None:
+        self.requests -= 1
+        self.update()
+
+    def update(self) -> None:
+        """Move to the end of the unused connections, or out of them while a known caller uses this one."""
+        for group in self.groups:
+            group.unused.pop(self, None)
+        if not (self.is_known and self.requests):
+            self.used_at = time.monotonic()
+            for group in self.groups:
+                group.unused[self] = None
 
 
 @dataclass(slots=True)
@@ -143,11 +164,13 @@ class Connections:
         self._strangers, self._checked, self._known = _Group(), _Group(), _Group()
         self._owners: dict[str, _Group] = {}
         self._by_protocol: dict[asyncio.BaseProtocol, _Connection] = {}
-        self._parsing = Parsing(requests_at_once)
+        alone_max = requests_at_once + _MORE_IF_ALONE
+        self._parsing = Parsing(requests_at_once, alone_max)
         self._handshakes = Turns(_HANDSHAKES_AT_ONCE, short=True)
         self._repeated = Turns(1, _HANDSHAKE_AGAIN_S, short=True)
         self._failing: set[str] = set()  # addresses whose last handshake failed, since the last sweep
-        self._requests, self._of_strangers = Turns(requests_at_once), Turns(1, _STRANGER_EVERY_S, short=True)
+        self._requests = Turns(requests_at_once, alone_max=alone_max)
+        self._of_strangers = Turns(1, _STRANGER_EVERY_S, short=True)
         self.closed: Counter[str] = Counter()
         self._reported: Counter[str] = Counter()
         self._reported_at = -_REPORT_S
@@ -231,20 +254,9 @@ class Connections:
 
     # -- use --------------------------------------------------------------------------------------------------------
 
-    @contextlib.contextmanager
-    def serving(self, protocol: asyncio.BaseProtocol | None) -> Iterator[None]:
-        """A request on the connection is under way during the block."""
-        connection = self._by_protocol.get(protocol) if protocol is not None else None
-        if connection is None:  # a listener that needs no bounds, like that of a Unix socket
-            yield
-            return
-        connection.requests += 1
-        self._update(connection)
-        try:
-            yield
-        finally:
-            connection.requests -= 1
-            self._update(connection)
+    def serving(self, protocol: asyncio.BaseProtocol) -> contextlib.AbstractContextManager[None]:
+        """A request on the connection is under way during the block. A Unix socket needs no bounds, and has none."""
+        return self._by_protocol.get(protocol) or contextlib.nullcontext()
 
     async def turn(self, protocol: asyncio.BaseProtocol | None) -> None:
         """Wait until a request on the connection may begin, beside others of the same caller or address. Raises
@@ -262,7 +274,7 @@ class Connections:
     def keep(self, protocol: asyncio.BaseProtocol) -> None:
         """The connection is in use until it ends."""
         self._by_protocol[protocol].requests += 1
-        self._update(self._by_protocol[protocol])
+        self._by_protocol[protocol].update()
 
     @contextlib.contextmanager
     def identifying(self, protocol: asyncio.BaseProtocol | None) -> Iterator[None]:
@@ -321,26 +333,18 @@ class Connections:
         return self._known if connection.is_known else self._strangers, owner
 
     def _join(self, connection: _Connection) -> None:
-        for group in self._groups(connection):
+        connection.groups = self._groups(connection)
+        for group in connection.groups:
             group.open += 1
-        self._update(connection)
+        connection.update()
 
     def _leave(self, connection: _Connection) -> None:
-        for group in self._groups(connection):
+        groups, connection.groups = connection.groups, ()
+        for group in groups:
             group.open -= 1
             group.unused.pop(connection, None)
         if not connection.is_checked and not self._owners[connection.owner].open:
             del self._owners[connection.owner]
-
-    def _update(self, connection: _Connection) -> None:
-        """Move the connection to the end of the unused ones, or out of them while its known caller uses it."""
-        if connection.is_over:
-            return
-        connection.used_at = time.monotonic()
-        for group in self._groups(connection):
-            group.unused.pop(connection, None)
-            if not (connection.is_known and connection.requests):
-                group.unused[connection] = None
 
     def _bound(self, connection: _Connection, owner_max: int, reason: str) -> None:
         """End one connection if the owner of this one, or all together, have too many."""

@@ -29,10 +29,10 @@ _TURN_S = 0.001
 
 class Parsing:
     """The time that each caller used for parsing in this iteration of the event loop, which takes the input of
-    `inputs_at_once` of its connections."""
+    `inputs_at_once` of its connections, or up to `alone_max` while it is the only caller."""
 
-    def __init__(self, inputs_at_once: int) -> None:
-        self.turns, self.inputs = Turns(1), Turns(inputs_at_once)
+    def __init__(self, inputs_at_once: int, alone_max: int = 0) -> None:
+        self.turns, self.inputs = Turns(1), Turns(inputs_at_once, alone_max=alone_max)
         self._used_s: dict[str, float] = {}
 
     def add(self, caller: str, used_s: float) -> None:
@@ -71,7 +71,11 @@ class Intake(asyncio.Protocol):
             self._pause()
 
     def _begin(self) -> None:
-        if len(self._waiting) <= _REQUEST_BYTES or not self._parsing.is_over(self._caller()):
+        if len(self._waiting) <= _REQUEST_BYTES:
+            data, self._waiting = self._waiting, b""
+            self._protocol.data_received(data)
+            malformed.forget_frames(self._protocol)
+        elif not self._parsing.is_over(self._caller()):
             self._parse()
         if self._waiting:
             self._working = asyncio.get_running_loop().create_task(self._parse_rest())

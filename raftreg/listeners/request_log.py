@@ -1,6 +1,6 @@
 """One line in the log for each request that failed or changed something.
 
-`logged` is the outermost middleware of every listener. Code below it adds what it knows with `note`: the caller, the
+The admission step of every listener writes it. Code below it adds what it knows with `note`: the caller, the
 reason of a refusal. The line has no header, query or body of the request.
 """
 
@@ -8,15 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import re
 import time
 from collections.abc import Collection
 from contextvars import ContextVar
 from typing import Any
-from uuid import uuid4
 
 from aiohttp import web
-from aiohttp.typedefs import Handler, Middleware
 
 from raftreg import logs
 
@@ -33,28 +32,45 @@ _PROBES = frozenset({"/healthcheck", "/livez", "/readyz"})
 _ELSEWHERE = frozenset({307, 421})
 _PATH_CHARS_MAX = 300
 _FIRST = dict.fromkeys(("request_id", "user", "project"))
+# `uuid4` would take a tenth of the time of a read, so IDs are made in advance, so many at once.
+_IDS_AT_ONCE = 64
+_VARIANTS = dict(zip("0123456789abcdef", 4 * "89ab", strict=True))
+_unused_ids: list[str] = []
+
+
+def notes_of(request: web.BaseRequest) -> dict[str, Any]:
+    """The fields of the request's line so far."""
+    notes: dict[str, Any] = request._state.setdefault(_NOTES, {})  # the request's own methods take much longer
+    return notes
 
 
 def note(request: web.BaseRequest, **fields: object) -> None:
     """Add fields to the request's line. An `outcome` among them replaces the one that method and status suggest."""
-    notes = request.get(_NOTES)
-    if notes is not None:
-        notes.update(fields)
+    notes_of(request).update(fields)
 
 
 def broken(request: web.BaseRequest, reason: str) -> None:
     """Note why an answer was not completed. The first reason stays: later ones are its consequences."""
-    notes = request.get(_NOTES)
-    if notes is not None:
-        notes.setdefault("broken", reason)
+    notes_of(request).setdefault("broken", reason)
 
 
 def request_id(request: web.BaseRequest) -> str:
     """Return the request's ID: the one that was noted, or else a new one."""
-    notes = request.setdefault(_NOTES, {})
-    if not notes.get("request_id"):
-        notes["request_id"] = f"req-{uuid4()}"
-    return str(notes["request_id"])
+    notes = notes_of(request)
+    found: str | None = notes.get("request_id")
+    if not found:
+        if not _unused_ids:
+            _unused_ids.extend(_new_ids())
+        found = notes["request_id"] = _unused_ids.pop()
+    return found
+
+
+def _new_ids() -> list[str]:
+    """Each has a UUID of version 4."""
+    return [
+        f"req-{one[:8]}-{one[8:12]}-4{one[13:16]}-{_VARIANTS[one[16]]}{one[17:20]}-{one[20:]}"
+        for one in os.urandom(16 * _IDS_AT_ONCE).hex(" ", 16).split()
+    ]
 
 
 def given_id(request: web.BaseRequest) -> str | None:
@@ -63,41 +79,37 @@ def given_id(request: web.BaseRequest) -> str | None:
     return given if given is not None and _ID.fullmatch(given) else None
 
 
-def logged(api: str, *, reads: Collection[str] = ()) -> Middleware:
-    """Return the middleware. `api` names the listener; routes with a path in `reads` never change anything."""
+class RequestLog:
+    """`api` names the listener; routes with a path in `reads` never change anything. A request `began` at a time of the
+    performance counter."""
 
-    @web.middleware
-    async def log(request: web.Request, handler: Handler) -> web.StreamResponse:
-        if _NOTES in request:  # an outer application writes the line
-            return await handler(request)
-        notes: dict[str, Any] = {}
-        request[_NOTES], began = notes, time.monotonic()
-        try:
-            response = await handler(request)
-        except web.HTTPException as refusal:
-            notes.setdefault("reason", refusal.text)
-            write(request, refusal, began)
-            raise
-        except BaseException as error:
-            broken(request, _cause(error))
-            write(request, None, began)
-            raise
-        is_plain_read = request.method in _READS and response.status < 400 and "broken" not in notes
+    def __init__(self, api: str, reads: Collection[str]) -> None:
+        self._api, self._reads = api, reads
+
+    def answered(self, request: web.Request, response: web.StreamResponse, began: float) -> None:
+        is_plain_read = request.method in _READS and response.status < 400 and "broken" not in notes_of(request)
         if not is_plain_read or logs.REQUESTS.isEnabledFor(logging.DEBUG):
-            write(request, response, began)
-        return response
+            self._write(request, response, began)
 
-    def write(request: web.Request, response: web.StreamResponse | None, began: float) -> None:
-        notes, status = request[_NOTES], None if response is None else response.status
+    def raised(self, request: web.Request, error: BaseException, began: float) -> None:
+        if isinstance(error, web.HTTPException):
+            notes_of(request).setdefault("reason", error.text)
+            self._write(request, error, began)
+        else:
+            broken(request, _cause(error))
+            self._write(request, None, began)
+
+    def _write(self, request: web.Request, response: web.StreamResponse | None, began: float) -> None:
+        notes, status = notes_of(request), None if response is None else response.status
         resource = request.match_info.route.resource
-        is_read = request.method in _READS or (resource is not None and resource.canonical in reads)
+        is_read = request.method in _READS or (resource is not None and resource.canonical in self._reads)
         path, cut = request.rel_url.raw_path[:_PATH_CHARS_MAX], notes.pop("broken", None)
         outcome = notes.pop("outcome", None) or _outcome(path, status, is_read=is_read, is_cut=cut is not None)
         if outcome == "read" and not logs.REQUESTS.isEnabledFor(logging.DEBUG):
             return
         request_id(request)
-        fields: dict[str, Any] = {**_FIRST, "api": api, "method": request.method, "path": path, "status": status}
-        fields |= {"client": request.remote or None, "ms": round((time.monotonic() - began) * 1000), **notes}
+        fields: dict[str, Any] = {**_FIRST, "api": self._api, "method": request.method, "path": path, "status": status}
+        fields |= {"client": request.remote or None, "ms": round((time.perf_counter() - began) * 1000), **notes}
         if request.body_exists:
             fields["received_bytes"] = request.content.total_bytes
         if status == 201 and response is not None and "Location" in response.headers:
@@ -105,8 +117,6 @@ def logged(api: str, *, reads: Collection[str] = ()) -> Middleware:
         if cut is not None:
             fields["reason"] = "; ".join(filter(None, (fields.get("reason"), cut)))
         logs.request_ended(outcome, "request", fields, is_error=status == 500)
-
-    return log
 
 
 def _outcome(path: str, status: int | None, *, is_read: bool, is_cut: bool) -> logs.Outcome:

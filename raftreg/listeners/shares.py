@@ -31,6 +31,15 @@ class Shares:
         self._taken += count
         self._own[caller] = self._own.get(caller, 0) + count
 
+    def take_if_free(self, caller: str) -> bool:
+        """Give the caller one, if it may take it now."""
+        own = self._own.get(caller, 0) + 1
+        if own > self.total - self._taken:
+            return False
+        self._own[caller] = own
+        self._taken += 1
+        return True
+
     def give_back(self, caller: str, count: int = 1) -> None:
         """The caller needs them no longer."""
         self._taken -= count

@@ -8,6 +8,8 @@ from collections import deque
 
 # Of an iteration that took long, each such time allows one more piece of work of at most a millisecond.
 _SPARE_EVERY_S = 0.01
+# After each such run of turns without another caller's, a caller may begin `at_once` more in an iteration.
+_RUN_TURNS = 64
 
 
 def spare_turns(since: float) -> int:
@@ -25,10 +27,15 @@ class Turns:
 
     With `every_s` it may begin so many in that time instead. If the pieces are `short`, a millisecond at most, the
     callers also share the `spare_turns`.
+
+    Waiting costs more than a short read. So while a caller stays alone, its number grows up to `alone_max`. The first
+    turn of another caller ends that.
     """
 
-    def __init__(self, at_once: int, every_s: float = 0.0, *, short: bool = False) -> None:
+    def __init__(self, at_once: int, every_s: float = 0.0, *, short: bool = False, alone_max: int = 0) -> None:
         self._at_once, self._every_s, self._short = at_once, every_s, short
+        self._alone_max = max(at_once, alone_max)
+        self._last, self._run = "", 0  # who had the last turn, and how many in a row
         self._begun: dict[str, int] = {}
         self._waiting: dict[str, deque[asyncio.Future[None]]] = {}
 
@@ -47,12 +54,18 @@ class Turns:
         begun = self._begun.get(caller)
         if begun is None:
             self._go_on(caller)
-        if (begun or 0) < self._at_once:
-            self._begun[caller] = (begun or 0) + 1
+            begun = 0
+        if begun < self._at_once or (begun < self._allowed(caller) and not self._waiting.get(caller)):
+            self._begun[caller] = begun + 1
+            self._last, self._run = caller, self._run + 1 if caller == self._last else 1
             return None
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting.setdefault(caller, deque()).append(turn)
         return turn
+
+    def _allowed(self, caller: str) -> int:
+        runs = self._run // _RUN_TURNS if caller == self._last else 0
+        return min(self._alone_max, self._at_once * (1 + runs))
 
     def _next(self, caller: str, since: float) -> None:
         """A new iteration, or the next `every_s`."""
@@ -62,12 +75,14 @@ class Turns:
             del self._begun[caller]
             return
         begun, spare = 0, spare_turns(since + self._every_s) // len(self._begun) if self._short else 0
-        while waiting and begun < self._at_once + spare:
+        allowed = self._allowed(caller) + spare
+        while waiting and begun < allowed:
             turn = waiting.popleft()
             if not turn.done():  # its client has not gone
                 turn.set_result(None)
                 begun += 1
         self._begun[caller] = begun
+        self._last, self._run = caller, self._run + begun if caller == self._last else begun
         self._go_on(caller)
 
     def _go_on(self, caller: str) -> None:

@@ -41,6 +41,7 @@ class Policy:
         directories: Sequence[Path] | None = None,
     ) -> None:  # fmt: skip
         self.file = file
+        self.version = 0  # rises with each `reload`
         self.directories = policy_files.directories_beside(file) if directories is None else directories
         self._rules = Rules(policy_files.written_rules(file, self.directories, overrides or {}))
         options = cfg.ConfigOpts()
@@ -52,6 +53,7 @@ class Policy:
     def reload(self, fresh: "Policy") -> None:
         """Use the rules of `fresh` from now on."""
         self.file, self.directories, self._rules = fresh.file, fresh.directories, fresh._rules
+        self.version += 1
         self._decide.cache_clear()
         self._decide_by_access.cache_clear()
 

@@ -32,6 +32,7 @@ class PropertyProtections:
         if not isinstance(rows, list | tuple):
             raise ConfigError("property_protections must be a list of tables: write [[property_protections]]")
         self._protections: list[_Protection] = []
+        self.version = 0  # rises with each `reload`
         for number, row in enumerate(rows, 1):
             key = f"property_protections[{number}]"
             protection = _protection(row, key)
@@ -43,6 +44,7 @@ class PropertyProtections:
     def reload(self, fresh: "PropertyProtections") -> None:
         """Use the protections of `fresh` from now on."""
         self._protections = fresh._protections
+        self.version += 1
 
     def allows(self, operation: str, who: Identity, name: str) -> bool:
         """Whether `who` may do `operation`, one of OPERATIONS, on the property `name`."""

@@ -1,6 +1,6 @@
 """What the handlers of the Images API share: the client's identity, JSON bodies and answers, links.
 
-Handlers raise the errors of `zonegw.errors`; the middleware in `zonegw.api.app` turns them into answers.
+Handlers raise the errors of `zonegw.errors`; `zonegw.api.refusals` turns them into answers.
 """
 
 import asyncio
@@ -14,7 +14,6 @@ from urllib.parse import quote
 import orjson
 from aiohttp import web
 
-from raftreg.listeners.answers import LongResponse
 from raftreg.listeners.decoding import Decoding
 from raftreg.listeners.request_log import request_id
 from zonegw.access.identity import Identity
@@ -83,16 +82,15 @@ class _ImageList:
         return [*self._pieces, b"".join([*self._begun, end])]
 
 
-async def images_response(
+async def images_text(
     request: web.Request, turns: Turns, encode: Callable[[Image], bytes], images: list[Image],
     **others: str,
-) -> web.StreamResponse:  # fmt: skip
-    """The answer `{"images": [...], **others}`. A large page is encoded image by image: at once it would hold up other
-    requests."""
+) -> list[bytes]:  # fmt: skip
+    """The pieces of `{"images": [...], **others}`. A large page is encoded image by image: at once it would hold up
+    other requests."""
     text = _ImageList()
     await turns.apply(identity(request).project, lambda image: text.add(encode(image)), images)
-    pieces = text.ended(others)
-    return encoded_response(pieces[0]) if len(pieces) == 1 else LongResponse(pieces, "application/json")
+    return text.ended(others)
 
 
 async def whole_body(request: web.Request, limits: Limits) -> bytes:

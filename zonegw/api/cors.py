@@ -1,7 +1,6 @@
 """Cross-origin resource sharing: lets web pages of other origins, like Horizon, use the API from a browser."""
 
 from aiohttp import web
-from aiohttp.typedefs import Handler
 
 from zonegw.config.cors import CorsRules
 
@@ -19,20 +18,19 @@ class Cors:
         self._rules = rules
         self._headers = SIMPLE_HEADERS | {name.lower() for name in rules.allow_headers}
 
-    @web.middleware
-    async def preflight(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Answers the question that a browser asks before the request of a page. It comes without a token."""
+    def preflight(self, request: web.Request) -> web.Response | None:
+        """The answer, if this is what a browser asks before the request of a page. That comes without a token."""
         method = request.headers.get("Access-Control-Request-Method")
         names = request.headers.get("Access-Control-Request-Headers", "")
         if request.method != "OPTIONS" or method is None or self._allowed(request) is None:
-            return await handler(request)
+            return None
         wanted = {name.strip().lower() for name in names.split(",") if name.strip()}
         if method not in self._rules.allow_methods or not wanted <= self._headers:
             return web.Response()  # without permission
         headers = {"Access-Control-Allow-Methods": method, "Access-Control-Max-Age": str(self._rules.max_age)}
         return web.Response(headers=headers | ({"Access-Control-Allow-Headers": names} if wanted else {}))
 
-    async def stamp(self, request: web.Request, response: web.StreamResponse) -> None:
+    def stamp(self, request: web.Request, response: web.StreamResponse) -> None:
         """Add the headers that let the page read an answer."""
         origin = self._allowed(request)
         response.headers["Vary"] = "Origin"

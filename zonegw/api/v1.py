@@ -14,7 +14,8 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from zonegw.api import v1_headers, v1_query
-from zonegw.api.context import OCTETS, caller, content_type, identity, images_response, json_body, json_response
+from zonegw.api.cached_pages import CachedPages, Made
+from zonegw.api.context import OCTETS, caller, content_type, identity, images_text, json_body, json_response
 from zonegw.api.data_transfer import Downloads, has_data, received
 from zonegw.api.v1_headers import Meta
 from zonegw.blobs.steps import Body, in_steps
@@ -47,6 +48,7 @@ class ImagesV1:
     stores: StoreNames
     downloads: Downloads
     metrics: GatewayMetrics
+    pages: CachedPages
 
     def routes(self) -> list[web.RouteDef]:
         counted = self._counted
@@ -77,16 +79,15 @@ class ImagesV1:
     # Lists.
 
     async def index(self, request: web.Request) -> web.StreamResponse:
-        return await self._listed(request, v1_headers.summary)
+        return await self.pages.answer(request, partial(self._page, v1_headers.summary))
 
     async def detail(self, request: web.Request) -> web.StreamResponse:
-        return await self._listed(request, v1_headers.document)
+        return await self.pages.answer(request, partial(self._page, v1_headers.document))
 
-    async def _listed(self, request: web.Request, shown: Callable[[Image], dict[str, Any]]) -> web.StreamResponse:
+    async def _page(self, shown: Callable[[Image], dict[str, Any]], request: web.Request) -> Made:
         query = v1_query.parse(self.images.projects.query(request.query.items()), identity(request), self.limits)
-        async with self.images.turns.listing(identity(request).project):
-            found = [*map(self.images.projects.shown, await read_full_page(self.images, identity(request), query))]
-            return await images_response(request, self.images.turns, lambda image: orjson.dumps(shown(image)), found)
+        found = [*map(self.images.projects.shown, await read_full_page(self.images, identity(request), query))]
+        return await images_text(request, self.images.turns, lambda image: orjson.dumps(shown(image)), found), True
 
     # One image.
 

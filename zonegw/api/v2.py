@@ -10,6 +10,7 @@ import orjson
 from aiohttp import web
 
 from zonegw.access.identity import Identity
+from zonegw.api.cached_pages import CachedPages, Made
 from zonegw.api.context import (
     OCTETS,
     Links,
@@ -17,7 +18,7 @@ from zonegw.api.context import (
     content_type,
     encoded_response,
     identity,
-    images_response,
+    images_text,
     json_body,
     json_response,
 )
@@ -52,6 +53,7 @@ class ImagesV2:
     # Headers that list import methods and stores, for the answer to a create.
     import_headers: Callable[[], dict[str, str]]
     show_locations: bool
+    pages: CachedPages
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -68,14 +70,20 @@ class ImagesV2:
     # Metadata.
 
     async def list(self, request: web.Request) -> web.StreamResponse:
+        return await self.pages.answer(request, self._page, variant=request.headers.get(ATTRIBUTES_HEADER) == "all")
+
+    async def _page(self, request: web.Request) -> Made:
+        who = identity(request)
         query = parse_query(self.images.projects.query(request.query.items()), self.limits)
         pairs = [(name, value) for name, value in request.query.items() if name != "marker"]
         others = {"first": _link(pairs), "schema": "/v2/schemas/images"}
-        async with self.images.turns.listing(identity(request).project):
-            found = await read_page(self.images, identity(request), query)
-            if found.next_marker is not None:
-                others["next"] = _link([*pairs, ("marker", found.next_marker)])
-            return await images_response(request, self.images.turns, self._encoder(request), found.images, **others)
+        found = await read_page(self.images, who, query)
+        if found.next_marker is not None:
+            others["next"] = _link([*pairs, ("marker", found.next_marker)])
+        pieces = await images_text(request, self.images.turns, self._encoder(request), found.images, **others)
+        # The URL of a location comes from its data store, not from the database.
+        may_have_urls = (self.show_locations or who.is_service) and any(one["locations"] for one in found.images)
+        return pieces, not may_have_urls
 
     async def create(self, request: web.Request) -> web.Response:
         uuid, attributes, properties, tags = parse_create(await json_body(request, self.limits), self.limits)

@@ -206,6 +206,9 @@ class LocalStore(Store):
             self._committed = _LocalTxn(self.env.begin(), self._dbs, self._report)
         return self._committed
 
+    def version(self) -> object:
+        return self._committed or self.committed()  # each commit has a view of its own
+
     @contextmanager
     def transaction(self, *, grows: bool = False, reserved: bool = False) -> Iterator[Txn]:
         parent = self._write_txn()

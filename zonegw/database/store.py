@@ -199,6 +199,10 @@ class Store(ABC):
         """A view of what is on the disk, for clients. Valid until the next await; it never waits for a commit."""
 
     @abstractmethod
+    def version(self) -> object:
+        """A value, not None, that stays equal only for as long as `committed` shows the same rows."""
+
+    @abstractmethod
     def transaction(self, *, grows: bool = False, reserved: bool = False) -> AbstractContextManager[Txn]:
         """The atomic transaction of one use case; nothing of it is kept if the body raises.
 

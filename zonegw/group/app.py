@@ -15,10 +15,10 @@ from aiohttp.typedefs import Handler
 
 from raftreg.certificates import subject_of
 from raftreg.credentials.invitations import HEADER_CLAIM
+from raftreg.listeners.admission import Admission
 from raftreg.listeners.answers import Answers
-from raftreg.listeners.connections import Connections
 from raftreg.listeners.pace import incoming
-from raftreg.listeners.request_log import given_id, logged, note
+from raftreg.listeners.request_log import given_id, note
 from zonegw.api.data_transfer import PIECE_BYTES
 from zonegw.blobs.checks import Copy
 from zonegw.config.limits import Limits
@@ -44,24 +44,21 @@ _DELETED_MAX = 4096
 
 def build_group_app(
     routes: list[web.RouteDef], forwarded: Mapping[str, web.Application], replica: Replica, limits: Limits,
-    connections: Connections, answers: Answers,
+    answers: Answers,
 ) -> web.Application:  # fmt: skip
     """The application, with the routes of `PeerHandlers` and the applications for forwarded requests by prefix."""
 
     @web.middleware
     async def answer(request: web.Request, handler: Handler) -> web.StreamResponse:
-        with connections.serving(request.protocol):
-            try:
-                _check_caller(request, replica)
-                response = await handler(request)
-            except GatewayError as error:
-                note(request, code=error.code, reason=str(error))
-                response = web.Response(status=error.http_status, text=str(error))
-            await answers.send(request, response)
-        return response
+        try:
+            _check_caller(request, replica)
+            return await handler(request)
+        except GatewayError as error:
+            note(request, code=error.code, reason=str(error))
+            return web.Response(status=error.http_status, text=str(error))
 
-    log = logged("group", reads=(TOKENS_PATH, STEPS_PATH + "/{kind}", COPIES_PATH + "/{store}"))
-    app = web.Application(middlewares=[log, answer], client_max_size=limits.json_body_max_bytes)
+    admission = Admission("group", answers, reads=(TOKENS_PATH, STEPS_PATH + "/{kind}", COPIES_PATH + "/{store}"))
+    app = admission.application(answer, body_max_bytes=limits.json_body_max_bytes)
     app.add_routes(routes)
     for prefix, part in forwarded.items():
         app.add_subapp(prefix, part)

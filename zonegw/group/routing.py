@@ -22,9 +22,9 @@ from raftreg.listeners.request_log import CURRENT_ID, note, request_id
 from raftreg.raft.clock import now
 from zonegw.access.identity import Identity
 from zonegw.api import data_transfer
-from zonegw.api.app import message_in
 from zonegw.api.context import BASE_URL, IDENTITY, WAIT_S, Links, whole_body
 from zonegw.api.data_transfer import received
+from zonegw.api.refusals import message_in
 from zonegw.blobs.steps import Body, declared_body
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules

@@ -109,7 +109,7 @@ class LeaderReports:
 
 
 class GroupStatus:
-    """What `zonegw.api.app.Status` asks for."""
+    """What `zonegw.api.admission.Status` asks for."""
 
     def __init__(
         self, config: Config, replica: Replica, roles: Roles, peers: Peers, reports: LeaderReports, repair: Repair
@@ -143,6 +143,9 @@ class GroupStatus:
         feed = self._roles.current.core.feed
         known = feed.measured_staleness_s(), self._reports.staleness_s(), feed.staleness_s()
         return next((age_s for age_s in known if age_s is not None), None)
+
+    def is_retired(self) -> bool:
+        return self._roles.current.core.status.is_retired()
 
     def cursor(self) -> str:
         return self._roles.current.core.status.cursor()

@@ -199,6 +199,9 @@ class ReplicatedStore(Store):
     def committed(self) -> Txn:
         return self._rows
 
+    def version(self) -> object:
+        return self._log.view().get(state.HEAD) or b""  # it has the applied index
+
     @contextmanager
     def transaction(self, *, grows: bool = False, reserved: bool = False) -> Iterator[Txn]:
         if not self._leads:

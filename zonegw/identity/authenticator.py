@@ -35,7 +35,7 @@ class Credentials:
     path: str
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Client:
     """`is_cached`: Keystone could not be asked, and has confirmed the token before."""
 
@@ -71,6 +71,13 @@ class Authenticator:
     def tokens_file_problem(self) -> str | None:
         return None if self._tokens is None else self._tokens.problem()
 
+    def known(self, token: str | None) -> Client | None:
+        """The client of a request without a service token, if that is certain at once. Otherwise use `identify`."""
+        if not token:
+            return None
+        client = self._static(token) or (self._keystone.known(token) if self._keystone else None)
+        return self._mapped(client) if client and self._projects else client
+
     async def identify(self, shown: Credentials) -> Client:
         """The client. Raises Unauthenticated, Forbidden, and Unavailable if Keystone must be asked and can't be."""
         try:
@@ -79,16 +86,23 @@ class Authenticator:
             if self._keystone is not None:
                 error.challenge = self._keystone.challenge
             raise
+        return self._mapped(client)
+
+    def _mapped(self, client: Client) -> Client:
         project = self._projects.get(client.identity.project)
         return client if project is None else replace(client, identity=replace(client.identity, project=project))
 
+    def _static(self, token: str) -> Client | None:
+        if self._tokens is None:
+            return None
+        # glanceclient sends tokens percent-encoded.
+        found = self._tokens.find(token) or ("%" in token and self._tokens.find(unquote(token)))
+        return Client(found) if found else None
+
     async def _identify(self, shown: Credentials) -> Client:
         token = shown.token
-        if token and self._tokens is not None:
-            # glanceclient sends tokens percent-encoded.
-            found = self._tokens.find(token) or ("%" in token and self._tokens.find(unquote(token)))
-            if found:
-                return Client(found)
+        if token and (client := self._static(token)):
+            return client
         if token and self._keystone is not None:
             return await self._keystone.identify(shown)
         if self._everyone is not None:
@@ -115,6 +129,19 @@ class KeystoneTokens:
         self._service_roles = {role.lower() for role in config.service_token_roles}
         self._asking: dict[tuple[str, bool], asyncio.Task[_Known]] = {}
         self.challenge = f'Keystone uri="{config.url}"'
+
+    def known(self, shown: str) -> Client | None:
+        """The client, if Keystone has confirmed the token lately and it is good for every request."""
+        known = self._fresh(unquote(shown), by_service=False)
+        if known is None or known.seen["project"] is None or known.seen["access_rules"] is not None:
+            return None
+        return known.client
+
+    def _fresh(self, token: str, *, by_service: bool) -> _Known | None:
+        known = self._known.get(token)
+        if known is None or self._clock() - known.asked_at > self._config.token_cache_max_s:
+            return None
+        return known if self._is_current(known.seen, by_service=by_service) else None
 
     async def identify(self, shown: Credentials) -> Client:
         """The client. Raises Unauthenticated, Forbidden, Unavailable."""
@@ -149,12 +176,7 @@ class KeystoneTokens:
     async def _find(self, shown: str, sender: str, *, by_service: bool) -> _Known:
         """What is known about a token. `by_service`: it may have expired."""
         token = unquote(shown)
-        known = self._known.get(token)
-        if (
-            known is not None
-            and self._clock() - known.asked_at <= self._config.token_cache_max_s
-            and self._is_current(known.seen, by_service=by_service)
-        ):
+        if (known := self._fresh(token, by_service=by_service)) is not None:
             return known
         if len(token) > _TOKEN_CHARS_MAX or not token.isascii() or not token.isprintable():
             raise Unauthenticated("the X-Auth-Token is not valid")

@@ -14,10 +14,10 @@ import orjson
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
+from raftreg.listeners.admission import Admission
 from raftreg.listeners.answers import Answers
-from raftreg.listeners.connections import Connections
 from raftreg.listeners.pace import incoming
-from raftreg.listeners.request_log import given_id, logged, note
+from raftreg.listeners.request_log import given_id, note
 from raftreg.listeners.shares import Shares
 from zonegw.blobs import keys
 from zonegw.blobs.data import Data
@@ -55,17 +55,14 @@ CALLER = web.RequestKey("caller", str)
 
 
 def build_interzone_app(
-    routes: list[web.RouteDef], connections: Connections, answers: Answers, zone: str, zone_rows: Callable[[], Txn]
+    routes: list[web.RouteDef], answers: Answers, zone: str, zone_rows: Callable[[], Txn]
 ) -> web.Application:
     """The listener's application, with the routes of `InterzoneHandlers`."""
 
     @web.middleware
-    async def answer(request: web.Request, handler: Handler) -> web.StreamResponse:
-        with connections.serving(request.protocol):
-            await connections.turn(request.protocol)
-            response = await handler(request)
-            await answers.send(request, response)
-        return response
+    async def in_turn(request: web.Request, handler: Handler) -> web.StreamResponse:
+        await answers.connections.turn(request.protocol)
+        return await handler(request)
 
     @web.middleware
     async def no_retired_zone(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -75,7 +72,7 @@ def build_interzone_app(
             raise Forbidden(f"zone {request[CALLER]} is retired: its gateways get and put no data")
         return await handler(request)
 
-    app = web.Application(middlewares=[logged("interzone"), answer, _gateways_only, _refusing, no_retired_zone])
+    app = Admission("interzone", answers).application(in_turn, _gateways_only, _refusing, no_retired_zone)
     app.add_routes(routes)
     return app
 

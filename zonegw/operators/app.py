@@ -12,7 +12,9 @@ import orjson
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from raftreg.listeners.request_log import logged, note
+from raftreg.listeners.admission import Admission
+from raftreg.listeners.answers import Answers
+from raftreg.listeners.request_log import note
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, GatewayError
 
@@ -25,9 +27,14 @@ class Handlers(Protocol):
     def routes(self) -> list[web.RouteDef]: ...
 
 
-def build_operators_app(routes: Iterable[web.RouteDef], limits: Limits) -> web.Application:
-    """The application with the routes of all nouns."""
-    app = web.Application(middlewares=[logged("operators"), _answering], client_max_size=limits.json_body_max_bytes)
+def build_operators_app(
+    routes: Iterable[web.RouteDef], limits: Limits, answers: Answers | None = None
+) -> web.Application:
+    """The application with the routes of all nouns. Without `answers`, an outer one admits its requests."""
+    if answers is None:
+        app = web.Application(middlewares=[_answering], client_max_size=limits.json_body_max_bytes)
+    else:
+        app = Admission("operators", answers).application(_answering, body_max_bytes=limits.json_body_max_bytes)
     app.add_routes(routes)
     return app
 

@@ -38,3 +38,17 @@ async def test_turns_can_have_a_longest_rate() -> None:
     began = loop.time()
     await asyncio.gather(*(turns.begin("a") for _ in range(4)), turns.begin("b"))
     assert loop.time() - began >= 3 * 0.005
+
+
+async def test_a_caller_that_stays_alone_begins_more_at_once_until_another_comes() -> None:
+    turns = Turns(2, alone_max=8)
+
+    async def begun_at_once() -> int:
+        waits = [turns.queue("a") for _ in range(100)]
+        await asyncio.gather(*filter(None, waits))
+        await asyncio.sleep(0)
+        return waits.count(None)
+
+    assert [await begun_at_once() for _ in range(4)] == [2, 4, 8, 8]
+    await turns.begin("b")
+    assert await begun_at_once() == 2

@@ -22,7 +22,7 @@ from zonegw import errors
 from zonegw.access.visibility import MEMBER_STATUSES
 from zonegw.api import schema as images_schema
 from zonegw.api import v1_headers, v1_query
-from zonegw.api.app import OPEN_ROUTES
+from zonegw.api.admission import OPEN_ROUTES
 from zonegw.api.context import OCTETS
 from zonegw.api.discovery import OPENAPI
 from zonegw.api.metadef_schemas import METADEF_SCHEMAS

@@ -1,0 +1,132 @@
+"""Admission to the registry's API: it limits requests, checks their callers, and turns errors into answers.
+
+Followers forward writes to the leader. Without a leader, writes wait for the next one.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from raftreg import errors
+from raftreg.api.console import refuse_other_sites
+from raftreg.api.context import PATIENCE, Context
+from raftreg.api.forward import Forwarder
+from raftreg.listeners.admission import Admission, Route
+from raftreg.listeners.answers import Answers
+from raftreg.listeners.request_log import note, request_id
+from raftreg.listeners.shares import Shares
+from raftreg.protocol import wire
+
+logger = logging.getLogger("raftreg.api.app")  # the name by which operators filter these lines
+
+_NO_FORWARD = frozenset({"GET", "HEAD"})
+_CHANGE_NOTHING = [f"{wire.PREFIX}/{path}" for path in ("images/fates", "images/by-data", "zones/{zone}/heartbeat")]
+
+
+class RegistryAdmission(Admission):
+    """The step around every handler of one peer."""
+
+    def __init__(self, context: Context, forwarder: Forwarder, answers: Answers) -> None:
+        super().__init__("registry", answers, context.metrics.requests, reads=_CHANGE_NOTHING)
+        self._context, self._forwarder = context, forwarder
+        self._running = Shares(context.limits.requests_max)
+
+    async def answer(self, request: web.Request, handler: Handler, route: Route) -> web.StreamResponse:
+        context, connections, protocol = self._context, self._connections, request.protocol
+        if not context.config.api_tls:  # only this machine's operators reach it
+            connections.identified(protocol, "local")
+        if is_read := request.method in _NO_FORWARD:  # writes wait for a commit, which they should share
+            await connections.turn(protocol)
+        context.served += 1
+        if not self._running.take_if_free(owner := connections.owner(protocol)):
+            refusal = errors.TooManyRequests("too many requests of this client at once (limits.requests_max)")
+            return self._ending(_failure(context, request, refusal))
+        context.running += 1
+        try:
+            context.admit(request, route.name)
+            refuse_other_sites(request, context.config)
+            return self._ending(await (handler(request) if is_read else self._at_the_leader(request, handler)))
+        except ConnectionError:
+            raise  # the client has disconnected
+        except Exception as error:
+            return self._ending(_failure(context, request, _own_error(context, request, error)))
+        finally:
+            self._running.give_back(owner)
+            context.running -= 1
+            context.free_room(request)
+
+    def without_room(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
+        refusal = errors.TooManyRequests("too many answers that were not read (limits.answers_max_bytes)")
+        return _failure(self._context, request, refusal)
+
+    def _ending(self, response: web.StreamResponse) -> web.StreamResponse:
+        if self._context.stopping and not response.prepared:
+            response.force_close()
+        return response
+
+    async def _at_the_leader(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Handle a write here, or forward it to the leader.
+
+        A write that finds no leader was surely not applied: it is tried again with the next leader, until
+        `leader_wait_s` after it arrived.
+        """
+        leadership, forwarder = self._context.leadership, self._forwarder
+        hopped = wire.HEADER_HOP in request.headers
+        # The forwarding peer does the waiting, so that the waits of two peers don't add up.
+        until = leadership.patience(0.0 if hopped else None)
+        PATIENCE.set(until)
+        while True:
+            version = leadership.version
+            try:
+                return await handler(request)
+            except errors.NotLeader as not_leader:
+                here = not_leader
+            try:
+                return await forwarder.forward(request, here)
+            except (errors.NotLeader, errors.NoQuorum):
+                if hopped or not forwarder.reaches(here.leader) or not await leadership.changed(version, until):
+                    raise
+
+
+def _own_error(context: Context, request: web.Request, error: Exception) -> errors.RegistryError:
+    if isinstance(error, errors.RegistryError):
+        return error
+    if isinstance(error, web.HTTPException):
+        return _translated(context, request, error)
+    logger.error("%s %s failed (%s)", request.method, request.path, request_id(request), exc_info=error)
+    return errors.InternalError(f"{type(error).__name__}; the log of peer {context.peer_name} has the details")
+
+
+def _translated(context: Context, request: web.Request, http: web.HTTPException) -> errors.RegistryError:
+    """Return the registry's error for one of aiohttp."""
+    if http.status == 413:
+        return errors.TooLarge(f"the body is larger than {context.limits.body_bytes_max} bytes; send several requests")
+    if http.status == 404:
+        return errors.NotFound(f"no such route: {request.path[:200]}", code="unknown_route")
+    if isinstance(http, web.HTTPMethodNotAllowed):
+        allowed = ", ".join(sorted(http.allowed_methods))
+        return _MethodNotAllowed(f"this route does not support {request.method}; use {allowed}", allowed=allowed)
+    return errors.BadRequest(http.reason)
+
+
+class _MethodNotAllowed(errors.RegistryError):
+    """The route exists with other methods."""
+
+    code = "method_not_allowed"
+    http_status = 405
+
+
+def _failure(context: Context, request: web.Request, error: errors.RegistryError) -> web.Response:
+    note(request, code=error.code, reason=error.message)
+    headers = {}
+    if error.http_status in (429, 503):
+        headers["Retry-After"] = str(errors.RETRY_AFTER_S)
+    if isinstance(error, errors.OutcomeUnknown) and wire.HEADER_KEY in request.headers:
+        error.details.setdefault("key", request.headers[wire.HEADER_KEY])
+    response = context.answer(request, error.to_wire(), error.http_status, headers)
+    if isinstance(error, errors.CertificateRevoked):
+        response.force_close()  # the next connection may have a new certificate
+    return response

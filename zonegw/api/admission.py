@@ -1,0 +1,215 @@
+"""Admission to the Images API: who asks, when the request may begin, and the headers of every answer."""
+
+import re
+from typing import Protocol
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from raftreg.console import page
+from raftreg.listeners.admission import Admission, Route
+from raftreg.listeners.answers import Answers
+from raftreg.listeners.monitoring import PROBE_PATHS
+from raftreg.listeners.request_log import CURRENT_ID, given_id, notes_of, request_id
+from raftreg.listeners.shares import Shares
+from raftreg.listeners.turns import Turns
+from zonegw.api.context import IDENTITY, IS_STALE, WAIT_S, Links
+from zonegw.api.cors import Cors
+from zonegw.api.discovery import CURRENT, SUPPORTED
+from zonegw.api.monitoring import OPERATORS_ROUTES, Monitored, is_from_this_machine
+from zonegw.api.refusals import answer_to
+from zonegw.api.retired import is_still_served
+from zonegw.config.gateway import Config
+from zonegw.config.limits import Limits
+from zonegw.errors import BadRequest, Forbidden, GatewayError, Unavailable, UnsupportedMediaType, ZoneRetired
+from zonegw.fair_queue import PROJECT, FairQueue
+from zonegw.identity.authenticator import Authenticator, Client, Credentials
+from zonegw.metrics import TRANSFERS, GatewayMetrics
+
+# The feed position of an answer. A client that sends it back never reads an older catalogue, from any gateway.
+REVISION = "X-Zonegw-Revision"
+# "cached": Keystone could not be asked, and the token is one that it has confirmed before.
+IDENTITY_HEADER = "X-Zonegw-Identity"
+_IS_CACHED = web.RequestKey("is_cached", bool)
+# Of one address in one iteration of the event loop. They take a quarter of a millisecond.
+_HEALTH_CHECKS_AT_ONCE = 4
+# Canonical paths that need no token.
+OPEN_ROUTES = frozenset({
+    "/", "/versions", "/v2", "/healthcheck", *PROBE_PATHS, "/zonegw/v1/openapi.json", "/{other}", *page.ROUTES,
+})  # fmt: skip
+_WRITES = frozenset({"POST", "PUT", "PATCH", "DELETE"})
+
+
+class Status(Monitored, Protocol):
+    """State of the gateway, and how current its catalogue is."""
+
+    @property
+    def state(self) -> str: ...
+
+    def is_retired(self) -> bool: ...
+
+    def staleness_s(self) -> float | None: ...
+
+    def cursor(self) -> str: ...
+
+    async def reached(self, cursor: str) -> None: ...
+
+
+class ImagesAdmission(Admission):
+    """Requires a valid token for all but OPEN_ROUTES, and for OPERATORS_ROUTES an administrator's unless the client is
+    on this machine. No request costs more than a few headers before that."""
+
+    def __init__(
+        self, config: Config, status: Status, metrics: GatewayMetrics, authenticator: Authenticator, answers: Answers
+    ) -> None:
+        super().__init__("images", answers, metrics.requests)
+        self._config, self._status, self._metrics, self._authenticator = config, status, metrics, authenticator
+        self._cors = Cors(config.cors) if config.cors.allowed_origin else None
+        self._links = Links(config.public_url, config.trusted_proxies)
+        self._health_checks = Turns(_HEALTH_CHECKS_AT_ONCE)
+        # Requests that wait hold connections, of which other projects need some too.
+        self._admitted = Shares(self._connections.open_max)
+        self._running = FairQueue(config.limits.requests_max, "requests (limits.requests_max)")
+
+    def rewritten(self, request: web.Request) -> web.Request | None:
+        """Serves `//v2/images` and `/v2.0/images` as `/v2/images`: an endpoint in a catalogue may end in a slash, or
+        name a minor version."""
+        url = request.rel_url
+        if (given := url.raw_path).startswith("/v2/") and "//" not in given:
+            return None
+        path = re.sub("/{2,}", "/", given)
+        version, slash, rest = path[1:].partition("/")
+        if slash and version in (CURRENT, *SUPPORTED):
+            path = f"/v2/{rest}"
+        return None if path == given else request.clone(rel_url=url.with_path(path, encoded=True, keep_query=True))
+
+    async def answer(self, request: web.Request, handler: Handler, route: Route) -> web.StreamResponse:
+        path = route.path
+        try:
+            begin(request, self._config.limits)
+            if self._cors is not None and (permission := self._cors.preflight(request)) is not None:
+                return permission
+            if self._status.is_retired() and not is_still_served(request.path):
+                raise ZoneRetired(self._config.zone)
+            if path in OPEN_ROUTES or (path in OPERATORS_ROUTES and is_from_this_machine(request, self._links)):
+                await self._turn_without_token(request, path)
+                return await handler(request)
+            caller = self._admit(request, self._known(request) or await self._identified(request), path)
+            return await self._in_turn(request, handler, caller, route.name not in TRANSFERS)
+        except ConnectionResetError:
+            raise
+        except Exception as error:
+            return answer_to(request, error)
+
+    def without_room(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
+        error = Unavailable("too many answers that were not read (limits.answers_max_bytes)", retry_after_s=1)
+        return answer_to(request, error)
+
+    def stamp(self, request: web.Request, response: web.StreamResponse) -> None:
+        status, headers, kept = self._status, response.headers, request._state  # a miss of `request.get` is slow
+        staleness = status.staleness_s()
+        headers["x-openstack-request-id"] = request_id(request)
+        headers["X-Zonegw-State"] = status.state
+        headers["X-Zonegw-Staleness"] = "unknown" if staleness is None else f"{staleness:.3f}"
+        headers[REVISION] = status.cursor()
+        if _IS_CACHED in kept:
+            headers[IDENTITY_HEADER] = "cached"
+        if kept.get(IS_STALE):
+            headers["X-Zonegw-Stale"] = "no-majority"
+        if self._cors is not None:
+            self._cors.stamp(request, response)
+
+    # Who asks.
+
+    def _known(self, request: web.Request) -> Client | None:
+        """The client, if its token is good without a question to Keystone."""
+        headers, notes = request.headers, notes_of(request)
+        if self._config.trusted_proxies:
+            notes["client"] = self._links.client(request) or request.remote
+        notes["global_request_id"] = given_id(request)
+        return None if "X-Service-Token" in headers else self._authenticator.known(headers.get("X-Auth-Token"))
+
+    async def _identified(self, request: web.Request) -> Client:
+        """Raises what `Authenticator.identify` does."""
+        connections, headers = self._connections, request.headers
+        sender = self._links.client(request) or connections.owner(request.protocol)
+        shown = Credentials(
+            sender, headers.get("X-Auth-Token"), headers.get("X-Service-Token"), request.method, request.path
+        )
+        try:
+            with connections.identifying(request.protocol):
+                return await self._authenticator.identify(shown)
+        except GatewayError:
+            await connections.turn(request.protocol)  # refusals wait for each other, not valid tokens for them
+            raise
+
+    def _admit(self, request: web.Request, client: Client, path: str | None) -> str:
+        """Give the request its identity; returns the caller whose shares it uses. Raises Forbidden and
+        UnsupportedMediaType."""
+        who = request[IDENTITY] = self._config.policy.recognise(client.identity)
+        notes, caller = notes_of(request), f"project {who.project}"
+        notes["user"], notes["project"] = who.user, who.project
+        PROJECT.set(who.project)
+        if client.is_cached:
+            request[_IS_CACHED] = True
+            self._metrics.cached_identities.inc()
+        self._connections.identified(request.protocol, caller)
+        if path in OPERATORS_ROUTES and not who.is_admin:
+            raise Forbidden(f"{path} is for administrators; monitoring reads it at the address monitoring.listen")
+        if request.headers.get("Content-Encoding", "") not in ("", "identity"):
+            raise UnsupportedMediaType("send the body without Content-Encoding")
+        return caller
+
+    # When it begins.
+
+    async def _turn_without_token(self, request: web.Request, path: str | None) -> None:
+        """It needs no place: a balancer may have used its connection for a busy project before."""
+        if path == "/healthcheck" or path in PROBE_PATHS:  # a balancer shares its address with everybody
+            await self._health_checks.begin(self._connections.owner(request.protocol))
+        else:
+            await self._connections.turn(request.protocol)
+
+    async def _in_turn(
+        self, request: web.Request, handler: Handler, caller: str, needs_place: bool
+    ) -> web.StreamResponse:
+        """Transfers need no place here. They have queues of their own, take hours, and their clients poll meanwhile."""
+        if not self._admitted.take_if_free(caller):
+            raise Unavailable("too many requests are waiting (limits.connections_max); try again later")
+        has_place = False
+        try:
+            if needs_place and not self._running.take_if_free(caller):
+                await self._running.take(caller)
+            has_place = needs_place
+            await self._connections.turn(request.protocol)
+            if (seen := request.headers.get(REVISION, "none")) != "none":
+                await self._status.reached(seen)
+            return await handler(request)
+        finally:
+            if has_place:
+                self._running.give_back(caller)
+            self._admitted.give_back(caller)
+
+
+def begin(request: web.Request, limits: Limits) -> None:
+    """What every request needs, also one that another gateway has admitted. Raises BadRequest."""
+    CURRENT_ID.set(request_id(request))
+    header = request.headers.get
+    if not (header("Host", "") + header("X-Forwarded-Host", "") + header("X-Forwarded-Proto", "")).isascii():
+        raise BadRequest("the header Host must be ASCII")
+    if request.method in _WRITES and (wait_s := _registry_wait_s(request, limits)) is not None:
+        request[WAIT_S] = wait_s
+
+
+def _registry_wait_s(request: web.Request, limits: Limits) -> float | None:
+    """The seconds of `?wait=registry&timeout=SECONDS` of a write. Raises BadRequest."""
+    if not request.rel_url.raw_query_string or request.match_info.http_exception is not None:
+        return None
+    wait = request.query.get("wait")
+    if wait not in (None, "registry"):
+        raise BadRequest(f"wait must be registry, not {wait!r:.60}")
+    text, longest = request.query.get("timeout"), limits.registry_wait_max_s
+    if text is None:
+        return longest if wait else None
+    if not re.fullmatch(r"[0-9]{1,6}(\.[0-9]{1,6})?", text) or not 0 < float(text) <= longest:
+        raise BadRequest(f"timeout must be a number of seconds, above 0 and at most {longest:g}, not {text!r:.60}")
+    return float(text) if wait else None

@@ -81,12 +81,12 @@ def load(cloud: Cloud, peer: PeerConfig) -> Generator[tuple[int, int]]:
     with contextlib.closing(Store(peer.data_dir, map_size_bytes=peer.limits.map_size_bytes, sync=False)) as store:
         for command, index, _ in list(store.log_after(machine.applied_index(store.view()))):
             machine.apply(store.view(), index, command[1:] if command.startswith(regular_entry(b"")) else None)
+        floor = max(1, cloud.images - peer.limits.changes_keep_rows)  # only the changes that stay reach the disk
         last: deque[tuple[int, bytes]] = deque(maxlen=2)  # Raft needs two entries, as after a snapshot
         while (head := tables.read_head(store.view())).images < cloud.images:
             for first in range(head.images, cloud.images, _ENTRY_IMAGES)[:_COMMIT_ENTRIES]:
                 now_us, places = time.time_ns() // 1000, range(first, min(first + _ENTRY_IMAGES, cloud.images))
                 last.append(_apply(store, now_us, [cloud.create(place, now_us) for place in places]))
-                floor = max(1, tables.read_head(store.view()).revision - peer.limits.changes_keep_rows)
                 last.append(_apply(store, now_us, [{"op": "compact_changes", "actor": {}, "floor": floor}]))
             log = store.load_log()
             store.delete_log(log[0].log_index, log[-1].log_index)

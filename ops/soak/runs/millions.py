@@ -28,6 +28,7 @@ from ops.soak.load.request_costs import GATEWAY, PEER, ZONE, Pair
 from ops.soak.outcome import Outcome
 from ops.soak.watch import anonymous_bytes
 from raftreg import config, stored_peer
+from raftreg.listeners import garbage
 from raftreg.state import tables
 from raftreg.storage.durable import replace_file
 from raftreg.storage.identity import store_path
@@ -89,6 +90,7 @@ async def _load(pair: Pair) -> Figures:
     async with started(pair.cluster, gateways_run=False) as cluster, cluster.client(_REQUEST_MAX_S) as registry:
         for zone in ZONES:
             await registry.register_zone(zone)
+    garbage.spare_long_lived()  # as a peer does
     said = time.monotonic()
     with contextlib.closing(kept_backups.load(pair.cloud, config.load(cluster.wiring.peer_dir(PEER)))) as commits:
         for images, used_bytes in commits:
@@ -145,6 +147,8 @@ async def _restore(pair: Pair) -> Figures:
     _erase(pair)
     command = ("restore", _backup_file(pair), cluster.wiring.peer_dir(PEER), "--yes")
     await asyncio.to_thread(cluster.raftreg, *command, timeout_s=_COMMAND_MAX_S)
+    with stored_peer.opened(config.load(cluster.wiring.peer_dir(PEER))) as store:
+        images = tables.read_head(store.view()).images
     async with started(cluster, gateways_run=False), cluster.client(_REQUEST_MAX_S) as registry:
         for place in range(cloud.images - 1, -1, -cloud.images // _SAMPLED_IMAGES):
             sent, image = cloud.create(place, 0), dict(await registry.get_image(cloud.uuid(place)))
@@ -153,8 +157,6 @@ async def _restore(pair: Pair) -> Figures:
                 raise RuntimeError(f"the restored {image} is not what {sent} has created")
         await registry.create_image(attributes={"name": "after the restore"})
         status = await registry.status()
-    with stored_peer.opened(config.load(cluster.wiring.peer_dir(PEER))) as store:
-        images = tables.read_head(store.view()).images
-    if images != cloud.images + 1 or status["errors"]:
-        raise RuntimeError(f"the restored registry has {images} images of {cloud.images + 1}: {status}")
+    if images != cloud.images or status["errors"]:
+        raise RuntimeError(f"the restored registry has {images} images of {cloud.images}: {status}")
     return {"used_bytes": status["db"]["used_bytes"], "epoch": status["epoch"]}

@@ -52,12 +52,12 @@ from raftreg.state.values import NUMBER_MAX as NUMBER_MAX
 from raftreg.state.values import (
     Check,
     boolean,
-    check_fields,
     check_list,
     check_map,
     check_unicode,
     identifier,
     integer,
+    map_of,
     octets,
     one_of,
     or_null,
@@ -140,6 +140,7 @@ ATTRIBUTE_VERSIONS_MAX = 256
 check_attributes, check_metadata_size = NARROW.check_attributes, NARROW.check_metadata_size
 _short = text(NAME_CHARS_MAX)
 _number = integer(1)
+_reference = map_of({"number": _number, "uuid": uuid, "sequence": _number})
 
 
 def _numbers(value: Any, name: str) -> None:
@@ -157,24 +158,12 @@ def _checksums(value: Any, name: str) -> None:
 
 def check_reference(value: Any, name: str) -> None:
     """Check a reference to an image. Raises Invalid."""
-    check_fields(value, name, {"number": integer(1), "uuid": uuid, "sequence": integer(1)}, ())
+    _reference(value, name)
     if not value or ("sequence" in value and len(value) > 1):
         raise Invalid(f"{name} must name an image by number, by uuid, by both, or by the sequence of its create")
 
 
 # -- commands -----------------------------------------------------------------------------------------------------
-
-
-def _actor(value: Any, name: str) -> None:
-    if value is None:
-        return
-    check_map(value, name)
-    for key, item in value.items():
-        check = _ACTOR.get(key)
-        if check is None:
-            raise Invalid(f"{name} has the unknown field {shown(key)}; known are {', '.join(_ACTOR)}")
-        if item is not None:
-            check(item, key)
 
 
 def _roles(value: Any, name: str) -> None:
@@ -188,6 +177,7 @@ _ACTOR: Mapping[str, Check] = {
     "certificate": _actor_text, "user": _actor_text, "project": _actor_text, "request_id": _actor_text,
     "zone": identifier, "gateway": identifier, "peer": identifier, "roles": _roles, "admin": boolean,
 }  # fmt: skip
+_actor = or_null(map_of(_ACTOR, nulls=True))
 
 
 def _key(value: Any, name: str) -> None:
@@ -360,26 +350,25 @@ SESSION_OPS = frozenset(("create_image", "update_image", "delete_image"))
 
 
 @cache
-def _checks(level: int, in_session: bool = False) -> Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]]:
-    """Return the fields of all commands at a feature level, without those of higher levels."""
+def _checks(level: int, in_session: bool = False) -> Mapping[str, Check]:
+    """Return the checks of all commands at a feature level, without the fields of higher levels."""
     known = {}
-    of_images = rules_at(level, in_session=in_session).fields()
+    of_level = {**rules_at(level, in_session=in_session).fields(), "atomic": {"operations": _operations(level)}}
     for op, (own, required) in _OPS.items():
         if NEWER.get(op, 1) <= level:
             fields = {name: check for name, check in own.items() if NEWER.get(f"{op}.{name}", 1) <= level}
-            known[op] = ({**_COMMON, **fields, **of_images.get(op, {})}, required)
-    atomic, required = known["atomic"]
-    return known | {"atomic": ({**atomic, "operations": _operations(level)}, required)}
+            known[op] = map_of({**_COMMON, **fields, **of_level.get(op, {})}, required)
+    return known
 
 
 def level_of(command: Command) -> int:
     """Return the feature level that a valid command needs."""
     level = max(map(level_of, command["operations"]), default=1) if command["op"] == "atomic" else 1
-    for name, since in NEWER.items():
-        op, _, field = name.partition(".")
-        if op == command["op"] and (not field or field in command):
-            level = max(level, since)
-    return level
+    op = command["op"]
+    for field in command:
+        if (since := NEWER.get(f"{op}.{field}", 1)) > level:
+            level = since
+    return max(level, NEWER.get(op, 1))
 
 
 def validate(command: Any, level: int | None = None, *, in_session: bool = False) -> Command:
@@ -392,10 +381,10 @@ def validate(command: Any, level: int | None = None, *, in_session: bool = False
     op: Any = command.get("op")
     level = tables.FEATURE_LEVEL if level is None else level
     known = _checks(level, in_session)
-    checks = known.get(op) if type(op) is str else None
-    if checks is None:
+    check = known.get(op) if type(op) is str else None
+    if check is None:
         raise Invalid(f"op {shown(op)} is not known; known are {', '.join(sorted(known))}")
-    check_fields(command, op, *checks)
+    check(command, op)
     valid = cast(Command, command)
     if valid["op"] == "create_image":
         _check_create(valid, rules_at(level))

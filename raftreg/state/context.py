@@ -74,11 +74,14 @@ class Context:
     `time_us` is the state's clock, for dates: the leader's, without its small steps back. `age_us` is for ages: it
     never decreases, and a clock that jumps ahead advances it by CLOCK_STEP_MAX_US only. `refusing`: the command has
     failed (`raftreg.state.machine`), and is refused now instead of being carried out.
+
+    Two findings save later commands of the entry a search. `is_pruned`: no idempotency row has expired. `last_block`:
+    the key of the ID block that was last asked for.
     """
 
     __slots__ = (
         "_charged", "_delete", "_epoch", "_jumped", "_projects", "_put", "_sessions", "_touched", "get", "head",
-        "refusing", "view",
+        "is_pruned", "last_block", "refusing", "view",
     )  # fmt: skip
 
     get: Callable[[bytes], bytes | None]
@@ -88,7 +91,8 @@ class Context:
     def __init__(self, view: View) -> None:
         self._use(view)
         self.head = read_head(view)
-        self.refusing = False
+        self.refusing = self.is_pruned = False
+        self.last_block: bytes | None = None
         self._epoch: Epoch | None = None
         self._jumped: int | None = None
         self._sessions: dict[str, Session | None] = {}
@@ -302,12 +306,14 @@ class Context:
     ) -> None:
         """Append the change record for the latest revision. `body` is packed already; its field is `body_name`."""
         revision = self.head.revision
-        change = {"revision": revision, "time": self.time_us, "kind": kind, "op": command["op"], **fields}
-        change["actor"] = command.get("actor") or {}
+        change = {
+            "revision": revision, "time": self.head.time_us, "kind": kind, "op": command["op"], **fields,
+            "actor": command.get("actor") or {},
+        }  # fmt: skip
         packed = pack(change)
         if body_name is not None and body is not None:
             # Append one pair to the packed map. A map of up to 15 pairs has their number in its first byte.
-            packed = bytes((packed[0] + 1,)) + packed[1:] + pack(body_name) + body
+            packed = b"".join(((packed[0] + 1).to_bytes(), packed[1:], pack(body_name), body))
         self.insert(change_key(revision), packed)
         self.head.changes += 1
 

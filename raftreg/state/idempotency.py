@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any
 
 from raftreg.state import first_release
@@ -19,6 +20,7 @@ SCOPE = ("certificate", "user", "project", "gateway")
 _PER_ATTEMPT = frozenset(("actor", "key"))
 # The API chooses new UUIDs for a batch in each attempt; the first result has the valid ones.
 _PER_ATTEMPT_OF_A_BATCH = frozenset(("actor", "uuid"))
+_NESTED = frozenset((dict, list))
 
 
 def once(ctx: Context, command: Command, action: Callable[[Context, Any], Ok]) -> Result:
@@ -34,12 +36,13 @@ def once(ctx: Context, command: Command, action: Callable[[Context, Any], Ok]) -
             if not _is_expired(ctx, row.time):
                 return _first(ctx, row, arguments, command)
             _forget(ctx, row.time, known)
-    _prune(ctx)
+    if not ctx.is_pruned:
+        _prune(ctx)
     if ctx.head.keys >= IDEMPOTENCY_ROWS_MAX:
         return Refused("too_many_keys", f"{ctx.head.keys} idempotency keys are remembered; try again later").result()
-    result = outcome(action, ctx, command)
-    ctx.insert(KEYS + name, pack(IdempotencyRow(ctx.age_us, arguments, without_images(ctx, result))))
-    ctx.put_derived(KEYS_BY_AGE + u64(ctx.age_us) + name)
+    result, age_us = outcome(action, ctx, command), ctx.age_us
+    ctx.insert(KEYS + name, pack((age_us, arguments, without_images(ctx, result))))  # an IdempotencyRow
+    ctx.put_derived(KEYS_BY_AGE + u64(age_us) + name)
     ctx.head.keys += 1
     return result
 
@@ -60,35 +63,38 @@ def _first(ctx: Context, row: IdempotencyRow, arguments: bytes, command: Command
 
 def _names(ctx: Context, command: Command) -> list[bytes]:
     """Return the name of a new row, then those that an earlier attempt may have left before the level was raised."""
-    earlier, actor = _name(command, first_release.IDEMPOTENCY_SCOPE), command.get("actor")
-    was_under_way = ctx.head.rules is Rules.LATER and actor and "certificate" not in actor
-    return [earlier] if ctx.head.is_first_release or was_under_way else [_name(command, SCOPE), earlier]
-
-
-def _name(command: Command, fields: tuple[str, ...]) -> bytes:
-    """Return the row's name: the scope, then the key. Increasing keys are adjacent in LMDB, which saves page writes."""
     actor: Actor = command.get("actor") or {}
-    scope = pack([actor.get(name) for name in fields])
-    return hash16(scope) + command["key"].encode()
+    # The scope, then the key. Increasing keys are adjacent in LMDB, which saves page writes.
+    (scope, earlier), key = _scopes(*map(actor.get, SCOPE)), command["key"].encode()
+    was_under_way = actor and "certificate" not in actor and ctx.head.rules is Rules.LATER
+    return [earlier + key] if ctx.head.is_first_release or was_under_way else [scope + key, earlier + key]
+
+
+@lru_cache(maxsize=1024)
+def _scopes(*values: str | None) -> tuple[bytes, bytes]:
+    """Return the hash of these values of SCOPE, and the one that release 32406e3 makes of them."""
+    earlier = [values[SCOPE.index(name)] for name in first_release.IDEMPOTENCY_SCOPE]
+    return hash16(pack(values)), hash16(pack(earlier))
 
 
 def _arguments(command: Command) -> list[Any]:
     """Return the command's arguments in a fixed order."""
-    arguments: dict[str, Any] = {name: value for name, value in command.items() if name not in _PER_ATTEMPT}
+    arguments: dict[str, Any] = {**command}
+    for name in _PER_ATTEMPT:
+        arguments.pop(name, None)
     if "operations" in arguments:
         arguments["operations"] = [
             {name: value for name, value in operation.items() if name not in _PER_ATTEMPT_OF_A_BATCH}
             for operation in arguments["operations"]
         ]
-    return _ordered(arguments)  # type: ignore[no-any-return]
+    return _ordered(arguments)
 
 
-def _ordered(value: Any) -> Any:
-    if type(value) is dict:
-        return [(name, _ordered(item)) for name, item in sorted(value.items())]
-    if type(value) is list:
-        return [_ordered(item) for item in value]
-    return value
+def _ordered(value: dict[str, Any] | list[Any]) -> list[Any]:
+    """Return a map as a list of sorted pairs, at every depth."""
+    if isinstance(value, list):
+        return [_ordered(item) if type(item) in _NESTED else item for item in value]
+    return [(pair[0], _ordered(pair[1])) if type(pair[1]) in _NESTED else pair for pair in sorted(value.items())]
 
 
 def _is_expired(ctx: Context, age_us: int) -> bool:
@@ -104,6 +110,7 @@ def _prune(ctx: Context) -> None:
         if len(expired) == IDEMPOTENCY_PRUNE_MAX or not _is_expired(ctx, age_us):
             break
         expired.append((age_us, key[9:]))
+    ctx.is_pruned = len(expired) < IDEMPOTENCY_PRUNE_MAX  # an entry has one time
     for age_us, name in expired:
         _forget(ctx, age_us, name)
 

@@ -23,12 +23,13 @@ HISTORY_BYTES_MAX = 255
 
 _LONG_LIST = 0xDC  # msgpack's mark, which two bytes of length follow, and here the mark and the length of the history
 _HISTORY_AT = 5
-_POSITIONAL = frozenset((
+_BLANK: Any = dict.fromkeys((
     "number", "uuid", "version", "revision", "home_zone", "owner", "name", "status", "visibility", "disk_format",
     "container_format", "min_disk", "min_ram", "size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value",
     "protected", "os_hidden", "created_at", "updated_at", "tags", "properties", "locations", "members",
     "attribute_versions",
 ))  # fmt: skip
+_POSITIONAL = frozenset(_BLANK)
 _LOCATION_FIELDS = frozenset(("zone", "store", "key", "size", "md5", "sha512", "status"))
 _UPLOADED = ("status", "size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value", "locations")
 _OWNER_ID, _USER_ID = short("owner_id"), short("user_id")
@@ -111,15 +112,18 @@ def unpack_image(row: bytes) -> Image:
         versions = dict(zip(map(spelled, versions), versions.values(), strict=True))
     if uploaded:
         versions = {**_uploaded_at(uploaded), **versions}
-    image = {
-        "number": number, "uuid": uuid_text(uuid), "version": version, "revision": revision, "home_zone": home_zone,
-        "owner": spelled(owner), "name": name, "status": spelled(status), "visibility": spelled(visibility),
-        "disk_format": spelled(disk_format), "container_format": spelled(container_format), "min_disk": min_disk,
-        "min_ram": min_ram, "size": size, "virtual_size": virtual_size, "checksum": md5,
-        "os_hash_algo": spelled(algorithm), "os_hash_value": hashed, "protected": protected, "os_hidden": hidden,
-        "created_at": created_at, "updated_at": created_at + updated_after, "tags": tags,
-        "properties": properties, "locations": locations, "members": members, "attribute_versions": versions,
-    }  # fmt: skip
+    image = _BLANK.copy()  # a literal of this size would grow twice
+    image["number"], image["uuid"], image["version"] = number, uuid_text(uuid), version
+    image["revision"], image["home_zone"], image["owner"] = revision, home_zone, spelled(owner)
+    image["name"], image["status"], image["visibility"] = name, spelled(status), spelled(visibility)
+    image["disk_format"], image["container_format"] = spelled(disk_format), spelled(container_format)
+    image["min_disk"], image["min_ram"] = min_disk, min_ram
+    image["size"], image["virtual_size"] = size, virtual_size
+    image["checksum"], image["os_hash_algo"], image["os_hash_value"] = md5, spelled(algorithm), hashed
+    image["protected"], image["os_hidden"] = protected, hidden
+    image["created_at"], image["updated_at"] = created_at, created_at + updated_after
+    image["tags"], image["properties"], image["locations"] = tags, properties, locations
+    image["members"], image["attribute_versions"] = members, versions
     if optional:
         image.update(optional)
     return image

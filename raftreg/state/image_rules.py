@@ -17,6 +17,7 @@ from raftreg.state.values import (
     hexadecimal,
     identifier,
     integer,
+    map_of,
     one_of,
     or_null,
     shown,
@@ -98,12 +99,13 @@ _LOCATION: Mapping[str, Check] = {
     "status": one_of(LOCATION_STATUSES),
     "placed_by": identifier,  # as clients read it; apply sets it
 }
+_location = map_of(_LOCATION, ("zone", "store", "key"))
 
 
 def check_locations(value: Any, name: str) -> None:
     check_list(value, name, LOCATIONS_MAX)
     for location in value:
-        check_fields(location, "a location", _LOCATION, ("zone", "store", "key"))
+        _location(location, "a location")
     if len({location["key"] for location in value}) != len(value):
         raise Invalid(f"{name} names a key twice; every location has a key of its own")
 
@@ -128,6 +130,18 @@ _member = text(MEMBER_CHARS_MAX, empty=False)
 _MEMBER: Mapping[str, Check] = {"status": one_of(MEMBER_STATUSES), "can_share": boolean}
 
 
+def _are_usual(properties: dict[Any, Any]) -> bool:
+    """Whether names and values pass the checks of every feature level. It looks at all of them at once."""
+    try:
+        names = "".join(properties)
+        whole = names + "".join(properties.values())
+    except TypeError:
+        return False
+    if len(names) > PROPERTY_NAME_CHARS_MAX and max(map(len, properties)) > PROPERTY_NAME_CHARS_MAX:
+        return False
+    return whole.isascii() and len(whole) <= METADATA_BYTES_MAX and "\x00" not in whole and "" not in properties
+
+
 @dataclass(frozen=True, slots=True)
 class ImageRules:
     """Limits of an image, and the checks that depend on them, which raise Invalid. `items_max` holds for each of
@@ -141,19 +155,14 @@ class ImageRules:
     value: Check
     has_listed_in: bool
 
-    def check_attributes(self, attributes: Any, name: str) -> None:
-        """Check a map of core attributes."""
-        check_map(attributes, name)
-        for attribute, value in attributes.items():
-            check = self.attributes.get(attribute)
-            if check is None:
-                raise Invalid(f"{name} has the unknown attribute {shown(attribute)}; known are {', '.join(ATTRIBUTES)}")
-            check(value, attribute)
+    @property
+    def check_attributes(self) -> Check:
+        """The check of a map of core attributes."""
+        return map_of(self.attributes, noun="attribute")
 
     def check_metadata_size(self, properties: Mapping[str, str], tags: list[str]) -> None:
         """Check the size of an image's properties and tags together."""
-        size = sum(len(key.encode()) + len(value.encode()) for key, value in properties.items())
-        size += sum(len(tag.encode()) for tag in tags)
+        size = len("".join([*properties, *properties.values(), *tags]).encode())
         if size > self.metadata_bytes_max:
             raise Invalid(f"properties and tags have {size} bytes; an image may have {self.metadata_bytes_max}")
 
@@ -171,6 +180,8 @@ class ImageRules:
 
     def properties(self, value: Any, name: str) -> None:
         self._check_items(value, name)
+        if _are_usual(value):
+            return
         for key, item in value.items():
             self.label(key, "the name of a property")
             self.value(item, f"property {key}")

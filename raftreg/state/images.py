@@ -65,6 +65,11 @@ _TRANSITIONS = {
     "importing": ("queued", "active"),
     "killed": (),
 }
+# Copying a map is quicker than building one. The order of its fields is part of the stored format.
+_BLANK: dict[str, Any] = {
+    "number": 0, "uuid": None, "version": 1, "revision": 0, "home_zone": None, **DEFAULTS,
+    **dict.fromkeys(("created_at", "updated_at", "tags", "properties", "locations", "members", "attribute_versions")),
+}  # fmt: skip
 # They describe the image's data, and are fixed once it has data.
 _DATA_ATTRIBUTES = ("size", "checksum", "os_hash_algo", "os_hash_value")
 # The parts of an image whose length clients choose. All others but `attribute_versions` have a few bytes each.
@@ -88,10 +93,12 @@ def create_image(ctx: Context, command: CreateImage, session: Session | None = N
         if sender not in (None, home_zone) and not ctx.head.is_first_release:
             raise Refused("forbidden", f"a gateway of zone {sender} can't create an image with home zone {home_zone}")
     image = _new_image(ctx, command, home_zone)
-    image["locations"] = locations.added(ctx, image, command.get("locations") or (), command.get("actor"))
-    if not ctx.head.is_first_release:
-        locations.check_data(None, image)
-    _list_in(ctx, image, command.get("listed_in"))
+    if given := command.get("locations"):
+        image["locations"] = locations.added(ctx, image, given, command.get("actor"))
+        if not ctx.head.is_first_release:
+            locations.check_data(None, image)
+    if "listed_in" in command:
+        _list_in(ctx, image, command["listed_in"])
     save_new(ctx, command, image, command.get("number"), session)
     return _written(image)
 
@@ -119,7 +126,8 @@ def save_new(
         ctx.put_index_keys(index_keys(image))
     for project in charged:
         ctx.charge(project)
-    replication.count(ctx, None, image)
+    if "replication" in image:
+        replication.count(ctx, None, image)
     ctx.head.images += 1
     _record(ctx, command, image, packed, [], None)
 
@@ -162,16 +170,14 @@ def _content_bytes(image: Mapping[str, object]) -> int:
 
 def _new_image(ctx: Context, command: CreateImage, home_zone: str | None) -> Image:
     """Return the image without its number and revision."""
-    now = ctx.time_us
+    image: Any = _BLANK | command["attributes"]
+    now = ctx.head.time_us
     # A gateway that was disconnected sends the time at which it acknowledged the create; it is never in the future.
-    created_at = min(command.get("created_at", now), now)
-    image = {
-        "number": 0, "uuid": command["uuid"], "version": 1, "revision": 0,
-        "home_zone": home_zone, **DEFAULTS, **command["attributes"], "created_at": created_at, "updated_at": created_at,
-        "tags": command.get("tags") or [], "properties": command.get("properties") or {},
-        "locations": [], "members": {}, "attribute_versions": {},
-    }  # fmt: skip
-    return cast(Image, image)
+    image["created_at"] = image["updated_at"] = min(command.get("created_at", now), now)
+    image["uuid"], image["home_zone"] = command["uuid"], home_zone
+    image["tags"], image["properties"] = command.get("tags") or [], command.get("properties") or {}
+    image["locations"], image["members"], image["attribute_versions"] = [], {}, {}
+    return image  # type: ignore[no-any-return]
 
 
 def _record(
@@ -260,8 +266,8 @@ def _named(ref: ImageRef) -> str:
 
 def without_images(ctx: Context, result: Result) -> Result:
     """Return a result as it is stored for retries: without copies of images."""
-    ((kind, body),) = result.items()
-    kept = dict(cast("Mapping[str, Any]", body))
+    kind = "ok" if "ok" in result else "error"
+    kept: dict[str, Any] = cast(Any, result)[kind].copy()
     if "image" in kept:
         kept["image"] = None
     if "cause" in kept and not ctx.head.is_first_release:

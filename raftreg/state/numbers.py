@@ -6,6 +6,8 @@ are never issued again, but a gateway that sends an image of that epoch again ma
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from raftreg.state import archived
 from raftreg.state.commands import BLOCKS_PER_SESSION_MAX, FLOOR_RAISE_MAX
 from raftreg.state.context import Context, Refused, gateway_of
@@ -173,7 +175,18 @@ def _holds(block: Block, command: Command, session: Session | None) -> bool:
 
 
 def _block_around(ctx: Context, number: int) -> Block | None:
-    for _, value in ctx.view.scan(BLOCKS, block_key(number + 1), reverse=True):
-        block: Block = unpack(value)
+    """Don't change the result."""
+    if ctx.last_block is not None and (value := ctx.get(ctx.last_block)) is not None:
+        block = _shared_block(value)
+        if block["first"] <= number <= block["last"]:
+            return block
+    for key, value in ctx.view.scan(BLOCKS, block_key(number + 1), reverse=True):
+        ctx.last_block, block = key, _shared_block(value)
         return block if block["last"] >= number else None
     return None
+
+
+@lru_cache(maxsize=1)
+def _shared_block(row: bytes) -> Block:
+    block: Block = unpack(row)
+    return block

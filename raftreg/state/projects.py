@@ -23,22 +23,24 @@ def charges(ctx: Context, before: Image | None, after: Image | None, *, by_quota
     old, new = _owned(before), _owned(after)
     if old == new:
         return []
+    shares = ((new[0], 0, new[1] - old[1]),) if old[0] == new[0] else ((old[0], -1, -old[1]), (new[0], 1, new[1]))
     rows = []
-    for project in {**old, **new}:
-        images = (project in new) - (project in old)
-        size = new.get(project, 0) - old.get(project, 0)
-        row = ctx.project(project).copy()
-        _add(row, "images", images, row["images_max"] if by_quota else None)
-        _add(row, "bytes", size, row["bytes_max"] if by_quota else None)
-        rows.append(row)
+    for project, images, size in shares:
+        if project is not None:
+            row = ctx.project(project).copy()
+            if images:
+                _add(row, "images", images, row["images_max"] if by_quota else None)
+            if size:
+                _add(row, "bytes", size, row["bytes_max"] if by_quota else None)
+            rows.append(row)
     return rows
 
 
-def _owned(image: Image | None) -> dict[str, int]:
-    """Return {owner: bytes of all copies}, or {} for an image without owner."""
-    if image is None or image["owner"] is None:
-        return {}
-    return {image["owner"]: charged_copies(image) * (image["size"] or 0)}
+def _owned(image: Image | None) -> tuple[str | None, int]:
+    """Return the owner, if there is one, and the bytes of all copies."""
+    if image is None:
+        return None, 0
+    return image["owner"], charged_copies(image) * image["size"] if image["size"] else 0
 
 
 def charged_copies(image: Image) -> int:

@@ -201,7 +201,8 @@ def get_zone(view: View, zone: str) -> Zone | None:
 
 def is_retired(view: View, zone: str) -> bool:
     """Return whether the retirement of a zone has begun."""
-    return "retired" in (get_zone(view, zone) or ())
+    row = view.get(zone_key(zone))
+    return row is not None and b"retired" in row and "retired" in unpack(row)  # few rows need decoding
 
 
 def list_zones(view: View, after: str | None, limit: int) -> tuple[list[Zone], str | None]:

@@ -94,8 +94,13 @@ def unpack(data: bytes) -> Any:
     return msgpack.unpackb(data)
 
 
+_new_hash = blake2b(digest_size=16).copy  # quicker than the constructor
+
+
 def hash16(data: bytes) -> bytes:
-    return blake2b(data, digest_size=16).digest()
+    hashed = _new_hash()
+    hashed.update(data)
+    return hashed.digest()
 
 
 def uuid_bytes(uuid: str) -> bytes:
@@ -199,6 +204,9 @@ class Rules(enum.Enum):
     LATER = 18
 
 
+_FIRST = Rules.FIRST  # each command asks several times, and an enum is slow to find its members
+
+
 class Head:
     """The counters of the state in one row, which is read and written once per entry.
 
@@ -256,12 +264,12 @@ class Head:
     @property
     def is_first_release(self) -> bool:
         """Whether entries are applied as release 32406e3 does."""
-        return self.rules is Rules.FIRST
+        return self.rules is _FIRST
 
     @property
     def keeps_data_keys(self) -> bool:
         """Whether apply writes the index DATA_KEYS. It is complete unless `is_first_release`."""
-        return self.rules is not Rules.FIRST or bool(self.raising)
+        return self.rules is not _FIRST or bool(self.raising)
 
 
 _CHECKSUM_BYTES = 4
@@ -326,7 +334,8 @@ _DIGEST_PREFIXES = tuple(
 
 def row_hash(key: bytes, value: bytes) -> int:
     """Return the hash of a canonical row. The digest is their sum modulo 2**128."""
-    hashed = blake2b(_DIGEST_PREFIXES[len(key)] + key + value, digest_size=16)
+    hashed = _new_hash()
+    hashed.update(_DIGEST_PREFIXES[len(key)] + key + value)
     return int.from_bytes(hashed.digest(), "little")
 
 

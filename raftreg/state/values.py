@@ -143,12 +143,33 @@ def check_list(value: Any, name: str, items_max: int) -> None:
 
 
 def check_fields(value: Any, name: str, checks: Mapping[str, Check], required: tuple[str, ...]) -> None:
-    check_map(value, name)
-    for field, item in value.items():
-        check = checks.get(field)
-        if check is None:
-            raise Invalid(f"{name} has the unknown field {shown(field)}; known are {', '.join(checks)}")
-        check(item, field)
-    for field in required:
-        if field not in value:
-            raise Invalid(f"{name} needs {field}")
+    map_of(checks, required)(value, name)
+
+
+def map_of(
+    checks: Mapping[str, Check], required: tuple[str, ...] = (), *, noun: str = "field", nulls: bool = False
+) -> Check:
+    """Return the check of a map. With `nulls`, each field may be null.
+
+    Commands repeat most strings of the one before. So the last one that passed in a field passes again at once.
+    """
+    passed: dict[str, str] = {}
+
+    def check_all(value: Any, name: str) -> None:
+        if type(value) is not dict:
+            check_map(value, name)
+        for field, item in value.items():
+            is_text = type(item) is str
+            if is_text and passed.get(field) == item:
+                continue
+            if field not in checks:
+                raise Invalid(f"{name} has the unknown {noun} {shown(field)}; known are {', '.join(checks)}")
+            if item is not None or not nulls:
+                checks[field](item, field)
+                if is_text:
+                    passed[field] = item
+        for field in required:
+            if field not in value:
+                raise Invalid(f"{name} needs {field}")
+
+    return check_all

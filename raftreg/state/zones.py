@@ -16,9 +16,10 @@ def zone_row(ctx: Context, zone: str) -> Zone | None:
 
 
 def require_zone(ctx: Context, zone: str) -> None:
-    if ctx.get(zone_key(zone)) is None:
+    if (row := ctx.get(zone_key(zone))) is None:
         raise Refused("zone_not_found", f"zone {zone} is not registered; register it first", zone=zone)
-    refuse_retired(ctx, zone)
+    if b"retired" in row:
+        refuse_retired(ctx, zone)
 
 
 def refuse_retired(ctx: Context, zone: str) -> None:

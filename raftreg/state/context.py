@@ -1,7 +1,7 @@
 """The context in which an entry is applied. All writes of apply go through it, which keeps the digest up to date.
 
-The head, sessions and projects are read and written once per entry, however many commands it has. All other rows are
-written when they change.
+The head, sessions, projects and compact listing indexes are written once per entry, however many commands it has. All
+other rows are written when they change.
 """
 
 from __future__ import annotations
@@ -10,10 +10,12 @@ from collections.abc import Callable, Mapping
 from typing import Any, TypeVar, cast
 
 from raftreg.state.commands import CLOCK_BACK_IGNORED_US, CLOCK_STEP_MAX_US, EPOCH_IDS, TIME_US_MAX
+from raftreg.state.indexes import data_keys, listing_keys
 from raftreg.state.schema import (
     ChangeKind,
     Command,
     Epoch,
+    Image,
     Ok,
     Project,
     Refusal,
@@ -80,8 +82,21 @@ class Context:
     """
 
     __slots__ = (
-        "_charged", "_delete", "_epoch", "_jumped", "_projects", "_put", "_sessions", "_touched", "get", "head",
-        "is_pruned", "last_block", "refusing", "view",
+        "_charged",
+        "_delete",
+        "_epoch",
+        "_jumped",
+        "_projects",
+        "_put",
+        "_relisted",
+        "_sessions",
+        "_touched",
+        "get",
+        "head",
+        "is_pruned",
+        "last_block",
+        "refusing",
+        "view",
     )  # fmt: skip
 
     get: Callable[[bytes], bytes | None]
@@ -99,6 +114,7 @@ class Context:
         self._touched: set[str] = set()
         self._projects: dict[str, Project] = {}
         self._charged: set[str] = set()
+        self._relisted: dict[int, tuple[Image | None, Image | None]] = {}
 
     def _use(self, view: View) -> None:
         self.view, self.get, self._put, self._delete = view, view.get, view.put, view.delete
@@ -133,13 +149,15 @@ class Context:
         self.head.time_us = now_us
 
     def close(self, index: int) -> None:
-        """Write the sessions, projects and head; the entry at `index` is applied."""
+        """Write the sessions, projects, listing indexes and head; the entry at `index` is applied."""
         for session in sorted(self._touched):
             row = self._sessions[session]
             assert row is not None
             self.put(session_key(session), pack(row))
         for project in sorted(self._charged):
             self._write_project(self._projects[project])
+        if self._relisted:
+            self._write_listings()
         self.head.applied = index
         self.head.rows_digest %= DIGEST_MODULUS
         write_head(self.view, self.head)
@@ -191,18 +209,45 @@ class Context:
     def delete_derived(self, key: bytes) -> None:
         self._delete(key)
 
+    def reindex(self, number: int, before: Image | None, after: Image | None) -> None:
+        """Have the compact indexes follow a change of an image; None: it does not exist.
+
+        Don't change the attributes of either afterwards: the listings are written with `close`.
+        """
+        earlier = self._relisted.get(number)
+        self._relisted[number] = before if earlier is None else earlier[0], after
+        had, has = before and before["locations"], after and after["locations"]
+        if had != has:
+            for key in data_keys(before) if before and had else ():
+                self._delete(key)
+            for key in data_keys(after) if after and has else ():
+                self._put(key, b"")
+
+    def _write_listings(self) -> None:
+        """In key order, most rows go to the page of the one before."""
+        old: set[bytes] = set()
+        new: list[bytes] = []
+        for before, after in self._relisted.values():
+            if before is not None:
+                old.update(listing_keys(before))
+            if after is not None:
+                new += listing_keys(after)
+        for key in sorted(old.difference(new)) if old else ():
+            self._delete(key)
+        self.view.put_keys(sorted(set(new) - old if old else new))
+
     # -- all or nothing -------------------------------------------------------------------------------------------
 
     def attempt(self, action: Callable[[], _Done]) -> _Done:
         """Run `action`, and undo its writes if it raises Refused. Not for actions on sessions."""
         outer, counters, rows_digest = self.view, self.head.counters(), self.head.rows_digest
-        projects, charged = dict(self._projects), set(self._charged)
+        projects, charged, relisted = dict(self._projects), set(self._charged), dict(self._relisted)
         try:
             with outer.nested() as view:
                 self._use(view)
                 return action()
         except Refused:
-            self._projects, self._charged = projects, charged
+            self._projects, self._charged, self._relisted = projects, charged, relisted
             self.head.restore(counters)
             self.head.rows_digest = rows_digest
             raise

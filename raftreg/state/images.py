@@ -21,7 +21,7 @@ from raftreg.state.context import Context, Refused
 from raftreg.state.deletions import holders
 from raftreg.state.image_rows import compact_row, is_compact, read_image, unpack_image
 from raftreg.state.image_rules import is_borrowed, rules_at
-from raftreg.state.indexes import PLAIN, compact_keys, layout_of
+from raftreg.state.indexes import PLAIN, layout_of
 from raftreg.state.numbers import claim
 from raftreg.state.projects import charges
 from raftreg.state.schema import (
@@ -118,7 +118,7 @@ def save_new(
     ctx.next_revision()
     if ctx.head.format >= image_rows.LEVEL:
         ctx.insert(image_key(number), compact_row(image))
-        ctx.view.put_keys(compact_keys(image))
+        ctx.reindex(number, None, image)
     else:
         ctx.insert(image_key(number), packed)
     ctx.put_derived(uuid_key(image["uuid"]), u64(number))
@@ -395,14 +395,14 @@ def save_changed(
     if is_compact(packed):  # only the migration converts a row
         row = kept_acts.carried_over(ctx, image["number"], packed, compact_row(image))
         ctx.replace(image_key(image["number"]), packed, row)
-        _move_keys(ctx, compact_keys(before), compact_keys(image))
+        ctx.reindex(image["number"], before, image)
     else:
         ctx.replace(image_key(image["number"]), packed, new)
     for project in charged:
         ctx.charge(project)
     replication.count(ctx, before, image)
     if layout_of(ctx.view, ctx.head) is PLAIN:
-        _reindex(ctx, before, image, changed)
+        _reindex_plain(ctx, before, image, changed)
     seen_by = audience(before)
     _record(ctx, command, image, new, changed, None if seen_by == audience(image) else seen_by)
 
@@ -541,14 +541,10 @@ def _merge_attribute_versions(image: Image, kept: int) -> None:
         versions[OTHERS] = max(versions.get(OTHERS, 1), version)
 
 
-def _reindex(ctx: Context, before: Image, image: Image, changed: list[str]) -> None:
+def _reindex_plain(ctx: Context, before: Image, image: Image, changed: list[str]) -> None:
     moving = INDEXED.intersection([*changed, "updated_at"])
     plan = plan_of_changed(moving, any(name.startswith(MEMBER_PREFIX) for name in changed))
-    _move_keys(ctx, index_keys(before, plan), index_keys(image, plan))
-
-
-def _move_keys(ctx: Context, before: list[bytes], after: list[bytes]) -> None:
-    old, new = set(before), set(after)
+    old, new = set(index_keys(before, plan)), set(index_keys(image, plan))
     for key in sorted(old - new):
         ctx.delete_derived(key)
     ctx.put_index_keys(sorted(new - old))
@@ -584,11 +580,11 @@ def remove(ctx: Context, image: Image) -> None:
     assert row is not None
     ctx.delete(image_key(image["number"]))
     kept_acts.move_out(ctx, image["number"], row)
-    keys = compact_keys(image) if is_compact(row) else []
+    if is_compact(row):
+        ctx.reindex(image["number"], image, None)
     if layout_of(ctx.view, ctx.head) is PLAIN:
-        keys += index_keys(image)
-    for key in keys:
-        ctx.delete_derived(key)
+        for key in index_keys(image):
+            ctx.delete_derived(key)
     ctx.head.images -= 1
 
 

@@ -113,6 +113,16 @@ def by_name(visibility: str) -> bytes:
 
 def compact_keys(image: Image) -> list[bytes]:
     """Return the keys of an image in the compact layout. One may occur twice."""
+    return listing_keys(image) + data_keys(image)
+
+
+def data_keys(image: Image) -> list[bytes]:
+    """Return those of `compact_keys` that lead from data to their image."""
+    return [_of_data(at["key"]) + _number(image["number"]) for at in image["locations"]]
+
+
+def listing_keys(image: Image) -> list[bytes]:
+    """Return the others, which apply never reads."""
     end, owner, home = _end(image), image["owner"], image["home_zone"]
     name, size = text_sort_value(image["name"]) + end, _size(image["size"]) + end
     updated, visibility = _time(image["updated_at"]) + end, image["visibility"]
@@ -124,7 +134,6 @@ def compact_keys(image: Image) -> list[bytes]:
     roles = {} if home is None else {_hashed(home): _HOME}
     holders: list[str | None] = [*image["replication"]["zones"]] if "replication" in image else []
     for at in image["locations"]:
-        keys.append(_of_data(at["key"]) + _number(image["number"]))
         holders.append(at["zone"])
         if at["status"] == "active" and at["zone"] is not None:
             of = _hashed(at["zone"])

@@ -11,7 +11,6 @@ from __future__ import annotations
 from raftreg.state import kept_acts
 from raftreg.state.context import Context
 from raftreg.state.image_rows import compact_row, is_compact, unpack_image
-from raftreg.state.indexes import compact_keys
 from raftreg.state.tables import IMAGES, LISTING, history_key, index_keys, prefix_end, u64, unpack
 
 # In units of a step's `rows_max`: an image is as much work as four rows, and eight index rows are as much as one.
@@ -56,7 +55,7 @@ def _convert(ctx: Context, start: bytes, rows_max: int) -> tuple[bytes, int]:
         ctx.delete(key)
     for key, image, _ in plain:
         ctx.insert(key, compact_row(image))
-        ctx.view.put_keys(compact_keys(image))
+        ctx.reindex(image["number"], None, image)
     for _, image, acts in plain:
         if acts:
             ctx.delete(history_key(image["number"]))

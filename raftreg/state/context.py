@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, TypeVar, cast
 
 from raftreg.state.commands import CLOCK_BACK_IGNORED_US, CLOCK_STEP_MAX_US, EPOCH_IDS, TIME_US_MAX
-from raftreg.state.indexes import data_keys, listing_keys
+from raftreg.state.indexes import data_keys, layout_of, listing_keys
 from raftreg.state.schema import (
     ChangeKind,
     Command,
@@ -42,6 +42,7 @@ from raftreg.state.tables import (
     row_hash,
     session_key,
     unpack,
+    unpack_row,
     write_head,
 )
 
@@ -75,28 +76,16 @@ class Context:
 
     `time_us` is the state's clock, for dates: the leader's, without its small steps back. `age_us` is for ages: it
     never decreases, and a clock that jumps ahead advances it by CLOCK_STEP_MAX_US only. `refusing`: the command has
-    failed (`raftreg.state.machine`), and is refused now instead of being carried out.
+    failed (`raftreg.state.machine`), and is refused now instead of being carried out. `layout`: that of the complete
+    listing indexes.
 
     Two findings save later commands of the entry a search. `is_pruned`: no idempotency row has expired. `last_block`:
     the key of the ID block that was last asked for.
     """
 
     __slots__ = (
-        "_charged",
-        "_delete",
-        "_epoch",
-        "_jumped",
-        "_projects",
-        "_put",
-        "_relisted",
-        "_sessions",
-        "_touched",
-        "get",
-        "head",
-        "is_pruned",
-        "last_block",
-        "refusing",
-        "view",
+        "_charged", "_delete", "_epoch", "_jumped", "_projects", "_put", "_relisted", "_sessions", "_touched", "get",
+        "head", "is_pruned", "last_block", "layout", "refusing", "view",
     )  # fmt: skip
 
     get: Callable[[bytes], bytes | None]
@@ -106,6 +95,7 @@ class Context:
     def __init__(self, view: View) -> None:
         self._use(view)
         self.head = read_head(view)
+        self.layout = layout_of(view, self.head)
         self.refusing = self.is_pruned = False
         self.last_block: bytes | None = None
         self._epoch: Epoch | None = None
@@ -167,7 +157,7 @@ class Context:
     def row(self, key: bytes) -> Any:
         """Return the decoded row, or None."""
         value = self.get(key)
-        return None if value is None else unpack(value)
+        return None if value is None else unpack_row(value)
 
     def insert(self, key: bytes, value: bytes) -> None:
         """Write a row that does not exist yet."""

@@ -27,6 +27,7 @@ from raftreg.state.tables import (
     prefix_end,
     u64,
     unpack,
+    unpack_row,
     uuid_key,
 )
 
@@ -146,7 +147,7 @@ class Keeper:
     def keep(self, packed_change: bytes) -> int:
         """Add the acts of a change. Returns how many bytes had to be read for that."""
         ctx = self._ctx
-        change = unpack(packed_change) if ctx.head.level >= LEVEL else None
+        change = unpack_row(packed_change) if ctx.head.level >= LEVEL else None
         if change is None or change["kind"] != "image" or not (acts := acts_of(change)):
             return 0
         number, size = change["number"], 0

@@ -10,10 +10,8 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Any
 
-import msgspec
-
 from raftreg.state.schema import Image
-from raftreg.state.tables import View, image_key, pack
+from raftreg.state.tables import View, image_key, pack, unpack_row
 from raftreg.state.words import Short, short, short_digits, spelled, uuid_text
 
 LEVEL = 4
@@ -33,7 +31,6 @@ _POSITIONAL = frozenset(_BLANK)
 _LOCATION_FIELDS = frozenset(("zone", "store", "key", "size", "md5", "sha512", "status"))
 _UPLOADED = ("status", "size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value", "locations")
 _OWNER_ID, _USER_ID = short("owner_id"), short("user_id")
-_decode = msgspec.msgpack.Decoder().decode
 
 
 def is_compact(row: bytes) -> bool:
@@ -83,13 +80,13 @@ def unpack_image(row: bytes) -> Image:
     """Return the image in a plain or a compact row."""
     image: Image
     if row[0] != _LONG_LIST:
-        image = _decode(row)
+        image = unpack_row(row)
         return image
     (
         _, number, uuid, version, revision, home_zone, owner, name, status, visibility, disk_format, container_format,
         min_disk, min_ram, size, virtual_size, md5, algorithm, hashed, protected, hidden, created_at, updated_after,
         tags, names, values, places, members, uploaded, versions, optional,
-    ) = _decode(row)  # fmt: skip
+    ) = unpack_row(row)  # fmt: skip
     if type(md5) is bytes:
         md5 = md5.hex()
     if type(hashed) is bytes:
@@ -142,7 +139,7 @@ def read_image(view: View, number: int) -> Image | None:
 
 def origin_in(row: bytes) -> tuple[int, Short, Short, str | None]:
     """Return what a compact row tells of its image's first act: time, Nova's `user_id`, owner and home zone."""
-    fields = _decode(row)
+    fields = unpack_row(row)
     home_zone, owner, created_at, names, values = fields[5], fields[6], fields[21], fields[24], fields[25]
     return created_at, values[names.index(_USER_ID)] if _USER_ID in names else None, owner, home_zone
 

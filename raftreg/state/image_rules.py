@@ -202,15 +202,15 @@ class ImageRules:
     def changes(self, value: Any, name: str) -> None:
         check_map(value, name)
         for attribute, item in value.items():
-            if type(attribute) is not str:
+            if (check := self.attributes.get(attribute)) is not None:
+                check(item, attribute)
+            elif type(attribute) is not str:
                 raise Invalid(f"{name}: the name of an attribute must be a string, not {shown(attribute)}")
-            if attribute.startswith(PROPERTY_PREFIX):
+            elif attribute.startswith(PROPERTY_PREFIX):
                 self.label(attribute[len(PROPERTY_PREFIX) :], "the name of a property")
                 self.value(item, attribute)
             elif attribute == "tags":
                 self.tags(item, attribute)
-            elif (check := self.attributes.get(attribute)) is not None:
-                check(item, attribute)
             elif attribute == "listed_in" and self.has_listed_in:
                 check_listed_in(item, attribute)
             else:

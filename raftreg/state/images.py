@@ -21,7 +21,7 @@ from raftreg.state.context import Context, Refused
 from raftreg.state.deletions import holders
 from raftreg.state.image_rows import compact_row, is_compact, read_image, unpack_image
 from raftreg.state.image_rules import is_borrowed, rules_at
-from raftreg.state.indexes import PLAIN, layout_of
+from raftreg.state.indexes import PLAIN
 from raftreg.state.numbers import claim
 from raftreg.state.projects import charges
 from raftreg.state.schema import (
@@ -122,7 +122,7 @@ def save_new(
     else:
         ctx.insert(image_key(number), packed)
     ctx.put_derived(uuid_key(image["uuid"]), u64(number))
-    if layout_of(ctx.view, ctx.head) is PLAIN:
+    if ctx.layout is PLAIN:
         ctx.put_index_keys(index_keys(image))
     for project in charged:
         ctx.charge(project)
@@ -325,21 +325,23 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
     check_home_zone(ctx, command, image)
     wanted = dict(command.get("set") or {})
     unset = command.get("unset") or []
-    members = [MEMBER_PREFIX + project for project in command.get("set_members") or ()]
-    _check_conflicts(image, wanted, [*unset, *members], command.get("base_version"))
+    if (base_version := command.get("base_version")) is not None and base_version < image["version"]:
+        members = [MEMBER_PREFIX + project for project in command.get("set_members") or ()]
+        _check_conflicts(image, wanted, [*unset, *members], base_version)
     before = image
-    image = {
-        **image,
-        "properties": dict(image["properties"]),
-        "members": dict(image["members"]),
-        "attribute_versions": dict(image["attribute_versions"]),
-    }
+    image = before.copy()
+    image["properties"], image["members"] = before["properties"].copy(), before["members"].copy()
+    image["attribute_versions"] = before["attribute_versions"].copy()
     if "listed_in" in wanted:
         _list_in(ctx, image, wanted.pop("listed_in"))
-    changed = _set(image, wanted) + _unset(image, unset, wanted) + _move_locations(ctx, image, command)
-    changed += _change_members(image["members"], command, ctx.time_us)
-    if "locations" in changed and any(location["status"] == "active" for location in image["locations"]):
-        image.pop("lost_with", None)
+    changed = _set(image, wanted)
+    if unset:
+        changed += _unset(image, unset, wanted)
+    changed += _move_locations(ctx, image, command)
+    if "set_members" in command or "remove_members" in command:
+        changed += _change_members(image["members"], command, ctx.time_us)
+    if "lost_with" in image and "locations" in changed and any(at["status"] == "active" for at in image["locations"]):
+        del image["lost_with"]
     _check_whole(ctx, before, image)
     if ctx.head.level >= 2 and command.get("remove_locations"):
         _check_last_copy(before, image)
@@ -400,16 +402,15 @@ def save_changed(
         ctx.replace(image_key(image["number"]), packed, new)
     for project in charged:
         ctx.charge(project)
-    replication.count(ctx, before, image)
-    if layout_of(ctx.view, ctx.head) is PLAIN:
+    if "replication" in image or "replication" in before:
+        replication.count(ctx, before, image)
+    if ctx.layout is PLAIN:
         _reindex_plain(ctx, before, image, changed)
     seen_by = audience(before)
     _record(ctx, command, image, new, changed, None if seen_by == audience(image) else seen_by)
 
 
-def _check_conflicts(image: Image, wanted: dict[str, Any], removed: list[str], base_version: int | None) -> None:
-    if base_version is None or base_version >= image["version"]:
-        return
+def _check_conflicts(image: Image, wanted: dict[str, Any], removed: list[str], base_version: int) -> None:
     versions = image["attribute_versions"]
     others = versions.get(OTHERS, 1)
     conflicts = [
@@ -459,7 +460,8 @@ def _unset(image: Image, unset: list[str], wanted: dict[str, Any]) -> list[str]:
 def _move_locations(ctx: Context, image: Image, command: UpdateImage) -> list[str]:
     new, gone = command.get("add_locations") or (), command.get("remove_locations") or ()
     before = image["locations"]
-    image["locations"] = locations.removed(image, gone, None if ctx.head.is_first_release else command.get("actor"))
+    if gone:
+        image["locations"] = locations.removed(image, gone, None if ctx.head.is_first_release else command.get("actor"))
     image["locations"] = locations.added(ctx, image, new, command.get("actor"))
     return ["locations"] if image["locations"] != before else []
 
@@ -582,7 +584,7 @@ def remove(ctx: Context, image: Image) -> None:
     kept_acts.move_out(ctx, image["number"], row)
     if is_compact(row):
         ctx.reindex(image["number"], image, None)
-    if layout_of(ctx.view, ctx.head) is PLAIN:
+    if ctx.layout is PLAIN:
         for key in index_keys(image):
             ctx.delete_derived(key)
     ctx.head.images -= 1

@@ -23,7 +23,6 @@ from raftreg.state.image_rules import (
     canonical,
     is_borrowed,
 )
-from raftreg.state.indexes import layout_of
 from raftreg.state.projects import charges
 from raftreg.state.queries import is_retired
 from raftreg.state.schema import (
@@ -276,7 +275,7 @@ def _renamed(ctx: Context, location: Location, keys: Mapping[str, str]) -> Locat
     key = keys.get(location["key"])
     if key is None:
         return location
-    if layout_of(ctx.view, ctx.head).number_with_data(ctx.view, key) is not None:
+    if ctx.layout.number_with_data(ctx.view, key) is not None:
         raise Refused("data_key_taken", f"an image has data under key {key} already", key=key)
     return {**location, "key": key}
 

@@ -91,6 +91,7 @@ def _hashed(value: str) -> bytes:
     return crc32(value.encode()).to_bytes(4)
 
 
+@lru_cache(maxsize=16)  # apply looks for a new key, then writes it
 def _of_data(key: str) -> bytes:
     """Apply reads all images under this prefix, so collisions must be hard to make."""
     return b"p" + blake2b(key.encode(), digest_size=7).digest()

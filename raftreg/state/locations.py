@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from raftreg.state.context import Context, Refused
-from raftreg.state.indexes import layout_of
 from raftreg.state.schema import Actor, Image, Location, NewLocation
 from raftreg.state.zones import refuse_retired
 
@@ -32,7 +31,7 @@ def added(ctx: Context, image: Image, new: Iterable[NewLocation], actor: Actor |
         old = by_key.get(key)
         if old is not None:
             check_right(zone, old, "changed")
-        elif layout_of(ctx.view, ctx.head).number_with_data(ctx.view, key) not in (None, image["number"]):
+        elif ctx.layout.number_with_data(ctx.view, key) not in (None, image["number"]):
             raise Refused("data_key_taken", f"the data under key {key} belong to another image", key=key)
         by_key[key] = _location(given, zone, old)
     return list(by_key.values())

@@ -1,6 +1,6 @@
 """Types of the replicated state: its rows, the commands that change them, and the results of commands.
 
-They describe plain msgpack maps: nothing is converted when a row is read or written. `commands.validate` checks that a
+They describe plain msgpack maps; only images are converted (`image_rows`). `commands.validate` checks that a
 command has its type; rows have theirs because apply alone writes them. Times are microseconds since 1970.
 
 The module is long because it is the whole stored format in one place. It has declarations only.

@@ -90,6 +90,10 @@ pack: Callable[[Any], bytes] = msgspec.msgpack.encode
 """The same bytes as `msgpack.packb` for everything that a valid command or a row holds, in a third of the time."""
 
 
+unpack_row: Callable[[bytes], Any] = msgspec.msgpack.Decoder().decode
+"""Quicker than `unpack`, but only for what apply has written: the two differ in what they refuse."""
+
+
 def unpack(data: bytes) -> Any:
     return msgpack.unpackb(data)
 

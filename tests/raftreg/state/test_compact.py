@@ -89,6 +89,29 @@ def test_values_with_the_same_hash_are_told_apart(life, monkeypatch):
     assert life.refused(create("third", locations=[location(twins[1])]))["code"] == "data_key_taken"
 
 
+def test_the_indexes_follow_what_remains_of_the_commands_of_one_entry(life):
+    life.ok(create("old", locations=[location("k")]))
+    undone = {"op": "atomic", "operations": [create("never"), update(2, set={"name": "never"}), delete(1), delete(9)]}
+    results = life.do(
+        create("a"), update(2, set={"name": "b"}), undone, create("brief"), delete(3), update(1, set={"name": "x"}),
+        update(1, set={"name": "old"}, remove_locations=["k"]), update(2, add_locations=[location("k")]),
+        create("late", locations=[location("k")]),
+    )  # fmt: skip
+    assert [result["error"]["code"] for result in results if "error" in result] == ["atomic_refused", "data_key_taken"]
+    assert (names(life, sort="name"), names(life, data_zone="fra")) == (["b", "old"], ["b"])
+
+
+def test_writes_may_share_an_entry_with_any_step_of_the_migration(tmp_path, monkeypatch):
+    monkeypatch.setattr(levels, "MIGRATION_ROWS_MAX", 8)
+    commands = [*RAISES[:2], *map(create, "abcde")]
+    for turn in range(1, 10):
+        commands += RAISES[2], create(str(turn)), update(turn, add_locations=[location(f"k{turn // 2}")])
+    with a_state(tmp_path, "singly") as one, a_state(tmp_path) as view:
+        singly, life = Life(one), Life(view)
+        assert life.do(*commands) == [singly.do(command)[0] for command in commands]
+        assert (queries.level(view), life.digest()) == (4, singly.digest())
+
+
 def test_a_history_leaves_the_row_whole_when_it_grows(life):
     life.ok(create("a"))
     places = []

@@ -100,7 +100,7 @@ class Census(Generic[Result]):
             except StopIteration as end:
                 result: Result = end.value
                 return result
-            except (DamagedRecord, ValueError, KeyError, TypeError) as error:  # the scrub deals with damage
+            except (DamagedRecord, ValueError, LookupError, TypeError) as error:  # the scrub deals with damage
                 logger.warning("a count for the metrics failed at a row that can't be read: %r", error)
                 return None
             await asyncio.sleep((time.perf_counter() - began) * (1 / BUSY_PART - 1))

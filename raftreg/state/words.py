@@ -33,7 +33,7 @@ img_config_drive img_signature img_signature_hash_method img_signature_key_type 
 signature_verified cinder_encryption_key_id cinder_encryption_key_deletion_policy on_image_deletion
 os_glance_importing_to_stores os_glance_failed_import os_glance_import_task
 """
-WORDS = tuple(_WORDS.split())
+WORDS = tuple(re.findall("[^ \n]+", _WORDS))
 _NUMBERS = {word: number for number, word in enumerate(WORDS)}
 # The length of the bytes tells what they were: digits have 16, 32 or 64; these two are padded.
 _UUID_BYTES, _REQUEST_BYTES = 17, 18

@@ -73,6 +73,7 @@ def test_the_store_of_a_peer_is_opened_whole_and_as_it_was_written(release: Path
     store.close()
 
 
+@pytest.mark.slow
 def test_the_state_migrates_to_the_highest_level_with_a_crash_in_every_step(release, tmp_path, monkeypatch):
     def shown(view):
         images = queries.state_chunk(view, 0, 1000)[0]

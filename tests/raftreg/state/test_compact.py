@@ -144,6 +144,7 @@ def shown(life):
     return images, lists, acts, [queries.image_with_data(life.view, key) for key in keys]
 
 
+@pytest.mark.slow
 def test_reads_writes_and_scrubs_go_on_during_the_migration(tmp_path, monkeypatch):
     monkeypatch.setattr(levels, "MIGRATION_ROWS_MAX", 16)
     with a_state(tmp_path, "plain") as one, a_state(tmp_path) as view:

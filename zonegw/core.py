@@ -73,8 +73,10 @@ from zonegw.sync.catch_up import CatchUp
 from zonegw.sync.damaged_rows import DamagedRows
 from zonegw.sync.drainer import Drainer
 from zonegw.sync.feed_consumer import FeedConsumer
+from zonegw.sync.held_projects import HeldProjects
 from zonegw.sync.history import History
 from zonegw.sync.intake import Intake
+from zonegw.sync.learning import Learning
 from zonegw.sync.own_changes import OwnChanges
 from zonegw.sync.retirement import Retirement
 from zonegw.sync.retries import Retries
@@ -190,12 +192,15 @@ class Core:
             self.store, self.queue, self.catalogue, self.quarantine, limits, on_queued=self.drainer.wake
         )
         tenants = TenantSet(frozenset(config.tenants), query_max_bytes=limits.tenants_query_max_bytes)
+        learning = Learning(config, self.store, uplink, self.intake, tenants)
+        self.held_projects = HeldProjects(self.store, self._take, ask)
         self.feed = FeedConsumer(
             self.store, self.catalogue, uplink, self.drainer, lifecycle, self.zones, tenants, self.intake, history,
             limits, own=own, clock=age_now if clock is time.monotonic else clock,
             copy=BulkCopy(
                 self.store, self.catalogue, uplink.bulk, self.intake, lifecycle, zone, config.data_dir / "bulk-copy"
             ),
+            learning=learning,
             catch_up=CatchUp(self.store, self.catalogue, uplink, self.intake, lifecycle.image_missing),
         )  # fmt: skip
 
@@ -231,7 +236,7 @@ class Core:
         self.steps = Steps(
             self.store, zone, self.leases, self.checks, self.scrub, self.held, self.imports, self.remote_uploads,
             self.image_data, UploadSteps(self.store, self.images, quotas, ledger, self.leases, self.stores),
-            CopySteps(self.images, ledger.arrivals), self.glance_copies,
+            CopySteps(self.images, ledger.arrivals), self.glance_copies, learning,
             ManifestSteps(self.store, self.catalogue, zone),
             JobSteps(self.store, self.images, quotas, ledger, jobs, self.stores, config.imports),
             *([notifier] if notifier else []),

@@ -16,12 +16,13 @@ from zonegw.api.admission import Status
 from zonegw.api.app import build_images_app, images_routes
 from zonegw.api.console import ParkedApi
 from zonegw.api.data_transfer import Downloads
+from zonegw.api.learning import Waiting
 from zonegw.api.monitoring import Monitoring
 from zonegw.api.v2_cache import CacheV2
 from zonegw.config.gateway import Config
 from zonegw.config.images_tls import Renewable
 from zonegw.core import Core
-from zonegw.database import zone_end
+from zonegw.database import learnt, zone_end
 from zonegw.database.store import Store
 from zonegw.errors import GatewayError, ZoneRetired
 from zonegw.fair_queue import waiting_metrics
@@ -78,10 +79,14 @@ class Listeners:
     def images_routes(self, core: Core) -> Routes:
         cache = CacheV2(core.images, core.cache, core.cached, core.cache_management)
         parked = ParkedApi(_parked_writes(core), partial(_name_of, core), self._config.policy, self._config.limits)
-        return parked.routes() + images_routes(
+        routes = parked.routes() + images_routes(
             self._config, core.metrics, self._downloads, images=core.images, data=core.image_data,
             metadefs=core.metadefs, imports=core.imports, stores=core.stores, cache=cache,
         )  # fmt: skip
+        # In a group, the leader's setting decides what the catalogue holds.
+        if self._config.learn_tenants or self._config.group or learnt.is_partial(core.store.committed()):
+            return [*map(Waiting(core.images, core.held_projects).before, routes)]
+        return routes
 
     def interzone_routes(self, core: Core) -> Routes:
         limits, traffic = self._config.limits, core.machine.traffic

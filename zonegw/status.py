@@ -20,7 +20,7 @@ from zonegw.blobs.stores import OwnStores
 from zonegw.cache.data_cache import DataCache
 from zonegw.config.gateway import Config
 from zonegw.data.lost_data import LostData
-from zonegw.database import zone_end
+from zonegw.database import learnt, zone_end
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.id_pool import IdPool
 from zonegw.database.quarantine import Quarantine
@@ -141,6 +141,7 @@ class Status:
             "zone": self.config.zone, "gateway": self.config.gateway, "state": self.state,
             "staleness_s": self.staleness_s(), "feed_position": self.cursor(), "feed_resyncs": self.feed.resyncs,
             "bulk_copy": bulk_copy.document(read),
+            "learnt_projects": learnt.size(read)[0] if learnt.is_partial(read) else None,
             "heartbeat_unanswered_s": self.uplink.unanswered_s(),
             "catalogue_images": self.catalogue.count(read), "queue_depth": self.queue.depth(read),
             "queue_oldest_s": self._oldest_s(), "parked": self.queue.parked_count(read),

@@ -23,7 +23,10 @@ from raftreg.protocol import wire
 logger = logging.getLogger("raftreg.api.app")  # the name by which operators filter these lines
 
 _NO_FORWARD = frozenset({"GET", "HEAD"})
-_CHANGE_NOTHING = [f"{wire.PREFIX}/{path}" for path in ("images/fates", "images/by-data", "zones/{zone}/heartbeat")]
+_CHANGE_NOTHING = [
+    f"{wire.PREFIX}/{path}"
+    for path in ("images/fates", "images/by-data", "changes", "selection", "zones/{zone}/heartbeat")
+]
 
 
 class RegistryAdmission(Admission):

@@ -3,31 +3,77 @@
 from __future__ import annotations
 
 import asyncio
-from base64 import b64encode
+from collections.abc import Iterator
+from typing import Annotated, Literal
 
 import msgspec
 import zstandard
 from aiohttp import web
+from msgspec import Meta
 
+from raftreg import errors
+from raftreg.api.bodies import Body
 from raftreg.api.context import Context, number_parameter, refuse_unknown, wants_msgpack
 from raftreg.protocol import wire
+from raftreg.protocol.feed_filter import PARTS_MAX, ZONE_LEVEL
 from raftreg.state import queries
+from raftreg.state.commands import MEMBER_CHARS_MAX
+from raftreg.state.image_rows import read_image
+from raftreg.state.indexes import COMPACT
+from raftreg.state.tables import View
 
 # About half a megabyte when compressed: some seconds on a slow link.
 BATCH_IMAGES_MAX = 2000
 _BATCH_BYTES = 4 << 20
 # Other requests wait for so many, about a millisecond.
 _STEP_IMAGES = 50
+# A gateway stores them one by one, while it serves clients.
+PAGE_IMAGES_MAX = 500
+
+Name = Annotated[str, Meta(min_length=1, max_length=MEMBER_CHARS_MAX)]
+
+
+class Part(Body):
+    """The images with a value in an index. `after` is from an earlier answer."""
+
+    scope: Literal["owner", "member", "visibility", "home_zone", "held_by"]
+    value: Name
+    after: Annotated[str, Meta(pattern="^([0-9a-f]{2}){0,500}$")] = ""
+
+
+class SelectionBody(Body):
+    parts: Annotated[list[Part], Meta(max_length=PARTS_MAX)]
 
 
 class Bulk:
-    """Handler of /registry/v1/copy."""
+    """Handlers of /registry/v1/copy and selection."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
 
     def routes(self) -> list[web.RouteDef]:
-        return [web.get(f"{wire.PREFIX}/copy", self.copy, allow_head=False)]
+        return [
+            web.get(f"{wire.PREFIX}/copy", self.copy, allow_head=False),
+            web.post(f"{wire.PREFIX}/selection", self.selection),
+        ]
+
+    async def selection(self, request: web.Request) -> web.Response:
+        """{"images", "done", "after", "start"}: all images of the first `done` parts, and those of the next one up to
+        `after`. Indexes have hashes of values, so some images may belong to no part."""
+        context = self._context
+        parts = (await context.body(request, SelectionBody)).parts
+        view = await context.view(request)
+        if queries.level(view) < ZONE_LEVEL:
+            raise errors.Conflict(f"a selection needs feature level {ZONE_LEVEL}: run `raftreg level raise`")
+        as_msgpack, rows, size = wants_msgpack(request), [], 0
+        rest = {"done": len(parts), "after": "", "start": f"{context.epoch}.{queries.revision(view)}"}
+        for place, key in _keys(view, parts):
+            rows.append(wire.encode(read_image(view, COMPACT.number(key)), as_msgpack=as_msgpack))
+            size += len(rows[-1])
+            if len(rows) == PAGE_IMAGES_MAX or size >= context.limits.page_bytes_max:
+                rest |= {"done": place, "after": key.hex()}
+                break
+        return context.encoded(wire.encode_page("images", rows, rest, as_msgpack=as_msgpack), as_msgpack)
 
     async def copy(self, request: web.Request) -> web.Response:
         """{"images", "unchanged", "next", "start"}: as a chunk of the bootstrap, but `images` is a list in msgpack,
@@ -51,5 +97,13 @@ class Bulk:
             await asyncio.sleep(0)
         await context.view(request)  # refuses a zone that was retired meanwhile
         packed = await asyncio.to_thread(zstandard.compress, msgspec.msgpack.encode(rows), 1)
-        encoded = packed if wants_msgpack(request) else b64encode(packed).decode()
-        return context.answer(request, {"images": encoded, "unchanged": unchanged, "next": after, "start": start})
+        return context.answer(request, {"images": packed, "unchanged": unchanged, "next": after, "start": start})
+
+
+def _keys(view: View, parts: list[Part]) -> Iterator[tuple[int, bytes]]:
+    """Yield the index keys of all parts, each with the place of its part."""
+    for place, part in enumerate(parts):
+        start = bytes.fromhex(part.after) + b"\x00"
+        for prefix in COMPACT.lists(view, part.scope, part.value):
+            for key, _ in view.scan(max(prefix, start), prefix + b"\xff"):
+                yield place, key

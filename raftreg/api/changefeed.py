@@ -19,7 +19,7 @@ from raftreg import errors
 from raftreg.config import Limits
 from raftreg.listeners.shares import Shares
 from raftreg.protocol import wire
-from raftreg.protocol.feed_filter import ALL, FeedFilter
+from raftreg.protocol.feed_filter import ALL, ZONE_LEVEL, FeedFilter
 from raftreg.protocol.wire import Cursor
 from raftreg.state import queries
 from raftreg.state.commands import SESSION_OPS
@@ -288,7 +288,9 @@ class Feed:
                 },
                 as_msgpack,
             )  # fmt: skip
-        return _Change(whole, "image", gone=gone, before=before, after=audience(record["image"]), author=author)
+        return _Change(
+            whole, "image", gone=gone, before=before, after=audience(record["image"], ZONE_LEVEL), author=author
+        )
 
     def heartbeat(self, revision: int, *, as_msgpack: bool) -> bytes:
         """Return a heartbeat for a consumer at `revision`: its cursor, and the staleness of this peer's state.

@@ -7,15 +7,17 @@ import contextlib
 import logging
 import time
 from dataclasses import replace
-from typing import cast
+from typing import Annotated, cast
 
 from aiohttp import web
+from msgspec import Meta
 
 from raftreg import errors
 from raftreg.api.bodies import Body
+from raftreg.api.bulk import Name
 from raftreg.api.context import Context, fill_page, number_parameter, refuse_unknown, wants_msgpack
 from raftreg.protocol import wire
-from raftreg.protocol.feed_filter import ALL, FILTERS, FeedFilter, parse_filter
+from raftreg.protocol.feed_filter import ALL, FILTERS, PROJECTS_MAX, FeedFilter, parse_filter
 from raftreg.state import queries
 from raftreg.state.schema import ChangesCompacted, Image
 from raftreg.state.tables import read_head
@@ -28,6 +30,13 @@ _FOLLOW_PARAMETERS = {"after", "heartbeat_s", *FILTERS}
 _BOOTSTRAP_PARAMETERS = {
     "after", "limit", "consistency", "max_staleness", *FILTERS, *(f"known_{name}" for name in FILTERS),
 }  # fmt: skip
+
+
+class ZoneBody(Body):
+    """The filter of a gateway that learns its tenants, of which a query can name too few."""
+
+    zone: Name
+    tenants: Annotated[list[Name], Meta(max_length=PROJECTS_MAX)]
 
 
 class CompactBody(Body):
@@ -46,6 +55,7 @@ class Changes:
     def routes(self) -> list[web.RouteDef]:
         return [
             web.get(f"{wire.PREFIX}/changes", self.follow, allow_head=False),
+            web.post(f"{wire.PREFIX}/changes", self.follow),
             web.get(f"{wire.PREFIX}/bootstrap", self.bootstrap, allow_head=False),
             web.post(f"{wire.PREFIX}/compact", self.compact),
         ]
@@ -77,6 +87,10 @@ class Changes:
         heartbeat_s = number_parameter(request.query, "heartbeat_s", float)
         heartbeat_s = min(heartbeat_s or limits.feed_heartbeat_s, limits.feed_heartbeat_max_s)
         wanted = self._filter(request)
+        if request.method == "POST":
+            body = await context.body(request, ZoneBody)
+            context.free_room(request)  # the answer has no end
+            wanted = replace(wanted, tenants=wanted.tenants.union(body.tenants), zone=body.zone)
         context.feed.check(cursor)
         if cursor.revision > context.feed.newest:
             await self._refuse_future(cursor)

@@ -303,9 +303,9 @@ class Context:
         request[_ROOM] = caller, size
 
     def free_room(self, request: web.Request) -> None:
-        """The request has ended."""
+        """The request has ended, or needs its body no more."""
         if _ROOM in request._state:  # a miss in the request itself is slow
-            self._bodies.give_back(*request[_ROOM])
+            self._bodies.give_back(*request.pop(_ROOM))
 
     def deadline_s(self, request: web.Request) -> float:
         """Return how long the caller waits for a write."""

@@ -24,6 +24,7 @@ _DAY_S = 86_400
 # From the sync of a fast NVMe drive to that of a disk on which a peer should not lead.
 _SYNC_BUCKETS_S = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
 STREAMS = frozenset(f"GET {wire.PREFIX}/{path}" for path in ("changes", "bootstrap", "copy", "zones/{zone}/heartbeat"))
+STREAMS |= {f"POST {wire.PREFIX}/changes"}
 
 
 class PeerMetrics:

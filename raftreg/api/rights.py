@@ -51,6 +51,8 @@ ROUTES: Mapping[str, Rights] = {
     f"GET {_V1}/changes": _ALL,
     f"GET {_V1}/bootstrap": _ALL,
     f"GET {_V1}/copy": _ALL,
+    f"POST {_V1}/selection": _ALL,
+    f"POST {_V1}/changes": _ALL,
     f"GET {_V1}/projects": _ALL,
     f"GET {_V1}/projects/{{project}}": _ALL,
     f"GET {_V1}/metadefs": _ALL,

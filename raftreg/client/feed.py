@@ -143,11 +143,15 @@ class FeedRequests(Requests):
         self, endpoint: Endpoint, feed: _Position, heartbeat_s: float, brief: bool
     ) -> AsyncGenerator[FeedMessage, None]:
         """Yield the messages of one connection, from the feed's position."""
-        params = query_of({"after": str(feed.cursor), "heartbeat_s": heartbeat_s, **feed.wanted.to_query()})
+        query = {"after": str(feed.cursor), "heartbeat_s": heartbeat_s, **feed.wanted.to_query()}
         timeout = self._timeouts(endpoint.may_be_far, read_s=FEED_SILENCE_S)
         headers = self.headers | ({wire.HEADER_OWN: "brief"} if brief else {})  # old peers would refuse a parameter
-        async with self.http().get(
-            f"{endpoint.url}{wire.PREFIX}/changes", params=params, headers=headers, timeout=timeout
+        method, url, body = "GET", f"{endpoint.url}{wire.PREFIX}/changes", None
+        if feed.wanted.zone is not None:
+            method, body = "POST", wire.pack({"zone": feed.wanted.zone, "tenants": query.pop("tenant", [])})
+            headers["Content-Type"] = wire.MSGPACK
+        async with self.http().request(
+            method, url, params=query_of(query), data=body, headers=headers, timeout=timeout
         ) as answer:
             if answer.status != 200:
                 raise error_of(answer, await answer.read())

@@ -8,12 +8,22 @@ from typing import Any
 
 from raftreg import errors
 from raftreg.state.commands import MEMBER_CHARS_MAX, VISIBILITIES
+from raftreg.state.tables import zones_of
 
 KINDS = ("image", "zone", "session", "block", "epoch", "project", "level", "metadef", "revocation", "rule")
 """Kinds of changes."""
 
 FILTERS = ("kind", "tenant", "visibility")
 """Query parameters of a filter."""
+
+ZONE_LEVEL = 4
+"""The feature level from which a filter can have a `zone`."""
+PROJECTS_MAX = 10_000
+"""The most tenants of such a filter. They take a megabyte at the peer."""
+PARTS_MAX = 512
+"""The most parts of one selection of images."""
+EVERY_ZONE = "*"
+"""In a selection by `held_by`: the images without an owner."""
 
 _SEEN_BY_ALL = ("community", "public")
 
@@ -27,16 +37,20 @@ class FeedFilter:
 
     Beside those of the tenants, images match that a rule replicates to `replica_zone`. That is no parameter: the
     registry takes the zone of the gateway that asks.
+
+    A filter with a `zone` is that of a gateway which learns its tenants, and may have none yet. It also matches images
+    without an owner, and those that the zone has created, has data of, or is to get by a rule.
     """
 
     kinds: frozenset[str] = frozenset()
     tenants: frozenset[str] = frozenset()
     visibilities: frozenset[str] = frozenset()
     replica_zone: str | None = None
+    zone: str | None = None
 
     @property
     def images_are_narrowed(self) -> bool:
-        return bool(self.tenants or self.visibilities)
+        return bool(self.tenants or self.visibilities or self.zone)
 
     def wants(self, kind: str) -> bool:
         return not self.kinds or kind in self.kinds
@@ -51,14 +65,16 @@ class FeedFilter:
         visibility = image["visibility"]
         if self.visibilities and visibility not in self.visibilities:
             return False
-        if not self.tenants or visibility in _SEEN_BY_ALL or image["owner"] in self.tenants:
+        if not (self.tenants or self.zone) or visibility in _SEEN_BY_ALL or image["owner"] in self.tenants:
             return True
-        if "replication" in image and self.replica_zone in image["replication"]["zones"]:
+        if self.zone and (image["owner"] is None or self.zone in zones_of(image)):
+            return True
+        if "replication" in image and (self.zone or self.replica_zone) in image["replication"]["zones"]:
             return True
         return visibility == "shared" and ("ownerless" in image or not self.tenants.isdisjoint(image["members"]))
 
     def shows_project(self, project: str) -> bool:
-        return not self.tenants or project in self.tenants
+        return not (self.tenants or self.zone) or project in self.tenants
 
     def to_query(self, prefix: str = "") -> dict[str, list[str]]:
         """Return the query parameters of the filter."""

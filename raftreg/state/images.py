@@ -406,8 +406,8 @@ def save_changed(
         replication.count(ctx, before, image)
     if ctx.layout is PLAIN:
         _reindex_plain(ctx, before, image, changed)
-    seen_by = audience(before)
-    _record(ctx, command, image, new, changed, None if seen_by == audience(image) else seen_by)
+    seen_by = audience(before, ctx.head.level)
+    _record(ctx, command, image, new, changed, None if seen_by == audience(image, ctx.head.level) else seen_by)
 
 
 def _check_conflicts(image: Image, wanted: dict[str, Any], removed: list[str], base_version: int) -> None:
@@ -567,7 +567,7 @@ def delete_image(ctx: Context, command: DeleteImage, session: Session | None = N
     image["revision"] = ctx.next_revision()
     ctx.insert(tombstone_key(number), pack(_tombstone(image, ctx.time_us)))
     ctx.head.tombstones += 1
-    _record(ctx, command, image, None, ["status"], audience(image))
+    _record(ctx, command, image, None, ["status"], audience(image, ctx.head.level))
     return {
         "number": number, "uuid": image["uuid"], "version": image["version"], "revision": image["revision"],
     }  # fmt: skip

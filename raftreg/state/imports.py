@@ -297,7 +297,7 @@ def withdraw_import(ctx: Context, command: WithdrawImport) -> ImportStep:
         _withdraw_deleted(ctx, command, ctx.row(tombstone_key(number)))
     else:
         images.remove(ctx, image)
-        _forget(ctx, command, image, audience(image))
+        _forget(ctx, command, image, audience(image, ctx.head.level))
     ctx.delete(import_key(zone, uuid))
     return _step(ctx, uuid, number, "withdrawn")
 

@@ -213,6 +213,7 @@ class Audience(TypedDict):
     members: list[str]
     replication: NotRequired[dict[str, list[str]]]
     ownerless: NotRequired[bool]
+    zones: NotRequired[list[str]]
 
 
 class DataOwner(TypedDict):

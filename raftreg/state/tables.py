@@ -408,13 +408,23 @@ def _members(image: Image) -> list[str]:
     return list(image["members"]) if image["visibility"] == "shared" else []
 
 
-def audience(image: Image) -> Audience:
-    """Return what decides which tenants and zones see the image."""
+def zones_of(image: Mapping[str, Any]) -> list[str]:
+    """Return the home zone of an image, and the zones of its locations. It may also be an `Audience`."""
+    if "locations" not in image:
+        zones: list[str] = image.get("zones", [])
+        return zones
+    return sorted({image["home_zone"], *[at["zone"] for at in image["locations"]]} - {None})
+
+
+def audience(image: Image, level: int = 1) -> Audience:
+    """Return what decides which tenants and zones see the image, as a change record of this feature level has it."""
     found: Audience = {"owner": image["owner"], "visibility": image["visibility"], "members": _members(image)}
     if "replication" in image:
         found["replication"] = {"zones": sorted(image["replication"]["zones"])}
     if "ownerless" in image:
         found["ownerless"] = True
+    if level >= 4:
+        found["zones"] = zones_of(image)
     return found
 
 

@@ -203,6 +203,7 @@ def settings(
     registry: Reachable | None = None,
     endpoint: str = NOWHERE,
     tenants: list[str] | None = None,
+    learns: bool = False,
     images: str = "",
     more: str = "",
     methods: tuple[str, ...] = ("tokens",),
@@ -227,6 +228,7 @@ def settings(
         endpoints=registry.urls if registry else [endpoint], limits=limits or None, tenants=tenants, **interzone,
     )  # fmt: skip
     text = text.replace("[images]", f"[images]\n{images}").replace('["tokens"]', str(list(methods)))
+    text = text.replace("[registry]", "[registry]\nlearn_tenants = true") if learns else text
     policy = "" if "[policy]" in more else COPIES_BY_MEMBERS
     (directory / "zonegw.toml").write_text(f"{text}\n{policy}{more}")
     plain_tokens(directory)

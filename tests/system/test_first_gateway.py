@@ -94,6 +94,11 @@ def test_init_sets_every_port(token: str, file: Path) -> None:
     assert ([port for _, port in found], made.advertise) == ([*ports.values()], "https://127.0.0.1:443")
 
 
+def test_init_makes_a_zone_that_learns_its_projects(token: str, file: Path) -> None:
+    said(zonegw, "init", "--join", token, "--learn-tenants")
+    assert load(file).learn_tenants
+
+
 def test_a_new_cluster_has_the_newest_feature_level(registry: Path) -> None:
     said(raftreg, "id", "allocate", "--config", registry)
     assert json.loads(said(raftreg, "level", "show", "--config", registry, "--json"))["in_force"] == FEATURE_LEVEL

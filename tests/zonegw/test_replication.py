@@ -96,23 +96,21 @@ async def test_copies_leave_the_quota_to_the_next_backup(tmp_path, cluster, clie
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("tenants", [None, ["other"]])
-async def test_a_delete_follows_after_the_delay_also_in_a_zone_of_other_tenants(
-    tmp_path, cluster, client, fra, tenants
-):
+@pytest.mark.parametrize("held", [{}, {"tenants": ["other"]}, {"learns": True}])
+async def test_a_delete_follows_after_the_delay_also_in_a_zone_of_other_tenants(tmp_path, cluster, client, fra, held):
     await client.register_zone("ams")
     await client.set_rule("backups", BACKUPS)
     await client.set_rule("kept", {"tags": ["kept"], "to_zones": ["ams"], "keep_s": 3600})
     kept, private = await backup(fra, 0, tags=["kept"]), await fra.create_active(b"stays in fra")
     await fra.drained()
-    async with running(tmp_path / "ams", registry=cluster, zone="ams", tenants=tenants, **PROMPT) as ams:
+    async with running(tmp_path / "ams", registry=cluster, zone="ams", **held, **PROMPT) as ams:
         await ams.drained()
         plain = await backup(fra, 1)
         await reported(client, 2)
+        assert (ams.known(private) is None) == bool(held)
         assert await ams.data(plain) == disk(1)
         assert "replication" not in await ams.get(plain["self"])
         assert await ams.status("GET", plain["self"], user="bob") == 404
-        assert (ams.known(private) is None) == bool(tenants)
 
         await client.set_rule("kept", None)
         for image in (kept, plain):

@@ -31,7 +31,7 @@ _RECORD = ".initialised"  # a hash of the token and the options, since the token
 _OPTIONS = (
     "address", "listen", "data_dir", "keystone", "keystone_user", "keystone_project", "interzone_port",
     "interzone_listen", "monitoring_listen", "group_raft_listen", "group_api_listen", "from_glance", "tls_cert",
-    "tls_key",
+    "tls_key", "learn_tenants",
 )  # fmt: skip
 _TLS = {"ca": "tls/ca.pem", "cert": "tls/cert.pem", "key": "tls/key.pem"}
 
@@ -79,6 +79,10 @@ def add(commands: Commands) -> None:
     init.add_argument(
         "--keystone", metavar="URL", type=_url,
         help="also accept the tokens of this Keystone (API v3); reads the user's password from standard input",
+    )  # fmt: skip
+    init.add_argument(
+        "--learn-tenants", action="store_true", default=None,
+        help="for a small zone: hold only public images and those of the projects that use this zone",
     )  # fmt: skip
     init.add_argument("--keystone-user", metavar="NAME", default="glance", help="default: glance")
     init.add_argument("--keystone-project", metavar="NAME", default="service", help="default: service")
@@ -203,6 +207,7 @@ def _require_same(file: Path, values: dict[str, Any], invitation: GatewayInvitat
     tables = {name: table for name, table in values.items() if isinstance(table, dict) and name != "registry"}
     keys = ["zone", "gateway", "data_dir", *(f"{name}.{key}" for name, table in tables.items() for key in table)]
     keys += [name for name, rows in values.items() if isinstance(rows, list)]
+    keys += [f"registry.{key}" for key in values["registry"] if key != "endpoints"]
     keys.remove("images.stale_reads")  # no option sets it, and earlier releases didn't write it
     if other := [key for key in keys if find(found, key) != find(values, key)]:
         raise _exists(file, f"with other values of {', '.join(other)}")
@@ -233,7 +238,7 @@ def _values(
         "gateway": invitation.gateway,
         "data_dir": str(arguments.data_dir.absolute() if arguments.data_dir else _data_dir(directory)),
         "images": {"listen": _joined(*(arguments.listen or (local, IMAGES_PORT)))},
-        "registry": {"endpoints": invitation.endpoints},
+        "registry": {"endpoints": invitation.endpoints} | ({"learn_tenants": True} if arguments.learn_tenants else {}),
         "interzone": {
             "listen": _joined(*between),
             "advertise": f"https://{_joined(address, arguments.interzone_port or between[1])}",

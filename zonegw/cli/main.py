@@ -183,6 +183,7 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
         "block": f"{block['first']} to {block['last']}, next {block['next']}" if block else "none",
         "feed position": document["feed_position"],
         "catalogue": f"{document['catalogue_images']} images",
+        **({} if document.get("learnt_projects") is None else {"learnt projects": str(document["learnt_projects"])}),
         **({"bulk copy": f"{copy['percent']}% of {copy['images']} images"} if copy else {}),
         **({"full": forecast.described(first, document["full_in_s"])} if (first := document.get("full_first")) else {}),
         "images lacking data": str(document["images_lacking_data"]),

@@ -229,6 +229,9 @@ class Config:
     """PEM file with a certificate and its chain. With it, the Images API speaks HTTPS only. SIGHUP reads it again."""
     tls_key: Annotated[ExistingFile | None, Key("images.tls_key")] = None
     """Private key of that certificate, unless it is in the same file."""
+    learn_tenants: Annotated[bool, Key("registry.learn_tenants")] = False
+    """For a small zone: hold the images of a project only from its first request here on, beside those that everyone
+    sees and this zone's own. `tenants` are learnt in advance. It needs feature level 4."""
 
     @property
     def projects(self) -> ProjectMap:

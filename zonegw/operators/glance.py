@@ -72,6 +72,8 @@ class GlanceHandlers:
 
     async def settle(self, _: _Asked) -> None:
         """Wait until the registry has this zone's writes so far, and the catalogue has all of the registry's."""
+        if self._config.learn_tenants:
+            raise Conflict("a take-over needs the whole catalogue: remove [registry] learn_tenants until it has ended")
         if self._config.tenants:
             raise Conflict("a take-over needs the whole catalogue: remove [registry] tenants until it has ended")
         last = self._queue.highest_position(self._store.read())

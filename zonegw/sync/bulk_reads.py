@@ -4,7 +4,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from math import inf
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 import zstandard
@@ -14,7 +14,7 @@ from raftreg.client.client import Client
 from raftreg.client.requests import Attempt, query_of
 from raftreg.protocol import wire
 from zonegw.errors import AnswerUnreadable
-from zonegw.records import Position
+from zonegw.records import BootstrapChunk, Position
 
 # For one batch at 150 kbit/s.
 _BATCH_MAX_S = 30.0
@@ -34,6 +34,14 @@ class Batch:
     unchanged: list[int]
     next: int | None
     start: Position
+
+
+class Part(NamedTuple):
+    """The images with a value in one of the registry's indexes."""
+
+    scope: str
+    value: str
+    after: str = ""
 
 
 class BulkReads:
@@ -56,6 +64,25 @@ class BulkReads:
             return Batch(images, answer["unchanged"], answer["next"], (start.epoch, start.revision))
         except (zstandard.ZstdError, msgspec.DecodeError, LookupError, TypeError, ValueError) as error:
             raise AnswerUnreadable(f"a batch of images from the registry can't be read: {error}") from error
+
+    async def selection(self, parts: list[Part]) -> tuple[BootstrapChunk, int, str]:
+        """A page of images, how many parts it completes, and the new `after` of the next one. Some images may belong to
+        no part."""
+        body = {"parts": [part._asdict() for part in parts]}
+        with self._translated():
+            page = await self._client.request("POST", "selection", body=body, safe=True, near=True)
+            start = wire.parse_cursor(page["start"])
+        return {"images": page["images"], "start": (start.epoch, start.revision)}, page["done"], page["after"]
+
+    async def owner(self, image: str | int) -> str | None:
+        """Of the image with this UUID or number; None also if there is no such image."""
+        with self._translated():
+            try:
+                found = await self._client.request("GET", f"images/{image}".lower(), near=True)
+            except (errors.ImageNotFound, errors.ImageDeleted, errors.BadRequest):
+                return None
+        owner: str | None = found["image"]["owner"]
+        return owner
 
     async def _ask(self, attempt: Attempt) -> Any:
         """Ask each peer once, the nearest first."""

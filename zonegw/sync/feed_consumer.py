@@ -29,6 +29,7 @@ from zonegw.sync.catch_up import CatchUp
 from zonegw.sync.history import History
 from zonegw.sync.intake import Intake
 from zonegw.sync.last_contact import LastContact, machine_clocks
+from zonegw.sync.learning import Learning
 from zonegw.sync.own_changes import OwnChanges
 from zonegw.sync.tenant_set import TenantSet
 from zonegw.sync.zones import Zones
@@ -76,6 +77,7 @@ class FeedConsumer:
         self, store: Store, catalogue: Catalogue, source: Source, session: Session, data: DataLifecycle, zones: Zones,
         tenants: TenantSet, intake: Intake, history: History, limits: Limits, *, own: OwnChanges,
         clock: Callable[[], float] = time.monotonic, copy: BulkCopy | None = None, catch_up: CatchUp | None = None,
+        learning: Learning | None = None,
     ) -> None:  # fmt: skip
         self._store = store
         self._catalogue = catalogue
@@ -101,7 +103,11 @@ class FeedConsumer:
         self.resyncs = 0
         self._moved = asyncio.Event()
         self._backoff = Backoff(limits.retry_delay_min_s, limits.retry_delay_max_s)
+        self._learning = learning
+        self._idle: asyncio.Timeout | None = None  # of the wait for a message, once the feed has caught up
         source.on_position(self._confirm)
+        if learning is not None:
+            learning.on_work(self._interrupt)
 
     def staleness_s(self) -> float | None:
         """Upper bound of the catalogue's age in seconds; None if the catalogue was never known to be complete."""
@@ -174,7 +180,8 @@ class FeedConsumer:
         self.retry_set_aside()
         while True:
             try:
-                await self._consume()
+                while await self._consume():
+                    await self._learn(self._catalogue.position(self._store.read()))
             except FeedGone as error:
                 logger.warning("changefeed: resync because of %s", error)
                 self._has_gap = True
@@ -217,8 +224,23 @@ class FeedConsumer:
     def _is_copy_wanted(self, start: Position) -> bool:
         return self._tenants.wants_all and (self._session.entered_at() or start)[0] == start[0]
 
-    async def _consume(self) -> None:
+    async def _learn(self, position: Position | None) -> None:
+        if self._learning is not None and position is not None:
+            self._history.check()
+            await self._learning.read_some(position)
+
+    def _must_learn(self) -> bool:
+        return self._learning is not None and self._learning.has_work
+
+    def _interrupt(self) -> None:
+        if self._idle is not None and not self._idle.expired():
+            self._idle.reschedule(0)
+
+    async def _consume(self) -> bool:
+        """Follow the feed; returns whether it was closed to learn projects."""
         await self._history.settle()
+        if self._learning is not None:
+            self._learning.decide()
         await self._make_complete()
         if not metadefs.are_complete(self._store.read()):
             found = await self._source.metadefs()
@@ -233,23 +255,36 @@ class FeedConsumer:
             changes(position, widened_from, brief=True), lambda at, brief: changes(at, None, brief=brief), self._advance
         )
         async with aclosing(messages):
-            await self._follow(messages, filling=widened_from is not None)
+            return await self._follow(messages, filling=widened_from is not None)
 
-    async def _follow(self, messages: AsyncIterator[FeedMessage], *, filling: bool) -> None:
+    async def _follow(self, messages: AsyncIterator[FeedMessage], *, filling: bool) -> bool:
+        has_caught_up = False
         for number in count(1):
             if number % self._limits.turn_rows_max == 0:
                 await self._store.pause()  # many messages may have arrived at once
+            if has_caught_up and self._must_learn():
+                return True
             # During a back-fill the registry may scan many images before the next message; its requests have deadlines.
-            async with asyncio.timeout(None if filling else self._limits.feed_silence_max_s):
-                message = await anext(messages, None)
+            try:
+                async with asyncio.timeout(None if filling else self._limits.feed_silence_max_s) as waiting:
+                    self._idle = waiting if has_caught_up else None
+                    message = await anext(messages, None)
+            except TimeoutError:
+                if has_caught_up and self._must_learn():
+                    return True
+                raise
+            finally:
+                self._idle = None
             if message is None or self._resync:
-                return
+                break
             if filling:
                 filling = self._fill(message)
             else:
                 if message["type"] == "heartbeat" and not self.current:
                     await self._store.durable()  # the catalogue is current once clients see the changes before it
                 self._take(message)
+                has_caught_up |= message.get("staleness_s") is not None
+        return False
 
     def _begin_fill(self) -> Tenants | None:
         """The tenant set that the catalogue holds, if images of more tenants are to be added."""
@@ -315,7 +350,9 @@ class FeedConsumer:
             self._tenants.begin(txn)
             set_aside = self._intake.quarantine.begin_resync(txn)
         start: Position | None = None
-        async for chunk in self._source.bootstrap():
+        self.current = False
+        source = self._learning if self._learning is not None and self._learning.is_on else self._source
+        async for chunk in source.bootstrap():
             if start is None:
                 start = chunk["start"]
                 await self._check_epoch(start)
@@ -326,7 +363,7 @@ class FeedConsumer:
             await self._store.durable()
         if start is None:
             raise RegistryAway("the bootstrap was empty: not even its position arrived")
-        await self._piecewise(self._forget_unseen)
+        await self._piecewise(self._forget_unseen, learn_at=start)  # long, if the zone has held all images
         return await self._enter(start, set_aside)
 
     async def _copied(self, start: Position, images: int) -> bool:
@@ -386,10 +423,11 @@ class FeedConsumer:
             self._data.image_missing(txn, image)
         return on
 
-    async def _piecewise(self, work: Callable[..., bytes | None]) -> None:
+    async def _piecewise(self, work: Callable[..., bytes | None], learn_at: Position | None = None) -> None:
         """Work through a table, a bounded number of rows per transaction, so that clients are served in between."""
         after: bytes | None = b""
         while after is not None:
             with self._store.transaction(reserved=True) as txn:
                 after = work(txn, after=after, rows=self._limits.list_chunk_rows)
             await self._store.durable()
+            await self._learn(learn_at)

@@ -10,11 +10,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from zonegw.config.tenants import Tenants, query_bytes
+from zonegw.database import learnt
 
 if TYPE_CHECKING:
     from zonegw.database.store import Txn
 
-_KEY = b"feed.tenants"
+_KEY = learnt.TENANTS_ROW
 
 
 class TenantSet:
@@ -23,6 +24,10 @@ class TenantSet:
     def __init__(self, wanted: Tenants, *, query_max_bytes: int) -> None:
         self._wanted = wanted
         self._query_max_bytes = query_max_bytes
+
+    def want(self, wanted: Tenants) -> None:
+        """For a zone that learns its projects, whose set depends on the registry's feature level."""
+        self._wanted = wanted
 
     @property
     def wants_all(self) -> bool:
@@ -53,6 +58,8 @@ class TenantSet:
     def done(self, txn: Txn) -> None:
         """Record that the catalogue holds the configured set."""
         txn.put_row("meta", _KEY, {"held": sorted(self._wanted), "filling": None})
+        if learnt.MARK not in self._wanted:
+            learnt.forget_all(txn)
 
     @staticmethod
     def _noted(txn: Txn) -> tuple[Tenants, Tenants | None]:

@@ -8,6 +8,7 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import Any, cast
 
 import msgspec
@@ -337,9 +338,15 @@ class Uplink:
                 images = cast("list[Image]", chunk["images"])
                 yield {"images": images, "start": _position(chunk["start"]), "total": chunk.get("total", 0)}
 
+    def want(self, learnt: frozenset[str] | None) -> None:
+        """Choose the filter of the next changefeed: that of this zone with these projects, or None for all images."""
+        zone = None if learnt is None else self._config.zone
+        self._wanted = replace(self._wanted, tenants=learnt or frozenset(), zone=zone)
+
     def shows(self, image: Access) -> bool:
         """Whether the image belongs to the configured tenants or is replicated here, so that the feed has it."""
-        return self._wanted.shows(image)
+        is_new_here = self._wanted.zone is not None and "home_zone" not in image
+        return is_new_here or self._wanted.shows(image)
 
     async def changes(
         self, position: Position, widened_from: frozenset[str] | None = None, *, brief: bool = False

@@ -341,7 +341,10 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
     await checked("DELETE", "voters/a", accept=accept)
     await checked("PUT", "joins/j", {"sealed": "text"}, accept=accept)
     await checked("POST", "level/raise", {"level": 1}, accept=accept)
+    parts = {"parts": [{"scope": "held_by", "value": "*"}]}
+    await checked("POST", "selection", parts, accept=accept)
     await checked("POST", "level/raise", accept=accept)
+    await checked("POST", "selection", parts, accept=accept)
     await checked("POST", "level/raise", {"level": tables.FEATURE_LEVEL + 1}, accept=accept)
     definition = {"properties": {"p": {"title": "T", "type": "string"}}, "tags": [{"name": "t"}]}
     await checked("PUT", "metadefs/OS::N", {"definition": definition, "base_revision": 0}, accept=accept)
@@ -411,6 +414,10 @@ async def follow(checked: CheckedHttp) -> None:
             check(message, response["content"][wire.NDJSON]["schema"])
             kinds.add(message.get("kind", message["type"]))
     checked.seen.add(("GET", f"{wire.PREFIX}/changes", "200"))
+    async with checked.http.session.post(url, json={"zone": "ams", "tenants": []}) as answer:
+        response = operations()["POST", f"{wire.PREFIX}/changes"]["responses"][str(answer.status)]
+        check(json.loads(await answer.content.readline()), response["content"][wire.NDJSON]["schema"])
+    checked.seen.add(("POST", f"{wire.PREFIX}/changes", str(answer.status)))
 
 
 @pytest.mark.slow

@@ -480,3 +480,12 @@ def test_a_narrower_tenant_set_drops_images_without_pending_writes(narrow: Side)
     with narrow.store.transaction() as txn:
         narrow.catalogue.forget(txn, key_of(UUID))
     assert (narrow.seen() or {})["name"] == "mine"
+
+
+def test_a_deleted_uuid_is_remembered_also_if_it_is_the_lowest_or_highest(side: Side) -> None:
+    with side.store.transaction() as txn:
+        for digit in "8970f1":
+            uuid = f"{digit}0000000-0000-0000-0000-000000000000"
+            side.catalogue.remember_deleted(txn, uuid, 2)
+            assert side.catalogue.is_used(txn, uuid)
+        assert txn.count("deleted") == 2

@@ -8,8 +8,11 @@ from uuid import UUID
 
 import pytest
 
+from raftreg import stored_peer
 from raftreg.api import bulk
+from raftreg.offline import recovery
 from tests.harness.gateway import running, until
+from tests.harness.group import group
 from tests.harness.registry import registry
 from zonegw.blobs.ledger import owners
 from zonegw.database import listing, usage
@@ -180,3 +183,46 @@ async def test_a_copy_spares_the_leader(tmp_path, monkeypatch):
         async with running(tmp_path / "fra", registry=cluster) as zone:
             await assert_is_copy(zone, client)
     assert sum(peer != leader for peer, leader in asked) >= 3
+
+
+@pytest.mark.slow
+async def test_a_copy_from_an_earlier_epoch_is_read_again(cluster, client, tmp_path, monkeypatch):
+    uuids, hold = await fill(client), Hold(monkeypatch, in_table(2))
+    async with running(tmp_path / "fra", registry=cluster, retry_delay_max_s=0.2) as zone:
+        await hold.reached.wait()
+        await cluster.stop("a")
+        recovery.from_survivor(stored_peer.below(cluster.directory / "a")[0], id_floor=None, now_us=1)
+        await cluster.start("a")
+        await cluster.leader()
+        await client.delete_image(uuids[0])
+        await zone.create(name="in the new epoch")
+        await until(lambda: not zone.gateway.queue.depth(zone.gateway.store.committed()), "an empty queue")
+        hold.released.set()
+        await assert_is_copy(zone, client)
+
+
+@pytest.mark.slow
+async def test_a_catch_up_drops_an_image_that_a_pending_delete_hides(cluster, client, tmp_path, batches):
+    await fill(client)
+    async with running(tmp_path / "fra", registry=cluster) as zone:
+        await zone.drained()
+        image = await zone.create(name="deleted twice")
+        await zone.drained()
+    async with running(tmp_path / "fra") as zone:
+        assert await zone.status("DELETE", image["self"]) == 204
+    await client.delete_image(image["id"], force=True)
+    await client.compact(age_s=0)
+    batches.clear()
+    async with running(tmp_path / "fra", registry=cluster) as zone:
+        await until(lambda: not zone.gateway.queue.depth(zone.gateway.store.committed()), "an empty queue")
+        await until(lambda: zone.gateway.feed.current, "a current feed")
+        assert zone.gateway.catalogue.count(zone.gateway.store.committed()) == 40
+    assert set(batches) == {0}
+
+
+@pytest.mark.slow
+async def test_the_copy_of_a_group_reaches_its_followers(cluster, client, tmp_path, batches):
+    await fill(client)
+    async with group(tmp_path / "fra", "ab", registry=cluster) as peers:
+        await until(lambda: peers["b"].gateway.status.cursor() != "none", "the catalogue")
+        assert len(await peers["b"].all_pages("", user="root")) == sum(batches) == 40

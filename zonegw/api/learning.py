@@ -1,0 +1,123 @@
+"""In a zone that learns its projects, a request waits until the catalogue has the images that its answer depends on."""
+
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from functools import wraps
+from typing import Protocol
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from zonegw.api.context import IS_STALE, identity
+from zonegw.database import learnt
+from zonegw.errors import Unavailable
+from zonegw.images.images import Images, is_uuid
+from zonegw.images.query import parse_query
+
+# "partial": an administrator's list has only the images that this zone holds.
+CATALOGUE_HEADER = "X-Zonegw-Catalogue"
+_IS_PARTIAL = web.RequestKey("is_partial", bool)
+_NUMBER_DIGITS_MAX = 15
+
+Wait = Callable[[web.Request], Awaitable[None]]
+
+
+class Projects(Protocol):
+    async def note(self, project: str) -> None: ...
+
+    async def require(self, projects: Iterable[str]) -> None: ...
+
+    async def require_owners(self, images: list[str | int]) -> None: ...
+
+
+class Waiting:
+    """Puts the waits before the handlers of the Images API."""
+
+    def __init__(self, images: Images, projects: Projects) -> None:
+        self._images, self._projects = images, projects
+
+    def before(self, route: web.RouteDef) -> web.RouteDef:
+        if (wait := self._wait_for(route.method, route.path)) is None:
+            return route
+        handler: Handler = route.handler
+        store, catalogue = self._images.store, self._images.catalogue
+
+        @wraps(handler)
+        async def waiting(request: web.Request) -> web.StreamResponse:
+            read = store.committed()
+            if learnt.is_partial(read) and not request.get(IS_STALE):
+                if catalogue.position(read) is not None:
+                    await wait(request)
+                elif wait in (self._list, self._list_v2):  # the first images may arrive before the handler looks
+                    self._images.require_catalogue(read)
+            response = await handler(request)
+            if _IS_PARTIAL in request:
+                response.headers[CATALOGUE_HEADER] = "partial"
+            return response
+
+        return web.RouteDef(route.method, route.path, waiting, route.kwargs)
+
+    def _wait_for(self, method: str, path: str) -> Wait | None:
+        if path in ("/v2/images", "/v1/", "/v1/images", "/v1/images/detail"):
+            return self._create if method == "POST" else self._list_v2 if path == "/v2/images" else self._list
+        if "{id" in path and path.startswith(("/v2/images/", "/v1/images/", "/v2/stores/", "/v2/cache/")):
+            return self._image
+        if path.startswith("/v1/shared-images/"):
+            return self._shared
+        return self._own if path == "/v2/info/usage" else None
+
+    async def _own(self, request: web.Request) -> None:
+        await self._projects.require([identity(request).project])
+
+    async def _create(self, request: web.Request) -> None:
+        """It waits so that quotas count all images. A backup must not fail for that."""
+        with suppress(Unavailable):
+            await self._own(request)
+
+    async def _image(self, request: web.Request) -> None:
+        name = request.match_info["id"]
+        if request.path.startswith("/v2"):
+            await self._named(request, [name] if is_uuid(name) else [])
+        elif name.isascii() and name.isdigit() and len(name) <= _NUMBER_DIGITS_MAX:
+            await self._named(request, [int(name)])
+
+    async def _named(self, request: web.Request, names: Iterable[str | int]) -> None:
+        who, read, catalogue = identity(request), self._images.store.committed(), self._images.catalogue
+        lacking = [
+            name
+            for name in names
+            if not (catalogue.by_number(read, name) if isinstance(name, int) else catalogue.is_used(read, name))
+        ]
+        if not lacking:
+            await self._projects.note(who.project)
+        elif who.is_admin:
+            await self._projects.require_owners(lacking)
+        else:
+            await self._own(request)
+
+    async def _list_v2(self, request: web.Request) -> None:
+        who, images = identity(request), self._images
+        if not who.is_admin and learnt.is_held(images.store.committed(), who.project):
+            return
+        query = parse_query(images.projects.query(request.query.items()), images.limits)
+        if query.visibility in ("public", "community"):
+            await self._projects.note(who.project)
+        elif query.uuids is not None:
+            await self._named(request, filter(is_uuid, query.uuids))
+        elif query.number is not None:
+            await self._named(request, [query.number])
+        else:
+            await self._list(request)
+
+    async def _list(self, request: web.Request) -> None:
+        is_admin = identity(request).is_admin
+        if is_admin and "owner" in request.query:
+            await self._projects.require([self._images.projects.inward(request.query.getall("owner")[-1])])
+            return
+        await self._own(request)
+        if is_admin:
+            request[_IS_PARTIAL] = True
+
+    async def _shared(self, request: web.Request) -> None:
+        who, member = identity(request), self._images.projects.inward(request.match_info["member"])
+        await self._projects.require([member if who.is_admin else who.project])

@@ -1,0 +1,70 @@
+"""At any gateway of a zone that learns its projects: asks the leader for projects, and waits for their images."""
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+
+from raftreg.backoff import Backoff
+from raftreg.state.commands import MEMBER_CHARS_MAX
+from zonegw.blobs.steps import Ask, Result, Step
+from zonegw.database import learnt
+from zonegw.database.store import Store
+from zonegw.errors import Degraded, GatewayError, NotLeader, OutcomeUnknown, Unavailable
+from zonegw.sync.learning import FindOwners, LearnProjects
+
+# Enough for some hundred thousand images. Clients and balancers hardly wait longer.
+_WAIT_MAX_S = 120.0
+_LOOK_MIN_S, _LOOK_MAX_S = 0.02, 0.25
+# Then the leader is asked again whether the link is still up.
+_LOOKS = 8
+# A read must not hang with the disk.
+_NOTE_MAX_S = 1.0
+
+
+class HeldProjects:
+    """`take` takes a step on this gateway's `store`, and `ask` has the present leader take it."""
+
+    def __init__(self, store: Store, take: Ask, ask: Ask) -> None:
+        self._store, self._take, self._ask = store, take, ask
+
+    async def note(self, project: str) -> None:
+        """Have the project learnt, without waiting for its images. If that fails, its next request tries again."""
+        if self._lacking([project]) and not learnt.is_asked_for(self._store.committed(), project):
+            with suppress(GatewayError, TimeoutError):
+                async with asyncio.timeout(_NOTE_MAX_S):
+                    await self._step(LearnProjects([project]))
+
+    async def require(self, projects: Iterable[str]) -> None:
+        """Wait until readers see all images of the projects. Raises Degraded, Unavailable, StorageFull."""
+        now, backoff = asyncio.get_running_loop().time, Backoff(_LOOK_MIN_S, _LOOK_MAX_S)
+        end, looks = now() + _WAIT_MAX_S, 0
+        while projects := self._lacking(projects):
+            if looks % _LOOKS == 0 and not await self._step(LearnProjects(projects)):
+                raise Degraded(
+                    "this zone does not hold the project's images yet, and can't reach the registry now. Public images "
+                    "(visibility=public) and those made here can be used; for others, try again when it is back"
+                )
+            if now() > end:
+                raise Unavailable("this zone is still receiving the project's images: try again")
+            looks += 1
+            await asyncio.sleep(backoff.next_s())
+
+    async def require_owners(self, images: list[str | int]) -> None:
+        """The same for the owners of these images, which are named by UUID or number."""
+        await self.require(await self._step(FindOwners(images)))
+
+    def _lacking(self, projects: Iterable[str]) -> list[str]:
+        read = self._store.committed()
+        if not learnt.is_partial(read):
+            return []
+        return [project for project in projects if _can_own(project) and not learnt.is_held(read, project)]
+
+    async def _step(self, step: Step[Result]) -> Result:
+        if self._store.is_writable:  # `ask` would wait for a leadership transfer, which waits for this request
+            with suppress(NotLeader, OutcomeUnknown):
+                return await self._take(step)
+        return await self._ask(step)
+
+
+def _can_own(project: str) -> bool:
+    return 0 < len(project) <= MEMBER_CHARS_MAX and project.encode(errors="replace").decode() == project

@@ -17,7 +17,7 @@ import types
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 
@@ -30,6 +30,7 @@ from raftreg.mistakes import ConfigError as ConfigError
 from raftreg.mistakes import at, in_file, warn
 
 T = TypeVar("T")
+_hints: Callable[[type], Mapping[str, Any]] = cache(partial(get_type_hints, include_extras=True))
 
 NO_KEY = {"is_key": False}
 """Metadata of a field that the program fills."""
@@ -214,11 +215,6 @@ def table_type(hint: Any) -> type | None:
     plain, extras = _unwrapped(hint)
     is_parsed = any(isinstance(extra, Parsed) for extra in extras)
     return plain if isinstance(plain, type) and dataclasses.is_dataclass(plain) and not is_parsed else None
-
-
-@cache
-def _hints(kind: Any) -> Mapping[str, Any]:
-    return get_type_hints(kind, include_extras=True)
 
 
 def keys_of(kind: type) -> dict[str, dataclasses.Field[Any]]:

@@ -44,7 +44,7 @@ class LevelProposer:
         return await propose(commands, deadline_s=deadline_s, patience=patience) if commands else []
 
     def _head(self) -> tables.Head:
-        return tables.read_head(self._peer.store.view())
+        return tables.read_shared_head(self._peer.store.view())
 
     def _has_voter_of_first_release(self) -> bool:
         voters = self._peer.raft.status.voters

@@ -12,7 +12,7 @@ import math
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext, suppress
 from itertools import takewhile, zip_longest
-from typing import Protocol, cast
+from typing import NoReturn, Protocol, cast
 
 from raftreg.backoff import Backoff
 from raftreg.logs import request_ended
@@ -45,6 +45,7 @@ from zonegw.records import (
     OperationResult,
     Position,
     Refusal,
+    Refused,
     SessionOperation,
 )
 from zonegw.sync import registry_images
@@ -371,7 +372,7 @@ class Drainer:
                 return
             if "error" in result:
                 self._check_outer(result["error"])
-            error = result["ok"]["result"]["error"]
+            error = cast("Refused", result["ok"]["result"])["error"]
             with self._store.transaction() as txn:
                 followers = self._refused(txn, session, write, error)
             self._answer(write, None if followers is None else _refusal(error))
@@ -399,7 +400,7 @@ class Drainer:
                 self._answer(write, None)
 
     @staticmethod
-    def _check_outer(error: Refusal) -> None:
+    def _check_outer(error: Refusal) -> NoReturn:
         if error["code"] in LOST:
             raise SessionLost(f"{error['code']}: {error['message']}")
         if error["code"] == "sequence_gap":

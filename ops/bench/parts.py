@@ -16,6 +16,7 @@ from typing import Any
 
 from chaos.cluster.disturbances import Disturbances
 from ops.bench import (
+    archive,
     baseline,
     ceph,
     data,
@@ -25,6 +26,7 @@ from ops.bench import (
     etcd,
     glance,
     images_api,
+    live_image,
     load,
     registry,
     targets,
@@ -59,6 +61,7 @@ class Plan:
     backups_s: float
     kills: int
     data_mib: int
+    state_images: int = 20_000
     steady_s: float = 0.0
     compares: bool = True
     has_rivals: bool = True
@@ -74,6 +77,7 @@ QUICK = Plan(
     backups_s=5.0,
     kills=3,
     data_mib=128,
+    state_images=10_000,
     series=dedup.Size(days=9, disk_mib=64, at_once=30),
 )
 
@@ -185,6 +189,16 @@ async def drain_after_outage(plan: Plan, figures: Figures) -> None:
                 figures.problems.append(f"{name}: after the drain the registry has {arrived} images of {created}")
 
 
+async def state(plan: Plan, figures: Figures) -> None:
+    live = await asyncio.to_thread(live_image.measure, plan.state_images)
+    deleted = await asyncio.to_thread(lambda: list(archive.measure(plan.state_images))[-1])
+    note = f"of {plan.state_images:,} backups"
+    figures.targets += [
+        Target("state for a live image, bytes", live.total_bytes, live_image.TARGET_BYTES, False, note),
+        Target("state for a deleted image, bytes", deleted["state_bytes"], targets.DELETED_BYTES_MAX, False, note),
+    ]
+
+
 async def slow_disk(plan: Plan, figures: Figures) -> None:
     """Read images at a gateway while others are created there, and each of its syncs is delayed."""
     what = f"longest GET while each sync takes {targets.SLOW_SYNC_MS} ms, ms"
@@ -238,6 +252,7 @@ PARTS: dict[str, Callable[[Plan, Figures], Awaitable[None]]] = {
     "data": image_data,
     "dedup": deduplication,
     "drain": drain_after_outage,
+    "state": state,
     "ceph": data_in_ceph,
     "slow-disk": slow_disk,
     "backups": backups,

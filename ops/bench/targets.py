@@ -17,6 +17,7 @@ REGISTRY: dict[tuple[Work, int], float | None] = {
 # Reads come first, while all systems have the same number of images.
 GATEWAY: dict[tuple[Work, int], float | None] = {(GET, 16): 2, (LIST, 16): 3, (POST, 16): 1.8}
 DRAIN_RATIO_MIN = 2.5
+DELETED_BYTES_MAX = 64
 GET_CPU_TO_EMPTY_MAX = 1.8
 UPLOAD_TO_SHA512_MIN, UPLOAD_TO_GLANCE_MIN = 0.6, 4.0
 SLOW_SYNC_MS = 400

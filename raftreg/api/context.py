@@ -6,7 +6,6 @@ Handlers raise the errors of `raftreg.errors`; `raftreg.api.admission` turns the
 from __future__ import annotations
 
 import asyncio
-import functools
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
@@ -26,7 +25,7 @@ from raftreg.credentials.holder import Holder
 from raftreg.handshake import Checked
 from raftreg.links.addresses import Addresses
 from raftreg.listeners.decoding import Decoding
-from raftreg.listeners.request_log import note, request_id
+from raftreg.listeners.request_log import note, notes_of, request_id
 from raftreg.listeners.shares import Shares
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.peer.proposer import weight_of
@@ -95,7 +94,7 @@ class Leadership(Protocol):
     async def transfer(self, to: str | None = None) -> Mapping[str, Any]: ...
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Caller:
     """The sender of a request: the subject of its certificate, when that was issued, and the actor for its
     commands."""
@@ -177,15 +176,15 @@ class Context:
         """
         caller = self._caller(request)
         actor = caller.actor
-        note(
-            request, request_id=actor.get("request_id"), user=actor.get("user"), project=actor.get("project"),
-            certificate=actor["certificate"], forwarded_by=actor.get("peer"),
-        )  # fmt: skip
+        notes = notes_of(request)
+        notes["request_id"], notes["certificate"] = actor.get("request_id"), actor["certificate"]
+        notes["user"], notes["project"] = actor.get("user"), actor.get("project")
+        notes["forwarded_by"] = actor.get("peer")
         if request.method != "GET":
             actor["request_id"] = request_id(request)
         self._refuse_revoked(caller.subject, caller.issued_us)
         rights.check_route(caller.subject, route, request.match_info)
-        request[CALLER] = caller
+        request._state[CALLER] = caller
         self._refuse_retired(caller)
 
     def refuse_revoked(self, request: web.Request) -> None:
@@ -213,9 +212,8 @@ class Context:
         return request[CALLER]
 
     def _caller(self, request: web.Request) -> Caller:
-        subject, peer = self._subject(request), None
+        (subject, issued_us), peer = self._certificate(request), None
         headers = request.headers
-        issued_us = connection_of(request).issued_us if self.config.api_tls else 0
         if subject.role == "peer" and wire.HEADER_FORWARDED_SUBJECT in headers:
             self._refuse_revoked(subject, issued_us)
             subject, peer = self._forwarded(request, subject), subject.name
@@ -234,15 +232,14 @@ class Context:
             self._impersonate(request, actor)
         return Caller(subject, actor, issued_us)
 
-    def _subject(self, request: web.Request) -> Subject:
+    def _certificate(self, request: web.Request) -> tuple[Subject, int]:
+        """Return the subject of the connection, and when its certificate was issued."""
         if not self.config.api_tls:
-            return _LOCAL_OPERATOR
-        transport = request.transport
-        peercert = transport.get_extra_info("peercert") if transport is not None else None
-        subject = _subject_of(peercert["subject"]) if peercert else None
-        if subject is None:
+            return _LOCAL_OPERATOR, 0
+        connection = connection_of(request)
+        if connection.subject is None:
             raise errors.Forbidden("the certificate has no role; use one that `raftreg init` made")
-        return subject
+        return connection.subject, connection.issued_us
 
     def _forwarded(self, request: web.Request, peer: Subject) -> Subject:
         """Return the caller for whom a peer speaks. Only voters are believed, since they could write to the log anyway.
@@ -294,7 +291,7 @@ class Context:
 
     def _take_room(self, request: web.Request, caller: str) -> None:
         """Count the memory for a body until `free_room`. Raises TooManyRequests."""
-        if _ROOM in request:  # it is handled again, with another leader
+        if _ROOM in request._state:  # it is handled again, with another leader
             return
         size = min(request.content_length or self.limits.body_bytes_max, self.limits.body_bytes_max)
         if not self._bodies.free_for(caller, size):
@@ -391,11 +388,12 @@ class Context:
 
     async def view(self, request: web.Request) -> View:
         """Return the state, as fresh as the request asks for. Use it before the next await only."""
-        query = request.query
-        consistency = query.get("consistency", "linearizable")
-        if consistency not in ("linearizable", "bounded", "stale"):
-            raise errors.BadRequest(f"consistency={consistency[:40]!r}: use linearizable, bounded or stale")
-        staleness = number_parameter(query, "max_staleness", float)
+        consistency, staleness = "linearizable", None
+        if request.rel_url.raw_query_string:
+            consistency = request.query.get("consistency", consistency)
+            if consistency not in ("linearizable", "bounded", "stale"):
+                raise errors.BadRequest(f"consistency={consistency[:40]!r}: use linearizable, bounded or stale")
+            staleness = number_parameter(request.query, "max_staleness", float)
         await self.reads.barrier(consistency, staleness)
         # This peer may have lagged when it admitted the request. A retired zone must not read that its data belong to
         # no image: it would remove them.
@@ -467,12 +465,6 @@ def connection_of(request: web.Request) -> Checked:
     if not isinstance(connection, Checked):
         raise ConnectionResetError("the client has gone")
     return connection
-
-
-@functools.lru_cache(maxsize=4096)
-def _subject_of(subject: tuple[Any, ...]) -> Subject | None:
-    """Parsed once per certificate instead of per request."""
-    return certificates.subject_of({"subject": subject})
 
 
 def format_subject(subject: Subject) -> str:

@@ -238,6 +238,8 @@ def _operation(operation: Any, position: int, caller: Caller) -> Document:
 
 def reference(request: web.Request) -> ImageRef:
     """Return the image that path and query name, by number, UUID or both. Raises BadRequest."""
+    if not request.rel_url.raw_query_string:
+        return _name(request.match_info["image"])
     names = [
         request.match_info["image"],
         *(request.query[name] for name in ("number", "uuid") if name in request.query),

@@ -7,10 +7,10 @@ waits for what. Unless something contends, nothing here waits or sets a timer.
 from __future__ import annotations
 
 import time
-from collections.abc import Collection
+from collections.abc import Awaitable, Collection
 from typing import NamedTuple
 
-from aiohttp import web
+from aiohttp import hdrs, web
 from aiohttp.typedefs import Handler, Middleware
 
 from raftreg.listeners import request_log
@@ -26,6 +26,9 @@ class Route(NamedTuple):
 
 
 UNKNOWN = Route("unknown", None)
+# Clients poll the same URLs, and finding a route takes as long as showing an image. So many URLs are remembered.
+_URLS_MAX = 4096
+_URL_CHARS_MAX = 256
 
 
 class Admission:
@@ -37,15 +40,27 @@ class Admission:
         self._answers, self._connections, self._counts = answers, answers.connections, metrics
         self._log = request_log.RequestLog(api, reads)
         self._routes: dict[web.AbstractRoute, Route] = {}
+        self._urls: dict[str, tuple[web.UrlMappingMatchInfo, Handler, Route]] = {}
 
     def application(self, *inner: Middleware, body_max_bytes: int = 1 << 20) -> web.Application:
-        """An application without routes, whose requests pass this step and then the `inner` middlewares."""
+        """The one application, still without routes, whose requests pass this step and then the `inner` middlewares."""
 
         async def stamp(request: web.Request, response: web.StreamResponse) -> None:
             self.stamp(request, response)
 
-        app = web.Application(middlewares=[self._step, *inner], client_max_size=body_max_bytes)
+        app = web.Application(middlewares=[self._routed, *inner], client_max_size=body_max_bytes)
         app.on_response_prepare.append(stamp)
+        through_router = app._handle
+
+        def handle(request: web.Request) -> Awaitable[web.StreamResponse]:
+            message = request._message
+            known = self._urls.get(message.path) if message.method == "GET" else None
+            if known is None or hdrs.EXPECT in message.headers:
+                return through_router(request)
+            request._match_info, handler, route = known
+            return self._step(request, handler, route)
+
+        vars(app)["_handle"] = handle  # what aiohttp's server calls
         return app
 
     # What an API adds.
@@ -68,11 +83,20 @@ class Admission:
     # The step.
 
     @web.middleware
-    async def _step(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+    async def _routed(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         if (other := self.rewritten(request)) is not None:
             return await request.app._handle(other)
-        began, found = time.perf_counter(), request.match_info.route
-        route = self._routes.get(found) or self._route(found)
+        match, url = request.match_info, request._message.path
+        route = self._routes.get(match.route) or self._route(match.route)
+        # Requests share the match, which only an application within another one changes.
+        if request.method == "GET" and route is not UNKNOWN and len(url) <= _URL_CHARS_MAX and len(match.apps) == 1:
+            if len(self._urls) >= _URLS_MAX:
+                self._urls.clear()
+            self._urls[url] = match, handler, route
+        return await self._step(request, handler, route)
+
+    async def _step(self, request: web.Request, handler: Handler, route: Route) -> web.StreamResponse:
+        began = time.perf_counter()
         try:
             with self._connections.serving(request.protocol):
                 response = await self.answer(request, handler, route)

@@ -45,6 +45,7 @@ _REQUESTS_AT_ONCE = 4
 _MORE_IF_ALONE = 32
 # One request without a known caller is answered in this time. It takes up to half a millisecond.
 _STRANGER_EVERY_S = 0.002
+_MOMENT_S = 0.01
 _SWEEP_S = 1.0
 # A flood is reported once in this time, with the number of connections that were closed.
 _REPORT_S = 10.0
@@ -180,6 +181,11 @@ class Connections:
     def open(self) -> int:
         """Connections that are open now."""
         return self._strangers.open + self._checked.open + self._known.open
+
+    def moment(self) -> tuple[int, float]:
+        """A value that stays equal only until more input arrives, and for `_MOMENT_S` at most. So what is checked in a
+        moment is checked after the arrival of every request that is served in it."""
+        return self._parsing.arrivals, time.monotonic() // _MOMENT_S
 
     @property
     def hold_requests(self) -> bool:

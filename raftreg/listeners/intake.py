@@ -33,6 +33,7 @@ class Parsing:
 
     def __init__(self, inputs_at_once: int, alone_max: int = 0) -> None:
         self.turns, self.inputs = Turns(1), Turns(inputs_at_once, alone_max=alone_max)
+        self.arrivals = 0
         self._used_s: dict[str, float] = {}
 
     def add(self, caller: str, used_s: float) -> None:
@@ -60,6 +61,7 @@ class Intake(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         garbage.note_taken(len(data))
+        self._parsing.arrivals += 1
         self._waiting += data
         if self._working is not None or self._turn is not None:
             self._pause()

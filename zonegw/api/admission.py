@@ -67,6 +67,9 @@ class ImagesAdmission(Admission):
         self._cors = Cors(config.cors) if config.cors.allowed_origin else None
         self._links = Links(config.public_url, config.trusted_proxies)
         self._health_checks = Turns(_HEALTH_CHECKS_AT_ONCE)
+        # Requests that have arrived together share the check of their token.
+        self._moment: object = None
+        self._checked: dict[str | None, Client | None] = {}
         # Requests that wait hold connections, of which other projects need some too.
         self._admitted = Shares(self._connections.open_max)
         self._running = FairQueue(config.limits.requests_max, "requests (limits.requests_max)")
@@ -127,7 +130,13 @@ class ImagesAdmission(Admission):
         if self._config.trusted_proxies:
             notes["client"] = self._links.client(request) or request.remote
         notes["global_request_id"] = given_id(request)
-        return None if "X-Service-Token" in headers else self._authenticator.known(headers.get("X-Auth-Token"))
+        if "X-Service-Token" in headers:
+            return None
+        if (moment := self._connections.moment()) != self._moment:
+            self._moment, self._checked = moment, {}
+        if (token := headers.get("X-Auth-Token")) not in self._checked:
+            self._checked[token] = self._authenticator.known(token)
+        return self._checked[token]
 
     async def _identified(self, request: web.Request) -> Client:
         """Raises what `Authenticator.identify` does."""
@@ -146,7 +155,7 @@ class ImagesAdmission(Admission):
     def _admit(self, request: web.Request, client: Client, path: str | None) -> str:
         """Give the request its identity; returns the caller whose shares it uses. Raises Forbidden and
         UnsupportedMediaType."""
-        who = request[IDENTITY] = self._config.policy.recognise(client.identity)
+        who = request._state[IDENTITY] = self._config.policy.recognise(client.identity)
         notes, caller = notes_of(request), f"project {who.project}"
         notes["user"], notes["project"] = who.user, who.project
         PROJECT.set(who.project)

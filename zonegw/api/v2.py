@@ -81,9 +81,11 @@ class ImagesV2:
         if found.next_marker is not None:
             others["next"] = _link([*pairs, ("marker", found.next_marker)])
         pieces = await images_text(request, self.images.turns, self._encoder(request), found.images, **others)
-        # The URL of a location comes from its data store, not from the database.
-        may_have_urls = (self.show_locations or who.is_service) and any(one["locations"] for one in found.images)
-        return pieces, not may_have_urls
+        return pieces, self._may_cache(who, found.images)
+
+    def _may_cache(self, who: Identity, images: Sequence[Image]) -> bool:
+        """The URL of a location comes from its data store, not from the database."""
+        return not ((self.show_locations or who.is_service) and any(image["locations"] for image in images))
 
     async def create(self, request: web.Request) -> web.Response:
         uuid, attributes, properties, tags = parse_create(await json_body(request, self.limits), self.limits)
@@ -93,8 +95,12 @@ class ImagesV2:
         return encoded_response(self._encoder(request)(image), status=201, headers=headers)
 
     async def show(self, request: web.Request) -> web.Response:
-        image = self.images.show(identity(request), request.match_info["id"])
-        return encoded_response(self._encoder(request)(image))
+        return self.pages.single(request, self._shown, variant=request.headers.get(ATTRIBUTES_HEADER) == "all")
+
+    def _shown(self, request: web.Request) -> Made:
+        who = identity(request)
+        image = self.images.show(who, request.match_info["id"])
+        return [self._encoder(request)(image)], self._may_cache(who, [image])
 
     async def update(self, request: web.Request) -> web.Response:
         uuid = request.match_info["id"]

@@ -35,7 +35,7 @@ class Credentials:
     path: str
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class Client:
     """`is_cached`: Keystone could not be asked, and has confirmed the token before."""
 

@@ -55,7 +55,7 @@ class TokenFile:
     """Static tokens by digest. Raises ConfigError if the file is invalid at the start."""
 
     def __init__(self, path: Path) -> None:
-        self._path, self._name = path, os.fsencode(path)
+        self._path = path
         self._stamp: tuple[int, int, int] | None = None
         self._grants: dict[str, Grant] = {}
         self._is_usable = True
@@ -80,7 +80,7 @@ class TokenFile:
 
     def _reload(self, *, first: bool = False) -> None:
         try:
-            stat = os.stat(self._name)  # for every request: a Path takes twice as long
+            stat = self._path.stat()
             stamp = (stat.st_mtime_ns, stat.st_size, stat.st_ino)
             if stamp != self._stamp:
                 content = self._path.read_bytes()

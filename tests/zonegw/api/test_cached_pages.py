@@ -39,8 +39,10 @@ async def test_every_client_lists_what_it_is_shown_after_every_kind_of_change(tm
             for user, form in chance.sample([("alice", "all"), ("alice", ""), ("bob", ""), ("promoted", "")], 4):
                 options, shown = {"user": user, "headers": {"X-Zonegw-Attributes": form}}, []
                 for image in reversed(made):
-                    async with zone.ask("GET", image["self"], **options) as answer:
-                        shown += [await answer.json()] if answer.ok else []
+                    async with zone.ask("GET", f"{image['self']}?never-asked={lists}", **options) as new:
+                        shown += [await new.json()] if new.ok else []
+                        async with zone.ask("GET", image["self"], **options) as usual:
+                            assert await usual.read() == await new.read()
                 for _ in range(2):
                     assert (await zone.get("/v2/images", **options))["images"] == shown
                     lists += 1

@@ -27,7 +27,7 @@ def is_asked_for(txn: Txn, project: str) -> bool:
 
 def is_held(txn: Txn, project: str) -> bool:
     row = txn.row("meta", _key(project))
-    return row is not None and row[1]
+    return row is not None and bool(row[1])
 
 
 def projects(txn: Txn) -> dict[str, bool]:

@@ -199,7 +199,7 @@ class BulkCopy:
             key = bytes.fromhex(image["uuid"].replace("-", ""))
             is_here = zone in replicas.of(image) or zone in [at["zone"] for at in image["locations"]]
             entries += listing.keys(image, zone=zone)
-            numbers.append(u64(image["number"]) + key)
+            numbers.append(u64(image["number"] or 0) + key)
             rows.append(_HEAD.pack(key, image["number"], is_here, usage.packed_share(image)) + row_start + encoded)
         return entries, numbers, rows
 
@@ -249,7 +249,7 @@ class BulkCopy:
 
     def _merge(self, txn: Txn, image: Image) -> None:
         """Take the image's entries back, and put it as a bootstrap does."""
-        txn.delete("numbers", u64(image["number"]))
+        txn.delete("numbers", u64(image["number"] or 0))
         for entry in listing.keys(image, zone=self._zone):
             txn.delete("listing", entry)
         listing.reindex(txn, None, self._catalogue.get(txn, image["uuid"]), self._zone)

@@ -9,6 +9,7 @@ from contextlib import aclosing
 from itertools import islice
 
 from zonegw.database.catalogue import Catalogue, key_of
+from zonegw.database.quarantine import REGISTRY
 from zonegw.database.store import Store, Txn, u64, unpack
 from zonegw.records import Image, Position
 from zonegw.sync import bulk_copy
@@ -32,6 +33,8 @@ class CatchUp:
         position = self._catalogue.position(read)
         if position is None or self._catalogue.count(read) < bulk_copy.IMAGES_MIN:
             return None
+        if any(row["source"] == REGISTRY for row in self._intake.quarantine.listed(read)):
+            return None  # only a bootstrap finds out whether an image that is set aside still exists
         start, after = None, 0
         try:
             async with aclosing(bulk_copy.batches(self._uplink.bulk, after, position[1])) as coming:
@@ -71,7 +74,7 @@ class CatchUp:
             after = rows[-1][0] + b"\x00"
             await store.pause()
 
-    def _forget(self, images: list[tuple[int, bytes]]) -> None:
+    def _forget(self, images: list[tuple[int | None, bytes]]) -> None:
         for number, key in images:
             known = self._catalogue.intact_copy(self._store.read(), key)
             if known is not None and known["number"] == number:

@@ -34,12 +34,12 @@ class HeldProjects:
                 async with asyncio.timeout(_NOTE_MAX_S):
                     await self._step(LearnProjects([project]))
 
-    async def require(self, projects: Iterable[str]) -> None:
+    async def require(self, projects: list[str]) -> None:
         """Wait until readers see all images of the projects. Raises Degraded, Unavailable, StorageFull."""
         now, backoff = asyncio.get_running_loop().time, Backoff(_LOOK_MIN_S, _LOOK_MAX_S)
         end, looks = now() + _WAIT_MAX_S, 0
-        while projects := self._lacking(projects):
-            if looks % _LOOKS == 0 and not await self._step(LearnProjects(projects)):
+        while lacking := self._lacking(projects):
+            if looks % _LOOKS == 0 and not await self._step(LearnProjects(lacking)):
                 raise Degraded(
                     "this zone does not hold the project's images yet, and can't reach the registry now. Public images "
                     "(visibility=public) and those made here can be used; for others, try again when it is back"

@@ -63,8 +63,8 @@ class Fuzzer:
         self.image_size = random.choice((0, 5, NUMBER_MAX, NUMBER_MAX // 128))  # a copy must have its image's size
         # Some histories are of few sorts of commands, which leads deeper into them.
         self.first = [self.opening(gateway, self.sessions[gateway]) for gateway in GATEWAYS]
-        if self.maybe(0.9):
-            self.first += [{"op": "raise_level", "level": level} for level in range(2, FEATURE_LEVEL + 1)]
+        highest = FEATURE_LEVEL if self.maybe(0.6) else random.randrange(1, FEATURE_LEVEL)
+        self.first += [{"op": "raise_level", "level": level} for level in range(highest, 1, -1)]  # taken from the end
         self.favourites = random.sample(list(_MAKERS), random.choice((2, 4, len(_MAKERS), len(_MAKERS))))
 
     # -- values ---------------------------------------------------------------------------------------------------

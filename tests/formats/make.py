@@ -75,6 +75,8 @@ async def fill(client: Client, peer: Peer) -> None:
     number = image["number"]
     await client.update_image(number, {"name": "changed"}, unset=["properties.os_distro"], base_version=1)
     await client.update_image(number, set_members={"p2": {"status": "accepted"}}, remove_locations=["k2"])
+    for letter in "xy":  # a history that is too long for the image's row
+        await client.update_image(number, {f"properties.{letter * 120}": ""})
     gone = await client.create_image(attributes={"name": "gone", "owner": "other", "visibility": "public"})
     archived = await client.create_image(attributes={"name": "archived"})
     await client.delete_image(archived["number"])

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, TypeVar, cast
 
 from raftreg.state.commands import CLOCK_BACK_IGNORED_US, CLOCK_STEP_MAX_US, EPOCH_IDS, TIME_US_MAX
-from raftreg.state.indexes import data_keys, layout_of, listing_keys
+from raftreg.state.indexes import data_keys, layout_of, moved_keys
 from raftreg.state.schema import (
     ChangeKind,
     Command,
@@ -215,16 +215,13 @@ class Context:
 
     def _write_listings(self) -> None:
         """In key order, most rows go to the page of the one before."""
-        old: set[bytes] = set()
         new: list[bytes] = []
         for before, after in self._relisted.values():
-            if before is not None:
-                old.update(listing_keys(before))
-            if after is not None:
-                new += listing_keys(after)
-        for key in sorted(old.difference(new)) if old else ():
-            self._delete(key)
-        self.view.put_keys(sorted(set(new) - old if old else new))
+            lost, gained = moved_keys(before, after)
+            for key in sorted(lost):
+                self._delete(key)
+            new += gained
+        self.view.put_keys(sorted(new))
 
     # -- all or nothing -------------------------------------------------------------------------------------------
 

@@ -67,7 +67,7 @@ def compact_row(image: Image) -> bytes:
         image["virtual_size"], md5 and short_digits(md5), short(image["os_hash_algo"]), hashed and short_digits(hashed),
         image["protected"], image["os_hidden"], image["created_at"], image["updated_at"] - image["created_at"],
         image["tags"], names, values, locations, image["members"], uploaded,
-        versions and dict(zip(map(short, versions), versions.values(), strict=True)),
+        {short(name): version for name, version in versions.items()} if versions else {},
         len(image) > len(_POSITIONAL) and _others(image, _POSITIONAL),
     ))  # fmt: skip
 

@@ -18,9 +18,10 @@ Owners, zones and other values are hashed, so a run may hold further images: rea
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache
 from hashlib import blake2b
+from operator import itemgetter
 from typing import Any, NamedTuple
 from zlib import crc32
 
@@ -52,6 +53,7 @@ _BY_NAME = {"private": b"e0", "shared": b"e1", "community": b"e2", "public": b"e
 _OF_ALL = {"created_at": b"a", "size": b"b", "updated_at": b"c"}
 _OF_OWNER = {"created_at": b"f", "name": b"g", "size": b"h", "updated_at": b"i"}
 _OF_VALUES = {"tag": b"k", "member": b"l", "member_status": b"m", "listed_in": b"n", "held_by": b"o"}
+_sources = itemgetter("tags", "members", "visibility", "created_at")
 _HOME, _DATA, _BOTH = b"1", b"2", b"3"
 # Times before the year 4235 take 7 bytes, numbers below 2^29 take 4. The last two bits of a key tell which is longer.
 _SHORT_TIME_END, _SHORT_NUMBER_END = 0xFE << 48, 1 << 29
@@ -114,7 +116,7 @@ def by_name(visibility: str) -> bytes:
 
 def compact_keys(image: Image) -> list[bytes]:
     """Return the keys of an image in the compact layout. One may occur twice."""
-    return listing_keys(image) + data_keys(image)
+    return _listing_keys(image) + data_keys(image)
 
 
 def data_keys(image: Image) -> list[bytes]:
@@ -122,8 +124,17 @@ def data_keys(image: Image) -> list[bytes]:
     return [_of_data(at["key"]) + _number(image["number"]) for at in image["locations"]]
 
 
-def listing_keys(image: Image) -> list[bytes]:
-    """Return the others, which apply never reads."""
+def moved_keys(before: Image | None, after: Image | None) -> tuple[Iterable[bytes], Iterable[bytes]]:
+    """Return the keys that an image loses and gains with a change, without `data_keys`: apply reads no others."""
+    if before is None or after is None:
+        return _listing_keys(before) if before else (), _listing_keys(after) if after else ()
+    # Tags and members can have thousands of keys.
+    of_values = _sources(before) != _sources(after) or before.get("listed_in") != after.get("listed_in")
+    old, new = set(_listing_keys(before, of_values)), set(_listing_keys(after, of_values))
+    return old - new, new - old
+
+
+def _listing_keys(image: Image, of_values: bool = True) -> list[bytes]:
     end, owner, home = _end(image), image["owner"], image["home_zone"]
     name, size = text_sort_value(image["name"]) + end, _size(image["size"]) + end
     updated, visibility = _time(image["updated_at"]) + end, image["visibility"]
@@ -146,7 +157,7 @@ def listing_keys(image: Image) -> list[bytes]:
     for zone in holders:  # `held_by`: zones beside its home that have a copy of the image, or are to get one
         if zone is not None and zone != home:
             keys.append(b"o" + _hashed(zone) + end)
-    if image["tags"] or image["members"] or "listed_in" in image:
+    if of_values and (image["tags"] or image["members"] or "listed_in" in image):
         keys += _keys_of_values(image, end)
     return keys
 

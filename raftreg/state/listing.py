@@ -145,6 +145,7 @@ def _page_along(
     page: list[Image] = []
     number = 0
     start, end = path.range(None if after is None else path.place(after), descending)
+    number_of: Callable[[bytes], int]
     if isinstance(path.source, Index):
         runs, lists = layout.runs(view, path.source, dict(wanted.equal)), _other_lists(view, layout, path, wanted)
         number_of = layout.number

@@ -13,6 +13,7 @@ from aiohttp.http_writer import _serialize_headers
 from raftreg.listener_limits import ListenerLimits
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.pace import outgoing
+from raftreg.listeners.precedence import give_way
 from raftreg.listeners.request_log import broken
 from raftreg.listeners.shares import Shares
 
@@ -112,12 +113,14 @@ async def _write_in_pieces(response: web.StreamResponse) -> None:
         for piece in pieces:
             await response.write(piece)
             await asyncio.sleep(0)
+            await give_way()
     if not isinstance(response, web.Response) or not isinstance(response.body, bytes):
         return
     body, at = response.body, 0
     while len(body) - at > _PIECE_BYTES:
         await response.write(body[at : at + _PIECE_BYTES])
         await asyncio.sleep(0)
+        await give_way()
         at += _PIECE_BYTES
     if at:
         response.body = body[at:]

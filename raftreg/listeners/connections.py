@@ -27,6 +27,7 @@ from raftreg.certificates import subject_of
 from raftreg.listener_limits import ListenerLimits
 from raftreg.listeners import malformed
 from raftreg.listeners.intake import Intake, Parsing
+from raftreg.listeners.precedence import MUST_PAUSE, Precedence
 from raftreg.listeners.turns import Turns, spare_turns
 
 logger = logging.getLogger(__name__)
@@ -43,6 +44,8 @@ _HANDSHAKE_AGAIN_S = 0.01
 _REQUESTS_AT_ONCE = 4
 # For a caller that has been alone for long. They hold up Raft, and the first request of another caller.
 _MORE_IF_ALONE = 32
+# A known caller with more requests under way is a busy one, whose work pauses for the others (`precedence`).
+_QUIET_REQUESTS_MAX = 8
 # One request without a known caller is answered in this time. It takes up to half a millisecond.
 _STRANGER_EVERY_S = 0.002
 _MOMENT_S = 0.01
@@ -170,8 +173,9 @@ class Connections:
         self._handshakes = Turns(_HANDSHAKES_AT_ONCE, short=True)
         self._repeated = Turns(1, _HANDSHAKE_AGAIN_S, short=True)
         self._failing: set[str] = set()  # addresses whose last handshake failed, since the last sweep
-        self._requests = Turns(requests_at_once, alone_max=alone_max)
-        self._of_strangers = Turns(1, _STRANGER_EVERY_S, short=True)
+        self._precedence = Precedence()
+        self._requests = Turns(requests_at_once, alone_max=alone_max, holds=self._must_pause)
+        self._of_strangers = Turns(1, _STRANGER_EVERY_S, short=True, holds=self._precedence.holds)
         self.closed: Counter[str] = Counter()
         self._reported: Counter[str] = Counter()
         self._reported_at = -_REPORT_S
@@ -231,7 +235,9 @@ class Connections:
             connection.protocol = factory()
             self._by_protocol[connection.protocol] = connection
             if isinstance(connection.protocol, web.RequestHandler):
-                return Intake(connection.protocol, self._parsing, lambda: connection.owner)
+                return Intake(
+                    connection.protocol, self._parsing, lambda: connection.owner, partial(self._arrived, connection)
+                )
             return connection.protocol
 
         limit_s = self._limits.connection_handshake_max_s if tls else None
@@ -270,12 +276,26 @@ class Connections:
         connection = self._by_protocol.get(protocol) if protocol is not None else None
         if connection is not None:
             turns = self._requests if connection.is_known else self._of_strangers
+            if self._is_busy(connection.owner):
+                MUST_PAUSE.set(partial(self._must_pause, connection.owner))
             connection.turn = turns.queue(connection.owner)
             try:
                 if connection.turn is not None:
                     await connection.turn
             finally:
                 connection.turn = None  # its error refers to the whole request, which would stay as a cycle
+
+    def _is_busy(self, caller: str) -> bool:
+        own = self._owners.get(caller)
+        return own is not None and own.open - len(own.unused) > _QUIET_REQUESTS_MAX
+
+    def _must_pause(self, caller: str) -> bool:
+        return self._is_busy(caller) and self._precedence.holds(caller)
+
+    def _arrived(self, connection: _Connection) -> None:
+        """Input has come, which may be a new request."""
+        if connection.is_known and not connection.requests and not self._is_busy(connection.owner):
+            self._precedence.arrived(connection.owner)
 
     def keep(self, protocol: asyncio.BaseProtocol) -> None:
         """The connection is in use until it ends."""
@@ -308,6 +328,8 @@ class Connections:
         connection = self._by_protocol.get(protocol) if protocol is not None else None
         if connection is not None and connection.owner != caller:
             self._identify(connection, caller)
+            if not self._is_busy(caller):
+                self._precedence.arrived(caller)
 
     def owner(self, protocol: asyncio.BaseProtocol | None) -> str:
         """The caller, or the address of a stranger."""

@@ -48,8 +48,14 @@ class Parsing:
 class Intake(asyncio.Protocol):
     """Stands between a connection and its HTTP protocol. `caller` tells whose connection it is."""
 
-    def __init__(self, protocol: web.RequestHandler, parsing: Parsing, caller: Callable[[], str]) -> None:
-        self._protocol, self._parsing, self._caller = protocol, parsing, caller
+    def __init__(
+        self,
+        protocol: web.RequestHandler,
+        parsing: Parsing,
+        caller: Callable[[], str],
+        on_input: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._protocol, self._parsing, self._caller, self._on_input = protocol, parsing, caller, on_input
         self._transport: asyncio.Transport | None = None
         self._waiting = b""
         self._working: asyncio.Task[None] | None = None
@@ -62,6 +68,7 @@ class Intake(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         garbage.note_taken(len(data))
         self._parsing.arrivals += 1
+        self._on_input()
         self._waiting += data
         if self._working is not None or self._turn is not None:
             self._pause()
@@ -70,7 +77,10 @@ class Intake(asyncio.Protocol):
         else:
             self._turn = turn
             turn.add_done_callback(self._on_turn)
-            self._pause()
+            # Hundreds of heads can come at once, and a pause costs two system calls. But a body must be parsed before
+            # the end of its connection is read.
+            if len(data) > _REQUEST_BYTES or self._protocol._current_request is not None:
+                self._pause()
 
     def _begin(self) -> None:
         if len(self._waiting) <= _REQUEST_BYTES:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
+from collections.abc import Callable
 
 # Of an iteration that took long, each such time allows one more piece of work of at most a millisecond.
 _SPARE_EVERY_S = 0.01
@@ -29,12 +30,20 @@ class Turns:
     callers also share the `spare_turns`.
 
     Waiting costs more than a short read. So while a caller stays alone, its number grows up to `alone_max`. The first
-    turn of another caller ends that.
+    turn of another caller ends that. A caller begins nothing while `holds(caller)`.
     """
 
-    def __init__(self, at_once: int, every_s: float = 0.0, *, short: bool = False, alone_max: int = 0) -> None:
+    def __init__(
+        self,
+        at_once: int,
+        every_s: float = 0.0,
+        *,
+        short: bool = False,
+        alone_max: int = 0,
+        holds: Callable[[str], bool] | None = None,
+    ) -> None:
         self._at_once, self._every_s, self._short = at_once, every_s, short
-        self._alone_max = max(at_once, alone_max)
+        self._alone_max, self._holds = max(at_once, alone_max), holds
         self._last, self._run = "", 0  # who had the last turn, and how many in a row
         self._begun: dict[str, int] = {}
         self._waiting: dict[str, deque[asyncio.Future[None]]] = {}
@@ -55,7 +64,8 @@ class Turns:
         if begun is None:
             self._go_on(caller)
             begun = 0
-        if begun < self._at_once or (begun < self._allowed(caller) and not self._waiting.get(caller)):
+        is_free = (begun < self._at_once or begun < self._allowed(caller)) and not self._waiting.get(caller)
+        if is_free and not (self._holds and self._holds(caller)):
             self._begun[caller] = begun + 1
             self._last, self._run = caller, self._run + 1 if caller == self._last else 1
             return None
@@ -73,6 +83,9 @@ class Turns:
         if not waiting:
             self._waiting.pop(caller, None)
             del self._begun[caller]
+            return
+        if self._holds and self._holds(caller):
+            asyncio.get_running_loop().call_soon(self._next, caller, since)
             return
         begun, spare = 0, spare_turns(since + self._every_s) // len(self._begun) if self._short else 0
         allowed = self._allowed(caller) + spare

@@ -4,7 +4,8 @@ The event loop serves no other request while rows are read. So a list is read in
 of a project after another. Only a few lists of one project are in memory at a time, until their answers are complete.
 After a turn the project rests while other requests have work, for a multiple of the turn: however many lists it asks
 for, others get most of the event loop. While they have no work, the next turn begins at once. A project that has been
-quiet may read for the time of one turn without a rest, so that its short lists never wait.
+quiet may read for the time of one turn without a rest, so that its short lists never wait. A single list of such
+a project has its first rests afterwards.
 """
 
 import asyncio
@@ -13,6 +14,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import TypeVar
 
+from raftreg.listeners import precedence
 from zonegw.config.limits import Limits
 
 Item = TypeVar("Item")
@@ -20,6 +22,8 @@ Result = TypeVar("Result")
 
 # How long a project rests after a turn, as a multiple of that turn.
 _REST = 3
+# Of such a single list. A usual page takes two, and more on a busy machine.
+_GRACE_TURNS = 5
 # An iteration of the event loop that took less did nothing for other requests.
 _IDLE_S = 0.0001
 
@@ -31,6 +35,7 @@ class _Project:
         self.places = asyncio.Semaphore(lists_running_max)
         self.turn = asyncio.Lock()
         self.rests_until = 0.0
+        self.grace_turns = 0  # that may still begin during a rest
         self.wanted = 0
 
 
@@ -44,17 +49,18 @@ class Turn:
         self._began: float | None = None
 
     async def begin(self) -> None:
-        """Wait for the other lists of the project, and while it rests."""
+        """Wait for the other lists of the project, while it rests, and for quiet callers."""
         await self._project.turn.acquire()
         self._began = self._clock()
-        if self._began < self._project.rests_until:
-            try:
+        try:
+            if self._began < self._project.rests_until and not self._project.grace_turns:
                 await asyncio.sleep(0)
                 now = self._clock()
                 if now - self._began >= _IDLE_S:
                     await asyncio.sleep(self._project.rests_until - now)
-            finally:
-                self._began = self._clock()
+            await precedence.give_way()
+        finally:
+            self._began = self._clock()
 
     def end(self) -> None:
         """The project rests longer if other projects read lists too, so that all together leave as much."""
@@ -63,7 +69,9 @@ class Turn:
             took_s, rest = now - began, _REST * self._projects()
             # Rest that it has had beyond what it owed counts, up to that for one turn.
             rested_s = min(max(0.0, began - self._project.rests_until), rest * self._turn_max_s)
-            self._project.rests_until = now + rest * took_s - rested_s
+            owed_s = max(0.0, self._project.rests_until - began) if self._project.grace_turns else 0.0
+            self._project.grace_turns = max(0, self._project.grace_turns - 1)
+            self._project.rests_until = now + rest * took_s - rested_s + owed_s
             self._project.turn.release()
 
     def is_over(self) -> bool:
@@ -103,6 +111,7 @@ class Turns:
     async def listing(self, project: str) -> AsyncIterator[None]:
         """Read a list of the project and encode it for the answer in this block, of which a few run at a time."""
         own = self._project(project)
+        own.grace_turns = _GRACE_TURNS if not own.wanted and self._clock() >= own.rests_until else 0
         own.wanted += 1
         try:
             async with own.places:

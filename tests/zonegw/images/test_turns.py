@@ -73,6 +73,16 @@ async def test_a_project_that_was_quiet_reads_for_one_turn_without_a_rest(turns:
     assert owes_rest == [False, False, True]
 
 
+async def test_a_single_list_of_a_few_turns_rests_afterwards(turns: Turns, work: Work) -> None:
+    single, iterations = asyncio.create_task(read(turns, work, "p", 7)), 0
+    while not single.done():
+        work.do("others", ITEM_S / 4)
+        iterations += 1
+        await asyncio.sleep(0)
+    assert iterations <= 4
+    assert turns._projects["p"].rests_until - work.now > 2 * work.took["p"]
+
+
 async def test_a_short_list_does_not_wait_for_the_end_of_a_long_one(turns: Turns, work: Work) -> None:
     long = asyncio.create_task(read(turns, work, "p", 1000))
     await asyncio.sleep(0)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import json
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 
 from chaos.checkout import commit
 from chaos.cluster.cluster import Cluster
@@ -20,6 +21,8 @@ NAME, ZONE, GATEWAY = "zonegw", "fra", "fra-1"
 DRAINED_MAX_S = 180.0
 # Each look costs the gateway a request.
 LOOK_S = 0.05
+# Several times as many as a gateway keeps answers or routes for.
+_UNCACHED_URLS = 20_000
 _BLANK = BLANK_UUID.encode()
 _NAME = b'"nightly"'
 _IMAGE = {
@@ -76,6 +79,24 @@ class Requests:
         expect(uuid in answer, "the new image", answer)
 
 
+def _uncached(reads: Reads) -> Reads:
+    """The same reads with URLs that differ in a parameter which gateways ignore. In a busy zone, commits have that
+    effect."""
+    end = (b"&" if b"?" in reads.requests[0] else b"?") + b"deleted=%d HTTP/"
+    numbered = zip(range(_UNCACHED_URLS), itertools.cycle(reads.requests))
+    return replace(reads, requests=[request.replace(b" HTTP/", end % number) for number, request in numbered])
+
+
+def _asking(reads: Reads) -> Callable[[Http], Awaitable[None]]:
+    requests = itertools.cycle(reversed(reads.requests))  # a warm-up must not cache those with which wrk begins
+
+    async def ask(connection: Http) -> None:
+        answer = await connection.ask(next(requests))
+        expect(answer.count(reads.mark) == reads.marks, "the images", answer)
+
+    return ask
+
+
 async def gateway(cluster: Cluster) -> System[Http]:
     """The gateway of a running cluster, with the images that are read. The registry's peers count as its servers."""
     zone = cluster.zones[ZONE]
@@ -92,4 +113,7 @@ async def gateway(cluster: Cluster) -> System[Http]:
     await requests.store()
     await settle()
     processes = list(cluster.processes.values())
-    return System(NAME, commit(), processes, requests.connect, requests.works, settle, requests.server, requests.reads)
+    reads = requests.reads
+    uncached = {load.GET_UNCACHED: _uncached(reads[load.GET]), load.LIST_UNCACHED: _uncached(reads[load.LIST])}
+    works = requests.works | {work: _asking(one) for work, one in uncached.items()}
+    return System(NAME, commit(), processes, requests.connect, works, settle, requests.server, reads | uncached)

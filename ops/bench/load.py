@@ -49,6 +49,7 @@ class Work:
 CREATE, CREATE_BATCH = Work("create", "create"), Work("batch", f"create in batches of {BATCH}", BATCH)
 ID, READ = Work("id", "ID"), Work("read", "linearizable read")
 GET, LIST, POST = Work("get", "GET"), Work("list", f"list of {LISTED}"), Work("post", "POST")
+GET_UNCACHED, LIST_UNCACHED = Work("get-uncached", "uncached GET"), Work("list-uncached", f"uncached list of {LISTED}")
 DRAIN = Work("drain", "drain after an outage")
 UPLOAD, DOWNLOAD = Work("upload", "uploaded MiB"), Work("download", "downloaded MiB")
 

@@ -7,7 +7,20 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from ops.bench.load import CREATE, CREATE_BATCH, GET, ID, LIST, POST, READ, Missing, Turn, Work
+from ops.bench.load import (
+    CREATE,
+    CREATE_BATCH,
+    GET,
+    GET_UNCACHED,
+    ID,
+    LIST,
+    LIST_UNCACHED,
+    POST,
+    READ,
+    Missing,
+    Turn,
+    Work,
+)
 
 BASELINE = "922449c"
 # (work, clients) -> the least ratio of our operations per second to those of that release; None without a target.
@@ -15,7 +28,9 @@ REGISTRY: dict[tuple[Work, int], float | None] = {
     (READ, 1): None, (READ, 64): 1.5, (ID, 64): 1.5, (CREATE, 1): None, (CREATE, 64): 1.5, (CREATE_BATCH, 16): None,
 }  # fmt: skip
 # Reads come first, while all systems have the same number of images.
-GATEWAY: dict[tuple[Work, int], float | None] = {(GET, 16): 2, (LIST, 16): 3, (POST, 16): 1.8}
+GATEWAY: dict[tuple[Work, int], float | None] = {
+    (GET, 16): 2, (GET_UNCACHED, 16): None, (LIST, 16): 3, (LIST_UNCACHED, 16): None, (POST, 16): 1.8,
+}  # fmt: skip
 DRAIN_RATIO_MIN = 2.5
 DELETED_BYTES_MAX = 64
 GET_CPU_TO_EMPTY_MAX = 1.8

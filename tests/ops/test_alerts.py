@@ -107,6 +107,10 @@ CASES: list[tuple[str, Case]] = [
         [f"{LEADER}; {durations('a', DURATIONS, IMAGES, 5)}", durations("a", DURATIONS, IMAGES, 500)],
     )),
     ("RegistryBackupFailing", Case(A, ["a raftreg_backup_failing 1"], ["a raftreg_backup_failing 1>0@20"])),
+    ("RegistryArchiveMissing", Case(
+        A, ["a raftreg_archive_missing_files 1"],
+        ["a raftreg_archive_missing_files 0", "a raftreg_archive_missing_files 9000-40"],
+    )),
     ("RegistryPeerError", Case(A, ["a raftreg_errors 2"], ["a raftreg_errors 0"])),
     ("ImageNumbersRunningOut", Case(
         REGISTRY, [f"{RUNWAY} {89 * DAY_S}"],
@@ -239,7 +243,7 @@ def series(text: str, last_min: int) -> dict[str, str]:
     if step := re.fullmatch(r"(.+)>(.+)@(\d+)", value):
         values = " ".join(step[1] if minute < int(step[3]) else step[2] for minute in range(last_min + 1))
     else:
-        values = f"{value}x{last_min}" if "+" in value else " ".join([value] * (last_min + 1))
+        values = f"{value}x{last_min}" if re.search(r"\d[+-]", value) else " ".join([value] * (last_min + 1))
     return {"series": f"{name}{{{','.join(filter(None, [*own, labels]))}}}", "values": values}
 
 

@@ -103,6 +103,15 @@ groups:
           summary: "The scheduled backups of peer {{ $labels.instance }} fail."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#registrybackupfailing
 
+      - alert: RegistryArchiveMissing
+        # Not while a new peer fetches the files, which can take hours.
+        expr: raftreg_archive_missing_files > 0 unless delta(raftreg_archive_missing_files[10m]) < 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Peer {{ $labels.instance }} lacks archive files, and does not get them."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#registryarchivemissing
+
       - alert: RegistryPeerError
         expr: raftreg_errors > 0
         for: 30m

@@ -194,7 +194,9 @@ class ArchiveKeeper:
             self._lacking = {one.name: self._lacking.get(one.name, set()) for one in files if one.serial not in held}
 
     async def _fetch_missing(self) -> None:
-        """The newest first, since the leader may wait for it."""
+        """The newest first, since the leader may wait for it. A long run starts again now and then: the leader may not
+        have stored that file yet when it was asked."""
+        again_at = time.monotonic() + _SCRUB_STEP_S
         sources, self._why = self._others(), "it is fetching them"
         why = "no other peer has them: take them from a backup (see the guide)"
         for file in [file for file in reversed(self._files) if file.serial not in self._held]:
@@ -207,7 +209,8 @@ class ArchiveKeeper:
                     sources.remove(name)
                     why = error.message
                 else:
-                    if self._wake.is_set():
+                    if self._wake.is_set() or time.monotonic() > again_at:
+                        self._wake.set()
                         return
                     break
         self._why = why

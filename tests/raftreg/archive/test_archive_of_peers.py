@@ -2,6 +2,7 @@
 
 import asyncio
 import dataclasses
+import json
 import shutil
 import time
 
@@ -14,11 +15,11 @@ from raftreg.config import Limits
 from raftreg.offline import init, recovery
 from raftreg.offline.check import check
 from raftreg.peer import archive_keeper, archiver
-from raftreg.state import archived
+from raftreg.state import archived, queries
 from raftreg.storage.identity import initialise
 from raftreg.stored_peer import Configured
-from tests.harness import gateway
-from tests.harness.registry import free_ports, registry, until
+from tests.harness import gateway, restoring
+from tests.harness.registry import STEADY, free_ports, registry, until
 from tests.harness.state_life import uuid_of
 from tests.raftreg.api.test_openapi import CheckedHttp
 from zonegw.database.store import TABLES
@@ -46,12 +47,16 @@ async def answers(cluster, at):
     return [(answer.status, answer.body) for answer in found]
 
 
-async def delete_one(cluster, client):
+async def raise_level(cluster, client):
     async def are_linked():
         return all(peer.raft.is_connected(other) for peer in cluster.peers.values() for other in peer.raft.others)
 
     await until(are_linked)
     await client.raise_level()
+
+
+async def delete_one(cluster, client):
+    await raise_level(cluster, client)
     for alias in ("gone", "live"):
         await client.create_image(uuid=uuid_of(alias), attributes={"name": alias})
     await client.delete_image(1)
@@ -61,10 +66,10 @@ async def delete_one(cluster, client):
 
 
 async def shows(cluster, name, error="", **archive):
-    async with cluster.client(at=name) as client:
+    async with cluster.http(at=name) as http:  # a client would turn to the leader
 
         async def is_so():
-            status = await client.status()
+            status = (await http("GET", "status")).body
             return archive.items() <= status["archive"].items() and error in " ".join(status["errors"])
 
         await until(is_so)
@@ -210,3 +215,97 @@ async def test_images_of_a_zone_reach_the_archive_and_leave_few_rows_at_its_gate
             await gateway.until(lambda: all(read().count(name) <= 2 for name in set(TABLES) - {"meta"}), "few rows")
             meta = b"".join(b"".join(row) for row in read().scan("meta"))
             assert sum(image["id"].encode() in meta for image in images) <= 2
+
+
+async def test_several_files_outlive_changes_of_leader_a_recovery_and_a_new_voter(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftreg.archive.file.IMAGES_MAX", 2)
+    monkeypatch.setattr("raftreg.state.archiving._STEP_ROWS_MAX", 1)
+    propose, proposed, numbers = archiver.Archiver._propose, [], range(1, 7)
+
+    async def interrupted(self, command):
+        """One leader ends before it has stored its file, and the next one after half of its file's images."""
+        result = await propose(self, command)
+        proposed.append(command["op"])
+        if command["op"] != "expire_archive" and proposed.count(command["op"]) == 1:
+            await self._peer.leadership.transfer()
+        return result
+
+    async def histories(name):
+        async with cluster.http(at=name) as http:
+            return [(await http("GET", f"images/{number}/history")).body["acts"] for number in numbers]
+
+    monkeypatch.setattr(archiver.Archiver, "_propose", interrupted)
+    async with registry(tmp_path, "abc", limits=dataclasses.replace(LIMITS, log_keep_entries=4)) as cluster:
+        async with cluster.client() as client:
+            await raise_level(cluster, client)
+            for number in numbers:
+                await client.create_image(attributes={"name": f"backup {number}"})
+                await client.delete_image(number)
+            before = await histories("a")
+            await client.compact(floor=1000)
+        for name in "abc":
+            await shows(cluster, name, images=6, files=4, missing=0)
+        assert [file.images for file in archived.files(cluster.peers["a"].reads.view())] == [1, 2, 2, 1]
+        names = directory(cluster, "a").names()
+        assert [directory(cluster, name).names() for name in "bc"] == [names, names]
+
+        await cluster.stop_all()
+        lost = (directory(cluster, "a").path / names[0]).rename(tmp_path / names[0])
+        said = await restoring.command("recover", "--from-survivor", cluster.directory / "a", "--yes")
+        assert "lacks 1 archive files" in said
+        limits = cluster.configs["a"].limits
+        cluster.configs["a"] = dataclasses.replace(config.load(cluster.directory / "a"), limits=limits, timing=STEADY)
+        await cluster.start("a")
+        await shows(cluster, "a", "take them from a backup", missing=1)
+        shutil.copy(lost, directory(cluster, "a").path)
+        await shows(cluster, "a", missing=0)
+
+        await gateway.until(lambda: cluster.peers["a"].raft.journal.first_index > 2, "a log that needs a snapshot")
+        raft, api = (f"127.0.0.1:{port}" for port in free_ports(2))
+        adding = ("peer", "add", "d", "--raft", raft, "--api", api, "--config", cluster.directory)
+        token = json.loads(await restoring.command(*adding, "--no-wait", "--json"))["token"]
+        await restoring.command("join", token, tmp_path / "d")
+        cluster.configs["d"] = dataclasses.replace(config.load(tmp_path / "d"), timing=STEADY)
+        await cluster.start("d")
+        await shows(cluster, "d", files=4, missing=0)
+        assert directory(cluster, "d").names() == names
+        assert await histories("d") == before
+
+
+async def test_late_and_repeated_writes_of_a_zone_do_not_bring_back_archived_images(tmp_path):
+    async def archive(images, total):
+        for image in images:
+            await client.delete_image(image["id"])
+        await client.compact(floor=1000)
+        await shows(cluster, "a", images=total)
+
+    async def expect_gone(zone, images, parked):
+        for image in images:
+            await zone.gone(image)
+            assert await zone.status("GET", image["self"]) == 404
+        assert restoring.parked(zone) == [(image["id"], "update_image", "image_deleted") for image in parked]
+
+    async with registry(tmp_path, limits=LIMITS) as cluster, cluster.client() as client:
+        await client.raise_level()
+        saving = restoring.Restorable(cluster)
+        async with restoring.zone_of(saving, tmp_path) as zone:
+            images = [await zone.create(name="old") for _ in range(4)]
+            await zone.drained()
+            await saving.stop(zone)
+            assert await zone.rename(images[0], "late") == 200
+            assert await zone.status("DELETE", images[1]["self"]) == 204
+        await cluster.start("a")
+        await archive(images[:2], 2)
+        saved = await saving.save()
+        async with restoring.zone_of(saving, tmp_path) as zone:
+            await expect_gone(zone, images[:2], images[:1])
+            assert await zone.rename(images[2], "after the backup") == 200
+            assert await zone.status("DELETE", images[3]["self"]) == 204
+            await zone.drained_but_parked()
+        await saving.restore(saved)
+        await archive(images[2:], 4)
+        async with restoring.zone_of(saving, tmp_path) as zone:
+            await restoring.in_epoch(zone, 3)
+            await expect_gone(zone, images, images[::2])
+            assert await zone.names() == []
+        assert queries.counts(cluster.peers["a"].reads.view())["images"] == 0

@@ -21,19 +21,28 @@ _NAME = re.compile(r"([0-9]{8,16})-([0-9a-f]{32})(\.new|\.damaged)?")
 
 def matches(name: str, data: bytes) -> bool:
     """Whether this is the name of an archive file with this content."""
+    return is_name(name) and name.endswith(digest_of(data).hex())
+
+
+def is_name(name: str) -> bool:
+    """Whether a complete archive file can have this name."""
     found = _NAME.fullmatch(name)
-    return found is not None and not found[3] and found[2] == digest_of(data).hex()
+    return found is not None and not found[3]
 
 
-class Directory:
-    """It is made with its first file. Methods raise OSError."""
+class Files:
+    """A directory of archive files. It is made with its first file. Methods raise OSError."""
 
-    def __init__(self, data_dir: Path) -> None:
-        self.path = store_path(data_dir) / "archive"
+    def __init__(self, path: Path) -> None:
+        self.path = path
 
     def _entries(self) -> list[re.Match[str]]:
         paths = self.path.iterdir() if self.path.exists() else ()
         return [found for path in paths if (found := _NAME.fullmatch(path.name))]
+
+    def paths(self) -> list[Path]:
+        """Return all archive files, also unfinished and damaged ones."""
+        return [self.path / found[0] for found in self._entries()]
 
     def names(self) -> list[str]:
         """Return the names of the complete files, oldest first."""
@@ -65,6 +74,13 @@ class Directory:
         if not matches(name, data):
             raise Damaged(f"{self.path / name} does not match its digest")
         return data
+
+
+class Directory(Files):
+    """The files beside a peer's database."""
+
+    def __init__(self, data_dir: Path) -> None:
+        super().__init__(store_path(data_dir) / "archive")
 
     def piece(self, name: str, offset: int, size: int) -> bytes:
         with (self.path / name).open("rb") as file:

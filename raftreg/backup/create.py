@@ -11,7 +11,7 @@ import importlib.metadata
 import os
 import shutil
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from itertools import chain
@@ -20,6 +20,7 @@ from typing import BinaryIO
 
 from raftreg.archive.directory import Directory
 from raftreg.backup.file import VERSION, Backup, BackupError, BackupWriter, Label, Progress, no_progress, read_label
+from raftreg.backup.folder import Folder
 from raftreg.config import MIB, Limits, PeerConfig
 from raftreg.raft.membership import present_identity
 from raftreg.state import archived
@@ -83,8 +84,12 @@ def create_at(
     now_us: int | None = None,
     progress: Progress = no_progress,
     go_on: Callable[[], bool] = lambda: True,
+    folder: Folder | None = None,
 ) -> Label:
-    """The same without a configuration. Raises InterruptedError when `go_on()` is false."""
+    """The same without a configuration. With a `folder`, the archive files go there, and stay after a failure.
+
+    Raises InterruptedError when `go_on()` is false.
+    """
     partial = partial_of(file)
     if file.exists():
         if partial.exists() and partial.samefile(file):
@@ -94,6 +99,7 @@ def create_at(
     if not file.parent.is_dir():
         raise BackupError(f"{file.parent} is not a directory; make it, or choose another one")
     room = _Room(partial.parent, limits.disk_reserve_bytes)
+    present = folder.present() if folder else set()
     watch = _Watch(limits.snapshot_reader_max_s, go_on)
     try:
         with open(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as output:
@@ -101,10 +107,21 @@ def create_at(
             with opened_at(data_dir, name, limits.map_size_bytes) as store:
                 label = _label(name, store, now_us if now_us is not None else time.time_ns() // 1000)
                 needed = _archive_files(store)
-                room.expect(store.used_bytes() // _SHRINKS_AT_LEAST + sum(needed.values()))
+                room.expect(
+                    store.used_bytes() // _SHRINKS_AT_LEAST + sum(needed[one] for one in needed.keys() - present)
+                )
                 _write(output, writer, store, label, room, watch, progress)
-            start = output.tell()
-            if missing := needed.keys() - _write_archive(writer, Directory(data_dir), room, watch, progress):
+            start, source = output.tell(), Directory(data_dir)
+            names = _watched(sorted({*needed, *source.names()}), watch, progress)  # the log may need more files
+            if folder is None:
+                saved = _write_archive(writer, names, source, room)
+            else:
+                saved = [one for one in names if folder.keep(one, needed.get(one), source, room.expect)]
+                folder.sync()
+                for one in saved:
+                    writer.write_archived(one, b"")
+                label = replace(label, archive_beside=len(saved))
+            if missing := needed.keys() - saved:
                 with opened_at(data_dir, name, limits.map_size_bytes) as store:
                     missing &= _archive_files(store).keys()  # the others have expired meanwhile
             label = replace(label, archive_bytes=output.tell() - start, archive_missing=len(missing))
@@ -232,28 +249,31 @@ def _archive_files(store: Store) -> dict[str, int]:
     return {file.name: file.size for file in archived.files(store.view()) if file.images}
 
 
-def _write_archive(
-    writer: BackupWriter, directory: Directory, room: _Room, watch: _Watch, progress: Progress
-) -> set[str]:
-    """Copy all sound files, also those that only the log after the state needs; return their names."""
-    names, copied = directory.names(), set()
+def _watched(names: list[str], watch: _Watch, progress: Progress) -> Iterator[str]:
     for done, name in enumerate(names, 1):
         watch.check_wanted()
         progress(done, len(names))
+        yield name
+
+
+def _write_archive(writer: BackupWriter, names: Iterable[str], directory: Directory, room: _Room) -> list[str]:
+    """Copy the sound files; return their names."""
+    copied = []
+    for name in names:
         try:
             data = directory.read(name)
         except OSError:
             continue  # a lost history is no reason to leave the live images without a backup
         room.expect(len(data))
         writer.write_archived(name, data)
-        copied.add(name)
+        copied.append(name)
     return copied
 
 
 def verify(path: Path, progress: Progress = no_progress) -> tuple[Label, int]:
     """Read and verify a whole backup; returns its label and its number of rows. `progress` gets numbers of bytes.
 
-    Raises BackupError, OSError.
+    Archive files beside it are read by `raftreg.backup.folder.files_beside`. Raises BackupError, OSError.
     """
     with Backup(path, progress) as backup:
         rows = sum(len(chunk) for chunk in backup.rows())

@@ -4,7 +4,8 @@
     magic     "raftreg-backup", 0, version of this format                                              16 bytes
     frame     see `raftreg.storage.snapshot_file`: the chunks of a snapshot, then chunks of the log after it
     log       the body of such a chunk: ["log", compressed (zstd) log entries, one after the other]
-    archived  an archive file (feature level 4): length of name (1) and content (4), crc32 of name (4), name, content
+    archived  an archive file (feature level 4): length of name (1) and content (4), crc32 of name (4), name, content.
+              Without content, the file is beside the backup (`raftreg.backup.folder`): all of them, or none
     label     msgpack map, the fields of `Label`
     footer    magic (16 bytes), offset of the label (8), crc32 of label, magic and offset (4)
 
@@ -25,7 +26,7 @@ from typing import Annotated, BinaryIO, TypeVar
 import msgpack
 import msgspec
 
-from raftreg.archive.directory import matches
+from raftreg.archive.directory import is_name, matches
 from raftreg.archive.file import BYTES_MAX
 from raftreg.config import MIB
 from raftreg.state.tables import DIGEST_MODULUS, DIGESTED, HEAD, DamagedHead, Head, UnknownLevel, decode_head, row_hash
@@ -58,11 +59,16 @@ class BackupError(StoreError):
     """The file is not a complete backup, or none can be made; the message says what to do."""
 
 
+class Unreadable(BackupError):
+    """A new backup cannot be read back."""
+
+
 @dataclass(frozen=True)
 class Label:
     """Where a backup comes from. Its state has applied `log_index`; its log goes on to `log_last`.
 
-    Its archive files take the `archive_bytes` before the label. `archive_missing` counts those that the peer lacked.
+    Its archive files take the `archive_bytes` before the label. `archive_missing` counts those that the peer lacked,
+    and `archive_beside` those of which it has only the names.
     """
 
     version: _Count
@@ -80,6 +86,7 @@ class Label:
     images: _Count
     archive_bytes: _Count = 0
     archive_missing: _Count = 0
+    archive_beside: _Count = 0
 
     def age_s(self, now_us: int) -> float:
         return max(0.0, (now_us - self.created_us) / 1_000_000)
@@ -129,6 +136,27 @@ def read_label(path: Path) -> Label:
     """The label of a backup file, without reading the rest. Raises BackupError, OSError."""
     with path.open("rb") as file:
         return _read_label(path, file)[0]
+
+
+def names_beside(path: Path) -> list[str]:
+    """The archive files that a backup names and does not contain. Raises BackupError, OSError."""
+    with path.open("rb") as file:
+        label, end = _read_label(path, file)
+        file.seek(max(0, end - label.archive_bytes))
+        names = []
+        while label.archive_beside and file.tell() < end:
+            names.append(_read_archived(path, file, label)[0])
+        return names
+
+
+def _read_archived(path: Path, file: BinaryIO, label: Label) -> tuple[str, bytes]:
+    name_bytes, size, crc = _ARCHIVED.unpack(file.read(_ARCHIVED.size))
+    name = file.read(name_bytes).decode(errors="replace")
+    data = file.read(min(size, 2 * BYTES_MAX))
+    fits = is_name(name) and not size if label.archive_beside else matches(name, data)
+    if zlib.crc32(name.encode()) != crc or not fits:
+        raise BackupError(f"{path} is damaged in its archive, before byte {file.tell()}; take another backup")
+    return name, data
 
 
 def _read_label(path: Path, file: BinaryIO) -> tuple[Label, int]:
@@ -246,15 +274,12 @@ class Backup:
         self._progress(self._file.tell(), self._end)
 
     def archived(self) -> Iterator[tuple[str, bytes]]:
-        """The archive files: name and content."""
+        """The archive files that it contains: name and content."""
         while self._file.tell() < self._end:
-            name_bytes, size, crc = _ARCHIVED.unpack(self._file.read(_ARCHIVED.size))
-            name = self._file.read(name_bytes).decode(errors="replace")
-            data = self._file.read(min(size, 2 * BYTES_MAX))
-            if zlib.crc32(name.encode()) != crc or not matches(name, data):
-                raise self._damaged("an archive file does not match its name")
+            name, data = _read_archived(self._path, self._file, self.label)
             self._progress(self._file.tell(), self._end)
-            yield name, data
+            if data:
+                yield name, data
 
     def _next_entries(self) -> list[LogEntry]:
         kind, *parts = self._content.open(self._next_chunk())

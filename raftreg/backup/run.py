@@ -30,6 +30,8 @@ from typing import Any
 from raftreg.backup import create as backup
 from raftreg.backup import retention as backup_retention
 from raftreg.backup.create import BackupError, NoRoom, NothingYet, until_committed
+from raftreg.backup.file import Unreadable
+from raftreg.backup.folder import Folder
 from raftreg.backup.retention import Kept
 from raftreg.config import Limits
 from raftreg.storage.errors import StoreError
@@ -60,10 +62,6 @@ class Job:
         return cls(**json.loads(text))
 
 
-class _Unreadable(BackupError):
-    """The new backup cannot be read back."""
-
-
 Tell = Callable[..., None]
 
 
@@ -84,12 +82,15 @@ def run(job: Job, tell: Tell, go_on: Callable[[], bool], now_us: int) -> None:
     if past and now_us < past[-1].created_us + job.every_s * 1_000_000:
         tell("not_due")
         return
-    made = _make(job, directory, tell, go_on, now_us)
+    folder = Folder(directory, job.cluster_id, job.peer, past[-1] if past else None, now_us)
+    made = _make(job, directory, folder, tell, go_on, now_us)
     expired = backup_retention.expired(before, made, keep=job.keep, keep_daily=job.keep_daily)
     tell("removed", count=backup_retention.remove(expired))
+    if go_on():  # otherwise a restarted peer may be filling the folder
+        folder.sweep()
 
 
-def _make(job: Job, directory: Path, tell: Tell, go_on: Callable[[], bool], now_us: int) -> Kept:
+def _make(job: Job, directory: Path, folder: Folder, tell: Tell, go_on: Callable[[], bool], now_us: int) -> Kept:
     started = time.monotonic()
     file = directory / backup_retention.file_name(job.cluster_id, job.peer, now_us)
     data_dir, limits = Path(job.data_dir), Limits(**job.limits)
@@ -102,13 +103,13 @@ def _make(job: Job, directory: Path, tell: Tell, go_on: Callable[[], bool], now_
             told_at = time.monotonic()
             tell("working")
 
-    backup.create_at(data_dir, job.peer, limits, file, now_us=now_us, progress=progress, go_on=go_on)
+    backup.create_at(data_dir, job.peer, limits, file, now_us=now_us, progress=progress, go_on=go_on, folder=folder)
     tell("copied")
     try:
         label, _ = backup.verify(file, progress)
     except BackupError as error:
         file.unlink()
-        raise _Unreadable(f"the backup was not read back as it was written: {error}") from error
+        raise Unreadable(f"the backup was not read back as it was written: {error}") from error
     made = Kept(file, now_us, file.stat().st_size)
     tell("done", **_facts(made), seconds=time.monotonic() - started)
     if label.archive_missing:
@@ -126,7 +127,7 @@ def reason_of(error: Exception) -> str:
         return NO_ROOM
     if isinstance(error, TimeoutError):
         return TOO_SLOW
-    return UNREADABLE if isinstance(error, _Unreadable) else OTHER
+    return UNREADABLE if isinstance(error, Unreadable) else OTHER
 
 
 def _tell(event: str, **facts: Any) -> None:

@@ -10,7 +10,17 @@ from pathlib import Path
 from raftreg import config
 from raftreg.backup import create as backup
 from raftreg.backup.create import Label
-from raftreg.cli.connection import CONFIG_VARIABLE, DONE, Commands, add_command, add_noun, config_path, print_json
+from raftreg.backup.folder import files_beside, folder_name
+from raftreg.cli.connection import (
+    CONFIG_VARIABLE,
+    DONE,
+    FAILED,
+    Commands,
+    add_command,
+    add_noun,
+    config_path,
+    print_json,
+)
 from raftreg.cli.progress import bar
 
 _EXAMPLES = """\
@@ -55,13 +65,37 @@ def _create(arguments: argparse.Namespace) -> int:
 
 
 def _verify(arguments: argparse.Namespace) -> int:
-    with bar(f"reading {arguments.file}") as progress:
-        label, rows = backup.verify(arguments.file, progress)
+    label, rows, lacking = verified(arguments.file)
     if arguments.json:
-        print_json({**vars(label), "rows": rows})
+        print_json({**vars(label), "rows": rows, "archive_not_found": lacking})
     else:
-        print(f"{arguments.file} is complete: {described(label)}, {rows} rows")
-    return DONE
+        print(verdict(arguments.file, label, rows, lacking))
+    return FAILED if lacking else DONE
+
+
+def verified(file: Path) -> tuple[Label, int, list[str]]:
+    """Read a backup; return its label, its number of rows, and the archive files that are not sound beside it."""
+    with bar(f"reading {file}") as progress:
+        label, rows = backup.verify(file, progress)
+    if not label.archive_beside:
+        return label, rows, []
+    with bar("reading its archive files") as progress:
+        return label, rows, [name for name, data in files_beside(file, progress) if data is None]
+
+
+def verdict(file: Path, label: Label, rows: int, lacking: list[str]) -> str:
+    """Describe the result of `verified`."""
+    state = "lacks archive files, and has everything else" if lacking or label.archive_missing else "is complete"
+    lines = [f"{file} {state}: {described(label)}, {rows} rows"]
+    if lacking:
+        folder = file.parent / folder_name(label.cluster_id, label.peer)
+        lines += [
+            f"{len(lacking)} archive files are missing, unreadable or damaged in {folder}, such as {lacking[0]}. "
+            "They have only the histories of deleted images",
+            f"copy that folder from the backup directory of {label.peer}, or its files from store/archive of any peer. "
+            "After a restore, copy them into store/archive of one voter instead, and let the peer's user own them",
+        ]
+    return "\n  ".join(lines)
 
 
 def described(label: Label) -> str:
@@ -70,6 +104,8 @@ def described(label: Label) -> str:
     hours = label.age_s(time.time_ns() // 1000) / _HOUR_S
     entries = label.log_last - label.log_index
     archive = f", {label.archive_bytes} bytes of archive" if label.archive_bytes else ""
+    if label.archive_beside:
+        archive = f", naming {label.archive_beside} archive files beside it"
     if label.archive_missing:
         archive += f", WITHOUT {label.archive_missing} archive files that were missing or damaged on {label.peer}"
     return (

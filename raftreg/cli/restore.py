@@ -7,10 +7,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from raftreg import stored_peer
-from raftreg.backup.create import verify
 from raftreg.backup.file import Backup, Label
 from raftreg.cli import new_epoch
-from raftreg.cli.backup import described
+from raftreg.cli.backup import verdict, verified
 from raftreg.cli.connection import DONE, Commands, add_command
 from raftreg.cli.progress import bar
 from raftreg.offline import init, recovery
@@ -114,12 +113,11 @@ def _first(
                 f"{one.settings.data_dir} has a store, so nothing was changed. To use the backup instead, move the "
                 "store away"
             )
-    with bar(f"reading {file}") as progress:
-        label, rows = verify(file, progress)
+    label, rows, lacking = verified(file)
     epoch = recovery.new_epoch(label, arguments.epoch)
     if not arguments.offline:
         recovery.refuse_answering(first.settings)
-    print(f"{file} is complete: {described(label)}, {rows} rows")
+    print(verdict(file, label, rows, lacking))
     if unknown := sorted({*label.voters} - first.settings.api_peers.keys()):
         print(
             f"  {', '.join(unknown)} voted too, at addresses that {first.file} doesn't name: stop them for good first"

@@ -17,6 +17,7 @@ import asyncio
 import secrets
 from collections.abc import Sequence
 from dataclasses import replace
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,7 @@ import msgpack
 from raftreg import stored_peer
 from raftreg.archive.directory import Directory
 from raftreg.backup.file import Backup, Label, Progress, no_progress
+from raftreg.backup.folder import files_beside
 from raftreg.config import PeerConfig
 from raftreg.offline import init as cluster_init
 from raftreg.offline import voter_change
@@ -267,7 +269,7 @@ def from_backup(
     progress: Progress = no_progress,
 ) -> Identity:
     """Make the state of a backup the store of this peer, as the only voter of a new epoch. `progress` gets numbers of
-    bytes.
+    bytes, then of the archive files beside the backup. Those that are missing or damaged are left out.
 
     Raises InitError, BackupError, StoreError; then nothing was changed.
     """
@@ -279,7 +281,11 @@ def from_backup(
     with Backup(file, progress) as backup:
         begun = new_epoch(backup.label, epoch)
         with new_store(settings.data_dir) as unfinished:
-            return _restored(settings, unfinished, backup, begun, id_floor, now_us)
+            identity = _restored(settings, unfinished, backup, begun, id_floor, now_us)
+            for name, data in chain(backup.archived(), files_beside(file, progress)):
+                if data is not None:
+                    Directory(settings.data_dir).write(name, data)
+            return identity
 
 
 def new_epoch(label: Label, wanted: int | None) -> int:
@@ -306,8 +312,6 @@ def _restored(
     owner = readable(Store(data_dir, map_size_bytes=settings.limits.map_size_bytes))
     try:
         _install(owner, backup)
-        for name, data in backup.archived():
-            Directory(settings.data_dir).write(name, data)
         begin_epoch(owner, epoch, id_floor=id_floor, now_us=now_us, others=label.voters)
         owner.commit()
         return owner.identity

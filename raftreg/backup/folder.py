@@ -1,0 +1,114 @@
+"""The folder `CLUSTER-PEER.archive` beside scheduled backups, with the archive files that they name.
+
+A peer changes only its own folder, so peers that share a directory need no lock. Their folders share files by hard
+links. A name has the digest of its content, so a reader takes a file from any folder.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from raftreg.archive.directory import Directory, Files
+from raftreg.backup.file import BackupError, Progress, Unreadable, names_beside, no_progress, read_label
+from raftreg.backup.retention import Kept
+
+# Every file is read again once in this time. All of them would take too long for each backup.
+_READ_AGAIN_US = 7 * 24 * 3600 * 1_000_000
+
+
+def folder_name(cluster_id: str, peer: str) -> str:
+    return f"{cluster_id}-{peer}.archive"
+
+
+def _folders(*directories: Path) -> list[Files]:
+    return [Files(path) for directory in dict.fromkeys(directories) for path in sorted(directory.glob("*.archive"))]
+
+
+def _sound(folder: Files, name: str) -> bytes | None:
+    try:
+        return folder.read(name)
+    except OSError:
+        return None
+
+
+def files_beside(backup: Path, progress: Progress = no_progress) -> Iterator[tuple[str, bytes | None]]:
+    """Yield the files that a backup only names, with their verified content, or None. Raises BackupError, OSError."""
+    names, folders = names_beside(backup), _folders(backup.parent.resolve(), backup.resolve().parent)
+    for done, name in enumerate(names, 1):
+        yield name, next((data for folder in folders if (data := _sound(folder, name))), None)
+        progress(done, len(names))
+
+
+class Folder:
+    """The folder of one peer during one backup. `last` is the backup before. Methods raise OSError."""
+
+    def __init__(self, directory: Path, cluster_id: str, peer: str, last: Kept | None, now_us: int) -> None:
+        self._directory, self._owner = directory, (cluster_id, peer)
+        self._files = Files(directory / folder_name(cluster_id, peer))
+        self._others = [other for other in _folders(directory) if other.path != self._files.path]
+        self._trusted: set[str] = set()
+        if last is not None:
+            with suppress(BackupError, OSError):
+                self._trusted = {name for name in names_beside(last.file) if not _is_due(name, last.created_us, now_us)}
+
+    def present(self) -> set[str]:
+        """Return the names of the files that probably need no more space."""
+        names = set(self._files.names())
+        for other in self._others:
+            with suppress(OSError):
+                names.update(other.names())
+        return names
+
+    def keep(self, name: str, size: int | None, source: Directory, expect_room: Callable[[int], None]) -> bool:
+        """Get a file into the folder; return False if there is no sound copy. Call `sync` later. Raises BackupError."""
+        path = self._files.path / name
+        if (name in self._trusted and path.exists() and path.stat().st_size == size) or _sound(self._files, name):
+            return True
+        data = None
+        for other in self._others:
+            if data := _sound(other, name):
+                with suppress(OSError):  # no hard links here, or a damaged file is in the way
+                    path.parent.mkdir(mode=0o700, exist_ok=True)
+                    path.hardlink_to(other.path / name)
+                    return True
+                break
+        if not (data := data or _sound(source, name)):
+            return False
+        expect_room(len(data))
+        self._files.write(name, data)
+        if not _sound(self._files, name):
+            path.unlink(missing_ok=True)
+            raise Unreadable(f"{path} was not read back as it was written; check that disk")
+        return True
+
+    def sync(self) -> None:
+        if self._files.path.exists():
+            self._files.sync()
+
+    def sweep(self) -> None:
+        """Delete the files that no backup of this peer names, be it renamed. One that can't be read now may name every
+        file that is not younger than itself."""
+        if not (paths := self._files.paths()):
+            return
+        named: set[str] = set()
+        doubtful_until = 0.0
+        for file in [file for file in self._directory.iterdir() if file.suffix == ".backup" and file.is_file()]:
+            try:
+                label = read_label(file)
+                if (label.cluster_id, label.peer) == self._owner:
+                    named.update(names_beside(file))
+            except (BackupError, OSError):
+                if file.name.startswith(f"{self._files.path.stem}-"):
+                    doubtful_until = max(doubtful_until, file.stat().st_mtime)
+        for path in paths:
+            if path.name not in named and path.stat().st_mtime > doubtful_until:
+                path.unlink()
+
+
+def _is_due(name: str, since_us: int, now_us: int) -> bool:
+    """Whether the moment of the week at which this file is read again has passed."""
+    moment_us = (zlib.crc32(name.encode()) * _READ_AGAIN_US) >> 32
+    return (moment_us - since_us) % _READ_AGAIN_US < now_us - since_us

@@ -204,8 +204,10 @@ class Limits(ListenerLimits):
     """Longest time to receive a request body."""
     bodies_max_bytes: Count = 256 * MIB
     """Memory for request bodies. One client gets at most half."""
-    requests_max: Count = 4096
-    """Requests under way."""
+    connections_max: Count = 16_384
+    """Open connections; at most half of the files that the process may open. A zone has three at its relay."""
+    requests_max: Count = 16_384
+    """Requests under way. A zone has two at its relay: changefeed and heartbeats."""
     reads_waiting_max: Count = 4096
     """Linearizable reads that wait for the read index."""
     read_deadline_s: Amount = 5.0
@@ -247,8 +249,8 @@ class Limits(ListenerLimits):
     """Longest time for which a stopping peer serves open connections."""
 
     # Changefeed.
-    feed_consumers_max: Count = 512
-    """Consumers of one peer."""
+    feed_consumers_max: Count = 8192
+    """Consumers of one peer: all of 5,000 zones, if only one follower is left."""
     feed_buffer_max_bytes: Count = 1 * MIB
     """Bytes that wait in a consumer's socket."""
     feed_stall_max_s: Amount = 10.0
@@ -260,8 +262,8 @@ class Limits(ListenerLimits):
     feed_encoded_max_bytes: Count = 16 * MIB
     """Encoded changes kept for consumers without lag (a few KiB each, per encoding)."""
     feed_writes_per_s_max: Count = 1500
-    """Writes to consumers, which take 40 µs each. With many consumers, changes are delayed by up to a third of a second
-    and sent together."""
+    """Writes to consumers, which take 40 µs each. Changes are sent together, and delayed by up to a third of a second
+    for each 500 consumers."""
     feed_filter_values_max: Count = 128
     """Kinds, tenants and visibilities, of each, in a consumer's filter. So many tenants fit in a request line."""
     feed_heartbeat_s: Amount = 0.5

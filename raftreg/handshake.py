@@ -20,7 +20,7 @@ logger = logging.getLogger(__name__)
 
 ROLES = ("peer", "observer", "gateway", "client", "operator", "joiner")
 # More than a cluster has certificates in use.
-_ORIGINS_MAX = 4096
+_ORIGINS_MAX = 16_384
 
 
 @dataclass(frozen=True, slots=True)

@@ -134,6 +134,7 @@ class Core:
         self.own_stores, self.interzone = machine.own_stores, machine.interzone
         self.cache, self.cached = machine.cache, machine.cached
         self.zones = Zones(self.store, uplink, limits, config.gateway)
+        uplink.expect_zones(self.zones.count())
         self.stores = StoreNames(self.own_stores, self.zones.with_endpoints, self.interzone, limits)
         self.prefetch = Prefetch(self.store, self.catalogue, self.cache, self.cached, config, self._bring)
 

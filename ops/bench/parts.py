@@ -36,7 +36,7 @@ from ops.bench.images_api import GATEWAY, ZONE
 from ops.bench.load import System, Turn, Work
 from ops.bench.targets import BASELINE, Comparison, Figures, Target, rounded
 from ops.soak import peers
-from ops.soak.runs import kills, many_gateways
+from ops.soak.runs import kills, many_zones
 
 Running = Callable[[], AbstractAsyncContextManager[System[Any]]]
 
@@ -59,6 +59,7 @@ class Plan:
     turn_s: float
     pending_writes: int
     backups_s: float
+    zones: int
     kills: int
     data_mib: int
     state_images: int = 20_000
@@ -69,12 +70,13 @@ class Plan:
     series: dedup.Size = field(default_factory=dedup.Size)
 
 
-FULL = Plan(turns=3, turn_s=1.5, pending_writes=5000, backups_s=15.0, kills=9, data_mib=512)
+FULL = Plan(turns=3, turn_s=1.5, pending_writes=5000, backups_s=15.0, zones=1000, kills=9, data_mib=512)
 QUICK = Plan(
     turns=1,
     turn_s=0.5,
     pending_writes=2000,
     backups_s=5.0,
+    zones=100,
     kills=3,
     data_mib=128,
     state_images=10_000,
@@ -227,14 +229,18 @@ async def _longest_get_ms(disk: Disturbances, plan: Plan, figures: Figures) -> t
 
 
 async def backups(plan: Plan, figures: Figures) -> None:
-    phase = many_gateways.DAILY_BACKUPS
-    outcome = await many_gateways.run(phases=[phase], phase_s=plan.backups_s)
+    outcome = await many_zones.run(plan.zones, plan.backups_s, 3 * plan.backups_s)
     # A leader that got less than the whole load would look too good.
-    figures.problems += outcome.problems + outcome.slow
-    cores, follower = (outcome.figures[f"{phase.name}_{peer}_cpu"] for peer in ("leader", "follower"))
-    what = f"{phase.rate} backups/s through {many_gateways.GATEWAYS} gateways: cores of the leader"
-    note = f"a follower: {follower}" if cores else "needs Linux"
-    figures.targets.append(Target(what, cores or None, targets.LEADER_CORES_MAX, False, note))
+    figures.problems += outcome.problems + [
+        missed for missed in outcome.slow if not missed.startswith("the leader took")
+    ]
+    found = outcome.figures
+    what = f"12 backups/s through {plan.zones:,} simulated gateways: cores of the leader"
+    note = outcome.skipped or (
+        f"a follower: {found['follower_cores']}; started together, {found['start_degraded']} degraded; "
+        f"{found['computed_zones']:,} zones: {found['computed_leader_cores']} (computed)"
+    )
+    figures.targets.append(Target(what, found.get("leader_cores"), targets.LEADER_CORES_MAX, False, note))
 
 
 async def failover(plan: Plan, figures: Figures) -> None:

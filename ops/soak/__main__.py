@@ -29,6 +29,7 @@ from ops.soak.runs import (
     kills,
     long_queue,
     many_gateways,
+    many_zones,
     millions,
     near_observer,
     no_quorum,
@@ -61,6 +62,7 @@ RUNS: dict[str, Callable[..., Awaitable[Outcome]]] = {
     "hostile": hostile.run,
     "identity": identity.run,
     "gateways": many_gateways.run,
+    "zones": many_zones.run,
     "offline": offline.run,
     "queue": long_queue.run,
     "streams": streams.run,
@@ -77,7 +79,7 @@ RUNS: dict[str, Callable[..., Awaitable[Outcome]]] = {
 # Limits for runs that hang. Some runs first create a million images.
 RUN_MAX_S = 240.0
 LONG_RUN_MAX_S = {
-    "console": 600.0,
+    "console": 600.0, "zones": 600.0,
     "feed": 600.0, "fuzz": 7200.0, "gateway-lists": 1800.0, "gateways": 900.0, "hostile": 600.0, "offline": 3600.0,
     "queue": 3600.0, "rejoin": 1800.0, "scale": 2400.0, "streams": 2400.0, "uplink": 900.0, "uplink-traffic": 600.0,
     "first-hour": 3600.0, "upgrade": 1200.0, "takeover": 900.0, "takeover-memory": 3600.0, "millions": 21_600.0,

@@ -25,7 +25,7 @@ logger = logging.getLogger("raftreg.api.app")  # the name by which operators fil
 _NO_FORWARD = frozenset({"GET", "HEAD"})
 _CHANGE_NOTHING = [
     f"{wire.PREFIX}/{path}"
-    for path in ("images/fates", "images/by-data", "changes", "selection", "zones/{zone}/heartbeat")
+    for path in ("images/fates", "images/by-data", "changes", "selection", "zones/{zone}/heartbeat", "heartbeats")
 ]
 
 

@@ -34,6 +34,7 @@ from raftreg.api.metadefs import Metadefs
 from raftreg.api.metrics import PeerMetrics, named
 from raftreg.api.openapi import OpenApi
 from raftreg.api.projects import Projects
+from raftreg.api.relay import Relay
 from raftreg.api.retirement import Retirement
 from raftreg.api.rules import Rules
 from raftreg.api.status import Status
@@ -104,12 +105,13 @@ def build_app(
     app[CONTEXT] = context
     console = Console(context, holder.api_client_context(observers=False) if config.api_tls else None)
     archived = Archive(context, archive)
+    relay = Relay(context, holder.api_client_context(observers=False) if config.api_tls else None)
     for handlers in (
         Images(context, archived), archived, Integrity(context, integrity, archive),
         Deletions(context), Projects(context), Metadefs(context), Zones(context), Changes(context),
-        Imports(context), Bulk(context),
+        Imports(context), Heartbeats(context, relay), Bulk(context),
         Leader(context), Voters(context, voters), Joins(context), Level(context, levels),
-        Retirement(context), Certificates(context), Heartbeats(context), OpenApi(context), Status(context, checks),
+        Retirement(context), Certificates(context), OpenApi(context), Status(context, checks),
         Rules(context), console,
     ):  # fmt: skip
         app.add_routes(handlers.routes())
@@ -122,7 +124,7 @@ def build_app(
         await forwarder.close()
 
     app.on_shutdown.append(end_streams)
-    app.on_cleanup.extend([close_forwarder, console.close])
+    app.on_cleanup.extend([close_forwarder, console.close, relay.close])
     return app
 
 

@@ -41,7 +41,9 @@ Write = Callable[[bytes], Awaitable[None]]
 _WOKEN_AT_ONCE = 32
 # How late a heartbeat may be.
 _TICK_S = 0.1
-_LATEST_BYTES_MAX = 16_384
+_LATEST_BYTES_MAX, _LATEST_MAX = 65_536, 256
+# Chunks in one loop iteration for consumers that lag. After an outage, thousands do.
+_CATCHING_UP_AT_ONCE = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +61,7 @@ class _Change:
     before: Audience | None = None
     after: Audience | None = None
     author: str | None = None
+    is_routine: bool = False  # left out of a quiet feed
 
     @property
     def size(self) -> int:
@@ -66,7 +69,7 @@ class _Change:
 
     def part(self, wanted: FeedFilter) -> bytes:
         """Return the bytes for a consumer; they may be empty."""
-        if not wanted.wants(self.kind):
+        if (self.is_routine and wanted.quiet) or not wanted.wants(self.kind):
             return b""
         if self.kind == "project":
             return self.whole if wanted.shows_project(self.project) else b""
@@ -109,6 +112,7 @@ class Feed:
         self._newest: int | None = None
         # The last chunk for each encoding and filter: consumers that are up to date all get the same.
         self._latest: dict[tuple[bool, FeedFilter], tuple[int, bytes, int, set[str | None]]] = {}
+        self.catching_up = asyncio.Semaphore(_CATCHING_UP_AT_ONCE)
         self._news = False
         self._waking: asyncio.Task[None] | None = None
         self._ticker: asyncio.TimerHandle | None = None
@@ -227,7 +231,7 @@ class Feed:
             return self._brief(rows, after, own, as_msgpack), revision
         data = b"".join([part for _, part in rows])
         if len(data) <= _LATEST_BYTES_MAX:
-            if len(self._latest) >= self._limits.feed_consumers_max:
+            if len(self._latest) >= _LATEST_MAX:
                 self._latest.clear()
             self._latest[as_msgpack, wanted] = after, data, revision, authors
         return data, revision
@@ -275,7 +279,8 @@ class Feed:
         if record["kind"] == "project":
             return _Change(whole, "project", project=record["project"]["project"])
         if record["kind"] != "image":
-            return _Change(whole, record["kind"])
+            is_routine = record["kind"] in ("session", "block") or record["op"] == "set_zone_lease"
+            return _Change(whole, record["kind"], is_routine=is_routine)
         author = record["actor"].get("gateway") if record["op"] in SESSION_OPS else None
         if "deleted" in record:
             return _Change(whole, "image", before=before, author=author)
@@ -331,7 +336,8 @@ class _Consumer:
                 await self.wakeup.wait()
             else:
                 # Let other tasks run, even if the socket's buffer never fills up.
-                await asyncio.sleep(0)
+                async with feed.catching_up:
+                    await asyncio.sleep(0)
 
 
 def _encode(message: dict[str, Any], as_msgpack: bool) -> bytes:

@@ -15,7 +15,7 @@ from msgspec import Meta
 from raftreg import errors
 from raftreg.api.bodies import Body
 from raftreg.api.bulk import Name
-from raftreg.api.context import Context, fill_page, number_parameter, refuse_unknown, wants_msgpack
+from raftreg.api.context import Context, fill_page, flag_parameter, number_parameter, refuse_unknown, wants_msgpack
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import ALL, FILTERS, PROJECTS_MAX, FeedFilter, parse_filter
 from raftreg.state import queries
@@ -91,6 +91,7 @@ class Changes:
             body = await context.body(request, ZoneBody)
             context.free_room(request)  # the answer has no end
             wanted = replace(wanted, tenants=wanted.tenants.union(body.tenants), zone=body.zone)
+        wanted = replace(wanted, quiet=flag_parameter(request.headers, wire.HEADER_QUIET))
         context.feed.check(cursor)
         if cursor.revision > context.feed.newest:
             await self._refuse_future(cursor)

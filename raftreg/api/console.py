@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ssl
 import sys
+from operator import itemgetter
 from urllib.parse import urlsplit
 
 import msgspec
@@ -23,6 +24,7 @@ from raftreg.state.schema import Change, Zone
 ZONES_MAX = 500
 CHANGES_MAX = 10
 _CHANGED_MAX = 8
+_LATE_S = 1.0  # as on the page
 
 
 def refuse_other_sites(request: web.Request, config: PeerConfig) -> None:
@@ -79,11 +81,13 @@ class Console:
         return self._context.answer(request, await self._overview.document())
 
     async def activity(self, request: web.Request) -> web.Response:
-        """The first zones and the latest changes in this peer's state. Only the leader has the zones' heartbeats."""
+        """Zones, of too many those in trouble first, and the latest changes. Only the leader has the heartbeats."""
         context = self._context
         view = context.reads.view()
         counts = queries.counts(view)
-        zones, _ = queries.list_zones(view, None, ZONES_MAX)
+        zones = sorted(context.leases.zones.rows().values(), key=itemgetter("zone"))
+        if len(zones) > ZONES_MAX:
+            zones = sorted(zones, key=self._is_well)[:ZONES_MAX]
         after = max(0, counts["revision"] - CHANGES_MAX)
         changes = queries.changes_since(view, after, CHANGES_MAX, sys.maxsize)
         document = {
@@ -96,6 +100,14 @@ class Console:
             "replication": replication.report(view, context.now_us()),
         }
         return context.answer(request, document)
+
+    def _is_well(self, zone: Zone) -> bool:
+        if not zone["live"]:
+            return "retired" in zone
+        silent_s, report = self._context.leases.heard(zone["zone"])
+        if report is None or silent_s is None:
+            return True
+        return report.state == "online" and not (report.errors or report.parked or silent_s > report.every_s + _LATE_S)
 
     def _zone(self, zone: Zone) -> Document:
         silent_s, report = self._context.leases.heard(zone["zone"])

@@ -1,7 +1,7 @@
 """Heartbeats of gateways: each as a request, or many over one WebSocket.
 
-Heartbeats are most of a leader's work in a large cloud, and a message costs it a fraction of a request. The WebSocket
-carries successes only. On anything else it ends, and the gateway's next request learns why.
+A message costs a fraction of a request. The WebSocket carries successes only. On anything else it ends, and the
+gateway's next request learns why. A heartbeat with `relay` may be answered by any peer (`raftreg.api.relay`).
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ import msgspec
 from aiohttp import WSMsgType, web
 
 from raftreg import errors
-from raftreg.api import rights
+from raftreg.api import relay, rights
 from raftreg.api.bodies import Body
-from raftreg.api.context import Context
+from raftreg.api.context import Context, flag_parameter
 from raftreg.listeners.request_log import note
 from raftreg.protocol import wire, zone_report
 from raftreg.protocol.zone_report import ZoneReport
@@ -37,20 +37,25 @@ class _Message(msgspec.Struct):
     gateway: str
     level: int
     report: ZoneReport | None = None
+    relay: bool = False
 
 
 _decode = msgspec.msgpack.Decoder(_Message).decode
 
 
 class Heartbeats:
-    """Handlers of /registry/v1/zones/{zone}/heartbeat."""
+    """Handlers of /registry/v1/zones/{zone}/heartbeat and heartbeats."""
 
-    def __init__(self, context: Context) -> None:
-        self._context = context
+    def __init__(self, context: Context, own: relay.Relay) -> None:
+        self._context, self._relay = context, own
 
     def routes(self) -> list[web.RouteDef]:
         path = f"{wire.PREFIX}/zones/{{zone}}/heartbeat"
-        return [web.post(path, self.one), web.get(path, self.many, allow_head=False)]
+        return [
+            web.post(path, self.one),
+            web.get(path, self.many, allow_head=False),
+            web.post(relay.PATH, self.summary),
+        ]
 
     async def one(self, request: web.Request) -> web.Response:
         """Renew the zone's lease, which the leader keeps in memory."""
@@ -58,14 +63,35 @@ class Heartbeats:
         body = await context.body(request, HeartbeatBody, optional=True)
         gateway = context.caller(request).subject.name if body.gateway is None else body.gateway
         self._check_rights(request, gateway)
-        await context.leadership.known()
         level = 1 if body.level is None else body.level
-        report = zone_report.from_query(request.query)
-        lease = await context.leases.heartbeat(request.match_info["zone"], gateway, level, report)
-        return context.answer(request, lease)
+        heartbeat = _Message(
+            gateway, level, zone_report.from_query(request.query), flag_parameter(request.query, "relay")
+        )
+        heartbeat.relay &= wire.HEADER_HOP not in request.headers  # a follower of an older release forwards it
+        if not heartbeat.relay:
+            await context.leadership.known()
+        return context.answer(request, await self._lease(request.match_info["zone"], heartbeat))
+
+    async def _lease(self, zone: str, heartbeat: _Message) -> dict[str, Any]:
+        context = self._context
+        if heartbeat.relay and context.leadership.leader != context.peer_name:
+            lease = self._relay.heartbeat(zone, heartbeat.gateway, heartbeat.level, heartbeat.report)
+        else:
+            lease = await context.leases.heartbeat(zone, heartbeat.gateway, heartbeat.level, heartbeat.report)
+        return lease | {"zones": context.leases.zone_count()}
+
+    async def summary(self, request: web.Request) -> web.Response:
+        """Renew the leases of zones whose heartbeats a follower or observer has answered."""
+        context = self._context
+        sender = context.caller(request).subject
+        if sender.role == "peer" and not context.addresses.is_voter(sender.name, sender.incarnation):
+            raise errors.Forbidden(f"peer {sender.name} is not a voter of this cluster, so it can't relay heartbeats")
+        body = await context.body(request, relay.Summary)
+        context.leases.relayed((one.zone, one.gateway, one.level, one.age_s, one.report) for one in body.heartbeats)
+        return context.answer(request, {})
 
     async def many(self, request: web.Request) -> web.WebSocketResponse:
-        """Answer each message {"gateway", "level", "report"} with {"lease", "headers"}, both in msgpack."""
+        """Answer each message {"gateway", "level", "report", "relay"} with {"lease", "headers"}, both in msgpack."""
         if "peer" in self._context.caller(request).actor:  # it would outlast that peer's removal
             raise errors.Forbidden("a peer forwards single heartbeats only; open the WebSocket at the leader itself")
         socket = web.WebSocketResponse(autoping=False, compress=False, max_msg_size=MESSAGE_BYTES_MAX)
@@ -92,7 +118,7 @@ class Heartbeats:
                 heartbeat = _decode(message.data)
                 context.refuse_revoked(request)
                 self._check_rights(request, heartbeat.gateway)
-                lease = await context.leases.heartbeat(zone, heartbeat.gateway, heartbeat.level, heartbeat.report)
+                lease = await self._lease(zone, heartbeat)
                 await socket.send_bytes(wire.pack({"lease": lease, "headers": context.headers()}))
             await asyncio.sleep(0)  # a caller may have sent many at once
 

@@ -23,6 +23,7 @@ Rights = Mapping[str, Scope]
 _ALL: Rights = dict.fromkeys(("operator", "peer", "observer", "gateway", "client"), "yes")
 # Peers and observers hold the whole state on their disks.
 _CLUSTER: Rights = {"operator": "yes", "peer": "yes"}
+_RELAYS: Rights = {**_CLUSTER, "observer": "yes"}
 _OPERATOR: Rights = {"operator": "yes"}
 _AUDITORS: Rights = {"operator": "yes", "client": "yes"}
 _JOINER: Rights = {"joiner": "own"}
@@ -62,6 +63,7 @@ ROUTES: Mapping[str, Rights] = {
     f"GET {_V1}/voters": _ALL,
     f"GET {_V1}/revocations": _ALL,
     f"POST {_V1}/renewal": _ALL,
+    f"GET {_V1}/directory": _ALL,
     f"GET {_V1}/zones": _ALL,
     f"GET {_V1}/zones/{{zone}}": _ALL,
     f"POST {_V1}/images": _WRITERS,
@@ -84,6 +86,7 @@ ROUTES: Mapping[str, Rights] = {
     f"POST {_V1}/sessions/{{session}}/operations": _GATEWAY,
     f"GET {_V1}/images/{{image}}/history": _AUDITORS,
     f"GET {_V1}/archive/{{file}}": {**_CLUSTER, "observer": "yes"},
+    f"POST {_V1}/heartbeats": _RELAYS,
     f"GET {_V1}/blocks": _CLUSTER,
     f"GET {_V1}/sessions": _CLUSTER,
     f"GET {_V1}/sessions/{{session}}": _CLUSTER,

@@ -78,7 +78,7 @@ class OperationsBody(Body):
 
 
 class Zones:
-    """Handlers of /registry/v1/zones, sessions, ids and blocks."""
+    """Handlers of /registry/v1/zones, directory, sessions, ids and blocks."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -87,6 +87,7 @@ class Zones:
     def routes(self) -> list[web.RouteDef]:
         prefix = wire.PREFIX
         return [
+            web.get(f"{prefix}/directory", self.directory, allow_head=False),
             web.get(f"{prefix}/zones", self.list, allow_head=False),
             web.get(f"{prefix}/zones/{{zone}}", self.show, allow_head=False),
             web.put(f"{prefix}/zones/{{zone}}", self.register),
@@ -109,6 +110,15 @@ class Zones:
         view = await self._context.view(request)
         zones, following = queries.list_zones(view, after, rows_max)
         return self._context.answer(request, {"zones": {zone["zone"]: zone for zone in zones}, "next": following})
+
+    async def directory(self, request: web.Request) -> web.Response:
+        """{"digest", "directory"}: the gateways of all zones, encoded once for all callers; null if `known` is that
+        digest. It has the epoch, since a restore takes versions back."""
+        context = self._context
+        await context.view(request)
+        digest = f"{context.epoch}.{context.leases.zones.digest()}"
+        directory = None if request.query.get("known") == digest else context.leases.zones.directory()
+        return context.answer(request, {"digest": digest, "directory": directory})
 
     async def show(self, request: web.Request) -> web.Response:
         """{"zone": zone}"""

@@ -17,11 +17,11 @@ All methods raise errors of `raftreg.errors`. `error.definite` is true if the re
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import ssl as tls
+import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, TypedDict, cast
+from typing import Any, NotRequired, TypedDict, cast
 from urllib.parse import quote
 
 import msgspec
@@ -29,6 +29,7 @@ import msgspec
 from raftreg import aliases, certificates, errors
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.feed import FeedRequests
+from raftreg.client.relays import Directory, directory_of, relayed
 from raftreg.client.requests import Attempt, Document, new_key, query_of
 from raftreg.config import TlsFiles
 from raftreg.credentials.revocations import Revocation
@@ -110,7 +111,11 @@ class AppliedState(TypedDict):
 
 
 class Lease(TypedDict):
-    """A zone's lease. `level` is the feature level in force; `state` is None if the peer's staleness is unknown."""
+    """A zone's lease. `level` is the feature level in force; `state` is None if the peer's staleness is unknown.
+
+    `zones` is how many are registered; older releases, which relay nothing, leave it out. `relay` is "follower" or
+    "observer" if the leader did not answer itself.
+    """
 
     zone: str
     gateway: str
@@ -118,6 +123,8 @@ class Lease(TypedDict):
     lease_s: float
     level: int
     state: AppliedState | None
+    zones: NotRequired[int]
+    relay: NotRequired[str]
 
 
 def client_ssl_context(ca: Path | str, cert: Path | str, key: Path | str) -> tls.SSLContext:
@@ -268,6 +275,13 @@ class Client(FeedRequests):
         """Return all registered zones by name."""
         return await self._all("zones", {"consistency": consistency, "max_staleness": max_staleness})
 
+    async def directory(self, known: str | None = None) -> Directory:
+        """Return the gateways of all zones and whether these are retired, unless `known` is still their digest."""
+        try:
+            return directory_of(await self.request("GET", "directory", params={"known": known}))
+        except errors.NotFound:  # a registry of an older release
+            return Directory(None, await self.zones())
+
     async def zone(self, zone: str) -> Zone:
         """Return a registered zone. Raises NotFound."""
         answer = await self.request("GET", _path("zones", zone))
@@ -324,16 +338,28 @@ class Client(FeedRequests):
         deadline_s: float | None = None,
         report: ZoneReport | None = None,
         is_regular: bool = False,
+        relay: bool = False,
     ) -> Lease:
         """Renew the zone's lease. `level` is the highest feature level that the gateway supports.
 
-        Heartbeats with `is_regular` share a WebSocket to the leader, which stays open. Raises GatewayTooOld if the
-        level in force is higher.
+        Heartbeats with `is_regular` share a WebSocket, which stays open. With `relay`, a follower or observer answers
+        if one can. Raises GatewayTooOld if the level in force is higher.
         """
         body, answered = {"gateway": gateway, "level": level}, dict[str, str]()
-        fields = msgspec.to_builtins(report)
+        fields, path = msgspec.to_builtins(report), _path("zones", zone, "heartbeat")
+        if relay:
+            began, deadline_s = time.monotonic(), self._deadline_s if deadline_s is None else deadline_s
+            attempt = Attempt(
+                "POST", f"{wire.PREFIX}/{path}", query_of({**(fields or {}), "relay": True}),
+                wire.pack(body), {**self.headers, "Content-Type": wire.MSGPACK}, answered,
+                wire.pack(body | {"report": fields, "relay": True}) if is_regular else None,
+            )  # fmt: skip
+            if (lease := await relayed(self, attempt, deadline_s)) is not None:
+                return cast(Lease, lease | {"state": _state(answered)})
+            if (deadline_s := deadline_s - (time.monotonic() - began)) <= 0:
+                raise errors.Unreachable("no answer in time")
         document = await self.request(
-            "POST", _path("zones", zone, "heartbeat"), params=fields, body=body, safe=True, deadline_s=deadline_s,
+            "POST", path, params=fields, body=body, safe=True, deadline_s=deadline_s,
             answered=answered, message=wire.pack(body | {"report": fields}) if is_regular else None,
         )  # fmt: skip
         return cast(Lease, document | {"state": _state(answered)})
@@ -593,21 +619,30 @@ class Client(FeedRequests):
         """Return the latest revocation of each role and name."""
         return msgspec.convert((await self.request("GET", "revocations"))["revocations"], list[Revocation])
 
-    async def revocations_of_all(self, deadline_s: float) -> list[Revocation] | None:
+    async def revocations_of_all(self, deadline_s: float, *, spare_leader: bool = False) -> list[Revocation] | None:
         """Return the revocations that any endpoint has, also without a majority; None if none answers.
 
         A stolen peer can name other voters, or take their names. So the configured endpoints are always asked, and no
-        answer changes which others count.
+        answer changes which others count. With `spare_leader`, two other configured endpoints with a current state
+        answer in the leader's place: one of them is not the stolen one.
         """
         urls = dict.fromkeys([*self._configured, *(endpoint.url for endpoint in self.endpoints)])
-        stale = [("consistency", "stale")]
-        attempt = Attempt("GET", f"{wire.PREFIX}/revocations", stale, None, dict(self.headers), is_single=True)
-        asked = (self.once(attempt, Endpoint(url), deadline_s) for url in urls)
-        lists = []
-        for answer in await asyncio.gather(*asked, return_exceptions=True):
-            with contextlib.suppress(TypeError, KeyError, msgspec.ValidationError):
-                if isinstance(answer, dict):
-                    lists.append(msgspec.convert(answer["revocations"][:REVOCATIONS_MAX], list[Revocation]))
+        lists: list[list[Revocation]] = []
+        current: set[str] = set()
+
+        async def ask(url: str) -> None:
+            stale = [("consistency", "stale")]
+            attempt = Attempt("GET", f"{wire.PREFIX}/revocations", stale, None, dict(self.headers), is_single=True)
+            answer = await self.once(attempt, Endpoint(url), deadline_s)
+            lists.append(msgspec.convert(answer["revocations"][:REVOCATIONS_MAX], list[Revocation]))
+            if url in self._configured and float(attempt.answered[wire.HEADER_STALENESS]) <= deadline_s:
+                current.add(attempt.answered[wire.HEADER_PEER])
+
+        leader = self.endpoints.leader if spare_leader else None
+        spared = [one.url for one in self.endpoints if leader is not None and one.name == leader]
+        await asyncio.gather(*(ask(url) for url in urls if url not in spared), return_exceptions=True)
+        if len(current) < 2:
+            await asyncio.gather(*map(ask, spared), return_exceptions=True)
         return list({one for found in lists for one in found}) if lists else None
 
     async def voters(self) -> dict[str, Document]:

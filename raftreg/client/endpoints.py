@@ -6,15 +6,19 @@ was left in an older epoch.
 
 Once the registry has told who its voters are, requests for the leader go only to them. Another configured endpoint is
 that of an observer or of a removed peer: it gets requests that any peer can answer, once it has answered a measurement.
+
+A client that `spares_leader` reads there only if no other endpoint is fit. Of those that are about equally near, it
+takes the first in a random order of its own, so that such clients spread evenly, also after a peer was away.
 """
 
 from __future__ import annotations
 
 import random
 import re
+import secrets
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 UNHEALTHY_S = 1.0
 """How long an endpoint that failed is avoided."""
@@ -33,7 +37,7 @@ NEARER_S, NEARER_SHARE = 0.005, 0.8
 class Endpoint:
     """A URL and its state. `name` is the peer's name; `answers` is the result of the last measurement or request;
     `rtt_s` is None before a measurement, after a failure, and for a peer without a leader. `may_be_far`: a connection
-    has timed out, and no quick answer has come since."""
+    has timed out, and no quick answer has come since. It gets no heartbeats to relay before `relays_at`."""
 
     url: str
     name: str | None = None
@@ -43,17 +47,22 @@ class Endpoint:
     rtt_s: float | None = None
     answers: bool = False
     may_be_far: bool = False
+    is_observer: bool = False
+    relays_at: float = 0.0
+    rank: int = field(default_factory=lambda: secrets.randbits(32))
 
 
 class Endpoints:
     """The endpoints of one registry: URLs, or URLs by the peers' names, and `also` of unknown peers. `clock` is
-    monotonic, in seconds."""
+    monotonic, in seconds. `slack_s` is that of `raftreg.protocol.cloud_size`: it also makes measurements rarer."""
 
     def __init__(
         self,
         urls: Sequence[str] | Mapping[str, str],
         also: Sequence[str] = (),
         clock: Callable[[], float] = time.monotonic,
+        *,
+        spares_leader: bool = False,
     ) -> None:
         if not urls:
             raise ValueError("a registry client needs at least one endpoint, like https://host:port")
@@ -66,6 +75,9 @@ class Endpoints:
         self._clock = clock
         self.preferred = random.choice(self._all)
         self._near = random.choice(self._all)
+        self._spares_leader = spares_leader
+        self.leader: str | None = None  # as last reported
+        self.slack_s = 0
 
     def learn(self, voters: Sequence[str]) -> None:
         """Use the present voters: NAME if it is where the configuration says, NAME=URL if it is there and nowhere else,
@@ -108,11 +120,30 @@ class Endpoints:
     def nearest(self, asked: Collection[str] = ()) -> Endpoint:
         """Return the nearest healthy endpoint that is not in `asked`. It does not change for a small gain."""
         candidates = self._candidates(self.readers(), asked)
+        if self._spares_leader and (spread := self._spread(candidates)) is not None:
+            self._near = spread
+            return spread
         measured = [endpoint for endpoint in candidates if endpoint.rtt_s is not None]
         best = min(measured, key=_distance) if measured else random.choice(candidates)
         if self._near not in candidates or self._is_worth_a_change(best):
             self._near = best
         return self._near
+
+    def _spread(self, candidates: list[Endpoint]) -> Endpoint | None:
+        """Return the choice of a client that spares the leader; None if no endpoint is known to be fit."""
+        others = [one for one in candidates if self.leader is None or one.name != self.leader]
+        measured = [one for one in others if one.rtt_s is not None]
+        if not measured:
+            untried = [one for one in others if one.measure_at == float("-inf")]
+            fit = untried or [one for one in candidates if self._is_spared(one)]
+            return min(fit, key=lambda one: one.rank, default=None)
+        best_s = min(map(_distance, measured))
+        margin_s = max(NEARER_S * (1 + self.slack_s), best_s / NEARER_SHARE - best_s)
+        near = (one for one in measured if _distance(one) <= best_s + (margin_s if one is self._near else margin_s / 2))
+        return min(near, key=lambda one: one.rank)
+
+    def _is_spared(self, endpoint: Endpoint) -> bool:
+        return self._spares_leader and self.leader is not None and endpoint.name == self.leader and endpoint.answers
 
     def _is_worth_a_change(self, best: Endpoint) -> bool:
         present, other = _distance(self._near), _distance(best)
@@ -128,18 +159,21 @@ class Endpoints:
         now = self._clock()
         if len(self._all) == 1:
             return []
-        return [endpoint for endpoint in self._all if endpoint.measure_at <= now]
+        return [endpoint for endpoint in self._all if endpoint.measure_at <= now and not self._is_spared(endpoint)]
 
     def measured(self, endpoint: Endpoint, rtt_s: float) -> None:
         """Record a measured round-trip time."""
         known = endpoint.rtt_s
         endpoint.rtt_s = rtt_s if known is None or rtt_s < known else known + (rtt_s - known) * RISE
-        endpoint.failures, endpoint.measure_at = 0, self._clock() + MEASURED_S
+        endpoint.failures, endpoint.measure_at = 0, self._clock() + self._stretched(MEASURED_S)
         self.answered(endpoint)
+
+    def _stretched(self, delay_s: float) -> float:
+        return delay_s * (1 + random.uniform(0, self.slack_s)) if self.slack_s else delay_s
 
     def outdated(self, endpoint: Endpoint) -> None:
         """The endpoint answers but follows no leader: for reads, all others are nearer until it does."""
-        endpoint.rtt_s, endpoint.measure_at = None, self._clock() + UNHEALTHY_S
+        endpoint.rtt_s, endpoint.measure_at = None, self._clock() + self._stretched(UNHEALTHY_S)
         self.answered(endpoint)
 
     def answered(self, endpoint: Endpoint) -> None:
@@ -150,7 +184,7 @@ class Endpoints:
         """Record a failure: avoid the endpoint for a while."""
         now = self._clock()
         rest_s = min(UNHEALTHY_S * 2**endpoint.failures, REST_MAX_S)
-        endpoint.unhealthy_until, endpoint.measure_at = now + UNHEALTHY_S, now + rest_s
+        endpoint.unhealthy_until, endpoint.measure_at = now + UNHEALTHY_S, now + self._stretched(rest_s)
         endpoint.failures = min(endpoint.failures + 1, 16)
         endpoint.rtt_s, endpoint.answers = None, False
         if endpoint is self.preferred:
@@ -167,6 +201,7 @@ class Endpoints:
     def prefer(self, leader: str | None) -> None:
         """Prefer the endpoint of the peer that was reported as leader, if it is healthy. Of several, take the one that
         failed least."""
+        self.leader = leader or self.leader
         its = [one for one in self._all if leader is not None and one.name == leader]
         if healthy := [one for one in its if one.unhealthy_until <= self._clock()]:
             self.preferred = min(healthy, key=lambda one: one.failures)

@@ -121,7 +121,7 @@ class FeedRequests(Requests):
                 endpoint.may_be_far |= isinstance(error, aiohttp.ConnectionTimeoutError)
                 self.endpoints.avoid(endpoint)
                 outdated.clear()  # they may have joined the new epoch since
-            await asyncio.sleep(backoff.next_s())
+            await asyncio.sleep(backoff.next_s() * (1 + self.endpoints.slack_s))
 
     async def _fill(self, after: str, wanted: FeedFilter, known: FeedFilter) -> AsyncGenerator[FeedMessage, None]:
         """Yield the images that `wanted` includes and `known` does not. After an error it starts again."""
@@ -146,6 +146,8 @@ class FeedRequests(Requests):
         query = {"after": str(feed.cursor), "heartbeat_s": heartbeat_s, **feed.wanted.to_query()}
         timeout = self._timeouts(endpoint.may_be_far, read_s=FEED_SILENCE_S)
         headers = self.headers | ({wire.HEADER_OWN: "brief"} if brief else {})  # old peers would refuse a parameter
+        if feed.wanted.quiet:
+            headers[wire.HEADER_QUIET] = "true"
         method, url, body = "GET", f"{endpoint.url}{wire.PREFIX}/changes", None
         if feed.wanted.zone is not None:
             method, body = "POST", wire.pack({"zone": feed.wanted.zone, "tenants": query.pop("tenant", [])})

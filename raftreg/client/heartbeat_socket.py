@@ -1,4 +1,4 @@
-"""The WebSocket that carries a gateway's heartbeats to the leader (`raftreg.api.heartbeats`).
+"""The WebSocket that carries a gateway's heartbeats to a peer (`raftreg.api.heartbeats`).
 
 It only saves work. Whenever it is not open, or ends instead of answering, the heartbeat is an ordinary request.
 """
@@ -86,7 +86,7 @@ class HeartbeatSocket:
                 received = await socket.receive()
                 answer = _decode(received.data) if received.type is aiohttp.WSMsgType.BINARY else None
             else:
-                self._open_at = 0.0  # another peer leads
+                self._open_at = 0.0  # another peer takes them now
         except (aiohttp.ClientError, ConnectionError, msgspec.DecodeError, UnicodeError, RecursionError):
             pass
         finally:

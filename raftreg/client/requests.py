@@ -44,8 +44,8 @@ ATTEMPT_MIN_S = 0.05
 RETRY_MIN_S, RETRY_MAX_S = 0.02, 0.25
 """Delay after all endpoints were tried, for example during an election; it doubles."""
 CONNECTIONS_MAX = 512
-KEEPALIVE_S = 2 * MEASURED_S
-"""How long an unused connection is kept. The next measurement of its endpoint then needs no new handshake."""
+KEEPALIVE_S = 3 * MEASURED_S
+"""How long an unused connection is kept. Measurements and reads of revocations then need no new handshake."""
 _READS = frozenset({"GET", "HEAD"})
 # The request was surely not applied, and succeeds once there is a leader.
 _NOT_NOW = (errors.NotLeader, errors.NoQuorum)
@@ -90,7 +90,7 @@ class Requests:
     `deadline_s` limits each call, including retries. `attempt_s` is the timeout of the first attempt, `connect_s` that
     of a connection: higher values spare distant clients the first failures. `headers` are sent with every request.
     `learnt` is a file that keeps endpoints which the registry has told of. `also` are further URLs at which its voters
-    may be.
+    may be. With `spares_leader`, what any peer can answer goes to followers and observers.
     """
 
     def __init__(
@@ -105,8 +105,11 @@ class Requests:
         headers: Mapping[str, str] | None = None,
         learnt: Path | None = None,
         also: Sequence[str] = (),
+        spares_leader: bool = False,
     ) -> None:
-        self.endpoints = Endpoints(endpoints, also)
+        self.endpoints = Endpoints(endpoints, also, spares_leader=spares_leader)
+        # A request for the leader got no answer, and none has succeeded since.
+        self.misses_voters = False
         configured = endpoints.values() if isinstance(endpoints, Mapping) else endpoints
         self._configured = [url.rstrip("/") for url in configured]
         self._known = KnownEndpoints(self._configured, learnt)
@@ -179,13 +182,17 @@ class Requests:
         repeatable = (method in _READS or key is not None) if safe is None else safe
         if near is None:
             near = method == "GET" and (params or {}).get("consistency", "linearizable") != "linearizable"
-        return await self._persist(attempt, repeatable, near, self._deadline_s if deadline_s is None else deadline_s)
+        if deadline_s is None:
+            deadline_s = self._deadline_s + 2 * self.endpoints.slack_s
+        answer = await self._persist(attempt, repeatable, near, deadline_s)
+        self.misses_voters &= near
+        return answer
 
     async def _persist(self, attempt: Attempt, repeatable: bool, near: bool, deadline_s: float) -> Document:
         """Try until the request succeeds, is refused, must not be repeated, or the deadline is near."""
         deadline = time.monotonic() + deadline_s
-        patience, ever_sent = self._attempt_s, False
-        backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S, jitter=True)
+        patience, ever_sent = self._attempt_s + 2 * self.endpoints.slack_s, False
+        backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S * (1 + self.endpoints.slack_s), jitter=True)
         asked: set[str] = set()
         last: errors.RegistryError | None = None
         while True:
@@ -197,6 +204,7 @@ class Requests:
                 return await self.once(attempt, endpoint, min(left, patience) if repeatable else left)
             except errors.Indefinite as error:
                 ever_sent = ever_sent or attempt.sent
+                self.misses_voters |= attempt.silent and not near
                 # An earlier answer says more than an attempt that the deadline interrupted.
                 if last is None or not attempt.silent or left >= patience:
                     last = error
@@ -266,7 +274,7 @@ class Requests:
         try:
             for _ in range(_MEASUREMENTS):
                 started = time.monotonic()
-                answer = await self.once(attempt, endpoint, self._attempt_s)
+                answer = await self.once(attempt, endpoint, self._attempt_s + 2 * self.endpoints.slack_s)
                 took.append(time.monotonic() - started)
         except errors.RegistryError:
             self.endpoints.avoid(endpoint)
@@ -300,7 +308,10 @@ class Requests:
 
     def _timeouts(self, is_far: bool, *, read_s: float | None = None) -> aiohttp.ClientTimeout:
         connect_s = max(self._connect_s, FAR_CONNECT_S) if is_far else self._connect_s
-        return aiohttp.ClientTimeout(total=None, sock_connect=connect_s, sock_read=read_s)
+        slack_s = self.endpoints.slack_s
+        return aiohttp.ClientTimeout(
+            total=None, sock_connect=connect_s + 2 * slack_s, sock_read=read_s and read_s + min(slack_s, 1)
+        )
 
     async def _exchange(self, attempt: Attempt, endpoint: Endpoint, headers: dict[str, str]) -> Document:
         url = endpoint.url + attempt.path
@@ -319,10 +330,12 @@ class Requests:
             self._heard(endpoint, answer.headers)
             data = await answer.read()
             if answer.status < 400:
-                if attempt.message is not None and endpoint.name == answer.headers.get(wire.HEADER_LEADER):
+                document = _decoded(data, answer, attempt)
+                leads = endpoint.name == answer.headers.get(wire.HEADER_LEADER)
+                if attempt.message is not None and (leads or "relay" in document):
                     self._heartbeats.open(self.http(), url, self.headers)
                 attempt.answered.update(answer.headers)
-                return _decoded(data, answer, attempt)
+                return document
             error = error_of(answer, data)
             attempt.sent = not error.definite
             raise error

@@ -159,7 +159,9 @@ class Connections:
         # With few files, no single address or caller gets more than half of the connections.
         self._address_max = min(limits.connections_address_max, self.open_max // 2)
         self._caller_max = min(limits.connections_caller_max, self.open_max // 2)
-        if self.open_max < limits.connections_max:
+        # Only the registry of thousands of zones needs all of its higher default.
+        is_default = limits.connections_max == type(limits).connections_max
+        if self.open_max < (ListenerLimits if is_default else limits).connections_max:
             logger.warning(
                 "only %d connections are accepted at once instead of %d (limits.connections_max), because the process "
                 "may open only %d files: raise its hard limit, with systemd LimitNOFILE=%d",

@@ -9,13 +9,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
 from raftreg import errors
+from raftreg.peer.zone_table import ZoneTable
 from raftreg.protocol.zone_report import ZoneReport
-from raftreg.state import queries, tables
+from raftreg.state import tables
 from raftreg.state.schema import Command, Result, SetZoneLease, Zone
 from raftreg.state.tables import View
 
@@ -23,9 +24,10 @@ logger = logging.getLogger(__name__)
 
 _CHECKS_PER_LEASE = 10
 _PROPOSE_DEADLINE_S = 2.0
+_LAPSES_AT_ONCE = 64
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Heard:
     """The time of a gateway's last heartbeat, and the highest feature level that the gateway supports."""
 
@@ -69,6 +71,8 @@ class LeaseKeeper:
         self._gateways: dict[str, _Heard] = {}
         self._reports: dict[str, ZoneReport] = {}
         self._leading_since: float | None = None
+        self.zones = ZoneTable(reads.view)
+        self._head: tuple[bytes | None, tables.Head] | None = None
 
     async def heartbeat(
         self, zone: str, gateway: str, level: int = 1, report: ZoneReport | None = None
@@ -78,11 +82,48 @@ class LeaseKeeper:
         Raises NotLeader, NoQuorum, NotFound, GatewayTooOld, ZoneRetired and what a proposal raises.
         """
         self._require_leader()
+        row, lease = self.admit(zone, gateway, level)
+        self._note(row, gateway, level, report, self._clock())
+        if not row["live"]:
+            await self._propose([row], live=True)
+        return lease
+
+    def relayed(self, heartbeats: Iterable[tuple[str, str, int, float, ZoneReport | None]]) -> None:
+        """Renew leases for heartbeats that another peer has answered: zone, gateway, level, age in seconds and report.
+        None begins a lease. Raises NotLeader, NoQuorum."""
+        self._require_leader()
+        rows, now = self.zones.rows(), self._clock()
+        for zone, gateway, level, age_s, report in heartbeats:
+            if (row := rows.get(zone)) is not None and "retired" not in row:
+                self._note(row, gateway, level, report, now - age_s)
+
+    def _note(self, row: Zone, gateway: str, level: int, report: ZoneReport | None, at: float) -> None:
+        """A summary may come after a later heartbeat that took another way."""
+        zone, last = row["zone"], self._gateways.get(gateway)
+        if at >= self._heard.get(zone, at):
+            self._heard[zone] = at
+            if report is not None:
+                self._reports[zone] = report
+        if gateway in row["gateways"] and (last is None or at >= last.at):
+            self._gateways[gateway] = _Heard(at, level)
+
+    def zone_count(self) -> int:
+        """How many zones are registered."""
+        return self._read_head().zones
+
+    def _read_head(self) -> tables.Head:
         view = self._reads.view()
-        value = view.get(tables.zone_key(zone))
+        row = view.get(tables.HEAD)
+        if self._head is None or self._head[0] != row:
+            self._head = row, tables.read_head(view)
+        return self._head[1]
+
+    def admit(self, zone: str, gateway: str, level: int) -> tuple[Zone, dict[str, Any]]:
+        """Return the zone and the answer to its heartbeat. Raises NotFound, GatewayTooOld, ZoneRetired."""
+        value = self._reads.view().get(tables.zone_key(zone))
         if value is None:
             raise errors.NotFound(f"zone {zone!r} is not registered; PUT it first", code="zone_not_found", zone=zone)
-        head = tables.read_head(view)
+        head = self._read_head()
         if level < head.format:
             raise errors.GatewayTooOld(
                 f"gateway {gateway} supports feature level {level}, the registry has level {head.format}: upgrade it",
@@ -91,14 +132,7 @@ class LeaseKeeper:
         row: Zone = tables.unpack(value)
         if "retired" in row:
             raise errors.ZoneRetired(f"zone {zone} is retired and has no lease; stop its gateways", zone=zone)
-        self._heard[zone] = self._clock()
-        if report is not None:
-            self._reports[zone] = report
-        if gateway in row["gateways"]:
-            self._gateways[gateway] = _Heard(self._clock(), level)
-        if not row["live"]:
-            await self._propose(zone, row, live=True)
-        return {"zone": zone, "gateway": gateway, "live": True, "lease_s": self._lease_s, "level": head.level}
+        return row, {"zone": zone, "gateway": gateway, "live": True, "lease_s": self._lease_s, "level": head.level}
 
     def heard(self, zone: str) -> tuple[float | None, ZoneReport | None]:
         """For how many seconds a zone has been silent, at least, and its last report. Only a leader knows them."""
@@ -112,7 +146,7 @@ class LeaseKeeper:
         assert self._leading_since is not None
         now = self._clock()
         found: dict[str, int | None] = {}
-        for zone in queries.zones(self._reads.view()).values():
+        for zone in self.zones.rows().values():
             for gateway in zone["gateways"] if zone["live"] else ():
                 heard = self._gateways.get(gateway)
                 if heard is not None and now - heard.at <= self._lease_s:
@@ -153,27 +187,35 @@ class LeaseKeeper:
         """Let the leases lapse that were not renewed; returns their zones."""
         if not self._leads():
             return []
-        live = {zone: row for zone, row in queries.zones(self._reads.view()).items() if row["live"]}
-        # All ages are computed before the first proposal: during a proposal, this peer may lose leadership.
-        overdue = {zone: age_s for zone in live if (age_s := self._age_s(zone)) > self._lease_s}
-        for zone, age_s in overdue.items():
-            logger.warning("zone %s: no heartbeat for %.1f s; its lease lapses", zone, age_s)
-            await self._propose(zone, live[zone], live=False)
-        return list(overdue)
+        lapsed: list[str] = []
+        overdue = self._overdue(self.zones.rows().values())
+        for first in range(0, len(overdue), _LAPSES_AT_ONCE):
+            # During a proposal heartbeats arrive, and this peer may lose leadership.
+            if self._leads() and (rows := self._overdue(overdue[first : first + _LAPSES_AT_ONCE])):
+                for zone in (row["zone"] for row in rows):
+                    logger.warning("zone %s: no heartbeat for %.1f s; its lease lapses", zone, self._age_s(zone))
+                    lapsed.append(zone)
+                await self._propose(rows, live=False)
+        return lapsed
+
+    def _overdue(self, rows: Iterable[Zone]) -> list[Zone]:
+        assert self._leading_since is not None
+        oldest = self._clock() - self._lease_s
+        if self._leading_since >= oldest:
+            return []
+        return [row for row in rows if row["live"] and self._heard.get(row["zone"], self._leading_since) < oldest]
 
     def _age_s(self, zone: str) -> float:
         assert self._leading_since is not None
         return self._clock() - max(self._heard.get(zone, 0.0), self._leading_since)
 
-    async def _propose(self, zone: str, row: Zone, *, live: bool) -> None:
-        command: SetZoneLease = {
-            "op": "set_zone_lease",
-            "actor": {},
-            "zone": zone,
-            "live": live,
-            "if_version": row["version"],
-        }
-        (result,) = await self._proposer.propose([command], deadline_s=_PROPOSE_DEADLINE_S)
+    async def _propose(self, rows: Sequence[Zone], *, live: bool) -> None:
+        commands: list[SetZoneLease] = [
+            {"op": "set_zone_lease", "actor": {}, "zone": row["zone"], "live": live, "if_version": row["version"]}
+            for row in rows
+        ]
+        results = await self._proposer.propose(commands, deadline_s=_PROPOSE_DEADLINE_S)
         # A refusal means that the zone has changed meanwhile; the next heartbeat or check decides again.
-        if "error" in result:
-            logger.info("zone %s: lease transition refused: %s", zone, result["error"]["message"])
+        for row, result in zip(rows, results, strict=True):
+            if "error" in result:
+                logger.info("zone %s: lease transition refused: %s", row["zone"], result["error"]["message"])

@@ -80,7 +80,7 @@ def test_tables_say_what_is_measured_and_end_with_the_verdict() -> None:
         head, _, *rows = table.splitlines()
         assert all(re.search("measured|computed", head + row) and row.count("|") == head.count("|") for row in rows)
     assert text.splitlines()[-1].startswith("scale: the first bounds are at 7,300,000 images (db_soft_limit_bytes)")
-    assert text.endswith("100 gateways take 0.25 core at the leader (target 0.05: missed)\n")
+    assert text.endswith("100 gateways take 0.25 core at the leader (target 0.2: missed)\n")
     assert page.verdict(replace(FIGURES, crowds=[Crowd(100, 0.05, 0.01, 0.02)])).endswith("met)")
 
 

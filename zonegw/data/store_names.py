@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from bisect import bisect_left
 from collections.abc import Callable
 from typing import Any, Protocol
 
@@ -10,6 +11,8 @@ from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, DataUnavailable
 from zonegw.records import Location
 from zonegw.stores.interface import DEFAULT_STORE, DataStore, Target
+
+_ZONE_CHARS_BOUND = 1024  # no zone's name is that long
 
 
 class OtherZones(Protocol):
@@ -22,7 +25,7 @@ class OtherZones(Protocol):
 
 
 class StoreNames:
-    """This zone's stores, and those of zones whose gateways serve image data (`zones`)."""
+    """This zone's stores, and those of zones whose gateways serve image data (`zones`, sorted)."""
 
     def __init__(self, own: OwnStores, zones: Callable[[], list[str]], others: OtherZones, limits: Limits) -> None:
         self._own = own
@@ -75,11 +78,12 @@ class StoreNames:
 
     def _other(self, name: str) -> Target | None:
         """Zone names may contain dots: the longest match wins."""
-        for zone in sorted(self._other_zones(), key=len, reverse=True):
-            if name == zone:
-                return zone, None
-            if name.startswith(f"{zone}."):
-                return zone, name.removeprefix(f"{zone}.")
+        zones, zone = self._zones(), name[:_ZONE_CHARS_BOUND]
+        while zone:
+            place = bisect_left(zones, zone)
+            if zone != self._own.zone and zones[place : place + 1] == [zone]:
+                return zone, None if name == zone else name.removeprefix(f"{zone}.")
+            zone = zone.rpartition(".")[0]
         return None
 
     def is_own(self, name: str) -> bool:

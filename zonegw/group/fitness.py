@@ -123,7 +123,7 @@ class Fitness:
             return True
         try:
             async with asyncio.timeout(self._limits.uplink_deadline_s):
-                await role.core.uplink.zones()
+                await role.core.uplink.reach()
         except (RegistryAway, RegistryRefused, TimeoutError):
             return False
         return True

@@ -40,6 +40,9 @@ logger = logging.getLogger(__name__)
 class Source(Protocol):
     """The registry's changefeed, and what a consumer reads before it follows it."""
 
+    @property
+    def slack_s(self) -> int: ...
+
     def on_position(self, listener: Callable[[Position, float], None]) -> None: ...
 
     def bootstrap(self) -> AsyncIterator[BootstrapChunk]: ...
@@ -150,11 +153,14 @@ class FeedConsumer:
         after `feed_silence_max_s`."""
         asked = self._clock()
         try:
-            async with asyncio.timeout(self._limits.feed_silence_max_s):
+            async with asyncio.timeout(self._silence_max_s()):
                 while self._complete_to is None or self._complete_to < asked:
                     await self._moved.wait()
         except TimeoutError:
             raise Degraded("this needs an answer of the registry, which is away: try again when it is back") from None
+
+    def _silence_max_s(self) -> float:
+        return self._limits.feed_silence_max_s + 2 * self._source.slack_s
 
     def position_moved(self) -> None:
         """Readers see a newer position, because it is committed."""
@@ -266,7 +272,7 @@ class FeedConsumer:
                 return True
             # During a back-fill the registry may scan many images before the next message; its requests have deadlines.
             try:
-                async with asyncio.timeout(None if filling else self._limits.feed_silence_max_s) as waiting:
+                async with asyncio.timeout(None if filling else self._silence_max_s()) as waiting:
                     self._idle = waiting if has_caught_up else None
                     message = await anext(messages, None)
             except TimeoutError:

@@ -14,6 +14,8 @@ from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.sync.uplink import Uplink
 
 _KEY = b"revocations"
+LEADER_EVERY_PERIODS = 20
+"""While nothing happens and other peers answer, the leader is asked once in so many periods of `zones_refresh_s`."""
 
 
 class Revocations:
@@ -43,15 +45,17 @@ class Revocations:
     async def run(self) -> None:
         """Ask the registry after changes and every `zones_refresh_s`; never returns. It asks also while the link is
         down: a stolen peer may have brought that about."""
+        spared = 0
         while True:
             self._changed.clear()
-            await self._refresh()
+            await self._refresh(spare_leader=spared > 0 and self._uplink.up)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._limits.zones_refresh_s):
                     await self._changed.wait()
+            spared = 0 if self._changed.is_set() else (spared + 1) % LEADER_EVERY_PERIODS
 
-    async def _refresh(self) -> None:
-        found = await self._uplink.revocations()
+    async def _refresh(self, *, spare_leader: bool = False) -> None:
+        found = await self._uplink.revocations(spare_leader=spare_leader)
         if found is None:
             return
         self._holder.learn(found)
@@ -59,7 +63,8 @@ class Revocations:
         if known != _stored(self._store.read()):
             with self._store.transaction() as txn:
                 txn.put_row("meta", _KEY, [msgspec.structs.asdict(one) for one in known])
-        if known and self._uplink.up:
+        is_settled = spare_leader and not self._lost and set(known) <= set(found)
+        if known and self._uplink.up and not is_settled:
             with contextlib.suppress(RegistryAway, RegistryRefused):
                 self._lost = await self._uplink.offer_revocations(known)
 

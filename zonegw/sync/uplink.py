@@ -1,11 +1,13 @@
 """The uplink: this gateway's link to the registry, and the only module that talks to it.
 
 Heartbeats test the link in the background. After `heartbeat_failures_max` failures in a row the link counts as down:
-requests of clients do not try it until a heartbeat succeeds.
+requests of clients do not try it until a heartbeat succeeds. The leader answers that one; while the link is up,
+followers and observers do.
 """
 
 import asyncio
 import logging
+import random
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
@@ -16,10 +18,11 @@ import msgspec
 from raftreg import errors
 from raftreg.age_clock import age_now
 from raftreg.client.client import Client, FeedFilter
+from raftreg.client.relays import Directory
 from raftreg.credentials.holder import Holder
 from raftreg.credentials.revocations import Revocation
 from raftreg.logs import STATE_CHANGE
-from raftreg.protocol import wire
+from raftreg.protocol import cloud_size, wire
 from raftreg.protocol.zone_report import BYTES_MAX, ERRORS_CHARS_MAX, FIGURE_MAX, ZoneReport
 from zonegw.config.gateway import Config
 from zonegw.errors import AnswerUnreadable, FeedGone, RegistryAway, RegistryFull, RegistryRefused
@@ -68,7 +71,7 @@ def _registry_client(config: Config, holder: Holder | None) -> Client:
     return Client(
         config.endpoints, ssl=context, headers=None if tls else names, deadline_s=limits.uplink_deadline_s,
         attempt_s=limits.uplink_attempt_s, connect_s=limits.uplink_connect_s,
-        learnt=config.data_dir / "registry-endpoints.json",
+        learnt=config.data_dir / "registry-endpoints.json", spares_leader=True,
     )  # fmt: skip
 
 
@@ -115,6 +118,8 @@ class Uplink:
         self._failures = config.limits.heartbeat_failures_max - was_up
         self._registered = False
         self._round_trip_s = 0.0
+        self._has_relays = False
+        self._slack_s, self._pause_s = 0, 0.0
         # The feature level in force; 0 until the first heartbeat.
         self.level = 0
         self._unanswered_since: float | None = None
@@ -160,6 +165,16 @@ class Uplink:
         """Seconds since the first heartbeat after the last successful one was sent; 0 if none was sent since."""
         return 0.0 if self._unanswered_since is None else age_now() - self._unanswered_since
 
+    def expect_zones(self, count: int) -> None:
+        """Be as patient as a cloud of so many zones needs. Each heartbeat corrects the number."""
+        if (slack_s := cloud_size.slack_s(count)) != self._slack_s:
+            self._slack_s = self._client.endpoints.slack_s = slack_s
+
+    @property
+    def slack_s(self) -> int:
+        """What the size of the cloud adds to timeouts; 0 in a small one."""
+        return self._slack_s
+
     async def close(self) -> None:
         await self._client.close()
 
@@ -178,13 +193,18 @@ class Uplink:
                 if isinstance(error, RegistryRefused) and error.code == errors.GatewayRetired.code:
                     self._report_retired()
                 self._settle(str(error) or "no answer in time")
-            await asyncio.sleep(self._limits.heartbeat_interval_s)
+            # Zones that started together get out of step.
+            await asyncio.sleep(self._interval_s() * (random.uniform(0.8, 1) if self._slack_s else 1))
+
+    def _interval_s(self) -> float:
+        return max(self._limits.heartbeat_interval_s, self._pause_s)
 
     def _beat_max_s(self) -> float:
         """A heartbeat may need a new connection, which takes two round trips. On a link that is down, it registers."""
         if not self.up:
-            return self._limits.uplink_deadline_s
-        return self._limits.heartbeat_deadline_s + min(2 * self._round_trip_s, self._limits.heartbeat_deadline_s)
+            return self._limits.uplink_deadline_s + 4 * self._slack_s
+        deadline_s = self._limits.heartbeat_deadline_s
+        return deadline_s + min(2 * self._round_trip_s, deadline_s) + self._pause_s
 
     async def _beat(self, deadline_s: float, status: StatusSource | None) -> None:
         with _translated():
@@ -193,16 +213,29 @@ class Uplink:
                 await self._client.register_zone(zone)
                 await self._client.register_gateway(zone, gateway, self._config.advertise or "")
                 self._registered = True
-            await self._heartbeat(deadline_s, status and _report(status, self._limits.heartbeat_interval_s))
+            await self._heartbeat(deadline_s, status and _report(status, self._interval_s()), is_regular=self.up)
 
-    async def _heartbeat(self, deadline_s: float | None = None, report: ZoneReport | None = None) -> Position | None:
-        """Renew the lease. Returns up to where the registry's leader has changes, at least, if it can tell."""
+    async def _heartbeat(
+        self, deadline_s: float | None = None, report: ZoneReport | None = None, *, is_regular: bool = False
+    ) -> Position | None:
+        """Renew the lease. Returns up to where the peer that answers has changes, at least, if it can tell. That is the
+        leader, unless the heartbeat `is_regular`."""
         asked, zone, gateway = age_now(), self._config.zone, self._config.gateway
+        # After a failure the leader decides whether the link is down. But it can't take all zones of a lost follower.
+        relay = is_regular and self._has_relays and (self._failures == 0 or self._slack_s > 0)
         lease = await self._client.heartbeat(
-            zone, gateway, level=FEATURE_LEVEL, deadline_s=deadline_s, report=report, is_regular=True
+            zone, gateway, level=FEATURE_LEVEL, deadline_s=deadline_s, report=report, is_regular=is_regular, relay=relay
         )
+        self._has_relays = "zones" in lease
+        if "zones" in lease:
+            self.expect_zones(lease["zones"])
+            self._pause_s = cloud_size.pause_s(lease["zones"], lease["lease_s"])
         self._round_trip_s = age_now() - asked
-        self.level = lease.get("level", 1)
+        level = lease.get("level", 1)
+        if "relay" not in lease:
+            self.level = level
+        else:
+            self.level = max(level, self.level)  # a relay may lag
         state = lease["state"]
         if state is None:
             return None
@@ -279,15 +312,21 @@ class Uplink:
         with _translated():
             await self._client.confirm_deletions(self._config.zone, numbers)
 
-    async def zones(self) -> Any:
-        """The zones by name, with the endpoints of their gateways."""
+    async def directory(self, known: str | None) -> Directory:
+        """The zones by name, with the endpoints of their gateways, unless `known` is still their digest."""
         with _translated():
-            return await self._client.zones()
+            return await self._client.directory(known)
 
-    async def revocations(self) -> list[Revocation] | None:
-        """The revocations that any peer has, unchecked; None if no peer answers. All are asked: a stolen one would
+    async def reach(self) -> None:
+        """Raise RegistryAway or RegistryRefused unless the registry answers a linearizable read."""
+        with _translated():
+            await self._client.request("GET", "zones", params={"limit": 1})
+
+    async def revocations(self, *, spare_leader: bool = False) -> list[Revocation] | None:
+        """The revocations that any peer has, unchecked; None if no peer answers. Several are asked: a stolen one would
         leave out its own."""
-        return await self._client.revocations_of_all(self._limits.uplink_deadline_s)
+        deadline_s = self._limits.uplink_deadline_s + self._slack_s
+        return await self._client.revocations_of_all(deadline_s, spare_leader=spare_leader)
 
     async def offer_revocations(self, known: list[Revocation]) -> dict[Revocation, str]:
         """Send those that the registry lacks, as after a restore. Returns the refused ones with the reasons."""
@@ -355,8 +394,11 @@ class Uplink:
         adds come first, as "image", then "filled". Raises FeedGone if a resync is needed."""
         known = None if widened_from is None else FeedFilter(tenants=widened_from)
         after = str(wire.Cursor(*position))
+        # In a large cloud, the start of each zone would otherwise send several messages to every other.
+        wanted, every_s = (replace(self._wanted, quiet=True), 1.0) if self._slack_s else (self._wanted, 0.5)
+        feed = self._client.changes(after, wanted=wanted, widened_from=known, heartbeat_s=every_s, brief=brief)
         with _translated():
-            async for message in self._client.changes(after, wanted=self._wanted, widened_from=known, brief=brief):
+            async for message in feed:
                 if _retires(message, self._config.zone):
                     # The next changes take this zone's locations from its images, and would make garbage of its data.
                     self._report_retired()

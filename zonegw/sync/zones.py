@@ -3,27 +3,32 @@ registry.
 
 A changed zone comes with the changefeed. If each gateway then read all zones, the leader's work would grow with the
 square of their number. But the feed may come from an observer, which is trusted less than the leader. So only the
-leader's list says that a zone is retired, and now and then it replaces all that the feed has brought.
+leader's list says that a zone is retired, and now and then it replaces all that the feed has brought. The
+leader sends the list only if its digest differs from that of the stored one.
 """
 
 import asyncio
 import contextlib
+import hashlib
 import logging
 from collections.abc import Callable
 from typing import Any, Protocol
 
 import msgspec
 
+from raftreg.client.relays import Directory
 from zonegw.config.gateway import INTERZONE_URL
 from zonegw.config.limits import Limits
 from zonegw.database import zone_end
 from zonegw.database.quarantine import skipped
 from zonegw.database.store import DamagedRow, Store, Txn
-from zonegw.errors import RegistryAway, RegistryRefused
+from zonegw.errors import RegistryAway, RegistryRefused, StorageFull
 
 logger = logging.getLogger(__name__)
 
 _KEY = b"zones"
+_DIGEST_KEY = b"zones_digest"  # the registry's digest of the last list, and the `_mark` of what was stored of it
+_decoded: dict[bytes | None, dict[str, list[str]]] = {}  # the last row: that of 5,000 zones takes milliseconds
 FEED_TRUSTED_PERIODS = 20
 """While the changefeed is current, the list is read only once in so many periods of `zones_refresh_s`."""
 
@@ -31,12 +36,25 @@ FEED_TRUSTED_PERIODS = 20
 class Source(Protocol):
     """The registry's list of zones."""
 
-    async def zones(self) -> dict[str, Any]: ...
+    async def directory(self, known: str | None) -> Directory: ...
 
 
 def known_zones(txn: Txn) -> dict[str, list[str]]:
-    """The URLs of the gateways, by zone."""
-    return txn.row("meta", _KEY) or {}
+    """The URLs of the gateways, by zone. Don't change them."""
+    data = txn.get("meta", _KEY)
+    for last, zones in list(_decoded.items()):
+        if last == data:
+            return zones
+    zones = txn.row("meta", _KEY) or {}
+    _decoded.clear()
+    _decoded[data] = zones
+    return zones
+
+
+def _mark(txn: Txn) -> bytes:
+    """Changes when the feed, or an older release, changes what is stored."""
+    retired = msgspec.msgpack.encode(zone_end.retired_zones(txn))
+    return hashlib.sha256(retired + (txn.get("meta", _KEY) or b"")).digest()
 
 
 class Zones:
@@ -45,6 +63,7 @@ class Zones:
     def __init__(self, store: Store, source: Source, limits: Limits, gateway: str = "") -> None:
         self._gateway = gateway
         self._rivals: list[str] = []
+        self._serving: tuple[object, list[str]] = None, []
         self._store = store
         self._source = source
         self._limits = limits
@@ -58,13 +77,26 @@ class Zones:
         return known_zones(self._store.committed()).get(zone, [])
 
     def with_endpoints(self) -> list[str]:
-        """Zones with at least one gateway that serves image data."""
-        return sorted(zone for zone, endpoints in known_zones(self._store.committed()).items() if endpoints)
+        """Zones with at least one gateway that serves image data, sorted. Don't change the list."""
+        known = known_zones(self._store.committed())
+        if known is not self._serving[0]:
+            self._serving = known, sorted(zone for zone, endpoints in known.items() if endpoints)
+        return self._serving[1]
+
+    def count(self) -> int:
+        """How many zones are stored."""
+        with contextlib.suppress(DamagedRow):
+            return len(known_zones(self._store.committed()))
+        return 0
 
     async def refresh(self) -> None:
         """Read all zones from the registry."""
         self._taken = {}
-        answer = await self._source.zones()
+        read = self._store.read()
+        digest, mark = read.row("meta", _DIGEST_KEY) or (None, None)
+        digest, answer = await self._source.directory(digest if mark == _mark(read) else None)
+        if answer is None:
+            return
         self._listed_versions = {name: _version(zone) for name, zone in answer.items()}
         known: dict[str, list[str]] = {}
         retired = []
@@ -73,12 +105,15 @@ class Zones:
                 known[name] = _endpoints(zone)
                 retired += [name] if "retired" in zone else []
                 self._warn_of_rivals(name, zone.get("gateways") or {})
-        known |= {name: urls for name, (version, urls) in self._taken.items() if not self._is_listed(name, version)}
-        read = self._store.read()
-        if (known, retired) != (read.row("meta", _KEY), zone_end.retired_zones(read)):
-            with self._store.transaction() as txn:
+        newer = {name: urls for name, (version, urls) in self._taken.items() if not self._is_listed(name, version)}
+        is_as_listed = all(known.get(name) == urls for name, urls in newer.items())
+        known |= newer
+        retired.sort()
+        with self._store.transaction() as txn:
+            if (known, retired) != (txn.row("meta", _KEY), zone_end.retired_zones(txn)):
                 txn.put_row("meta", _KEY, known)
                 zone_end.set_retired_zones(txn, retired)
+            txn.put_row("meta", _DIGEST_KEY, (digest if is_as_listed else None, _mark(txn)))
         await self._store.durable()
 
     def _warn_of_rivals(self, zone: str, gateways: dict[str, Any]) -> None:
@@ -122,7 +157,7 @@ class Zones:
                     await self._wait(self._limits.zones_refresh_s)
                     if self._doubted.is_set() or not feed_is_current():
                         break
-            except (RegistryAway, RegistryRefused):
+            except (RegistryAway, RegistryRefused, StorageFull):
                 await asyncio.sleep(self._limits.retry_delay_max_s)
 
     async def _wait(self, seconds: float) -> None:

@@ -283,6 +283,9 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
     await checked("PUT", "zones/ams/gateways/ams-1", {"endpoint": "https://x:2"}, accept=accept)
     await checked("POST", "zones/ams/heartbeat", {"gateway": "ams-1", "level": tables.FEATURE_LEVEL}, accept=accept)
     await checked("POST", "zones/ams/heartbeat?state=online&every_s=0.5&voters=3", accept=accept)
+    relayed = {"zone": "ams", "gateway": "ams-1", "level": tables.FEATURE_LEVEL, "age_s": 0.1}
+    await checked("POST", "heartbeats", {"heartbeats": [relayed]}, accept=accept)
+    await checked("GET", "directory?known=1.0", accept=accept)
     await checked("GET", "zones?limit=1&after=a", accept=accept)
     await checked("GET", "zones/ams?consistency=bounded&max_staleness=60", accept=accept)
     place = {"zone": "ams", "store": "ams", "key": "k", "size": 3, "md5": "0" * 32, "sha512": "0" * 128}
@@ -464,6 +467,7 @@ def forbidden() -> list[tuple[str, str, Any]]:
         ("PUT", "zones/fra", {}),
         ("PUT", "zones/ams/gateways/ams-2", {}),
         ("POST", "zones/fra/heartbeat", {}),
+        ("POST", "heartbeats", {"heartbeats": []}),
         ("POST", "zones/fra/deletions", {"numbers": [1]}),
         ("POST", "sessions", session("ams-2")),
         ("GET", "sessions", None),

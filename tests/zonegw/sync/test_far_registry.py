@@ -124,7 +124,7 @@ async def test_a_peer_that_falls_silent_costs_one_heartbeat_and_the_uplink_stays
     probing = asyncio.create_task(uplink.probe())
     try:
         await until(lambda: len(events) > 3 and uplink.up, "some heartbeats")
-        await asyncio.gather(*(uplink.zones() for _ in range(3)))  # a gateway has several connections
+        await asyncio.gather(*(uplink.reach() for _ in range(3)))  # a gateway has several connections
         for direction in max(links, key=lambda link: link.carried_bytes).directions.values():
             direction.swallowing = True
         uplink._registered = not registers

@@ -215,6 +215,8 @@ def test_the_checked_form_has_every_field_of_an_image() -> None:
 class Registry:
     """Sends one image that this gateway can't process, and one that it can."""
 
+    slack_s = 0
+
     def __init__(self) -> None:
         self.bad, self.good = image(name="bad", created_at="2026-12-17"), image(name="good")
 
@@ -250,9 +252,9 @@ async def test_operators_see_what_is_set_aside(tmp_path: Path) -> None:
 
 async def test_a_zone_of_another_form_hides_no_other_zone(feed: Feed) -> None:
     class Source:
-        async def zones(self) -> Any:
+        async def directory(self, _known: str | None) -> Any:
             good = {"gateways": {"ams-1": {"endpoint": "https://ams"}, "ams-2": {"endpoint": None}}}
-            return {"bad": 7, "worse": {"gateways": ["x"]}, "ams": good}
+            return None, {"bad": 7, "worse": {"gateways": ["x"]}, "ams": good}
 
     zones = Zones(feed.store, Source(), feed.core.config.limits)
     await zones.refresh()
@@ -271,8 +273,10 @@ async def test_of_another_zone_only_endpoints_with_tls_host_and_port_are_used(fe
     good = ["https://ams-1.example:9293", "https://192.0.2.1:9293/", "https://[2001:db8::1]:9293"]
 
     class Source:
-        async def zones(self) -> Any:
-            return {"ams": {"gateways": {f"ams-{n}": {"endpoint": url} for n, url in enumerate([endpoint, *good])}}}
+        async def directory(self, _known: str | None) -> Any:
+            return None, {
+                "ams": {"gateways": {f"ams-{n}": {"endpoint": url} for n, url in enumerate([endpoint, *good])}}
+            }
 
     zones = Zones(feed.store, Source(), feed.core.config.limits)
     await zones.refresh()

@@ -30,9 +30,9 @@ class Listed:
         self.answers: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
         self.asked = 0
 
-    async def zones(self) -> dict[str, Any]:
+    async def directory(self, _known: str | None) -> tuple[None, dict[str, Any]]:
         self.asked += 1
-        return await self.answers.get()
+        return None, await self.answers.get()
 
     async def feed(self, zone: Any) -> None:
         with self.store.transaction() as txn:
@@ -146,3 +146,18 @@ async def test_the_list_is_read_seldom_while_the_feed_is_current(listed: Listed,
     refreshing.cancel()
     await asyncio.wait([refreshing])
     assert looks == min(current_for, FEED_TRUSTED_PERIODS)
+
+
+async def test_after_a_restart_the_list_is_read_only_if_the_stored_one_may_differ(listed: Listed) -> None:
+    sent = []
+
+    class Source:
+        async def directory(self, known: str | None) -> tuple[str, dict[str, Any] | None]:
+            sent.append(known != "digest")
+            return "digest", {"ams": ams(1)} if sent[-1] else None
+
+    for _ in range(2):
+        await Zones(listed.store, Source(), Limits()).refresh()
+    await listed.feed(ams(9))  # as a stolen observer might
+    await Zones(listed.store, Source(), Limits()).refresh()
+    assert (sent, listed.known.endpoints("ams")) == ([True, False, True], ["https://ams:1"])

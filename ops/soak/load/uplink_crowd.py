@@ -1,0 +1,213 @@
+"""A worker with many simulated gateways: `python -m ops.soak.load.uplink_crowd ZONES CONFIG...`.
+
+Each is a gateway's real uplink, with default limits and its own certificate, and asks of the registry what a gateway
+asks. It has no database: it counts the changes that it gets. Requests are {"do": a method of `Crowd`, **arguments}.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import json
+import logging
+import os
+import sys
+import time
+import uuid
+from collections.abc import Awaitable, Callable, Sequence
+from itertools import count, cycle
+from pathlib import Path
+from typing import Any, TypeVar
+
+import uvloop
+
+from ops.soak.images import image
+from raftreg.backoff import Backoff
+from raftreg.protocol import wire
+from zonegw.config import gateway as config
+from zonegw.errors import RegistryAway
+from zonegw.records import Handshake, Position, SessionOperation
+from zonegw.sync.revocations import LEADER_EVERY_PERIODS
+from zonegw.sync.uplink import Uplink
+
+T = TypeVar("T")
+CHANGES_PER_BACKUP = 3
+_BLOCK = 1000
+_LAG_EVERY = 97
+_STATUS = {
+    "state": "online", "staleness_s": 0.25, "queue_depth": 0, "parked": 0, "runway_s": 86_400, "ids_on_hand": 2000,
+    "errors": [],
+}  # fmt: skip
+
+
+class Simulated:
+    """One gateway that has run before, in a cloud of so many `zones`."""
+
+    def __init__(self, settings: config.Config, zones: int) -> None:
+        self._settings, self.uplink = settings, Uplink(settings)
+        self.uplink.expect_zones(zones)
+        self._session, self._sequence, self._hash, self._number = str(uuid.uuid4()), 0, wire.CHAIN_START, 0
+        self._up, self._writing = asyncio.Event(), asyncio.Lock()
+        self._has_feed, self._digest = False, ""
+        self.changes = 0
+        self.heard_at = 0.0
+        self.lags_s: list[float] = []
+        self.degraded: list[list[float]] = []  # from, and until if it has ended
+        self.uplink.on_link_change(self._link_changed)
+        self.uplink.on_position(self._heard)
+
+    @property
+    def is_online(self) -> bool:
+        return bool(self.uplink.up and self._has_feed and self._number and self._digest)
+
+    def _heard(self, _position: Position, age_s: float) -> None:
+        self.heard_at = time.monotonic() - age_s
+
+    def _link_changed(self, up: bool) -> None:
+        if not up:
+            self.degraded.append([time.monotonic()])
+        elif self.degraded:
+            self.degraded[-1].append(time.monotonic())
+        self._up.set()
+
+    async def run(self, start: Position) -> None:
+        await asyncio.gather(
+            self.uplink.probe(lambda: _STATUS), self._follow(start), self._open(), self._revocations(), self._zones()
+        )
+
+    async def _again(self, call: Callable[[], Awaitable[T]]) -> T:
+        backoff = Backoff(self._settings.limits.retry_delay_min_s, self._settings.limits.retry_delay_max_s)
+        while True:
+            try:
+                return await call()
+            except RegistryAway:
+                await asyncio.sleep(backoff.next_s())
+
+    async def _follow(self, start: Position) -> None:
+        async for message in self.uplink.changes(start):
+            self._has_feed = True
+            if message["type"] == "change" and message["kind"] == "image":
+                self.changes += 1
+                if self.changes % _LAG_EVERY == 1:
+                    self.lags_s.append(time.time() - message["time"] / 1e6)
+
+    async def _open(self) -> None:
+        await self._up.wait()
+        uplink, gateway = self.uplink, self._settings.gateway
+        handshake: Handshake = {
+            "gateway": gateway, "zone": self._settings.zone, "session": self._session, "highest_sequence": 0,
+            "acked_sequence": 0, "acked_hash": self._hash, "epoch": 0, "epoch_began": 0, "highest_number": 0,
+        }  # fmt: skip
+        await self._again(uplink.position)
+        token = (await self._again(lambda: uplink.open_session(handshake)))["token"]
+        block = await self._again(
+            lambda: uplink.grant_block(gateway=gateway, session=self._session, size=_BLOCK, token=token)
+        )
+        self._number = block["first"]
+
+    async def _zones(self) -> None:
+        self._digest = (await self._again(lambda: self.uplink.directory(self._digest or None))).digest or ""
+
+    async def _revocations(self) -> None:
+        await self.uplink.revocations()
+        await self._up.wait()
+        for period in count():
+            await self.uplink.revocations(spare_leader=period % LEADER_EVERY_PERIODS > 0)
+            await asyncio.sleep(self._settings.limits.zones_refresh_s)
+
+    async def check(self) -> None:
+        """What a gateway asks the leader every ten minutes."""
+        await self._zones()
+        await self.uplink.revocations()
+
+    async def backup(self) -> None:
+        """Four requests: a new image, its data, a delete as of the oldest backup, and the confirmation of that."""
+        async with self._writing:
+            number, zone = self._number, self._settings.zone
+            self._number += 1
+            fields = image(number) | {"home_zone": zone, "number": number}
+            named, size = {"uuid": fields["uuid"]}, fields["attributes"]["size"]
+            md5, sha512 = os.urandom(16).hex(), os.urandom(64).hex()
+            place = {
+                "zone": zone,
+                "store": "default",
+                "key": fields["uuid"],
+                "size": size,
+                "md5": md5,
+                "sha512": sha512,
+            }
+            data = {"status": "active", "checksum": md5, "os_hash_algo": "sha512", "os_hash_value": sha512}
+            await self._write({"op": "create_image", **fields})
+            await self._write({"op": "update_image", "image": named, "set": data, "add_locations": [place]})
+            await self._write({"op": "delete_image", "image": named})
+            await self._again(lambda: self.uplink.confirm_deletions([number]))
+
+    async def _write(self, command: dict[str, Any]) -> None:
+        self._sequence += 1
+        payload = wire.pack(command)
+        operation: SessionOperation = {"sequence": self._sequence, "previous_hash": self._hash, "payload": payload}
+        results: Any = await self._again(lambda: self.uplink.session_operations(self._session, [operation]))
+        if "ok" not in results[0].get("ok", {}).get("result", {}):
+            raise RuntimeError(f"the registry has refused {command['op']}: {results}")
+        self._hash = wire.chain_hash(self._hash, payload)
+
+
+class Crowd:
+    """The gateways of this process. The caller limits the time of each method."""
+
+    def __init__(self, gateways: Sequence[Simulated], tasks: asyncio.TaskGroup) -> None:
+        self._gateways, self._tasks, self._turn = gateways, tasks, cycle(gateways)
+
+    async def start(self, cursor: str) -> dict[str, Any]:
+        """Start all at the same moment, and wait until all are online."""
+        for gateway in self._gateways:
+            self._tasks.create_task(gateway.run(wire.parse_cursor(cursor)))
+        return await self.settle(0)
+
+    async def backups(self, rate: float, seconds: float, delay_s: float) -> dict[str, Any]:
+        """The gateways take turns."""
+        began, total = time.monotonic() + delay_s, round(rate * seconds)
+        async with asyncio.TaskGroup() as running:
+            for number in range(total):
+                await asyncio.sleep(began + number / rate - time.monotonic())
+                running.create_task(next(self._turn).backup())
+        return {"backups": total}
+
+    async def check(self, gateways: int) -> dict[str, Any]:
+        for _ in range(gateways):
+            await next(self._turn).check()
+        return {}
+
+    async def settle(self, changes: int) -> dict[str, Any]:
+        """Wait until all are online, have so many changes, and an answer to a heartbeat that was sent from now on.
+        Return what happened since the last call."""
+        began, gateways = time.monotonic(), self._gateways
+        while not all(one.is_online and one.changes >= changes and one.heard_at > began for one in gateways):  # noqa: ASYNC110 - no event
+            await asyncio.sleep(0.2)
+        found = {
+            "repeated": sum(one.changes - changes for one in gateways),
+            "degraded_s": [until - since for one in gateways for since, until in one.degraded],
+            "lags_s": [lag_s for one in gateways for lag_s in one.lags_s],
+        }
+        for one in gateways:
+            one.degraded, one.lags_s = [], []
+        return found
+
+
+async def _serve(zones: int, files: Sequence[str]) -> None:
+    gateways = [Simulated(config.load(Path(file)), zones) for file in files]
+    # A collection would stop all gateways at once, for as long as all of theirs together.
+    gc.disable()
+    async with asyncio.TaskGroup() as tasks:
+        crowd = Crowd(gateways, tasks)
+        print("ready", flush=True)
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            request = json.loads(line)
+            async with asyncio.timeout(request.pop("limit_s")):
+                print(json.dumps(await getattr(crowd, request.pop("do"))(**request)), flush=True)
+        os._exit(0)  # thousands of connections need no orderly end
+
+
+if __name__ == "__main__":
+    logging.basicConfig(level=logging.ERROR)
+    uvloop.run(_serve(int(sys.argv[1]), sys.argv[2:]))

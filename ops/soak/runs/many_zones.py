@@ -1,0 +1,155 @@
+"""`zones`: what N zones (1,000) cost three peers with default settings, and what follows for 5,000.
+
+The gateways are simulated (`ops.soak.load.uplink_crowd`). All start at the same moment. They rest until their first
+connections to the leader have ended, take 12 backups per second in total, and then lose a follower. A zone counts as
+degraded if its link goes down after it was up. Loads are processor time, in cores.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import statistics
+import sys
+import time
+from collections.abc import Sequence
+from typing import Any
+
+from chaos.cluster.cluster import Cluster
+from ops.bench.scale.model import GATEWAY, RATE
+from ops.bench.scale.processor import Meter
+from ops.bench.targets import LEADER_CORES_MAX
+from ops.measure.driver import drive
+from ops.measure.worker import Worker, ready
+from ops.soak import peers
+from ops.soak.images import client
+from ops.soak.load.uplink_crowd import CHANGES_PER_BACKUP
+from ops.soak.outcome import Outcome
+from raftreg.client.requests import KEEPALIVE_S
+from zonegw.config import gateway as config
+from zonegw.sync.zones import FEED_TRUSTED_PERIODS
+
+ZONES, COMPUTED_ZONES, PROCESSES = 1000, 5000, 2
+BACKUPS_S = 30.0
+DEGRADED_MAX_S = 15.0
+"""After the loss of a follower: less than a lease."""
+_STEP_MAX_S = 90.0
+_CHECKS = 25
+
+
+async def run(zones: int = ZONES, backups_s: float = BACKUPS_S, rest_s: float = KEEPALIVE_S) -> Outcome:
+    outcome = Outcome("zones", {"zones": zones})
+    if sys.platform != "linux":
+        outcome.skipped = "the processor time of other processes is read as on Linux"
+        return outcome
+    names = {f"gw{number}": f"site{number}" for number in range(zones)}
+    async with peers.running(gateways=names, gateways_run=False) as cluster:
+        cursor = await _register(cluster, names)
+        files = [cluster.wiring.gateway_dir(name) / "zonegw.toml" for name in names]
+        shares = [files[place::PROCESSES] for place in range(min(PROCESSES, zones))]
+        async with ready([Worker("ops.soak.load.uplink_crowd", zones, *share) for share in shares]) as crowds:
+            steps = _Steps(outcome, cluster, crowds)
+            await steps.start(cursor)
+            await steps.work(rest_s, backups_s)
+            await steps.lose_follower()
+    return outcome
+
+
+async def _register(cluster: Cluster, names: dict[str, str]) -> str:
+    """Leave the registry as an earlier run of the gateways would; return its cursor."""
+    async with client(cluster) as registry:
+
+        async def register(name: str) -> None:
+            settings = config.load(cluster.wiring.gateway_dir(name) / "zonegw.toml")
+            await registry.register_gateway(names[name], name, settings.advertise or "")
+
+        await drive([register] * 16, iter(names))
+        await registry.raise_level()
+        return str((await registry.request("GET", "bootstrap", params={"limit": 1}))["start"])
+
+
+class _Steps:
+    def __init__(self, outcome: Outcome, cluster: Cluster, crowds: Sequence[Worker]) -> None:
+        self._outcome, self._cluster, self._crowds = outcome, cluster, crowds
+        self._leader, self._idle_cores, self._changes = "", 0.0, 0
+
+    async def _ask(self, do: str, *, each: Sequence[dict[str, Any]] = (), **arguments: Any) -> dict[str, Any]:
+        """Return the sums of all workers' answers."""
+        request = {"do": do, "limit_s": _STEP_MAX_S + arguments.get("seconds", 0), **arguments}
+        own = zip(self._crowds, each or [{}] * len(self._crowds), strict=True)
+        first, *others = await asyncio.gather(*(asyncio.to_thread(crowd.ask, request | more) for crowd, more in own))
+        return {name: sum((other[name] for other in others), value) for name, value in first.items()}
+
+    def _note(self, **figures: float) -> None:
+        self._outcome.figures |= {name: round(value, 3) for name, value in figures.items()}
+
+    def _split(self, used: dict[str, float]) -> tuple[float, float]:
+        """Of the leader, and of the busier follower."""
+        return used.pop(self._leader), max(used.values())
+
+    async def _rest(self, seconds: float) -> tuple[float, float]:
+        meter = Meter(self._cluster)
+        await asyncio.sleep(seconds)
+        return self._split(meter.cores())
+
+    async def _backups(self, seconds: float) -> int:
+        count = len(self._crowds)
+        delays = [{"delay_s": place / RATE} for place in range(count)]
+        taken: int = (await self._ask("backups", each=delays, rate=RATE / count, seconds=seconds))["backups"]
+        self._changes += CHANGES_PER_BACKUP * taken
+        return taken
+
+    async def _settle(self) -> dict[str, Any]:
+        found = await self._ask("settle", changes=self._changes)
+        self._outcome.require(not found["repeated"], f"{found['repeated']} changes arrived twice")
+        return found
+
+    async def start(self, cursor: str) -> None:
+        self._leader = await asyncio.to_thread(self._cluster.wait_leader)
+        self._idle_cores, _ = await self._rest(2)
+        meter, began = Meter(self._cluster), time.monotonic()
+        degraded = len((await self._ask("start", cursor=cursor))["degraded_s"])
+        leader_s, follower_s = self._split(meter.seconds())
+        self._note(
+            start_s=time.monotonic() - began,
+            start_leader_s=leader_s,
+            start_follower_s=follower_s,
+            start_degraded=degraded,
+        )
+        self._outcome.within(not degraded, f"{degraded} zones became degraded during the start")
+        self._outcome.figures["start_kept_leader"] = self._leader == await asyncio.to_thread(self._cluster.wait_leader)
+
+    async def work(self, rest_s: float, backups_s: float) -> None:
+        outcome, zones = self._outcome, self._outcome.figures["zones"]
+        await asyncio.sleep(rest_s / 4)
+        self._leader = await asyncio.to_thread(self._cluster.wait_leader)
+        resting, follower_resting = await self._rest(rest_s * 3 / 4)
+        meter, began = Meter(self._cluster), time.monotonic()
+        rate = await self._backups(backups_s) / max(backups_s, time.monotonic() - began)
+        leader, follower = self._split(meter.cores())
+        found = await self._settle()
+        meter = Meter(self._cluster)
+        await self._ask("check", gateways=_CHECKS)
+        check_s = meter.seconds()[self._leader] / (_CHECKS * len(self._crowds))
+        # Backups cost the same with more zones. All else is taken to grow with them, which errs on the high side.
+        more = max(0.0, resting - self._idle_cores) * (COMPUTED_ZONES / zones - 1)
+        checks = COMPUTED_ZONES * check_s / (FEED_TRUSTED_PERIODS * GATEWAY.zones_refresh_s)
+        self._note(
+            leader_cores_without_zones=self._idle_cores, leader_cores_at_rest=resting,
+            follower_cores_at_rest=follower_resting, backups_per_s=rate, leader_cores=leader, follower_cores=follower,
+            lag_median_s=statistics.median(found["lags_s"]), degraded=len(found["degraded_s"]), check_ms=1000 * check_s,
+            computed_zones=COMPUTED_ZONES, computed_leader_cores=leader + more + checks,
+            computed_followers_cores_max=2 * follower * COMPUTED_ZONES / zones,
+        )  # fmt: skip
+        outcome.within(self._leader == await asyncio.to_thread(self._cluster.wait_leader), "the leader has changed")
+        outcome.within(rate >= 0.95 * RATE, f"only {rate:.1f} backups per second were taken")
+        outcome.within(leader <= LEADER_CORES_MAX, f"the leader took {leader:.2f} cores, more than {LEADER_CORES_MAX}")
+        outcome.within(not found["degraded_s"], f"{len(found['degraded_s'])} zones became degraded")
+
+    async def lose_follower(self) -> None:
+        began = time.monotonic()
+        await asyncio.to_thread(self._cluster.kill, next(one for one in self._cluster.peers if one != self._leader))
+        await self._backups(1)
+        degraded_s = (await self._settle())["degraded_s"]
+        longest_s = max(degraded_s, default=0)
+        self._note(loss_over_s=time.monotonic() - began, loss_degraded=len(degraded_s), loss_degraded_max_s=longest_s)
+        self._outcome.within(longest_s <= DEGRADED_MAX_S, f"a lost follower left a zone degraded for {longest_s:.0f} s")

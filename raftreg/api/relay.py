@@ -1,0 +1,134 @@
+"""A follower or observer answers heartbeats from its own state, and sends the leader a summary of them.
+
+The answer has this peer's revision and staleness, so it proves no more than this peer knows. A peer that is cut off, or
+whose summaries don't arrive, refuses long before a lease ends; its gateways then go elsewhere.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+import time
+from itertools import islice
+from typing import Annotated, Any
+
+import msgspec
+
+from raftreg import errors
+from raftreg.api.bodies import Body
+from raftreg.api.context import Context
+from raftreg.client.endpoints import Endpoint
+from raftreg.client.requests import Attempt, Requests
+from raftreg.protocol import cloud_size, wire
+from raftreg.protocol.zone_report import FIGURE_MAX, ZoneReport
+
+logger = logging.getLogger(__name__)
+
+PATH = f"{wire.PREFIX}/heartbeats"
+SUMMARY_EVERY_S = 0.25
+"""A small part of the second after which the console calls a heartbeat late."""
+SUMMARY_ROWS_MAX = 400
+"""So many of the largest heartbeats fit into a request."""
+STALENESS_MAX_S = 1.0
+"""An election fits in, so that it moves no gateway. A large cloud adds its pause between heartbeats."""
+_UNDELIVERED_LEASES_MAX = 0.25
+
+Level = Annotated[int, msgspec.Meta(ge=0, le=FIGURE_MAX)]
+
+
+class Beat(msgspec.Struct):
+    """A gateway's last heartbeat, which arrived `age_s` ago."""
+
+    zone: str
+    gateway: str
+    level: Level
+    age_s: Annotated[float, msgspec.Meta(ge=0, le=FIGURE_MAX)]
+    report: ZoneReport | None = None
+
+
+class Summary(Body):
+    heartbeats: Annotated[list[Beat], msgspec.Meta(max_length=SUMMARY_ROWS_MAX)]
+
+
+class Relay:
+    """`tls` has this peer's own certificate. It holds at most one heartbeat for each registered gateway."""
+
+    def __init__(self, context: Context, tls: ssl.SSLContext | None) -> None:
+        self._context, self._tls = context, tls
+        self._lease_s = context.limits.zone_lease_s
+        self._pending: dict[tuple[str, str], tuple[float, int, ZoneReport | None]] = {}
+        self._undelivered_since: float | None = None
+        self._has_delivered = False
+        self._problem: str | None = None
+        self._sending: asyncio.Task[None] | None = None
+        self._client: Requests | None = None
+        self._attempt: asyncio.Timeout | None = None
+        context.leadership.on_change(self._end_attempt)
+
+    def heartbeat(self, zone: str, gateway: str, level: int, report: ZoneReport | None) -> dict[str, Any]:
+        """Return the lease. Raises NoQuorum if this peer's state is too old, Unavailable if only another peer can renew
+        the lease, and what `LeaseKeeper.admit` raises."""
+        context, now = self._context, time.monotonic()
+        staleness_s = context.reads.freshness()["staleness_s"]
+        pause_s = cloud_size.pause_s(context.leases.zone_count(), self._lease_s)
+        if staleness_s is None or staleness_s > STALENESS_MAX_S + pause_s:
+            raise errors.NoQuorum(f"{context.peer_name} has no current state of the registry; ask another peer")
+        row, lease = context.leases.admit(zone, gateway, level)
+        if not row["live"] or gateway not in row["gateways"] or level > FIGURE_MAX:
+            raise errors.Unavailable(f"gateway {gateway[:80]} has no lease to renew; send a heartbeat to the leader")
+        self._pending[zone, gateway] = now, level, report
+        if self._undelivered_since is None:
+            self._undelivered_since = now
+        if self._sending is None or self._sending.done():
+            self._sending = asyncio.create_task(self._send_all())
+        is_late = now - self._undelivered_since > self._lease_s * _UNDELIVERED_LEASES_MAX
+        if is_late or (self._problem and not self._has_delivered):
+            why = self._problem or "it has not answered yet"
+            raise errors.Unavailable(f"{context.peer_name} can't pass heartbeats to the leader: {why}")
+        return lease | {"relay": "observer" if context.config.observer else "follower"}
+
+    async def _send_all(self) -> None:
+        """A summary that fails is not repeated: the next heartbeats are newer, and refused ones are sent too."""
+        while self._pending:
+            await asyncio.sleep(min(SUMMARY_EVERY_S, self._lease_s / 20))
+            pending, self._pending, began = iter(self._pending.items()), {}, time.monotonic()
+            try:
+                while part := list(islice(pending, SUMMARY_ROWS_MAX)):
+                    now = time.monotonic()
+                    await self._send([Beat(*names, level, now - at, report) for names, (at, level, report) in part])
+            except (errors.RegistryError, TimeoutError) as error:
+                if self._problem is None:
+                    logger.info("heartbeats can't be passed to the leader: %r", error)
+                self._problem = str(error) or "another peer leads now"
+            else:
+                self._undelivered_since = began if self._pending else None
+                self._has_delivered, self._problem = True, None
+
+    async def _send(self, beats: list[Beat]) -> None:
+        leader = await self._context.leadership.known()
+        url = self._context.addresses.api().get(leader)
+        if url is None:
+            raise errors.Unavailable(f"api.peers has no address of {leader}")
+        patience_s = self._lease_s / 2
+        if self._client is None:
+            self._client = Requests([url], ssl=self._tls, connect_s=patience_s)
+        headers = {**self._client.headers, "Content-Type": wire.MSGPACK, wire.HEADER_HOP: "1"}
+        attempt = Attempt("POST", PATH, None, msgspec.msgpack.encode(Summary(heartbeats=beats)), headers)
+        try:
+            async with asyncio.timeout(None) as self._attempt:
+                await self._client.once(attempt, Endpoint(url.rstrip("/")), patience_s)
+        finally:
+            self._attempt = None
+
+    def _end_attempt(self) -> None:
+        """A former leader may never answer."""
+        if self._attempt is not None and not self._attempt.expired():
+            self._attempt.reschedule(0)
+
+    async def close(self, _app: object) -> None:
+        if self._sending is not None:
+            self._sending.cancel()
+            await asyncio.wait([self._sending])
+        if self._client is not None:
+            await self._client.close()

@@ -1,0 +1,77 @@
+"""The zones of a peer's state, decoded, and kept up to date by the change records: no caller reads all rows again."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Mapping
+
+import zstandard
+
+from raftreg.protocol import wire
+from raftreg.state import queries
+from raftreg.state.schema import Zone
+from raftreg.state.tables import View
+
+# Beyond that, reading the zones themselves is quicker.
+_CHANGES_BYTES_MAX = 1 << 20
+_DIGEST_BYTES = 32
+
+
+class ZoneTable:
+    """The *directory* is what gateways need of all zones: their gateways, and whether they are retired."""
+
+    def __init__(self, view: Callable[[], View]) -> None:
+        self._view = view
+        self._revision = 0
+        self._rows: dict[str, Zone] = {}
+        self._entries: dict[str, bytes] = {}
+        self._sum = 0
+        self._compressed: bytes | None = None
+
+    def rows(self) -> Mapping[str, Zone]:
+        """Return all zones by name, in no order. Use them before the next await, and don't change them."""
+        view = self._view()
+        revision = queries.revision(view)
+        if revision != self._revision:
+            for zone in self._changed(view, revision):
+                self._put(zone)
+            self._revision = revision
+        return self._rows
+
+    def digest(self) -> str:
+        """Return a digest of the directory. It is the same at all peers, and leases don't change it."""
+        self.rows()
+        return f"{self._sum % 256**_DIGEST_BYTES:x}"
+
+    def directory(self) -> bytes:
+        """Return {"zones": [{"zone", "version", "gateways", "retired"}]} in msgpack and Zstandard. `version` is one
+        that had this content."""
+        self.rows()
+        if self._compressed is None:
+            page = wire.encode_page("zones", list(self._entries.values()), {}, as_msgpack=True)
+            self._compressed = zstandard.compress(page, 1)
+        return self._compressed
+
+    def _changed(self, view: View, revision: int) -> list[Zone]:
+        """Zones are never removed, and each change of one has a record, except for the progress of a retirement."""
+        count = revision - self._revision
+        if 0 < count <= len(self._rows) // 2 and self._revision + 1 >= queries.compaction_floor(view):
+            changes = queries.changes_since(view, self._revision, count, _CHANGES_BYTES_MAX)
+            if len(changes) == count:
+                return [change["zone"] for change in changes if change["kind"] == "zone"]
+        return list(queries.zones(view).values())
+
+    def _put(self, zone: Zone) -> None:
+        name = zone["zone"]
+        old, self._rows[name] = self._rows.get(name), zone
+        if old is None or (old["version"] != zone["version"] and _entry(old) != _entry(zone)):
+            self._sum += _hash(zone) - (0 if old is None else _hash(old))
+            self._entries[name], self._compressed = wire.pack(_entry(zone) | {"version": zone["version"]}), None
+
+
+def _entry(zone: Zone) -> dict[str, object]:
+    return {"zone": zone["zone"], "gateways": zone["gateways"], **({"retired": True} if "retired" in zone else {})}
+
+
+def _hash(zone: Zone) -> int:
+    return int.from_bytes(hashlib.blake2b(wire.pack(_entry(zone)), digest_size=_DIGEST_BYTES).digest(), "big")

@@ -278,8 +278,7 @@ class Connections:
         connection = self._by_protocol.get(protocol) if protocol is not None else None
         if connection is not None:
             turns = self._requests if connection.is_known else self._of_strangers
-            if self._is_busy(connection.owner):
-                MUST_PAUSE.set(partial(self._must_pause, connection.owner))
+            MUST_PAUSE.set(partial(self._must_pause, connection.owner))
             connection.turn = turns.queue(connection.owner)
             try:
                 if connection.turn is not None:

@@ -19,7 +19,7 @@ _PAUSE_MAX_S = 0.04
 _CONTENDED_S = 0.1
 
 MUST_PAUSE: ContextVar[Callable[[], bool] | None] = ContextVar("must_pause", default=None)
-"""`Precedence.holds` for the caller of this task's request, if that is a busy one."""
+"""Tells whether the caller of this task's request is a busy one that `Precedence.holds`."""
 
 
 async def give_way() -> None:

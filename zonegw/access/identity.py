@@ -46,6 +46,10 @@ class Identity:
     scope: Scope | None = None
     service: Service | None = None
 
+    def __hash__(self) -> int:
+        """Equality covers all fields. A list hashes the identity for each image, and the nested ones are slow."""
+        return hash((self.user, self.project, self.roles))
+
     @property
     def is_admin(self) -> bool:
         return "admin" in self.roles if self.recognised is None else self.recognised

@@ -79,7 +79,7 @@ class ImagesV2:
         others = {"first": _link(pairs), "schema": "/v2/schemas/images"}
         found = await read_page(self.images, who, query)
         if found.next_marker is not None:
-            others["next"] = _link([*pairs, ("marker", found.next_marker)])
+            others["next"] = f"{others['first']}{'&' if pairs else '?'}marker={found.next_marker}"
         pieces = await images_text(request, self.images.turns, self._encoder(request), found.images, **others)
         return pieces, self._may_cache(who, found.images)
 

@@ -54,6 +54,8 @@ async def read_page(images: Images, who: Identity, query: ListQuery) -> Page:
         query = replace(query, predicates=[*query.predicates, mine])
     async with images.turns.reading(who.project) as turn:
         found = await _collect(images, who, query, turn)
+        if images.protections.reads_all(who):
+            return found
         shown = await turn.apply(lambda image: images.readable(who, image), found.images)
     return Page(shown, found.next_marker, found.end, found.size)
 
@@ -206,7 +208,7 @@ def _is_long(found: list[Image], scanned: int, limits: Limits) -> bool:
 def _size(image: Image) -> int:
     """About what the image takes in memory and in an answer. All but properties and tags is small."""
     properties = image["properties"]
-    return 1024 + sum(map(len, properties)) + sum(map(len, properties.values())) + sum(map(len, image["tags"]))
+    return 1024 + sum(map(len, [*properties, *properties.values(), *image["tags"]]))
 
 
 def _walk(

@@ -63,7 +63,7 @@ class Turns:
         begun = self._begun.get(caller)
         if begun is None:
             self._go_on(caller)
-            begun = 0
+            begun = self._begun[caller] = 0
         is_free = (begun < self._at_once or begun < self._allowed(caller)) and not self._waiting.get(caller)
         if is_free and not (self._holds and self._holds(caller)):
             self._begun[caller] = begun + 1

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import random
+
+import pytest
 
 from raftreg.listeners.turns import Turns
 
@@ -52,3 +55,21 @@ async def test_a_caller_that_stays_alone_begins_more_at_once_until_another_comes
     assert [await begun_at_once() for _ in range(4)] == [2, 4, 8, 8]
     await turns.begin("b")
     assert await begun_at_once() == 2
+
+
+@pytest.mark.parametrize("short", [False, True])
+async def test_all_work_begins_in_order_whenever_its_caller_is_held(short: bool) -> None:
+    chance, errors, begun, waits = random.Random(1), [], [], []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
+    turns = Turns(1, short=short, holds=lambda _: chance.random() < 0.5)
+
+    async def work(number: int) -> None:
+        await turns.begin("a")
+        begun.append(number)
+
+    for _ in range(50):
+        for _ in range(3):
+            waits.append(asyncio.create_task(work(len(waits))))
+        for _ in range(30):
+            await asyncio.sleep(0)
+    assert (errors, begun) == ([], [*range(len(waits))])

@@ -47,6 +47,7 @@ from raftreg.state.tables import (
     session_key,
     tombstone_key,
     unpack,
+    unpack_row,
     uuid_key,
     zone_key,
 )
@@ -163,7 +164,7 @@ def changes_since(view: View, after: int, limit_rows: int, limit_bytes: int) -> 
     for _, value in view.scan(change_key(after + 1), prefix_end(change_key(0)[:1])):
         if len(changes) >= limit_rows or size >= limit_bytes:
             break
-        changes.append(unpack(value))
+        changes.append(unpack_row(value))
         size += len(value)
     return changes
 

@@ -46,7 +46,7 @@ class ImportV2:
 
     def headers(self) -> dict[str, str]:
         """Headers that list stores and import methods, for the answer to a create."""
-        found = {"OpenStack-image-store-ids": ",".join(self.stores.names())}
+        found = {"OpenStack-image-store-ids": self.stores.header()}
         if self.imports.methods:
             found["OpenStack-image-import-methods"] = ",".join(self.imports.methods)
         return found

@@ -13,6 +13,8 @@ from zonegw.records import Location
 from zonegw.stores.interface import DEFAULT_STORE, DataStore, Target
 
 _ZONE_CHARS_BOUND = 1024  # no zone's name is that long
+# The names of so many zones take about 3 KB. Proxies and clients refuse answers whose headers exceed 4 to 16 KiB.
+HEADER_ZONES_MAX = 250
 
 
 class OtherZones(Protocol):
@@ -41,8 +43,14 @@ class StoreNames:
     def names(self) -> list[str]:
         """This zone's stores, the default one first, then those of other zones. The store with the zone's own name
         always exists."""
-        own = sorted(self._own_names, key=lambda name: name != self.default)
-        return own + [name for zone in self._other_zones() for name in self._names_of(zone)]
+        return self._here() + [name for zone in self._other_zones() for name in self._names_of(zone)]
+
+    def header(self) -> str:
+        """The names for the answer to a create; in a cloud of many zones only this zone's."""
+        return ",".join(self.names() if len(self._zones()) <= HEADER_ZONES_MAX else self._here())
+
+    def _here(self) -> list[str]:
+        return sorted(self._own_names, key=lambda name: name != self.default)
 
     def _other_zones(self) -> list[str]:
         return [zone for zone in self._zones() if zone != self._own.zone]

@@ -143,11 +143,15 @@ class Catalogue:
 
     def number_create(self, txn: Txn, uuid: str, number: int) -> None:
         """The image, whose create is pending, has this number from now on."""
-        key, before = key_of(uuid), self.get(txn, uuid)
-        row: OverlayRow | None = txn.row("overlay", key)
-        create = None if row is None else overlay.pending_create(row)
-        if row is not None and create is not None:
-            create["image"]["number"] = number
+        key = key_of(uuid)
+        known, row, before = self._rows(txn, key)
+        if (create := overlay.pending_create(row)) is None:
+            return
+        create["image"]["number"] = number
+        if known is None and row["base"] is None:  # readers see the same image as before
+            txn.put_row("overlay", key, row)
+            self._index_number(txn, before, None if before is None else before | {"number": number})
+        else:
             self._save(txn, key, row, before)
 
     def has_namesake(self, txn: Txn, uuid: str) -> bool:
@@ -553,6 +557,10 @@ class Catalogue:
         usage.update(txn, before, after)
         if before is not None and after is None:
             markers.remember(txn, before)
+        self._index_number(txn, before, after)
+
+    @staticmethod
+    def _index_number(txn: Txn, before: Image | None, after: Image | None) -> None:
         # Two images can have one number for a while, since a copy of this gateway's database may have used it too. The
         # number leads to the registered one, whose version is above 0.
         was, number = None if before is None else before["number"], None if after is None else after["number"]

@@ -182,7 +182,8 @@ class Intake:
             has_namesake = create is not None and not overlay.same_create(create["image"], deleted)
             self._data.image_deleted(txn, deleted, change.get("actor") or {}, has_namesake=has_namesake)
         elif not is_deleted:
-            self._data.image_arrived(txn, change["uuid"])
+            if acked is None or change["image"]["locations"]:
+                self._data.image_arrived(txn, change["uuid"])
             self._data.image_changed(txn, change["image"])
         self.quarantine.resolve(txn, REGISTRY, key_of(change["uuid"]))
 

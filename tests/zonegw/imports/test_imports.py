@@ -146,6 +146,15 @@ async def test_an_import_needs_formats_staged_data_and_the_right_to_change_the_i
     assert await start(zone, bare, method("glance-direct")) == 409
 
 
+async def test_the_answer_to_a_create_names_other_zones_only_while_they_fit_a_header(tmp_path: Path) -> None:
+    async with running(tmp_path) as zone:
+        for count, expected in ((2, "fra,edge-0,edge-1"), (5000, "fra")):
+            with zone.gateway.store.transaction() as txn:
+                txn.put_row("meta", b"zones", {f"edge-{n}": ["https://127.0.0.1:1"] for n in range(count)})
+            async with zone.ask("POST", "/v2/images", json={}) as answer:
+                assert answer.headers["OpenStack-image-store-ids"] == expected
+
+
 async def test_only_the_enabled_import_methods_are_listed_and_accepted(tmp_path: Path) -> None:
     async with running(tmp_path / "all") as zone:
         assert (await zone.get("/v2/info/import"))["import-methods"]["value"] == [

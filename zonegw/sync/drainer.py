@@ -250,6 +250,7 @@ class Drainer:
 
     async def _go_on(self, session: Session) -> None:
         """Between two answers, do what is otherwise done between two steps."""
+        self.last_error = None
         self._prune()
         await self._park()
         if await self._sessions.keep_open(session):

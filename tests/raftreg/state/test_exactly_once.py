@@ -74,6 +74,23 @@ def test_a_late_copy_of_a_request_ends_no_session(life: Life, gateway: Gateway) 
     machine.validate_state(life.view)
 
 
+def test_results_of_operations_sent_ahead_are_bounded_and_end_with_the_session(life: Life, gateway: Gateway) -> None:
+    life.validate = False
+    sent = [gateway.carry(delete(1)) | {"ahead": True} for _ in range(commands.SESSION_WINDOW_AHEAD + 1)]
+    assert life.refused(sent[0])["code"] == "invalid"
+    for level in (2, 3, 4):
+        while life.ok({"op": "raise_level", "level": level})["more"]:
+            pass
+    life.do(*sent)
+    assert life.ok(sent[1])["replayed"]
+    assert life.refused(sent[0])["code"] == "session_diverged"
+    wrong = gateway.operation(len(sent) + 1, b"x" * 16, pack(create("a")))
+    assert life.refused(wrong | {"ahead": True})["code"] == "sequence_gap"
+    machine.validate_state(life.view)
+    assert life.refused(wrong)["code"] == "session_diverged"
+    machine.validate_state(life.view)
+
+
 def test_an_image_is_named_by_the_sequence_of_its_create_inside_the_session(life: Life, gateway: Gateway) -> None:
     gateway.send(create("a"))
     gateway.send({"op": "update_image", "image": {"sequence": 1}, "set": {"name": "b"}})

@@ -46,6 +46,7 @@ async def relayed(client: Requests, heartbeat: Attempt, deadline_s: float) -> Do
         try:
             lease = await client.once(heartbeat, endpoint, left_s)
         except errors.RegistryError as error:
+            client.follower = None
             if isinstance(error, errors.Indefinite):
                 client.endpoints.avoid(endpoint)
             elif isinstance(error, errors.NoQuorum):
@@ -53,9 +54,11 @@ async def relayed(client: Requests, heartbeat: Attempt, deadline_s: float) -> Do
             endpoint.relays_at = time.monotonic() + REFUSED_S
             continue
         endpoint.is_observer = lease.get("relay") == "observer"
+        client.follower = endpoint if lease.get("relay") == "follower" else None
         if "relay" not in lease:  # it leads now, or is of an older release and has forwarded the request
             endpoint.relays_at = time.monotonic() + REFUSED_S
         return lease
+    client.follower = None
     return None
 
 

@@ -8,12 +8,14 @@ requests are sent once. If their outcome is unknown, they raise OutcomeUnknown.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import random
 import re
 import secrets
 import ssl as tls
 import time
+from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -51,6 +53,9 @@ _READS = frozenset({"GET", "HEAD"})
 _NOT_NOW = (errors.NotLeader, errors.NoQuorum)
 # The first measurement may include the round trips for a new connection.
 _MEASUREMENTS = 2
+# What a gateway sends for each image. The large batches of a busy zone go to the leader itself.
+_FORWARDED, _FORWARDED_BYTES_MAX = ("/operations", "/deletions", "/by-data"), 8192
+_IN_LINE = ("/healthcheck", "/revocations", "/directory", "/heartbeat", "/sessions", "/blocks")
 
 _PROCESS = secrets.token_hex(8)
 _KEYS = itertools.count()
@@ -110,6 +115,7 @@ class Requests:
         self.endpoints = Endpoints(endpoints, also, spares_leader=spares_leader)
         # A request for the leader got no answer, and none has succeeded since.
         self.misses_voters = False
+        self.follower: Endpoint | None = None  # that has answered the last heartbeat
         configured = endpoints.values() if isinstance(endpoints, Mapping) else endpoints
         self._configured = [url.rstrip("/") for url in configured]
         self._known = KnownEndpoints(self._configured, learnt)
@@ -120,6 +126,7 @@ class Requests:
         self._measuring: asyncio.Task[None] | None = None
         self._session: aiohttp.ClientSession | None = None
         self._heartbeats = HeartbeatSocket()
+        self._lines: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     @property
     def moved(self) -> frozenset[str]:
@@ -195,9 +202,10 @@ class Requests:
         backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S * (1 + self.endpoints.slack_s), jitter=True)
         asked: set[str] = set()
         last: errors.RegistryError | None = None
+        forwarder = self._forwarder(attempt) if repeatable else None
         while True:
             left = deadline - time.monotonic()
-            endpoint = self.nearest(asked) if near else self.endpoints.leading(asked)
+            endpoint = forwarder or (self.nearest(asked) if near else self.endpoints.leading(asked))
             asked.add(endpoint.url)
             attempt.sent = attempt.silent = False
             try:
@@ -220,9 +228,10 @@ class Requests:
             except errors.Forbidden as error:
                 # A follower of 32406e3 forwards an operator's request, which later leaders take only directly.
                 is_last = asked.issuperset(one.url for one in self.endpoints.voters())
-                if is_last or not error.message.endswith("send them to the leader itself"):
+                if forwarder is None and (is_last or not error.message.endswith("send them to the leader itself")):
                     raise
                 last = error
+            forwarder = None
             delay = 0.0 if near else random.uniform(0, RETRY_MIN_S)
             if asked.issuperset(one.url for one in (self.endpoints.readers() if near else self.endpoints.voters())):
                 asked.clear()
@@ -232,6 +241,14 @@ class Requests:
             await asyncio.sleep(delay)
             if self._session is not None and self._session.closed:
                 raise self._given_up(errors.Unreachable("the client was closed"), attempt, ever_sent)
+
+    def _forwarder(self, attempt: Attempt) -> Endpoint | None:
+        """In a large cloud most zones write seldom, and a connection would cost the leader more than their write."""
+        follower = self.follower
+        if not self.endpoints.slack_s or follower is None or not follower.answers:
+            return None
+        is_small = len(attempt.data or b"") <= _FORWARDED_BYTES_MAX
+        return follower if is_small and attempt.path.endswith(_FORWARDED) else None
 
     @staticmethod
     def _given_up(last: errors.RegistryError, attempt: Attempt, ever_sent: bool) -> errors.RegistryError:
@@ -288,7 +305,7 @@ class Requests:
         headers = {**attempt.headers, wire.HEADER_DEADLINE_MS: str(max(1, int(timeout_s * 1000)))}
         began = time.monotonic()
         try:
-            async with asyncio.timeout(timeout_s):
+            async with asyncio.timeout(timeout_s), self._line(attempt, endpoint):
                 answer = await self._exchange(attempt, endpoint, headers)
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             attempt.silent = True
@@ -305,6 +322,16 @@ class Requests:
         if 2 * (time.monotonic() - began) < self._connect_s:
             endpoint.may_be_far = False
         return answer
+
+    def _line(self, attempt: Attempt, endpoint: Endpoint) -> contextlib.AbstractAsyncContextManager[None]:
+        """In a large cloud, the requests of a gateway's start follow each other, and so share one connection."""
+        if (
+            self.endpoints.slack_s
+            and attempt.message is None
+            and (attempt.method == "PUT" or attempt.path.endswith(_IN_LINE))
+        ):
+            return self._lines[endpoint.url]
+        return contextlib.nullcontext()
 
     def _timeouts(self, is_far: bool, *, read_s: float | None = None) -> aiohttp.ClientTimeout:
         connect_s = max(self._connect_s, FAR_CONNECT_S) if is_far else self._connect_s

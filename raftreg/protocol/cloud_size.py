@@ -15,6 +15,11 @@ def slack_s(zones: int) -> int:
     return min(zones // ZONES_PER_S, SLACK_MAX_S)
 
 
+def start_spread_s(slack: int) -> float:
+    """Return the time over which gateways spread their start if they find the registry crowded: 40 ms for a zone."""
+    return 10.0 * slack
+
+
 def pause_s(zones: int, lease_s: float) -> float:
     """Return the shortest pause between two heartbeats of a zone."""
     return min(slack_s(zones) / 2, PAUSE_MAX_S, lease_s / _HEARTBEATS_PER_LEASE_MIN)

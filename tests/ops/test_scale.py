@@ -10,7 +10,7 @@ import pytest
 
 from ops.bench.scale import __main__ as program
 from ops.bench.scale import model, page
-from ops.bench.scale.model import Crowd, Distance, Figures, GatewayCosts, Size
+from ops.bench.scale.model import Distance, Figures, Size
 from raftreg.config import GIB, Limits
 from zonegw.config.limits import Limits as GatewayLimits
 
@@ -21,12 +21,8 @@ def size(images: int) -> Size:
 
 
 SIZES = [size(100), size(1000)]
-COSTS = GatewayCosts(
-    idle_cores=0.04, write_s=0.005, heartbeat_s=0.0005, feed_write_s=0.0001, listed_zone_s=0.00003,
-    connections_per_gateway=2,
-)  # fmt: skip
 FAR = Distance(100, 0.11, 0.1, 0.2, writes_per_s=400, reads_per_s=500, batched_per_s=3000)
-FIGURES = Figures(SIZES, COSTS, [Crowd(100, 0.25, 0.1, 0.02)], [FAR], create_bytes=512)
+FIGURES = Figures(SIZES, [FAR], create_bytes=512)
 
 
 def test_a_bound_is_met_where_the_computed_size_equals_it() -> None:
@@ -38,24 +34,6 @@ def test_a_bound_is_met_where_the_computed_size_equals_it() -> None:
 def test_no_bound_of_images_is_computed_from_a_time() -> None:
     noisy = [SIZES[0], replace(SIZES[1], scrub_s=99, bootstrap_peers_s=99, bootstrap_gateway_s=99)]
     assert model.image_bounds(noisy) == model.image_bounds(SIZES)
-
-
-def test_heartbeats_grow_with_the_gateways_lists_with_their_square_and_the_feed_up_to_its_pace() -> None:
-    few, more, many = (model.leader_load(count, COSTS) for count in (30, 300, 3000))
-    assert few.heartbeats == pytest.approx(30 * 0.0005 / GatewayLimits().heartbeat_interval_s)
-    assert few.zone_lists == pytest.approx(30 * 30 * 0.00003 / (20 * GatewayLimits().zones_refresh_s))
-    assert few.feed == pytest.approx(10 * 12 * 0.0001)
-    assert few.total == pytest.approx(0.04 + 12 * 0.005 + few.heartbeats + few.zone_lists + few.feed)
-    assert (more.heartbeats / few.heartbeats, more.zone_lists / few.zone_lists) == pytest.approx((10, 100))
-    assert many.feed == pytest.approx(Limits().feed_writes_per_s_max * 0.0001)
-
-
-def test_the_leader_is_saturated_by_the_first_gateway_that_does_not_fit_into_a_core() -> None:
-    bounds = {bound.name: int(bound.at) for bound in model.gateway_bounds(COSTS)}
-    count = bounds["one core"]
-    assert model.leader_load(count - 1, COSTS).total < 1 <= model.leader_load(count, COSTS).total
-    assert bounds["heartbeat_deadline_s"] == math.ceil(math.sqrt(GatewayLimits().heartbeat_deadline_s / 0.00003))
-    assert bounds["connections_max"] == Limits().connections_max // 2
 
 
 def test_large_creates_fill_the_window_and_small_ones_the_entries() -> None:
@@ -80,8 +58,7 @@ def test_tables_say_what_is_measured_and_end_with_the_verdict() -> None:
         head, _, *rows = table.splitlines()
         assert all(re.search("measured|computed", head + row) and row.count("|") == head.count("|") for row in rows)
     assert text.splitlines()[-1].startswith("scale: the first bounds are at 7,300,000 images (db_soft_limit_bytes)")
-    assert text.endswith("100 gateways take 0.25 core at the leader (target 0.2: missed)\n")
-    assert page.verdict(replace(FIGURES, crowds=[Crowd(100, 0.05, 0.01, 0.02)])).endswith("met)")
+    assert text.endswith("a create takes 110 ms at 100 ms between peers\n")
 
 
 def test_too_few_images_are_refused_before_anything_starts(capsys: pytest.CaptureFixture[str]) -> None:

@@ -9,7 +9,7 @@ import asyncio
 import logging
 import random
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Any, cast
 
@@ -119,6 +119,8 @@ class Uplink:
         self._registered = False
         self._round_trip_s = 0.0
         self._has_relays = False
+        self._start_at: float | None = float("-inf") if was_up else None
+        self._knocking = asyncio.Lock()
         self._slack_s, self._pause_s = 0, 0.0
         # The feature level in force; 0 until the first heartbeat.
         self.level = 0
@@ -175,11 +177,33 @@ class Uplink:
         """What the size of the cloud adds to timeouts; 0 in a small one."""
         return self._slack_s
 
+    async def _turn_to_start(self) -> None:
+        """In a large cloud, try one connection first. If it is slow, many zones may be starting: wait a random time."""
+        if self._start_at is None and self._slack_s:
+            async with self._knocking:
+                if self._start_at is None:
+                    self._start_at = await self._knock() + age_now()
+        if self._start_at is None:
+            self._start_at = float("-inf")
+        elif (wait_s := self._start_at - age_now()) > 0:
+            await asyncio.sleep(wait_s)
+
+    async def _knock(self) -> float:
+        began = age_now()
+        with suppress(errors.RegistryError):
+            await self._client.request("GET", "/healthcheck", deadline_s=self._limits.uplink_attempt_s)
+        if age_now() - began < self._limits.uplink_connect_s:
+            return 0.0
+        wait_s = random.uniform(0, cloud_size.start_spread_s(self._slack_s))
+        logger.info("the registry answers slowly, as when many zones start; connecting in %.0f s", wait_s)
+        return wait_s
+
     async def close(self) -> None:
         await self._client.close()
 
     async def probe(self, status: StatusSource | None = None) -> None:
         """Register once, then send heartbeats, with a report from the gateway's `status`; never returns."""
+        await self._turn_to_start()
         while True:
             if self._unanswered_since is None:
                 self._unanswered_since = age_now()
@@ -314,6 +338,7 @@ class Uplink:
 
     async def directory(self, known: str | None) -> Directory:
         """The zones by name, with the endpoints of their gateways, unless `known` is still their digest."""
+        await self._turn_to_start()
         with _translated():
             return await self._client.directory(known)
 
@@ -325,6 +350,7 @@ class Uplink:
     async def revocations(self, *, spare_leader: bool = False) -> list[Revocation] | None:
         """The revocations that any peer has, unchecked; None if no peer answers. Several are asked: a stolen one would
         leave out its own."""
+        await self._turn_to_start()
         deadline_s = self._limits.uplink_deadline_s + self._slack_s
         return await self._client.revocations_of_all(deadline_s, spare_leader=spare_leader)
 
@@ -394,6 +420,7 @@ class Uplink:
         adds come first, as "image", then "filled". Raises FeedGone if a resync is needed."""
         known = None if widened_from is None else FeedFilter(tenants=widened_from)
         after = str(wire.Cursor(*position))
+        await self._turn_to_start()
         # In a large cloud, the start of each zone would otherwise send several messages to every other.
         wanted, every_s = (replace(self._wanted, quiet=True), 1.0) if self._slack_s else (self._wanted, 0.5)
         feed = self._client.changes(after, wanted=wanted, widened_from=known, heartbeat_s=every_s, brief=brief)

@@ -1,4 +1,4 @@
-"""Measure how the costs grow with images, gateways and distance, and print the tables."""
+"""Measure how the costs grow with images and distance, and print the tables."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from chaos.checkout import commit
 from ops.bench import report
-from ops.bench.scale import distance, gateways, images, page
+from ops.bench.scale import distance, images, page
 from ops.bench.scale.model import Figures
 from ops.measure import runner
 
@@ -19,28 +19,23 @@ class Plan:
     """The sizes that are measured, and the seconds of each load."""
 
     images: tuple[int, ...]
-    gateways: tuple[int, ...]
-    gateway_seconds: float
     round_trips_ms: tuple[int, ...]
     distance_seconds: float
 
 
-FULL = Plan((10_000, 30_000), (1, 10, 100), 3.0, (1, 20, 100), 1.5)
-QUICK = Plan((200, 1000), (3,), 0.5, (20,), 0.2)
+FULL = Plan((10_000, 30_000), (1, 20, 100), 1.5)
+QUICK = Plan((200, 1000), (20,), 0.2)
 
 
 def measure(plan: Plan) -> Figures:
-    """Run three clusters, one after the other."""
+    """Run two clusters, one after the other."""
     _announce("images", plan.images)
     sizes = runner.run("scale", lambda: images.measure(plan.images), fast=True)
-    _announce("gateways", plan.gateways)
-    # uvloop would log an error for each gateway that is stopped while it receives.
-    costs, crowds = runner.run("scale", lambda: gateways.measure(plan.gateways, plan.gateway_seconds))
     _announce("ms between peers", plan.round_trips_ms)
     distances, create_bytes = runner.run(
         "scale", lambda: distance.measure(plan.round_trips_ms, plan.distance_seconds), fast=True
     )
-    return Figures(sizes, costs, crowds, distances, create_bytes)
+    return Figures(sizes, distances, create_bytes)
 
 
 def _announce(what: str, sizes: Sequence[int]) -> None:

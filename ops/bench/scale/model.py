@@ -7,13 +7,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from raftreg.config import Limits, Timing
-from raftreg.state.commands import ZONES_MAX
 from zonegw.config.limits import Limits as GatewayLimits
-from zonegw.sync.zones import FEED_TRUSTED_PERIODS
 
 RATE = 12.0
-"""Changes per second: one for each daily backup of a million servers."""
-VOTERS = 3
+"""Backups per second: a daily one of a million servers."""
 REGISTRY, GATEWAY, TIMING = Limits(), GatewayLimits(), Timing()
 
 
@@ -62,84 +59,6 @@ def image_bounds(measured: Sequence[Size]) -> list[Bound]:
     ]
 
 
-# -- gateways -----------------------------------------------------------------------------------------------------
-
-
-@dataclass(frozen=True)
-class GatewayCosts:
-    """Unit costs at the leader: its share of a core without work, processor time, and open connections."""
-
-    idle_cores: float
-    write_s: float
-    heartbeat_s: float
-    feed_write_s: float
-    listed_zone_s: float
-    connections_per_gateway: float
-
-
-@dataclass(frozen=True)
-class Crowd:
-    """So many gateways at `RATE`, measured. The lag is the median from a change to its arrival at a gateway."""
-
-    gateways: int
-    leader_cores: float
-    follower_cores: float
-    lag_s: float
-
-
-@dataclass(frozen=True)
-class LeaderLoad:
-    """Shares of a core at the leader."""
-
-    idle: float
-    writes: float
-    heartbeats: float
-    feed: float
-    zone_lists: float
-
-    @property
-    def total(self) -> float:
-        return self.idle + self.writes + self.heartbeats + self.feed + self.zone_lists
-
-
-def consumers_of_a_peer(gateways: int) -> float:
-    """Gateways spread over the voters. Those without a place there need observers."""
-    return min(gateways / VOTERS, REGISTRY.feed_consumers_max)
-
-
-def leader_load(gateways: int, costs: GatewayCosts) -> LeaderLoad:
-    """The load of so many gateways, one in each zone, at `RATE`."""
-    feed_writes_per_s = min(consumers_of_a_peer(gateways) * RATE, REGISTRY.feed_writes_per_s_max)
-    return LeaderLoad(
-        idle=costs.idle_cores,
-        writes=costs.write_s * RATE,
-        heartbeats=costs.heartbeat_s * gateways / GATEWAY.heartbeat_interval_s,
-        feed=costs.feed_write_s * feed_writes_per_s,
-        zone_lists=zone_lists_s(gateways, costs) / (FEED_TRUSTED_PERIODS * GATEWAY.zones_refresh_s),
-    )
-
-
-def zone_lists_s(gateways: int, costs: GatewayCosts) -> float:
-    """The leader's processor time when each gateway reads all zones, at its start, after a resync, and now and then."""
-    return costs.listed_zone_s * gateways**2
-
-
-def gateway_bounds(costs: GatewayCosts) -> list[Bound]:
-    """The bounds that gateways meet."""
-    counts = range(1, ZONES_MAX + 1)
-    saturated = next((count for count in counts if leader_load(count, costs).total >= 1), math.inf)
-    delayed = next((count for count in counts if zone_lists_s(count, costs) >= GATEWAY.heartbeat_deadline_s), math.inf)
-    places, connections = REGISTRY.feed_consumers_max, REGISTRY.connections_max / costs.connections_per_gateway
-    return [
-        Bound("one core", "the leader's load", saturated),
-        Bound("heartbeat_deadline_s", "the lists of zones if all gateways start at once", delayed),
-        Bound("feed_consumers_max", f"consumers of {VOTERS} voters", VOTERS * places),
-        Bound("connections_max", "connections of the leader", connections),
-        Bound("observers_max", "consumers of voters and observers", (VOTERS + REGISTRY.observers_max) * places),
-        Bound("ZONES_MAX", "zones", ZONES_MAX),
-    ]
-
-
 # -- distance -----------------------------------------------------------------------------------------------------
 
 
@@ -180,7 +99,5 @@ class Figures:
     """All that a run has measured. `sizes` ascend; `create_bytes` is what one create adds to the log."""
 
     sizes: Sequence[Size]
-    costs: GatewayCosts
-    crowds: Sequence[Crowd]
     distances: Sequence[Distance]
     create_bytes: float

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Sequence
 
 from ops.bench.scale import model
 from ops.bench.scale.model import Bound, Figures, Size
-from ops.bench.targets import LEADER_CORES_MAX
 
 _SECONDS = ((3600.0, "h"), (60.0, "min"), (1.0, "s"), (1e-3, "ms"), (1e-6, "µs"))
 _BYTES = ((2.0**30, "GiB"), (2.0**20, "MiB"), (2.0**10, "KiB"), (1.0, "B"))
@@ -32,10 +31,6 @@ def _time(seconds: float) -> str:
 
 def _size(count: float) -> str:
     return _in_units(count, _BYTES)
-
-
-def _cores(share: float) -> str:
-    return f"{share:.3f}"
 
 
 _TOTALS: dict[str, tuple[str, Callable[[float], str]]] = {
@@ -71,29 +66,6 @@ def _images(measured: Sequence[Size]) -> list[str]:
     ]
 
 
-def _gateways(figures: Figures) -> list[str]:
-    costs = figures.costs
-    units = (
-        ("no work: ticks, and heartbeats to the followers", f"{_cores(costs.idle_cores)} core"),
-        ("one create", _time(costs.write_s)),
-        ("one heartbeat of a gateway", _time(costs.heartbeat_s)),
-        ("one change for one feed consumer, at its peer", _time(costs.feed_write_s)),
-        ("one zone in the list of all zones", _time(costs.listed_zone_s)),
-        ("connections for each gateway", rounded(costs.connections_per_gateway)),
-    )
-    crowds = (
-        (f"{crowd.gateways:,}", _cores(crowd.leader_cores), _cores(crowd.follower_cores), _time(crowd.lag_s))
-        for crowd in figures.crowds
-    )
-    return [
-        "### Gateways",
-        f"One gateway in each zone, and {model.RATE:g} creates per second in total. Loads are in cores.",
-        _table(("at the leader (measured)", "cost"), units),
-        _table(("gateways (measured)", "leader", "busier follower", "from a change to the gateways, median"), crowds),
-        _bounds(model.gateway_bounds(costs), "gateways"),
-    ]
-
-
 def _distance(figures: Figures, clients: int) -> list[str]:
     distances = figures.distances
     ceilings = [model.ceiling_per_s(one.round_trip_ms / 1000, figures.create_bytes) for one in distances]
@@ -118,19 +90,15 @@ def _distance(figures: Figures, clients: int) -> list[str]:
 
 
 def verdict(figures: Figures) -> str:
-    """One line: the first bounds, and the load of the most gateways that were measured."""
-    images, gateways = model.first(model.image_bounds(figures.sizes)), model.first(model.gateway_bounds(figures.costs))
-    crowd, far = figures.crowds[-1], figures.distances[-1]
-    target = "met" if crowd.leader_cores <= LEADER_CORES_MAX else "missed"
+    """One line: the first bound of images, and the cost of the longest distance."""
+    images, far = model.first(model.image_bounds(figures.sizes)), figures.distances[-1]
     return (
-        f"scale: the first bounds are at {rounded(images.at)} images ({images.name}) and {rounded(gateways.at)} "
-        f"gateways ({gateways.name}); a create takes {_time(far.write_s)} at {far.round_trip_ms} ms between peers; "
-        f"{crowd.gateways} gateways take {crowd.leader_cores:.2f} core at the leader "
-        f"(target {LEADER_CORES_MAX}: {target})"
+        f"scale: the first bounds are at {rounded(images.at)} images ({images.name}); "
+        f"a create takes {_time(far.write_s)} at {far.round_trip_ms} ms between peers"
     )
 
 
 def tables(figures: Figures, origin: str, clients: int) -> str:
     """Markdown that begins with `origin` and ends with the verdict."""
-    parts = [origin, *_images(figures.sizes), *_gateways(figures), *_distance(figures, clients), verdict(figures)]
+    parts = [origin, *_images(figures.sizes), *_distance(figures, clients), verdict(figures)]
     return "\n\n".join(parts) + "\n"

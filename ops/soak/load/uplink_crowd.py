@@ -1,4 +1,4 @@
-"""A worker with many simulated gateways: `python -m ops.soak.load.uplink_crowd ZONES CONFIG...`.
+"""A worker with many simulated gateways: `python -m ops.soak.load.uplink_crowd ZONES CONFIG AUTHORITY NUMBER...`.
 
 Each is a gateway's real uplink, with default limits and its own certificate, and asks of the registry what a gateway
 asks. It has no database: it counts the changes that it gets. Requests are {"do": a method of `Crowd`, **arguments}.
@@ -15,6 +15,7 @@ import sys
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from itertools import count, cycle
 from pathlib import Path
 from typing import Any, TypeVar
@@ -22,6 +23,7 @@ from typing import Any, TypeVar
 import uvloop
 
 from ops.soak.images import image
+from raftreg import certificates
 from raftreg.backoff import Backoff
 from raftreg.protocol import wire
 from zonegw.config import gateway as config
@@ -121,7 +123,7 @@ class Simulated:
         await self.uplink.revocations()
 
     async def backup(self) -> None:
-        """Four requests: a new image, its data, a delete as of the oldest backup, and the confirmation of that."""
+        """A new image and its data; a delete as of the oldest backup, the check of its data, and the confirmation."""
         async with self._writing:
             number, zone = self._number, self._settings.zone
             self._number += 1
@@ -140,6 +142,7 @@ class Simulated:
             await self._write({"op": "create_image", **fields})
             await self._write({"op": "update_image", "image": named, "set": data, "add_locations": [place]})
             await self._write({"op": "delete_image", "image": named})
+            await self._again(lambda: self.uplink.images_with_data([fields["uuid"]]))
             await self._again(lambda: self.uplink.confirm_deletions([number]))
 
     async def _write(self, command: dict[str, Any]) -> None:
@@ -194,8 +197,28 @@ class Crowd:
         return found
 
 
-async def _serve(zones: int, files: Sequence[str]) -> None:
-    gateways = [Simulated(config.load(Path(file)), zones) for file in files]
+def names_of(number: int) -> tuple[str, str, str]:
+    """Zone, gateway and endpoint. No one connects to that."""
+    return f"site{number}", f"gw{number}", f"https://gw{number}.example:9293"
+
+
+def _settings(template: config.Config, authority: certificates.Authority, number: int) -> config.Config:
+    """Its files are not synced, unlike those of `raftreg init`."""
+    assert template.tls is not None
+    zone, gateway, endpoint = names_of(number)
+    directory = template.data_dir / gateway
+    directory.mkdir(parents=True)
+    made = certificates.make(authority, certificates.Subject(gateway, "gateway", zone), ())
+    tls = replace(template.tls, cert=directory / "cert.pem", key=directory / "key.pem")
+    tls.cert.write_bytes(made.pem)
+    tls.key.touch(0o600)
+    tls.key.write_bytes(certificates.key_pem(made.key))
+    return replace(template, zone=zone, gateway=gateway, advertise=endpoint, data_dir=directory, tls=tls)
+
+
+async def _serve(zones: str, file: str, authority_dir: str, *numbers: str) -> None:
+    template, authority = config.load(Path(file)), certificates.load_authority(Path(authority_dir))
+    gateways = [Simulated(_settings(template, authority, int(number)), int(zones)) for number in numbers]
     # A collection would stop all gateways at once, for as long as all of theirs together.
     gc.disable()
     async with asyncio.TaskGroup() as tasks:
@@ -209,5 +232,6 @@ async def _serve(zones: int, files: Sequence[str]) -> None:
 
 
 if __name__ == "__main__":
-    logging.basicConfig(level=logging.ERROR)
-    uvloop.run(_serve(int(sys.argv[1]), sys.argv[2:]))
+    os.nice(10)  # real gateways take no processor from the peers
+    logging.disable()  # uvloop logs an error for each connection that is closed while it receives
+    uvloop.run(_serve(*sys.argv[1:]))

@@ -22,10 +22,9 @@ from ops.measure.driver import drive
 from ops.measure.worker import Worker, ready
 from ops.soak import peers
 from ops.soak.images import client
-from ops.soak.load.uplink_crowd import CHANGES_PER_BACKUP
+from ops.soak.load.uplink_crowd import CHANGES_PER_BACKUP, names_of
 from ops.soak.outcome import Outcome
 from raftreg.client.requests import KEEPALIVE_S
-from zonegw.config import gateway as config
 from zonegw.sync.zones import FEED_TRUSTED_PERIODS
 
 ZONES, COMPUTED_ZONES, PROCESSES = 1000, 5000, 2
@@ -41,11 +40,10 @@ async def run(zones: int = ZONES, backups_s: float = BACKUPS_S, rest_s: float = 
     if sys.platform != "linux":
         outcome.skipped = "the processor time of other processes is read as on Linux"
         return outcome
-    names = {f"gw{number}": f"site{number}" for number in range(zones)}
-    async with peers.running(gateways=names, gateways_run=False) as cluster:
-        cursor = await _register(cluster, names)
-        files = [cluster.wiring.gateway_dir(name) / "zonegw.toml" for name in names]
-        shares = [files[place::PROCESSES] for place in range(min(PROCESSES, zones))]
+    async with peers.running(gateways={"template": "template"}, gateways_run=False) as cluster:
+        cursor = await _register(cluster, zones)
+        files = cluster.wiring.gateway_dir("template") / "zonegw.toml", cluster.wiring.registry
+        shares = [(*files, *range(place, zones, PROCESSES)) for place in range(min(PROCESSES, zones))]
         async with ready([Worker("ops.soak.load.uplink_crowd", zones, *share) for share in shares]) as crowds:
             steps = _Steps(outcome, cluster, crowds)
             await steps.start(cursor)
@@ -54,15 +52,10 @@ async def run(zones: int = ZONES, backups_s: float = BACKUPS_S, rest_s: float = 
     return outcome
 
 
-async def _register(cluster: Cluster, names: dict[str, str]) -> str:
+async def _register(cluster: Cluster, zones: int) -> str:
     """Leave the registry as an earlier run of the gateways would; return its cursor."""
     async with client(cluster) as registry:
-
-        async def register(name: str) -> None:
-            settings = config.load(cluster.wiring.gateway_dir(name) / "zonegw.toml")
-            await registry.register_gateway(names[name], name, settings.advertise or "")
-
-        await drive([register] * 16, iter(names))
+        await drive([lambda number: registry.register_gateway(*names_of(number))] * 16, iter(range(zones)))
         await registry.raise_level()
         return str((await registry.request("GET", "bootstrap", params={"limit": 1}))["start"])
 

@@ -75,7 +75,11 @@ async def test_a_gateway_stays_with_followers_whoever_leads_until_it_is_revoked(
             await operator.transfer_leadership(await settled(1))
             follower = await settled(2)
             await operator.raise_level()
+            gateway.endpoints.slack_s, answered = 1, {}
+            await gateway.request("POST", "zones/ams/deletions", body={"numbers": [1]}, safe=True, answered=answered)
+            assert answered["X-Raftreg-Peer"] != answered["X-Raftreg-Leader"]
             await cluster.stop(follower)
+            assert await gateway.confirm_deletions("ams", [1]) == 0
             await settled(3)
         await operator.revoke(Revocation.make(certificates.load_authority(cluster.directory), "gateway", "ams-1"))
         with pytest.raises(errors.CertificateRevoked):

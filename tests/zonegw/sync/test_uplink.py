@@ -12,6 +12,7 @@ import pytest
 from raftreg import errors
 from raftreg.client.client import Client
 from tests.harness.gateway import settings
+from zonegw.config.limits import Limits
 from zonegw.sync.uplink import Uplink
 
 
@@ -100,3 +101,28 @@ async def test_a_heartbeat_has_time_for_a_new_connection(
     finally:
         probing.cancel()
     assert deadlines[1] == pytest.approx(deadline_s)
+
+
+@pytest.mark.parametrize(("zones", "takes_s", "waits_s"), [(249, 5, []), (1000, 0.1, []), (1000, 5, [40, 40])])
+async def test_only_a_gateway_that_finds_a_large_registry_crowded_delays_its_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, zones: int, takes_s: float, waits_s: list[float]
+) -> None:
+    knocks, waited = [], []
+
+    class Crowded(Restored):
+        async def request(self, method: str, path: str, **_options: Any) -> Any:
+            if path == "/healthcheck":
+                knocks.append(takes_s)
+            return {"digest": "same", "directory": None}
+
+    async def sleep(seconds: float) -> None:
+        waited.append(seconds)
+
+    uplink = Uplink(replace(settings(tmp_path), limits=Limits()), Crowded())
+    uplink.expect_zones(zones)
+    with monkeypatch.context() as patch:
+        patch.setattr("zonegw.sync.uplink.age_now", lambda: sum(knocks))
+        patch.setattr("random.uniform", max)
+        patch.setattr("asyncio.sleep", sleep)
+        await asyncio.gather(uplink.directory("same"), uplink.directory("same"))
+    assert (len(knocks), waited) == (zones >= 250, waits_s)

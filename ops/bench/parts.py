@@ -229,7 +229,7 @@ async def _longest_get_ms(disk: Disturbances, plan: Plan, figures: Figures) -> t
 
 
 async def backups(plan: Plan, figures: Figures) -> None:
-    outcome = await many_zones.run(plan.zones, plan.backups_s, 3 * plan.backups_s)
+    outcome = await many_zones.run(plan.zones, plan.backups_s, plan.backups_s)
     # A leader that got less than the whole load would look too good.
     figures.problems += outcome.problems + [
         missed for missed in outcome.slow if not missed.startswith("the leader took")

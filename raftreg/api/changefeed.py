@@ -41,7 +41,7 @@ Write = Callable[[bytes], Awaitable[None]]
 _WOKEN_AT_ONCE = 32
 # How late a heartbeat may be.
 _TICK_S = 0.1
-_LATEST_BYTES_MAX, _LATEST_MAX = 65_536, 256
+_LATEST_BYTES_MAX, _LATEST_MAX = 131_072, 128
 # Chunks in one loop iteration for consumers that lag. After an outage, thousands do.
 _CATCHING_UP_AT_ONCE = 8
 
@@ -107,6 +107,7 @@ class Feed:
     def __init__(self, reads: FeedReads, *, epoch: int, limits: Limits) -> None:
         self._reads, self._epoch, self._limits = reads, epoch, limits
         self._consumers: set[_Consumer] = set()
+        self._prompt: set[_Consumer] = set()  # the others are quiet: they get changes with their heartbeats
         self._places = Shares(limits.feed_consumers_max)
         self._encoded = {as_msgpack: _Encoded(limits.feed_encoded_max_bytes // 2) for as_msgpack in (False, True)}
         self._newest: int | None = None
@@ -135,14 +136,14 @@ class Feed:
         self._newest = None
         self._latest.clear()
         self._news = True
-        if self._waking is None and self._consumers:
+        if self._waking is None and self._prompt:
             self._waking = asyncio.get_running_loop().create_task(self._wake())
 
     async def _wake(self) -> None:
         """Wake some consumers at a time, at a limited rate. Many consumers thus get several changes in one write."""
         while self._news:
             self._news = False
-            consumers = list(self._consumers)
+            consumers = list(self._prompt)
             for first in range(0, len(consumers), _WOKEN_AT_ONCE):
                 woken = consumers[first : first + _WOKEN_AT_ONCE]
                 for consumer in woken:
@@ -201,6 +202,8 @@ class Feed:
         self._places.take(caller)
         consumer = _Consumer(self, after.revision, as_msgpack, wanted, own)
         self._consumers.add(consumer)
+        if not wanted.quiet:
+            self._prompt.add(consumer)
         if self._ticker is None:
             self._tick()
         try:
@@ -209,6 +212,7 @@ class Feed:
             await write(_encode({"type": "error", **gone.to_wire()}, as_msgpack))
         finally:
             self._consumers.discard(consumer)
+            self._prompt.discard(consumer)
             self._places.give_back(caller)
 
     @property

@@ -26,6 +26,9 @@ REST_MAX_S = 8.0
 """The longest delay until an endpoint that failed is measured again. The delay doubles with each failure."""
 MEASURED_S = 15.0
 """Interval between measurements of an endpoint."""
+STAY_S = 30.0
+"""For each second of slack, how long a client keeps a fit endpoint at least. In a crowd, round-trip times are mostly
+waiting, and each move adds handshakes to it."""
 RISE = 0.25
 """Weight of a new round-trip time that is longer than the known one, since most of those are noise. A shorter one
 replaces the known one."""
@@ -78,6 +81,7 @@ class Endpoints:
         self._spares_leader = spares_leader
         self.leader: str | None = None  # as last reported
         self.slack_s = 0
+        self._stays_until = float("-inf")
 
     def learn(self, voters: Sequence[str]) -> None:
         """Use the present voters: NAME if it is where the configuration says, NAME=URL if it is there and nowhere else,
@@ -121,6 +125,8 @@ class Endpoints:
         """Return the nearest healthy endpoint that is not in `asked`. It does not change for a small gain."""
         candidates = self._candidates(self.readers(), asked)
         if self._spares_leader and (spread := self._spread(candidates)) is not None:
+            if self.slack_s and self._clock() >= self._stays_until:
+                self._stays_until = self._clock() + self.slack_s * STAY_S * random.uniform(1, 3)
             self._near = spread
             return spread
         measured = [endpoint for endpoint in candidates if endpoint.rtt_s is not None]
@@ -133,8 +139,10 @@ class Endpoints:
         """Return the choice of a client that spares the leader; None if no endpoint is known to be fit."""
         others = [one for one in candidates if self.leader is None or one.name != self.leader]
         measured = [one for one in others if one.rtt_s is not None]
+        untried = [one for one in others if one.measure_at == float("-inf")]
+        if self._clock() < self._stays_until and (self._near in measured or self._near in untried):
+            return self._near
         if not measured:
-            untried = [one for one in others if one.measure_at == float("-inf")]
             fit = untried or [one for one in candidates if self._is_spared(one)]
             return min(fit, key=lambda one: one.rank, default=None)
         best_s = min(map(_distance, measured))

@@ -337,7 +337,7 @@ class Requests:
         connect_s = max(self._connect_s, FAR_CONNECT_S) if is_far else self._connect_s
         slack_s = self.endpoints.slack_s
         return aiohttp.ClientTimeout(
-            total=None, sock_connect=connect_s + 2 * slack_s, sock_read=read_s and read_s + min(slack_s, 1)
+            total=None, sock_connect=connect_s + 2 * slack_s, sock_read=read_s and read_s + slack_s
         )
 
     async def _exchange(self, attempt: Attempt, endpoint: Endpoint, headers: dict[str, str]) -> Document:

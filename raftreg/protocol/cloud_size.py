@@ -16,8 +16,8 @@ def slack_s(zones: int) -> int:
 
 
 def start_spread_s(slack: int) -> float:
-    """Return the time over which gateways spread their start if they find the registry crowded: 40 ms for a zone."""
-    return 10.0 * slack
+    """Return the time over which gateways spread their start if they find the registry crowded: 60 ms for a zone."""
+    return 15.0 * slack
 
 
 def pause_s(zones: int, lease_s: float) -> float:

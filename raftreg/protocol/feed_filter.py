@@ -41,7 +41,8 @@ class FeedFilter:
     A filter with a `zone` is that of a gateway which learns its tenants, and may have none yet. It also matches images
     without an owner, and those that the zone has created, has data of, or is to get by a rule.
 
-    With `quiet`, the feed may leave out changes of leases, sessions and blocks. Older peers ignore its header.
+    With `quiet`, the feed may leave out changes of leases, sessions and blocks, and sends the others together
+    with its next heartbeat. Older peers ignore its header.
     """
 
     kinds: frozenset[str] = frozenset()

@@ -6,6 +6,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from functools import partial
+from itertools import count
 
 import pytest
 
@@ -14,6 +16,8 @@ from chaos.cluster.cluster import Cluster
 from raftreg.certificates import api_client_context
 from raftreg.client.client import Client
 from raftreg.protocol import wire
+from raftreg.protocol.zone_report import ZoneReport
+from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.registry import Answer, until
 from tests.system.conftest import MakeCluster, asking, started
 
@@ -60,7 +64,7 @@ async def test_a_far_observer_answers_all_reads_and_refuses_writes(make_cluster:
 
 
 @pytest.mark.slow
-async def test_an_observer_s_feed_and_bootstrap_come_from_its_own_state(make_cluster: MakeCluster) -> None:
+async def test_an_observer_s_feed_bootstrap_and_heartbeats_come_from_its_own_state(make_cluster: MakeCluster) -> None:
     cluster = await started(make_cluster, proxied=True, gateways={}, observers=("ams",))
     async with voters(cluster) as registry, asking(cluster, "ams") as ask:
         await registry.create_image(attributes={"name": "one"})
@@ -74,6 +78,23 @@ async def test_an_observer_s_feed_and_bootstrap_come_from_its_own_state(make_clu
                     if message["type"] == "change":
                         assert message["revision"] == int(chunk["start"].partition(".")[2]) + 1
                         break
+        await registry.register_gateway("ams", "ams-1", "")
+        urls = [cluster.url("ams"), cluster.url(await asyncio.to_thread(cluster.wait_leader))]
+        async with Client(urls, ssl=cluster.client_context(), spares_leader=True) as gateway:
+            beat = partial(gateway.heartbeat, "ams", "ams-1", level=FEATURE_LEVEL)
+            await beat()
+            depths, relayed = count(1), set()
+
+            async def leader_has_a_relayed_report() -> bool:
+                report = ZoneReport(state="online", every_s=1, queue_depth=next(depths))
+                if (await beat(report=report, relay=True)).get("relay") == "observer":
+                    relayed.add(report.queue_depth)
+                (zone,) = (await registry.request("GET", "activity"))["zones"]
+                return (zone["report"] or {}).get("queue_depth") in relayed
+
+            await until(leader_has_a_relayed_report)
+            gateway.misses_voters = True
+            assert (await beat(relay=True)).get("relay") != "observer"
 
 
 @pytest.mark.slow

@@ -234,7 +234,8 @@ class Uplink:
         with _translated():
             zone, gateway = self._config.zone, self._config.gateway
             if not self._registered:
-                await self._client.register_zone(zone)
+                if not self._slack_s:  # the next request registers it too, and a crowd should need few commits
+                    await self._client.register_zone(zone)
                 await self._client.register_gateway(zone, gateway, self._config.advertise or "")
                 self._registered = True
             await self._heartbeat(deadline_s, status and _report(status, self._interval_s()), is_regular=self.up)

@@ -14,6 +14,7 @@ import os
 import sys
 import time
 import uuid
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from itertools import count, cycle
@@ -34,6 +35,7 @@ from zonegw.sync.uplink import Uplink
 
 T = TypeVar("T")
 CHANGES_PER_BACKUP = 3
+_REPORT_S = 10.0
 _BLOCK = 1000
 _LAG_EVERY = 97
 _STATUS = {
@@ -181,12 +183,25 @@ class Crowd:
             await next(self._turn).check()
         return {}
 
+    def _report(self) -> None:
+        states = Counter(
+            "online" if one.is_online else (one.uplink.last_error or "catching up")[:60] for one in self._gateways
+        )
+        print(
+            f"simulated gateways, after {time.process_time():.0f} s of processor: {dict(states.most_common(4))}",
+            file=sys.stderr,
+        )
+
     async def settle(self, changes: int) -> dict[str, Any]:
         """Wait until all are online, have so many changes, and an answer to a heartbeat that was sent from now on.
         Return what happened since the last call."""
         began, gateways = time.monotonic(), self._gateways
-        while not all(one.is_online and one.changes >= changes and one.heard_at > began for one in gateways):  # noqa: ASYNC110 - no event
+        report_at = began + _REPORT_S
+        while not all(one.is_online and one.changes >= changes and one.heard_at > began for one in gateways):
             await asyncio.sleep(0.2)
+            if time.monotonic() >= report_at:
+                report_at += _REPORT_S
+                self._report()
         found = {
             "repeated": sum(one.changes - changes for one in gateways),
             "degraded_s": [until - since for one in gateways for since, until in one.degraded],
@@ -232,6 +247,5 @@ async def _serve(zones: str, file: str, authority_dir: str, *numbers: str) -> No
 
 
 if __name__ == "__main__":
-    os.nice(10)  # real gateways take no processor from the peers
     logging.disable()  # uvloop logs an error for each connection that is closed while it receives
     uvloop.run(_serve(*sys.argv[1:]))

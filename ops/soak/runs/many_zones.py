@@ -1,7 +1,7 @@
 """`zones`: what N zones (1,000) cost three peers with default settings, and what follows for 5,000.
 
-The gateways are simulated (`ops.soak.load.uplink_crowd`). All start at the same moment. They rest until their first
-connections to the leader have ended, take 12 backups per second in total, and then lose a follower. A zone counts as
+The gateways are simulated (`ops.soak.load.uplink_crowd`). All start at the same moment. They rest,
+take 12 backups per second in total, and then lose a follower. A zone counts as
 degraded if its link goes down after it was up. Loads are processor time, in cores.
 """
 
@@ -24,18 +24,17 @@ from ops.soak import peers
 from ops.soak.images import client
 from ops.soak.load.uplink_crowd import CHANGES_PER_BACKUP, names_of
 from ops.soak.outcome import Outcome
-from raftreg.client.requests import KEEPALIVE_S
 from zonegw.sync.zones import FEED_TRUSTED_PERIODS
 
 ZONES, COMPUTED_ZONES, PROCESSES = 1000, 5000, 2
-BACKUPS_S = 30.0
+BACKUPS_S, REST_S = 30.0, 20.0
 DEGRADED_MAX_S = 15.0
 """After the loss of a follower: less than a lease."""
-_STEP_MAX_S = 90.0
+_STEP_MAX_S = 150.0
 _CHECKS = 25
 
 
-async def run(zones: int = ZONES, backups_s: float = BACKUPS_S, rest_s: float = KEEPALIVE_S) -> Outcome:
+async def run(zones: int = ZONES, backups_s: float = BACKUPS_S, rest_s: float = REST_S) -> Outcome:
     outcome = Outcome("zones", {"zones": zones})
     if sys.platform != "linux":
         outcome.skipped = "the processor time of other processes is read as on Linux"

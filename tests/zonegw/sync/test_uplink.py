@@ -103,7 +103,7 @@ async def test_a_heartbeat_has_time_for_a_new_connection(
     assert deadlines[1] == pytest.approx(deadline_s)
 
 
-@pytest.mark.parametrize(("zones", "takes_s", "waits_s"), [(249, 5, []), (1000, 0.1, []), (1000, 5, [40, 40])])
+@pytest.mark.parametrize(("zones", "takes_s", "waits_s"), [(249, 5, []), (1000, 0.1, []), (1000, 5, [60, 60])])
 async def test_only_a_gateway_that_finds_a_large_registry_crowded_delays_its_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, zones: int, takes_s: float, waits_s: list[float]
 ) -> None:

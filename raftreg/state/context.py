@@ -324,6 +324,10 @@ class Context:
         self.head.next_id = first + count
         return first
 
+    def read_layout(self) -> None:
+        """A step of a migration may have changed it."""
+        self.layout = layout_of(self.view, self.head)
+
     def next_revision(self) -> int:
         self.head.revision += 1
         return self.head.revision

@@ -16,7 +16,6 @@ from collections.abc import Callable
 from raftreg.state import first_release, image_rows, tables, to_compact
 from raftreg.state.commands import MIGRATION_ROWS_MAX
 from raftreg.state.context import Context, Refused
-from raftreg.state.indexes import layout_of
 from raftreg.state.schema import LevelRaised, RaiseLevel
 from raftreg.state.tables import MIGRATION, UnknownLevel, pack
 
@@ -50,11 +49,11 @@ def raise_level(ctx: Context, command: RaiseLevel) -> LevelRaised:
     if position is not None:
         head.raising = 1
         ctx.put(MIGRATION, pack(position))
-        ctx.layout = layout_of(ctx.view, head)
+        ctx.read_layout()
         return {"level": head.level, "more": True, "revision": head.revision}
     ctx.delete(MIGRATION)
     head.level, head.raising = wanted, 0
-    ctx.layout = layout_of(ctx.view, head)
+    ctx.read_layout()
     if head.is_first_release:
         head.rules = tables.Rules.LATER
     revision = ctx.next_revision()

@@ -103,7 +103,7 @@ class Waiting:
         if query.visibility in ("public", "community"):
             await self._projects.note(who.project)
         elif query.uuids is not None:
-            await self._named(request, filter(is_uuid, query.uuids))
+            await self._named(request, [uuid for uuid in query.uuids if is_uuid(uuid)])
         elif query.number is not None:
             await self._named(request, [query.number])
         else:

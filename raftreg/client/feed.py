@@ -15,7 +15,7 @@ from raftreg import errors
 from raftreg.backoff import Backoff
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.requests import RETRY_MAX_S, RETRY_MIN_S, Document, Requests, error_of, query_of
-from raftreg.protocol import wire
+from raftreg.protocol import cloud_size, wire
 from raftreg.protocol.feed_filter import ALL, FeedFilter
 from raftreg.protocol.feed_messages import FeedMessage
 from raftreg.state.schema import Image
@@ -98,7 +98,8 @@ class FeedRequests(Requests):
                 async for message in images:
                     yield message
         feed = _Position(wire.parse_cursor(after), wanted)
-        backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S, jitter=True)
+        slack_s = self.endpoints.slack_s
+        backoff = Backoff(RETRY_MIN_S + slack_s, RETRY_MAX_S + cloud_size.start_spread_s(slack_s), jitter=True)
         outdated: set[str] = set()  # peers that were left in an older epoch
         while True:
             endpoint = self.nearest(outdated)
@@ -121,7 +122,7 @@ class FeedRequests(Requests):
                 endpoint.may_be_far |= isinstance(error, aiohttp.ConnectionTimeoutError)
                 self.endpoints.avoid(endpoint)
                 outdated.clear()  # they may have joined the new epoch since
-            await asyncio.sleep(backoff.next_s() * (1 + self.endpoints.slack_s))
+            await asyncio.sleep(backoff.next_s())
 
     async def _fill(self, after: str, wanted: FeedFilter, known: FeedFilter) -> AsyncGenerator[FeedMessage, None]:
         """Yield the images that `wanted` includes and `known` does not. After an error it starts again."""

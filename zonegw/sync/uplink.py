@@ -55,6 +55,8 @@ the gateway is live."""
 _VERDICTS = (errors.BadRequest, errors.TooLarge, errors.Forbidden, errors.NotFound, errors.Conflict)
 _MALFORMED = (errors.BadRequest, errors.TooLarge)
 
+_DOUBLINGS_MAX = 8
+
 _REPORTED = ("staleness_s", "queue_depth", "parked", "runway_s", "ids_on_hand")
 _REPORTED_BYTES = ("dedup_uploaded_bytes", "dedup_stored_bytes", "copied_image_bytes", "copied_link_bytes")
 
@@ -217,8 +219,17 @@ class Uplink:
                 if isinstance(error, RegistryRefused) and error.code == errors.GatewayRetired.code:
                     self._report_retired()
                 self._settle(str(error) or "no answer in time")
-            # Zones that started together get out of step.
-            await asyncio.sleep(self._interval_s() * (random.uniform(0.8, 1) if self._slack_s else 1))
+            await asyncio.sleep(self._next_beat_s())
+
+    def _next_beat_s(self) -> float:
+        """In a large cloud zones get out of step, and back off while their link is down: their attempts alone would
+        keep a registry overloaded."""
+        if not self._slack_s:
+            return self._interval_s()
+        if self.up:
+            return self._interval_s() * random.uniform(0.8, 1)
+        doublings = min(self._failures - self._limits.heartbeat_failures_max, _DOUBLINGS_MAX)
+        return random.uniform(0.5, 1) * min(self._slack_s << doublings, cloud_size.start_spread_s(self._slack_s))
 
     def _interval_s(self) -> float:
         return max(self._limits.heartbeat_interval_s, self._pause_s)
@@ -339,7 +350,8 @@ class Uplink:
 
     async def directory(self, known: str | None) -> Directory:
         """The zones by name, with the endpoints of their gateways, unless `known` is still their digest."""
-        await self._turn_to_start()
+        if self._slack_s and not self.up:
+            raise RegistryAway("in a large cloud, the zones are read once the link is up")
         with _translated():
             return await self._client.directory(known)
 

@@ -113,7 +113,9 @@ async def test_only_a_gateway_that_finds_a_large_registry_crowded_delays_its_sta
         async def request(self, method: str, path: str, **_options: Any) -> Any:
             if path == "/healthcheck":
                 knocks.append(takes_s)
-            return {"digest": "same", "directory": None}
+
+        async def revocations_of_all(self, deadline_s: float, **_options: Any) -> Any:
+            return []
 
     async def sleep(seconds: float) -> None:
         waited.append(seconds)
@@ -124,5 +126,33 @@ async def test_only_a_gateway_that_finds_a_large_registry_crowded_delays_its_sta
         patch.setattr("zonegw.sync.uplink.age_now", lambda: sum(knocks))
         patch.setattr("random.uniform", max)
         patch.setattr("asyncio.sleep", sleep)
-        await asyncio.gather(uplink.directory("same"), uplink.directory("same"))
+        await asyncio.gather(uplink.revocations(), uplink.revocations())
     assert (len(knocks), waited) == (zones >= 250, waits_s)
+
+
+@pytest.mark.parametrize(("zones", "pauses_s"), [(249, [0.5] * 5), (1000, [8, 16, 32, 60, 60])])
+async def test_only_in_a_large_cloud_a_gateway_backs_off_while_its_link_is_down(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, zones: int, pauses_s: list[float]
+) -> None:
+    waited = []
+
+    class Away(Restored):
+        async def request(self, *_arguments: Any, **_options: Any) -> Any:
+            raise errors.Unreachable("no answer")
+
+        heartbeat = request
+
+    async def sleep(seconds: float) -> None:
+        waited.append(seconds)
+        if len(waited) == len(pauses_s):
+            raise EOFError
+
+    uplink = Uplink(replace(settings(tmp_path), limits=Limits()), Away())
+    uplink.expect_zones(zones)
+    with monkeypatch.context() as patch:
+        patch.setattr("zonegw.sync.uplink.age_now", lambda: 0)
+        patch.setattr("random.uniform", max)
+        patch.setattr("asyncio.sleep", sleep)
+        with pytest.raises(EOFError):
+            await uplink.probe()
+    assert waited == pauses_s

@@ -2,22 +2,29 @@
 
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from dataclasses import replace
 from functools import wraps
 from typing import Protocol
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
+from zonegw.api import v1_query
 from zonegw.api.context import IS_STALE, identity
 from zonegw.database import learnt
-from zonegw.errors import Unavailable
+from zonegw.errors import BadRequest, Degraded, Unavailable
 from zonegw.images.images import Images, is_uuid
-from zonegw.images.query import parse_query
+from zonegw.images.pages import read_page
+from zonegw.images.query import ListQuery, parse_query
 
-# "partial": an administrator's list has only the images that this zone holds.
+# "partial": an administrator's search has only the images that this zone holds.
 CATALOGUE_HEADER = "X-Zonegw-Catalogue"
 _IS_PARTIAL = web.RequestKey("is_partial", bool)
 _NUMBER_DIGITS_MAX = 15
+_NOT_ALL = (
+    "this zone holds the images of some projects only, so it can't search those of all: give a project (--project, "
+    "owner=), ask for public images (--public, visibility=public), name the image by its ID, or use another zone"
+)
 
 Wait = Callable[[web.Request], Awaitable[None]]
 
@@ -48,7 +55,7 @@ class Waiting:
             if learnt.is_partial(read) and not request.get(IS_STALE):
                 if catalogue.position(read) is not None:
                     await wait(request)
-                elif wait in (self._list, self._list_v2):  # the first images may arrive before the handler looks
+                elif wait in (self._list_v1, self._list_v2):  # the first images may arrive before the handler looks
                     self._images.require_catalogue(read)
             response = await handler(request)
             if _IS_PARTIAL in request:
@@ -59,7 +66,7 @@ class Waiting:
 
     def _wait_for(self, method: str, path: str) -> Wait | None:
         if path in ("/v2/images", "/v1/", "/v1/images", "/v1/images/detail"):
-            return self._create if method == "POST" else self._list_v2 if path == "/v2/images" else self._list
+            return self._create if method == "POST" else self._list_v2 if path == "/v2/images" else self._list_v1
         if "{id" in path and path.startswith(("/v2/images/", "/v1/images/", "/v2/stores/", "/v2/cache/")):
             return self._image
         if path.startswith("/v1/shared-images/"):
@@ -107,16 +114,37 @@ class Waiting:
         elif query.number is not None:
             await self._named(request, [query.number])
         else:
-            await self._list(request)
+            await self._list(request, query)
 
-    async def _list(self, request: web.Request) -> None:
-        is_admin = identity(request).is_admin
-        if is_admin and "owner" in request.query:
-            await self._projects.require([self._images.projects.inward(request.query.getall("owner")[-1])])
-            return
-        await self._own(request)
-        if is_admin:
-            request[_IS_PARTIAL] = True
+    async def _list_v1(self, request: web.Request) -> None:
+        pairs = self._images.projects.query(request.query.items())
+        await self._list(request, v1_query.parse(pairs, identity(request), self._images.limits))
+
+    async def _list(self, request: web.Request, query: ListQuery) -> None:
+        if not identity(request).is_admin or query.as_project:
+            await self._own(request)
+        elif query.owner is not None:
+            await self._projects.require([query.owner])
+        else:
+            await self._of_all_projects(request, query)
+
+    async def _of_all_projects(self, request: web.Request, query: ListQuery) -> None:
+        """Clients show no headers, so a part would pass for the whole. Only the searches that servers depend on are
+        answered: for an image by its name, and Nova's for the backups of a server."""
+        is_for_server = "instance_uuid" in dict(query.properties)
+        if not is_for_server and query.name is None:
+            raise BadRequest(_NOT_ALL)
+        with suppress(Degraded):
+            await self._own(request)
+        if not is_for_server and not await self._finds_any(request, query):
+            raise BadRequest(_NOT_ALL)
+        request[_IS_PARTIAL] = True
+
+    async def _finds_any(self, request: web.Request, query: ListQuery) -> bool:
+        who = identity(request)
+        async with self._images.turns.listing(who.project):
+            page = await read_page(self._images, who, replace(query, limit=1, marker=None, marker_number=None))
+        return bool(page.images or page.next_marker)
 
     async def _shared(self, request: web.Request) -> None:
         who, member = identity(request), self._images.projects.inward(request.match_info["member"])

@@ -42,7 +42,8 @@ class HeldProjects:
             if looks % _LOOKS == 0 and not await self._step(LearnProjects(lacking)):
                 raise Degraded(
                     "this zone does not hold the project's images yet, and can't reach the registry now. Public images "
-                    "(visibility=public) and those made here can be used; for others, try again when it is back"
+                    "(list them with --public, or visibility=public) and those made here can be used by their ID; for "
+                    "others, try again when it is back"
                 )
             if now() > end:
                 raise Unavailable("this zone is still receiving the project's images: try again")

@@ -72,7 +72,12 @@ async def test_a_zone_holds_global_images_its_own_and_those_of_the_projects_that
         assert await zone.names("?owner=", user="root") == []
         for missing in ("/v1/images/0", "/v1/images/999999", "/v2/images/AAAAAAAA-0000-0000-0000-000000000000"):
             assert await zone.status("GET", missing, user="root") == 404
-        async with zone.ask("GET", "/v2/images", user="root") as answer:
+        for path in ("/v2/images", "/v2/images?name=elsewhere", "/v2/images?tag=a", "/v1/images?is_public=none"):
+            async with zone.ask("GET", path, user="root") as answer:
+                assert (answer.status, "some projects only" in await answer.text()) == (400, True)
+        assert await zone.status("GET", "/v1/images", user="root") == 200
+        assert await zone.names(f"?name=y&marker={y['uuid']}", user="root") == []
+        async with zone.ask("GET", "/v2/images?name=y", user="root") as answer:
             assert answer.headers["X-Zonegw-Catalogue"] == "partial"
         assert (await zone.get("/zonegw/v1/status"))["learnt_projects"] == 6
 
@@ -88,13 +93,16 @@ async def test_cut_off_an_unknown_project_boots_and_backs_up_but_gets_no_list(cl
     await cluster.stop("a")
     async with running(tmp_path / "fra", registry=cluster, learns=True, **QUICK) as zone:
         assert await zone.names() == ["of alice", "public"]
-        for path in ("/v2/images", "/v1/images/detail", "/v2/info/usage", private["self"]):
+        for path in ("/v2/images?owner=other", "/v1/images/detail", "/v2/info/usage", private["self"]):
             for user in ("bob", "root"):
                 async with zone.ask("GET", path, user=user) as answer:
                     assert (answer.status, "does not hold" in await answer.text()) == (503, True)
         assert await zone.status("GET", public["self"], user="bob") == 200
         assert await zone.names("?visibility=public", user="bob") == ["public"]
-        backup = await zone.create_active(b"bytes", user="bob", name="backup")
+        backup = await zone.create_active(b"bytes", user="bob", name="backup", instance_uuid="server")
+        assert [await zone.status("GET", "/v2/images", user=user) for user in ("bob", "root")] == [503, 400]
+        assert await zone.names("?instance_uuid=server", user="root") == ["backup"]
+        assert await zone.names("?name=public", user="root") == ["public"]
         recovery.from_survivor(stored_peer.below(cluster.directory / "a")[0], id_floor=None, now_us=1)
         await cluster.start("a")
         await zone.drained()

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 # A disk holds the state, a second one while a snapshot arrives, and the pages that a backup pins.
-_DISK_PARTS = 3
+DISK_PARTS = 3
 # Of a larger file system only this much counts: a hundred million images. Some report petabytes.
 _DISK_MAX_BYTES = 768 << 30
 # A group maps three times the size, and the process needs addresses for other things too.
@@ -41,7 +41,7 @@ class DiskKeys:
         # A wrong value is reported by the reader of the table.
         sizes = {key: min(value, sys.maxsize) for key, value in given.items() if type(value) is int}
         disk = _addressable(min(disk_bytes(directory), _DISK_MAX_BYTES))
-        share = min(disk // _DISK_PARTS, sizes.get(self.map_size, disk) // 2)
+        share = min(disk // DISK_PARTS, sizes.get(self.map_size, disk) // 2)
         soft = sizes.get(self.soft_limit, max(least_soft, share))
         found = {self.soft_limit: soft, self.map_size: max(least_map, disk, _addressable(2 * soft))}
         found |= {key: float(round(getattr(declared, key) * max(1, soft / least_soft))) for key in self.times}

@@ -12,7 +12,6 @@ from ops.bench.scale import __main__ as program
 from ops.bench.scale import model, page
 from ops.bench.scale.model import Distance, Figures, Size
 from raftreg.config import GIB, Limits
-from zonegw.config.limits import Limits as GatewayLimits
 
 
 def size(images: int) -> Size:
@@ -22,13 +21,18 @@ def size(images: int) -> Size:
 
 SIZES = [size(100), size(1000)]
 FAR = Distance(100, 0.11, 0.1, 0.2, writes_per_s=400, reads_per_s=500, batched_per_s=3000)
-FIGURES = Figures(SIZES, [FAR], create_bytes=512)
+FIGURES = Figures(SIZES, [FAR], create_bytes=512, backup=model.BackupBytes(1000, 1500, 50, 300))
 
 
 def test_a_bound_is_met_where_the_computed_size_equals_it() -> None:
     bounds = {bound.name: bound.at for bound in model.image_bounds(SIZES)}
-    assert size(round(bounds["db_soft_limit_bytes"])).database_bytes == Limits().db_soft_limit_bytes
-    assert bounds["store_soft_limit_bytes"] == GatewayLimits().store_soft_limit_bytes / 512
+    assert size(round(bounds["db_soft_limit_bytes"])).database_bytes == 80 * GIB
+    assert bounds["store_soft_limit_bytes"] == 80 * GIB / 512
+
+
+def test_a_year_has_seven_days_of_live_backups_two_that_wait_and_the_rest_in_the_archive() -> None:
+    year = model.after_a_year(FIGURES.backup)
+    assert (year["database"], year["archive files"], year["disk"]) == (27.8e9, 106.8e9, 190.2e9)
 
 
 def test_no_bound_of_images_is_computed_from_a_time() -> None:
@@ -57,7 +61,7 @@ def test_tables_say_what_is_measured_and_end_with_the_verdict() -> None:
     for table in (part for part in text.split("\n\n") if part.startswith("|")):
         head, _, *rows = table.splitlines()
         assert all(re.search("measured|computed", head + row) and row.count("|") == head.count("|") for row in rows)
-    assert text.splitlines()[-1].startswith("scale: the first bounds are at 7,300,000 images (db_soft_limit_bytes)")
+    assert text.splitlines()[-1].startswith("scale: the first bounds are at 83,000,000 images (db_soft_limit_bytes)")
     assert text.endswith("a create takes 110 ms at 100 ms between peers\n")
 
 

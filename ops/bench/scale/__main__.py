@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from chaos.checkout import commit
-from ops.bench import report
+from ops.bench import archive, live_image, report
 from ops.bench.scale import distance, images, page
-from ops.bench.scale.model import Figures
+from ops.bench.scale.model import BackupBytes, Figures
 from ops.measure import runner
 
 
@@ -35,7 +35,12 @@ def measure(plan: Plan) -> Figures:
     distances, create_bytes = runner.run(
         "scale", lambda: distance.measure(plan.round_trips_ms, plan.distance_seconds), fast=True
     )
-    return Figures(sizes, distances, create_bytes)
+    _announce("live and deleted backups", plan.images[-1:])
+    live, (*_, deleted) = live_image.measure(plan.images[-1]), archive.measure(plan.images[-1])
+    backup = BackupBytes(
+        live.total_bytes, deleted["state_bytes_before"], deleted["state_bytes"], deleted["archive_bytes"]
+    )
+    return Figures(sizes, distances, create_bytes, backup)
 
 
 def _announce(what: str, sizes: Sequence[int]) -> None:

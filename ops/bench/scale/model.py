@@ -6,11 +6,13 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from raftreg.capacity.defaults import DISK_PARTS
 from raftreg.config import Limits, Timing
 from zonegw.config.limits import Limits as GatewayLimits
 
 RATE = 12.0
 """Backups per second: a daily one of a million servers."""
+SERVERS, KEPT, DISK_BYTES = 1_000_000, 7, 240 << 30
 REGISTRY, GATEWAY, TIMING = Limits(), GatewayLimits(), Timing()
 
 
@@ -44,19 +46,48 @@ class Size:
     bootstrap_gateway_s: float
 
 
-def image_bounds(measured: Sequence[Size]) -> list[Bound]:
-    """The bounds that images meet. Only bytes are continued beyond the measured sizes: times vary too much."""
+def _continued(measured: Sequence[Size], total: str) -> tuple[float, float]:
+    """A total without images, and for each image. Only bytes are continued beyond the measured sizes: times vary."""
     small, large = measured[0], measured[-1]
+    per_image = (getattr(large, total) - getattr(small, total)) / (large.images - small.images)
+    return getattr(large, total) - per_image * large.images, per_image
 
-    def at(total: str, most: float) -> float:
-        per_image: float = (getattr(large, total) - getattr(small, total)) / (large.images - small.images)
-        return large.images + (most - getattr(large, total)) / per_image if per_image > 0 else math.inf
 
+def image_bounds(measured: Sequence[Size]) -> list[Bound]:
+    """The bounds that live images meet on disks of `DISK_BYTES`."""
+
+    def at(total: str) -> float:
+        fixed, per_image = _continued(measured, total)
+        return (DISK_BYTES / DISK_PARTS - fixed) / per_image if per_image > 0 else math.inf
+
+    disk = f"on a disk of {DISK_BYTES >> 30} GiB"
     return [
-        Bound("db_soft_limit_bytes", "a peer's database", at("database_bytes", REGISTRY.db_soft_limit_bytes)),
-        Bound("map_size_bytes", "a peer's database", at("database_bytes", REGISTRY.map_size_bytes)),
-        Bound("store_soft_limit_bytes", "a gateway's catalogue", at("catalogue_bytes", GATEWAY.store_soft_limit_bytes)),
+        Bound("db_soft_limit_bytes", f"a peer's database {disk}", at("database_bytes")),
+        Bound("store_soft_limit_bytes", f"a gateway's catalogue {disk}", at("catalogue_bytes")),
     ]
+
+
+@dataclass(frozen=True)
+class BackupBytes:
+    """What one backup takes at a peer: live, deleted and `waiting` for the archive, then for ever, and in its files."""
+
+    live: float
+    waiting: float
+    archived: float
+    in_files: float
+
+
+def after_a_year(each: BackupBytes) -> dict[str, float]:
+    """Bytes at a peer when `SERVERS` have made a backup on 365 days, and keep `KEPT`."""
+    waiting_days = REGISTRY.archive_after_s / 86_400
+    archived_days = 365 - KEPT - waiting_days
+    database = {
+        "live images": SERVERS * KEPT * each.live,
+        "deleted images that wait for the archive": SERVERS * waiting_days * each.waiting,
+        "numbers and UUIDs of archived images": SERVERS * archived_days * each.archived,
+    }
+    total, files = sum(database.values()), SERVERS * archived_days * each.in_files
+    return database | {"database": total, "archive files": files, "disk": DISK_PARTS * total + files}
 
 
 # -- distance -----------------------------------------------------------------------------------------------------
@@ -101,3 +132,4 @@ class Figures:
     sizes: Sequence[Size]
     distances: Sequence[Distance]
     create_bytes: float
+    backup: BackupBytes

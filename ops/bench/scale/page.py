@@ -56,13 +56,17 @@ def _name(bound: Bound) -> str:
     return bound.name if " " in bound.name else f"`{bound.name}`"
 
 
-def _images(measured: Sequence[Size]) -> list[str]:
+def _images(measured: Sequence[Size], backup: model.BackupBytes) -> list[str]:
     rows = [[label, *(show(getattr(size, name)) for size in measured)] for name, (label, show) in _TOTALS.items()]
     return [
         "### Images",
         "Times are processor time.",
         _table(("images (measured)", *(f"{size.images:,}" for size in measured)), rows),
         _bounds(model.image_bounds(measured), "images"),
+        _table(
+            (f"a peer after a year of {model.SERVERS:,} servers", "size (computed)"),
+            ((name, _size(count)) for name, count in model.after_a_year(backup).items()),
+        ),
     ]
 
 
@@ -100,5 +104,5 @@ def verdict(figures: Figures) -> str:
 
 def tables(figures: Figures, origin: str, clients: int) -> str:
     """Markdown that begins with `origin` and ends with the verdict."""
-    parts = [origin, *_images(figures.sizes), *_distance(figures, clients), verdict(figures)]
+    parts = [origin, *_images(figures.sizes, figures.backup), *_distance(figures, clients), verdict(figures)]
     return "\n\n".join(parts) + "\n"

@@ -1,8 +1,8 @@
 """`millions`: one peer and one gateway on default settings with N images (7 million), beside a pair with a hundredth.
 
-The phases are: load the peer, back it up, let a new gateway copy it, compare the cost of requests, and restore the
-backup. They take an hour and 50 GB. A run that ended early resumes with its unfinished phase. At the end only the
-figures and logs are left; remove their directory to measure again.
+The peer is loaded. A new gateway copies it, while it is backed up and the backup is restored elsewhere. Then the costs
+of requests are compared. That takes over an hour and 50 GB. A run that ended early resumes with its unfinished phases.
+At the end only figures and logs are left; remove their directory to measure again.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import os
 import shutil
 import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -44,29 +44,39 @@ async def run(images: int = IMAGES, directory: Path = RUN_DIR / "soak") -> Outco
     if sys.platform != "linux":
         return Outcome("millions", skipped="it reads processor times from /proc")
     base = directory / f"millions-{images}"
-    small, large = (
+    small, large, restored = (
         Pair(Cloud(max(SMALL_MIN, count)), Cluster(base / name, peers=(PEER,), gateways={GATEWAY: ZONE}))
-        for name, count in (("small", images // 100), ("large", images))
+        for name, count in (("small", images // 100), ("large", images), ("restored", images))
     )
-    phases: dict[str, Callable[[], Awaitable[Figures]]] = {
-        "small load": lambda: _load(small), "load": lambda: _load(large), "backup": lambda: _back_up(large),
-        "small copy": lambda: _copy(small), "copy": lambda: _copy(large), "costs": lambda: _compare(small, large),
-        "restore": lambda: _restore(large),
-    }  # fmt: skip
     file = base / "figures.json"
     done: dict[str, Figures] = json.loads(file.read_bytes()) if file.exists() else {}
-    for name, phase in phases.items():
+
+    async def phase(name: str, work: Callable[..., Awaitable[Figures]], *pairs: Pair) -> None:
         if name not in done:
             _say(f"{name} begins")
-            began, used_s = time.monotonic(), sum(os.times()[:4])
-            done[name] = await phase()
-            done[name] |= {"s": round(time.monotonic() - began), "cpu_s": round(sum(os.times()[:4]) - used_s)}
+            began, used_s = time.monotonic(), sum(os.times()[:4])  # with the children that have ended
+            found = await work(*pairs)
+            done[name] = {"s": round(time.monotonic() - began), "cpu_s": round(sum(os.times()[:4]) - used_s), **found}
             replace_file(file, json.dumps(done, indent=1))
         _say(f"{name} is done, as {file} records: {done[name]}")
+
+    async def back_up_and_restore() -> None:
+        await phase("backup", _back_up, large)
+        await phase("restore", _restore, large, restored)
+
+    await phase("small load", _load, small)
+    await phase("load", _load, large)
+    if "costs" not in done:
+        async with started(small.cluster, gateways_run=False), started(large.cluster, gateways_run=False):
+            copies = phase("small copy", _copy, small), phase("copy", _copy, large)
+            for failure in await asyncio.gather(*copies, back_up_and_restore(), return_exceptions=True):
+                if failure is not None:  # the others have not lost their work
+                    raise failure
+            await phase("costs", _compare, small, large)
     for pair in (small, large):
         _erase(pair)
-        _backup_file(pair).unlink(missing_ok=True)
-    outcome = Outcome("millions", {"images": large.cloud.images, "beside": small.cloud.images, **done})
+    _backup_file(large).unlink(missing_ok=True)
+    outcome = Outcome("millions", {"images": large.cloud.images, "beside": small.cloud.images, "phases": done})
     for name, cost in done["costs"]["requests"].items():
         outcome.within(cost["ratio"] <= RATIO_MAX, f"{name} costs {cost['ratio']} times as much")
     return outcome
@@ -106,46 +116,50 @@ async def _load(pair: Pair) -> Figures:
 async def _back_up(pair: Pair) -> Figures:
     file = _backup_file(pair)
     file.unlink(missing_ok=True)
-    async with started(pair.cluster, gateways_run=False) as cluster:
-        command = ("backup", "create", file, "--config", cluster.wiring.peer_dir(PEER))
-        await asyncio.to_thread(cluster.raftreg, *command, timeout_s=_COMMAND_MAX_S)
+    command = ("backup", "create", file, "--config", pair.cluster.wiring.peer_dir(PEER))
+    await asyncio.to_thread(pair.cluster.raftreg, *command, timeout_s=_COMMAND_MAX_S)
     return {"bytes": file.stat().st_size}
 
 
-@contextlib.asynccontextmanager
-async def _online(pair: Pair) -> AsyncIterator[Figures]:
-    """Run peer and gateway. The block begins when the gateway is online, and gets its status."""
-    async with started(pair.cluster, gateways_run=False) as cluster:
+async def _online(cluster: Cluster) -> Figures:
+    """Start the gateway unless it has been, and return its status once it is online."""
+    if cluster.processes[GATEWAY].identity is None:
         cluster.start_process(GATEWAY)
-        said = time.monotonic()
-        while (status := await asyncio.to_thread(cluster.gateway_status, GATEWAY) or {}).get("state") != "online":
-            if ended := [process for process in cluster.processes.values() if not process.running]:
-                raise ProcessError(ended[0].ending())
-            if time.monotonic() - said > _SAY_EVERY_S:
-                said = time.monotonic()
-                _say(", ".join(f"{name} {status.get(name)}" for name in ("bulk_copy", "store_used_bytes", "errors")))
-            await asyncio.sleep(1)
-        yield status
+    said = time.monotonic()
+    while (status := await asyncio.to_thread(cluster.gateway_status, GATEWAY) or {}).get("state") != "online":
+        if ended := [process for process in cluster.processes.values() if not process.running]:
+            raise ProcessError(ended[0].ending())
+        if time.monotonic() - said > _SAY_EVERY_S:
+            said = time.monotonic()
+            _say(", ".join(f"{name} {status.get(name)}" for name in ("bulk_copy", "store_used_bytes", "errors")))
+        await asyncio.sleep(1)
+    return status
 
 
 async def _copy(pair: Pair) -> Figures:
-    async with _online(pair) as status:
-        if status["catalogue_images"] != pair.cloud.images or status["quarantined"]:
-            raise RuntimeError(f"the gateway lacks some of {pair.cloud.images} images: {status}")
-        return {"used_bytes": status["store_used_bytes"], "peer_cpu_s": pair.cluster.processes[PEER].cpu_s}
+    status, processes = await _online(pair.cluster), pair.cluster.processes
+    if status["catalogue_images"] != pair.cloud.images or status["quarantined"]:
+        raise RuntimeError(f"the gateway lacks some of {pair.cloud.images} images: {status}")
+    times = {"cpu_s": processes[GATEWAY].cpu_s, "peer_cpu_s": processes[PEER].cpu_s}
+    return {"used_bytes": status["store_used_bytes"], **times}
 
 
 async def _compare(small: Pair, large: Pair) -> Figures:
-    async with _online(small), _online(large):
-        costs = await request_costs.compare(small, large, _say)
-        memory = {name: anonymous_bytes(process) >> 20 for name, process in large.cluster.processes.items()}
+    for pair in (small, large):
+        await _online(pair.cluster)
+    costs = await request_costs.compare(small, large, _say)
+    memory = {name: anonymous_bytes(process) >> 20 for name, process in large.cluster.processes.items()}
     return {"requests": costs, "memory_mib": memory}
 
 
-async def _restore(pair: Pair) -> Figures:
+async def _restore(original: Pair, pair: Pair) -> Figures:
+    """Into a peer with the certificates of the original, at other addresses."""
     cloud, cluster = pair.cloud, pair.cluster
-    _erase(pair)
-    command = ("restore", _backup_file(pair), cluster.wiring.peer_dir(PEER), "--yes")
+    shutil.rmtree(cluster.base, ignore_errors=True)
+    left_out = shutil.ignore_patterns("store", "data", "logs", "cluster.json", "*.backup")
+    shutil.copytree(original.cluster.base, cluster.base, ignore=left_out)
+    cluster.prepare()
+    command = ("restore", _backup_file(original), cluster.wiring.peer_dir(PEER), "--yes")
     await asyncio.to_thread(cluster.raftreg, *command, timeout_s=_COMMAND_MAX_S)
     with stored_peer.opened(config.load(cluster.wiring.peer_dir(PEER))) as store:
         images = tables.read_head(store.view()).images
@@ -159,4 +173,5 @@ async def _restore(pair: Pair) -> Figures:
         status = await registry.status()
     if images != cloud.images or status["errors"]:
         raise RuntimeError(f"the restored registry has {images} images of {cloud.images}: {status}")
+    _erase(pair)
     return {"used_bytes": status["db"]["used_bytes"], "epoch": status["epoch"]}

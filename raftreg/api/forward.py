@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+import time
 
 import aiohttp
 from aiohttp import web
@@ -17,9 +18,11 @@ from raftreg.api import rights
 from raftreg.api.context import Context, format_subject
 from raftreg.causes import cause_of
 from raftreg.listeners.request_log import note, request_id
-from raftreg.protocol import wire
+from raftreg.protocol import cloud_size, wire
 from raftreg.protocol.http_once import send_once
 
+# In a large cloud, all followers pass on the queued writes of gateways at the same moments, so that they share commits.
+_GATHERED, _GATHER_S = ("/operations", "/deletions"), 0.1
 _REQUEST_HEADERS = (
     "Content-Type",
     "Accept",
@@ -69,6 +72,8 @@ class Forwarder:
             raise _refused_by_observer(not_leader, self._context.addresses.api().get(not_leader.leader or ""))
         if self._context.config.api_tls and self._context.caller(request).subject.role not in rights.FORWARDED:
             return self._redirect(request, not_leader)
+        if request.path.endswith(_GATHERED) and cloud_size.slack_s(self._context.leases.zone_count()):
+            await asyncio.sleep(_GATHER_S - time.time() % _GATHER_S)
         try:
             return await self._forward(request, not_leader)
         except errors.NotLeader as moved:

@@ -170,13 +170,20 @@ class Crowd:
         return await self.settle(0)
 
     async def backups(self, rate: float, seconds: float, delay_s: float) -> dict[str, Any]:
-        """The gateways take turns."""
+        """The gateways take turns. Returns when each backup began and ended."""
+        spans: list[tuple[float, float]] = []
+
+        async def timed(gateway: Simulated) -> None:
+            since = time.monotonic()
+            await gateway.backup()
+            spans.append((since, time.monotonic()))
+
         began, total = time.monotonic() + delay_s, round(rate * seconds)
         async with asyncio.TaskGroup() as running:
             for number in range(total):
                 await asyncio.sleep(began + number / rate - time.monotonic())
-                running.create_task(next(self._turn).backup())
-        return {"backups": total}
+                running.create_task(timed(next(self._turn)))
+        return {"spans": spans}
 
     async def check(self, gateways: int) -> dict[str, Any]:
         for _ in range(gateways):

@@ -78,17 +78,19 @@ class _Steps:
         """Of the leader, and of the busier follower."""
         return used.pop(self._leader), max(used.values())
 
-    async def _rest(self, seconds: float) -> tuple[float, float]:
+    async def _cores(self, seconds: float) -> tuple[float, float]:
         meter = Meter(self._cluster)
         await asyncio.sleep(seconds)
         return self._split(meter.cores())
 
-    async def _backups(self, seconds: float) -> int:
+    async def _backups(self, seconds: float) -> list[list[float]]:
         count = len(self._crowds)
         delays = [{"delay_s": place / RATE} for place in range(count)]
-        taken: int = (await self._ask("backups", each=delays, rate=RATE / count, seconds=seconds))["backups"]
-        self._changes += CHANGES_PER_BACKUP * taken
-        return taken
+        spans: list[list[float]] = (await self._ask("backups", each=delays, rate=RATE / count, seconds=seconds))[
+            "spans"
+        ]
+        self._changes += CHANGES_PER_BACKUP * len(spans)
+        return spans
 
     async def _settle(self) -> dict[str, Any]:
         found = await self._ask("settle", changes=self._changes)
@@ -97,7 +99,7 @@ class _Steps:
 
     async def start(self, cursor: str) -> None:
         self._leader = await asyncio.to_thread(self._cluster.wait_leader)
-        self._idle_cores, _ = await self._rest(2)
+        self._idle_cores, _ = await self._cores(2)
         meter, began = Meter(self._cluster), time.monotonic()
         degraded = len((await self._ask("start", cursor=cursor))["degraded_s"])
         leader_s, follower_s = self._split(meter.seconds())
@@ -114,10 +116,16 @@ class _Steps:
         outcome, zones = self._outcome, self._outcome.figures["zones"]
         await asyncio.sleep(rest_s / 4)
         self._leader = await asyncio.to_thread(self._cluster.wait_leader)
-        resting, follower_resting = await self._rest(rest_s * 3 / 4)
-        meter, began = Meter(self._cluster), time.monotonic()
-        rate = await self._backups(backups_s) / max(backups_s, time.monotonic() - began)
-        leader, follower = self._split(meter.cores())
+        resting, follower_resting = await self._cores(rest_s * 3 / 4)
+        # Rate and load are those of the steady state: the last backups end beside a leader that has less to do.
+        backing_up = asyncio.create_task(self._backups(backups_s * 4 / 3))
+        await asyncio.sleep(backups_s / 3)
+        began = time.monotonic()
+        leader, follower = await self._cores(backups_s)
+        spans = await backing_up
+        rate = sum(began <= ended < began + backups_s for _, ended in spans) / backups_s
+        took_s = [ended - since for since, ended in spans]
+        self._note(backup_median_s=statistics.median(took_s), backup_max_s=max(took_s))
         found = await self._settle()
         meter = Meter(self._cluster)
         await self._ask("check", gateways=_CHECKS)

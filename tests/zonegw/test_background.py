@@ -126,3 +126,11 @@ async def test_a_failure_of_the_store_or_of_memory_stops_the_process(error: Exce
     await until(lambda: bool(ended), "the end")
     assert ended == [error]
     await background.stop()
+
+
+def test_no_server_uses_the_wait_that_loses_cancellations():
+    """In Python 3.11, `wait_for` ignores one that comes together with the result. The task goes on for ever."""
+    top = Path(__file__).parents[2]
+    sources = [*top.glob("raftreg/**/*.py"), *top.glob("zonegw/**/*.py")]
+    assert sources
+    assert [path for path in sources if b"asyncio.wait_for(" in path.read_bytes()] == []

@@ -90,7 +90,8 @@ class Connection:
     async def _briefly(self, call: Call[None]) -> None:
         if not self._threads.problem:
             with suppress(TimeoutError, DataUnavailable):
-                await asyncio.wait_for(self._threads.outcome(call), self._limits.store_probe_max_s)
+                async with asyncio.timeout(self._limits.store_probe_max_s):
+                    await self._threads.outcome(call)
 
     def _translated(self, error: OSError) -> GatewayError:
         if error.errno == errno.ENOENT:

@@ -176,7 +176,8 @@ class RbdStore:
         name, _ = _source(key)
         await self._ceph.call(partial(trash.put, name=name))
         with suppress(TimeoutError, GatewayError):
-            await asyncio.wait_for(self.purge(name), self._limits.store_probe_max_s)
+            async with asyncio.timeout(self._limits.store_probe_max_s):
+                await self.purge(name)
 
     async def purge(self, only: str | None = None) -> None:
         """Remove the deleted images that nothing needs, or `only` those of one name. Raises DataUnavailable."""

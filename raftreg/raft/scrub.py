@@ -18,6 +18,9 @@ from raftreg.storage.store import Store
 
 logger = logging.getLogger(__name__)
 
+# The check of an image reads a dozen scattered pages. If these are not in memory, a step ends after a few images.
+_STEP_MAX_S, _SLICE_ROWS = 0.01, 10
+
 
 class Scrubber:
     """Call `tick` at least once per timer period. `found(sentence)` is called for damage, as soon as it is read."""
@@ -60,9 +63,10 @@ class Scrubber:
             return
         if self._pass is None or self._store.generation != self._generation:
             self._begin()
-        self._step_at = now() + (0.0 if self._fast else self._timing.scrub_step_s)
         if self._step():
             self._finish()
+        else:
+            self._step_at = now() + (0.0 if self._fast else self._timing.scrub_step_s)
 
     def _begin(self) -> None:
         if self._pass is None:
@@ -81,9 +85,13 @@ class Scrubber:
         assert running is not None
         rows = limits.scrub_fast_step_rows if self._fast else limits.scrub_step_rows
         size = limits.scrub_fast_step_bytes if self._fast else limits.scrub_step_bytes
-        known = len(running.findings)
+        known, over = len(running.findings), False
+        end, slices = now() + _STEP_MAX_S, range(0, rows, _SLICE_ROWS)
         try:
-            over = running.step(self._store.view(), rows, size)
+            for first in slices:
+                over = running.step(self._store.view(), min(_SLICE_ROWS, rows - first), max(1, size // len(slices)))
+                if over or now() >= end:
+                    break
         except (lmdb.Error, ValueError) as error:
             running.findings.append(f"the rows cannot be read: {error!r}")
             over = True

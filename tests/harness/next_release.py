@@ -17,7 +17,8 @@ import pytest
 
 from raftreg.state import commands, levels, machine, tables
 from raftreg.state.context import Context
-from raftreg.state.tables import IMAGES, image_key, pack, prefix_end, unpack
+from raftreg.state.image_rows import unpack_image
+from raftreg.state.tables import IMAGES, image_key, pack, prefix_end
 from raftreg.state.values import integer, text
 
 ROWS_PER_STEP = 2
@@ -26,7 +27,7 @@ ROWS_PER_STEP = 2
 def mark_image(ctx: Context, command: dict[str, Any]) -> dict[str, Any]:
     old = ctx.get(image_key(command["number"]))
     assert old is not None
-    image = unpack(old)
+    image = unpack_image(old)
     image["mark"] += 1
     ctx.replace(image_key(command["number"]), old, pack(image))
     return {"mark": image["mark"]}
@@ -40,7 +41,7 @@ def mark_all(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
             break
         rows.append(row)
     for key, value in rows:
-        ctx.replace(key, value, pack({**unpack(value), "mark": 0}))
+        ctx.replace(key, value, pack({**unpack_image(value), "mark": 0}))
     return rows[-1][0] + b"\x00" if len(rows) == rows_max else None
 
 

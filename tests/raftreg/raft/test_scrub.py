@@ -298,6 +298,20 @@ def run_pass(run: Scrubber, clock: Clock, *, seconds: float = 1.0) -> int:
     return ticks
 
 
+def test_on_a_slow_disk_a_step_ends_early_and_the_whole_pause_follows(store, clock):
+    class Slow(Pass):
+        def step(self, *arguments):
+            clock.now += 2 * TIMING.scrub_step_s
+            return super().step(*arguments)
+
+    life_on(store)
+    run = Scrubber(store, begin_pass=Slow, found=pytest.fail, limits=Limits(), timing=TIMING)
+    clock.now += TIMING.scrub_step_s
+    for _ in range(3):
+        run.tick()
+    assert run.status()["rows"] == 10
+
+
 def test_a_pass_takes_its_time_and_the_next_one_waits(store: Store, clock: Clock) -> None:
     life_on(store)
     run = scrubber(store, [])

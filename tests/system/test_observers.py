@@ -89,7 +89,8 @@ async def test_an_observer_s_feed_bootstrap_and_heartbeats_come_from_its_own_sta
                 report = ZoneReport(state="online", every_s=1, queue_depth=next(depths))
                 if (await beat(report=report, relay=True)).get("relay") == "observer":
                     relayed.add(report.queue_depth)
-                (zone,) = (await registry.request("GET", "activity"))["zones"]
+                async with asking(cluster, await asyncio.to_thread(cluster.wait_leader)) as leader:
+                    (zone,) = (await leader("GET", "activity")).body["zones"]
                 return (zone["report"] or {}).get("queue_depth") in relayed
 
             await until(leader_has_a_relayed_report)

@@ -48,13 +48,14 @@ async def read(turns: Turns, work: Work, project: str, items: int) -> None:
 async def test_lists_leave_most_of_the_event_loop_to_other_requests(
     turns: Turns, work: Work, projects: int, items: int
 ) -> None:
-    lists = [asyncio.create_task(read(turns, work, f"p{n % projects}", items)) for n in range(20)]
-    async with asyncio.timeout(TIMEOUT_S):
-        while not all(task.done() for task in lists):
+    lists = [asyncio.create_task(read(turns, work, f"p{n % projects}", items)) for n in range(20 * projects)]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(asyncio.get_running_loop(), "time", lambda: work.now)  # rests end by its timers
+        while not all(task.done() for task in lists) and work.now < TIMEOUT_S:
             work.do("others", ITEM_S / 4)
             await asyncio.sleep(0)
     others = work.took.pop("others")
-    assert sum(work.took.values()) == pytest.approx(20 * items * ITEM_S)
+    assert sum(work.took.values()) == pytest.approx(20 * projects * items * ITEM_S)
     assert others > 2 * sum(work.took.values())
 
 

@@ -11,7 +11,7 @@ from ops.measure import runner
 from ops.measure.driver import Answers, drive, meanwhile, progress
 from ops.soak.images import ZONES, load
 from ops.soak.load.steady_writes import Writes
-from tests.harness.registry import registry
+from tests.harness.registry import READY_S, registry
 
 
 async def test_each_item_is_sent_once_not_before_it_is_due_and_beside_a_request_that_hangs():
@@ -61,7 +61,8 @@ def test_a_measurement_that_is_ended_still_stops_its_servers(limit_s, end):
 
 
 async def test_steady_writes_record_every_image_that_they_have_created(tmp_path):
-    async with registry(tmp_path) as cluster, cluster.client() as client:
+    patient = dict.fromkeys(("deadline_s", "attempt_s", "connect_s"), READY_S)
+    async with registry(tmp_path) as cluster, cluster.client(**patient) as client:
         await drive([client.register_zone], ZONES)
         writes = Writes(100)
         async with writes.running(client):

@@ -105,7 +105,7 @@ class PeerLinks:
         self._observers = ObserverLinks(raft, network, limits, timing, wake)
         self._followed: tuple[Membership, Membership] | None = None
         self._server: Listener | None = None
-        self._without_hello: set[FrameProtocol] = set()
+        self._without_hello: dict[FrameProtocol, None] = {}
 
     async def start(self) -> None:
         """Listen, and begin to dial."""
@@ -155,13 +155,13 @@ class PeerLinks:
     def _accept(self) -> FrameProtocol:
         """A new connection, which must send its hello soon."""
         link = FrameProtocol(HELLO_BYTES_MAX, self._on_inbound)
-        self._without_hello.add(link)
+        self._without_hello[link] = None
         asyncio.get_running_loop().call_later(_HELLO_TIMEOUT_S + self._raft.pace.extra_s, self._expect_hello, link)
         return link
 
     def _expect_hello(self, link: FrameProtocol) -> None:
         if link in self._without_hello:
-            self._without_hello.discard(link)
+            self._without_hello.pop(link, None)
             self._connections.cut(link, "no_hello")
 
     async def close(self) -> None:
@@ -347,7 +347,7 @@ class PeerLinks:
         if peer is None or peer.inbound is None or peer.inbound.certified_incarnation() != link.certified_incarnation():
             link.abort()
             return
-        self._without_hello.discard(link)
+        self._without_hello.pop(link, None)
         self._connections.keep(link)
         link.accept(name, self._on_pulse, HELLO_BYTES_MAX)
         older, peer.pulse = peer.pulse, link
@@ -381,7 +381,7 @@ class PeerLinks:
                 refusal["epoch"] = identity.epoch
             link.finish(refusal)
             return
-        self._without_hello.discard(link)
+        self._without_hello.pop(link, None)
         self._connections.keep(link)
         if observer is not None:
             self._observers.accept(observer, link, _level(hello))

@@ -37,7 +37,7 @@ class VoterChanges:
     def __init__(self, peer: Host, *, is_group: bool = False) -> None:
         self._is_group = is_group
         self._peer, self._raft, self._program = peer, peer.raft, peer.store.program
-        self._waiting: set[asyncio.Future[str | None]] = set()
+        self._waiting: dict[asyncio.Future[str | None], None] = {}
         self._raft.on_leadership(self._leadership_changed)
 
     # -- what is so ------------------------------------------------------------------------------------------------
@@ -220,7 +220,7 @@ class VoterChanges:
         Raises Unavailable when this leader can't do that now, and OutcomeUnknown when it loses leadership meanwhile.
         """
         done: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
-        self._waiting.add(done)
+        self._waiting[done] = None
 
         def settle(refusal: str | None) -> None:
             if not done.done():
@@ -236,7 +236,7 @@ class VoterChanges:
                 f"the change is not committed yet; `{self._program.name} peer list` shows the voters"
             ) from None
         finally:
-            self._waiting.discard(done)
+            del self._waiting[done]
         if refusal is not None:
             raise errors.Unavailable(refusal)
 

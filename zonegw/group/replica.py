@@ -104,7 +104,7 @@ class Replica(Host):
         self._readers_waiting: list[asyncio.Future[None]] = []
         self._confirming: asyncio.Task[None] | None = None
         self._promoting: asyncio.Task[None] | None = None
-        self._impatient: set[asyncio.Future[None]] = set()
+        self._impatient: dict[asyncio.Future[None], None] = {}
         self._alone_since: float | None = None
 
         host, port = rules.raft_listen
@@ -227,11 +227,11 @@ class Replica(Host):
         if self._confirming is None or self._confirming.done():
             self._confirming = loop.create_task(self._confirm())
         if not waits_for_majority:
-            self._impatient.add(waiter)
+            self._impatient[waiter] = None
         try:
             await waiter
         finally:
-            self._impatient.discard(waiter)
+            self._impatient.pop(waiter, None)
 
     async def _confirm(self) -> None:
         while self._readers_waiting:

@@ -44,7 +44,7 @@ class Role:
     leads: bool
     term: int
     snapshots: int
-    writes: set[asyncio.Timeout] = field(default_factory=set)
+    writes: dict[asyncio.Timeout, None] = field(default_factory=dict)
 
 
 class Roles:
@@ -212,7 +212,7 @@ class Roles:
         end = asyncio.timeout(None)
         try:
             async with end:
-                role.writes.add(end)
+                role.writes[end] = None
                 try:
                     result = await work(role.core)
                 except GatewayError:
@@ -226,7 +226,7 @@ class Roles:
                 raise leadership_lost() from None
             raise
         finally:
-            role.writes.discard(end)
+            role.writes.pop(end, None)
             self._busy[is_long] -= 1
             if self._held:
                 self._notify()

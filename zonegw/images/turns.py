@@ -26,6 +26,8 @@ _REST = 3
 _GRACE_TURNS = 5
 # An iteration of the event loop that took less did nothing for other requests.
 _IDLE_S = 0.0001
+# For such an iteration, before a rest. The first ones send the project's own answer and read its next request.
+_LOOKS = 4
 
 
 class _Project:
@@ -53,14 +55,20 @@ class Turn:
         await self._project.turn.acquire()
         self._began = self._clock()
         try:
-            if self._began < self._project.rests_until and not self._project.grace_turns:
-                await asyncio.sleep(0)
-                now = self._clock()
-                if now - self._began >= _IDLE_S:
-                    await asyncio.sleep(self._project.rests_until - now)
+            if not self._project.grace_turns:
+                await self._rest()
             await precedence.give_way()
         finally:
             self._began = self._clock()
+
+    async def _rest(self) -> None:
+        for _ in range(_LOOKS):
+            if (before := self._clock()) >= self._project.rests_until:
+                return
+            await asyncio.sleep(0)
+            if self._clock() - before < _IDLE_S:
+                return
+        await asyncio.sleep(self._project.rests_until - self._clock())
 
     def end(self) -> None:
         """The project rests longer if other projects read lists too, so that all together leave as much."""

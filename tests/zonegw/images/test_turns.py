@@ -65,6 +65,22 @@ async def test_lists_do_not_rest_while_no_other_request_has_work(turns: Turns, w
     assert work.now == pytest.approx(1000 * ITEM_S)
 
 
+async def test_the_answers_to_a_projects_own_lists_cause_no_rest(turns: Turns, work: Work) -> None:
+    async def ask() -> None:
+        for _ in range(10):
+            await read(turns, work, "p", 1)
+            await asyncio.sleep(0)
+            work.do("answers", ITEM_S / 4)
+
+    lists = asyncio.gather(*(ask() for _ in range(4)))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(asyncio.get_running_loop(), "time", lambda: work.now)  # a rest would never end
+        for _ in range(1000):
+            await asyncio.sleep(0)
+    assert not lists.cancel()
+    assert work.took["p"] == pytest.approx(40 * ITEM_S)
+
+
 async def test_a_project_that_was_quiet_reads_for_one_turn_without_a_rest(turns: Turns, work: Work) -> None:
     work.do("others", 1.0)
     owes_rest = []

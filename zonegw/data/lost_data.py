@@ -186,7 +186,7 @@ class LostData:
             began = time.perf_counter()
             if not (copies := self._copies(after, files)):
                 break
-            after, seen, busy_s = copies[-1][0], seen + len(copies), time.perf_counter() - began
+            after, seen, busy_s = copies[-1][0], seen + self._limits.list_chunk_rows, time.perf_counter() - began
             for store in files.values():
                 here = [(uuid, at) for _, uuid, locations in copies for at in locations if at["store"] == store.name]
                 try:

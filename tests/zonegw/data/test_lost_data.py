@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
 from pathlib import Path
@@ -14,6 +15,7 @@ from tests.harness import registry
 from tests.harness.gateway import FORMATS, Zone, running, until
 from tests.harness.registry import Registry
 from zonegw.blobs.mounts import IDENTITY_FILE
+from zonegw.data import lost_data
 
 BLOB = os.urandom(70_000)
 PROMPT = {"lost_data_retry_s": 0.1, "lost_data_check_s": 0.1, "retry_delay_max_s": 0.1}
@@ -123,3 +125,17 @@ async def test_a_file_system_that_is_not_mounted_loses_no_image(
         (tmp_path / "file").rename(path)
         await until(lambda: status_of(fra, image) == ["active"], "the report of the return")
     assert (directory / IDENTITY_FILE).exists()
+
+
+async def test_the_check_of_a_large_catalogue_rests_although_no_image_has_data_here(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lost_data, "_UNPACED_IMAGES", 8)
+    monkeypatch.setattr(lost_data, "_BUSY_PART", 1e-9)  # a rest lasts for hours
+    async with running(tmp_path, list_chunk_rows=5) as fra:
+        await asyncio.gather(*(fra.create(name="n") for _ in range(5)))
+        await fra.gateway.lost_data.check()
+        await asyncio.gather(*(fra.create(name="n") for _ in range(5)))
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.1):
+                await fra.gateway.lost_data.check()

@@ -2,7 +2,8 @@
 
 The peer is loaded. A new gateway copies it, while it is backed up and the backup is restored elsewhere. Then the costs
 of requests are compared. That takes over an hour and 50 GB. A run that ended early resumes with its unfinished phases.
-At the end only figures and logs are left; remove their directory to measure again.
+One that passes leaves only figures and logs; remove their directory to measure again. One that misses a bound keeps its
+stores, and the next run compares the costs again.
 """
 
 from __future__ import annotations
@@ -66,20 +67,28 @@ async def run(images: int = IMAGES, directory: Path = RUN_DIR / "soak") -> Outco
 
     await phase("small load", _load, small)
     await phase("load", _load, large)
-    if "costs" not in done:
+    if "costs" not in done or _misses(done["costs"]):
+        done.pop("costs", None)
         async with started(small.cluster, gateways_run=False), started(large.cluster, gateways_run=False):
             copies = phase("small copy", _copy, small), phase("copy", _copy, large)
             for failure in await asyncio.gather(*copies, back_up_and_restore(), return_exceptions=True):
                 if failure is not None:  # the others have not lost their work
                     raise failure
             await phase("costs", _compare, small, large)
-    for pair in (small, large):
-        _erase(pair)
     _backup_file(large).unlink(missing_ok=True)
     outcome = Outcome("millions", {"images": large.cloud.images, "beside": small.cloud.images, "phases": done})
-    for name, cost in done["costs"]["requests"].items():
-        outcome.within(cost["ratio"] <= RATIO_MAX, f"{name} costs {cost['ratio']} times as much")
+    outcome.slow += _misses(done["costs"])
+    if outcome.slow:
+        _say(f"the stores are kept for another run; remove {base} to free the disk")
+    else:
+        _erase(small)
+        _erase(large)
     return outcome
+
+
+def _misses(costs: Figures) -> list[str]:
+    ratios = {name: cost["ratio"] for name, cost in costs["requests"].items()}
+    return [f"{name} costs {ratio} times as much" for name, ratio in ratios.items() if ratio > RATIO_MAX]
 
 
 def _say(text: str) -> None:

@@ -35,6 +35,8 @@ FORMAT = 1
 EXIT_STORAGE = 74
 # A healthy disk commits within this time. Suspending the writers would cost more than waiting for it.
 COMMIT_WAIT_MAX_S = 0.02
+# A commit costs as much as several writes. While writers keep arriving, it is put off so often, by two iterations each.
+GATHER_LOOKS = 2
 # After so long the disk counts as hanging. Clients with usual timeouts give up their writes by then.
 COMMIT_HEALTHY_MAX_S = 10.0
 
@@ -243,7 +245,11 @@ class LocalStore(Store):
         # After all callbacks that are ready now, so that one fsync covers their writes too.
         loop.call_soon(loop.call_soon, self._commit_unless_postponed)
 
-    def _commit_unless_postponed(self) -> None:
+    def _commit_unless_postponed(self, waited: int = 1, looks: int = GATHER_LOOKS) -> None:
+        if looks and waited < len(self._waiters):  # more wait than at the last look, so more may be coming
+            loop = asyncio.get_running_loop()
+            loop.call_soon(loop.call_soon, self._commit_unless_postponed, len(self._waiters), looks - 1)
+            return
         self._commit_due = False
         if self._under_way is not None:
             return  # its end schedules the next one

@@ -55,7 +55,8 @@ from zonegw.sync.own_changes import SHARED_ROWS_FACTOR, OwnChanges
 from zonegw.sync.sessions import LOST, SessionLost, Sessions, refusing_fence
 
 # A batch costs a request and three commits here, however few writes it has. So a zone that is busy for long begins one
-# round of batches in this time, unless a client waits for the registry. A quiet zone saves up some rounds.
+# round of batches in this time, unless a client waits for the registry. A quiet zone saves up some rounds, of
+# which each write uses one.
 ROUND_S = 0.1
 ROUNDS_SAVED_MAX = 50
 
@@ -200,7 +201,7 @@ class Drainer:
 
     async def _gather(self) -> None:
         """If all writes of this round are sent and there are newer ones, wait until the next round is due."""
-        if not self._link.up or (self._queue.oldest_position(self._store.read()) or 0) <= self._round_to:
+        if not self._link.up or (oldest := self._queue.oldest_position(self._store.read()) or 0) <= self._round_to:
             return
         clock = asyncio.get_running_loop().time
         due = max(self._round_at + ROUND_S, clock() - ROUNDS_SAVED_MAX * ROUND_S)
@@ -210,7 +211,9 @@ class Drainer:
                     while not self._verdicts:
                         self._wake.clear()
                         await self._wake.wait()
-        self._round_to, self._round_at = self._queue.highest_position(self._store.read()), min(due, clock())
+        newest = self._queue.highest_position(self._store.read())
+        further = max(0, newest - oldest)
+        self._round_to, self._round_at = newest, min(due + further * ROUND_S, clock())
 
     async def _check_caught_up(self) -> None:
         if not self.caught_up:

@@ -132,6 +132,20 @@ async def test_views_that_callers_keep_occupy_no_reader_slots(store: LocalStore)
         kept[0].count("queue")
 
 
+async def test_a_commit_waits_briefly_for_writers_that_keep_arriving(tmp_path: Path) -> None:
+    store = LocalStore(tmp_path / "store", Limits(), sync=False)  # a slow sync would take further iterations
+    written, commits = [], []
+    store.on_commit(lambda _seconds: commits.append(len(written)))
+    for _ in range(20):
+        with store.transaction() as txn:
+            txn.put("queue", u64(len(written)), b"v")
+        written.append(store.durable())
+        await asyncio.sleep(0)
+    await asyncio.gather(*written)
+    store.close()
+    assert commits[:4] == [6, 12, 18, 20]
+
+
 class LongWork:
     """Writes rows one by one, with a turn of the loop after each."""
 

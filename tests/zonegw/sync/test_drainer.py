@@ -128,6 +128,24 @@ async def test_writes_of_a_busy_zone_share_a_batch_which_goes_at_once_when_a_cli
     assert batches == [1, 4]
 
 
+async def test_a_burst_of_writes_uses_up_the_rounds_that_a_quiet_zone_has_saved(
+    cluster: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("zonegw.sync.drainer.ROUND_S", 3600)
+    monkeypatch.setattr("zonegw.sync.drainer.ROUNDS_SAVED_MAX", 4)
+    async with running(tmp_path / "fra") as zone:
+        for _ in range(5):
+            await zone.create(name="of the burst")
+    async with running(tmp_path / "fra", registry=cluster) as zone:
+        await zone.drained()
+        batches: list[int] = []
+        lose(zone, lambda operations: bool(batches.append(len(operations))))
+        for _ in range(3):
+            await zone.create(name="in the next round")
+        assert await zone.status("POST", "/v2/images?wait=registry", json={"name": "waited for"}) == 201
+        assert batches == [4]
+
+
 async def test_a_zone_whose_queue_is_never_empty_gets_online(cluster: Registry, tmp_path: Path) -> None:
     async with running(tmp_path / "fra") as zone:
         await zone.create(name="pending")
@@ -137,6 +155,24 @@ async def test_a_zone_whose_queue_is_never_empty_gets_online(cluster: Registry, 
         await until(lambda: zone.gateway.status.state == "online", "the state online")
         assert "drain" not in zone.gateway.status.document()["errors"]
         await link.end()
+
+
+async def test_a_burst_of_writes_uses_up_the_rounds_that_a_quiet_zone_has_saved(
+    cluster: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("zonegw.sync.drainer.ROUND_S", 3600)
+    monkeypatch.setattr("zonegw.sync.drainer.ROUNDS_SAVED_MAX", 4)
+    async with running(tmp_path / "fra") as zone:
+        for _ in range(5):
+            await zone.create(name="of the burst")
+    async with running(tmp_path / "fra", registry=cluster) as zone:
+        await zone.drained()
+        batches: list[int] = []
+        lose(zone, lambda operations: bool(batches.append(len(operations))))
+        for _ in range(3):
+            await zone.create(name="in the next round")
+        assert await zone.status("POST", "/v2/images?wait=registry", json={"name": "waited for"}) == 201
+        assert batches == [4]
 
 
 async def test_a_zone_whose_queue_is_never_empty_deletes_old_drained_writes(cluster: Registry, tmp_path: Path) -> None:

@@ -16,6 +16,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import islice, repeat
 from pathlib import Path
 from typing import Any
@@ -248,7 +249,7 @@ class LocalStore(Store):
     def _commit_unless_postponed(self, waited: int = 1, looks: int = GATHER_LOOKS) -> None:
         if looks and waited < len(self._waiters):  # more wait than at the last look, so more may be coming
             loop = asyncio.get_running_loop()
-            loop.call_soon(loop.call_soon, self._commit_unless_postponed, len(self._waiters), looks - 1)
+            loop.call_soon(loop.call_soon, partial(self._commit_unless_postponed, len(self._waiters), looks - 1))
             return
         self._commit_due = False
         if self._under_way is not None:

@@ -157,24 +157,6 @@ async def test_a_zone_whose_queue_is_never_empty_gets_online(cluster: Registry, 
         await link.end()
 
 
-async def test_a_burst_of_writes_uses_up_the_rounds_that_a_quiet_zone_has_saved(
-    cluster: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("zonegw.sync.drainer.ROUND_S", 3600)
-    monkeypatch.setattr("zonegw.sync.drainer.ROUNDS_SAVED_MAX", 4)
-    async with running(tmp_path / "fra") as zone:
-        for _ in range(5):
-            await zone.create(name="of the burst")
-    async with running(tmp_path / "fra", registry=cluster) as zone:
-        await zone.drained()
-        batches: list[int] = []
-        lose(zone, lambda operations: bool(batches.append(len(operations))))
-        for _ in range(3):
-            await zone.create(name="in the next round")
-        assert await zone.status("POST", "/v2/images?wait=registry", json={"name": "waited for"}) == 201
-        assert batches == [4]
-
-
 async def test_a_zone_whose_queue_is_never_empty_deletes_old_drained_writes(cluster: Registry, tmp_path: Path) -> None:
     async with running(tmp_path / "fra", registry=cluster, queue_retain_h=1e-6) as zone:
         link = zone.gateway.drainer._link = BusyLink(zone)

@@ -16,7 +16,6 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from functools import partial
 from itertools import islice, repeat
 from pathlib import Path
 from typing import Any
@@ -244,12 +243,12 @@ class LocalStore(Store):
             return
         self._commit_due = True
         # After all callbacks that are ready now, so that one fsync covers their writes too.
-        loop.call_soon(loop.call_soon, self._commit_unless_postponed)
+        loop.call_soon(loop.call_soon, self._commit_unless_postponed, 1, GATHER_LOOKS)
 
-    def _commit_unless_postponed(self, waited: int = 1, looks: int = GATHER_LOOKS) -> None:
+    def _commit_unless_postponed(self, waited: int, looks: int) -> None:
         if looks and waited < len(self._waiters):  # more wait than at the last look, so more may be coming
             loop = asyncio.get_running_loop()
-            loop.call_soon(loop.call_soon, partial(self._commit_unless_postponed, len(self._waiters), looks - 1))
+            loop.call_soon(loop.call_soon, self._commit_unless_postponed, len(self._waiters), looks - 1)
             return
         self._commit_due = False
         if self._under_way is not None:

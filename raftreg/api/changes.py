@@ -16,6 +16,7 @@ from raftreg import errors
 from raftreg.api.bodies import Body
 from raftreg.api.bulk import Name
 from raftreg.api.context import Context, fill_page, flag_parameter, number_parameter, refuse_unknown, wants_msgpack
+from raftreg.listeners import transports
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import ALL, FILTERS, PROJECTS_MAX, FeedFilter, parse_filter
 from raftreg.state import queries
@@ -208,5 +209,5 @@ class _Writer:
             async with asyncio.timeout(self._stall_max_s):
                 await self._response.write(data)
         except TimeoutError:
-            self._transport.abort()
+            transports.abort(self._transport)
             raise

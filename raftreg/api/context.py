@@ -24,6 +24,7 @@ from raftreg.config import Limits, PeerConfig
 from raftreg.credentials.holder import Holder
 from raftreg.handshake import Checked
 from raftreg.links.addresses import Addresses
+from raftreg.listeners import transports
 from raftreg.listeners.decoding import Decoding
 from raftreg.listeners.request_log import note, notes_of, request_id
 from raftreg.listeners.shares import Shares
@@ -152,7 +153,7 @@ class Context:
         self.stopping = True
         self.feed.close()
         for transport in list(self._lasting):
-            transport.abort()
+            transports.abort(transport)
 
     @contextmanager
     def lasting(self, request: web.Request) -> Iterator[None]:
@@ -165,7 +166,7 @@ class Context:
             yield
         finally:
             self._lasting.discard(transport)
-            transport.abort()
+            transports.abort(transport)
 
     # -- the request ----------------------------------------------------------------------------------------------
 

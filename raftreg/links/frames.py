@@ -12,6 +12,7 @@ import msgpack
 
 from raftreg.causes import cause_of
 from raftreg.certificates import subject_of
+from raftreg.listeners import transports
 from raftreg.raft.clock import now
 from raftreg.raft.messages import LENGTH, Message, encode_frame
 from raftreg.raft.node import RaftNode
@@ -134,7 +135,7 @@ class FrameProtocol(asyncio.Protocol):
         """End the connection at once; what it has buffered is lost."""
         self._buffer = bytearray()
         if self.transport is not None:
-            self.transport.abort()
+            transports.abort(self.transport)
         if not self.closed.done():
             self.closed.set_result(None)
 

@@ -25,7 +25,7 @@ from aiohttp import web
 
 from raftreg.certificates import subject_of
 from raftreg.listener_limits import ListenerLimits
-from raftreg.listeners import malformed
+from raftreg.listeners import malformed, transports
 from raftreg.listeners.intake import Intake, Parsing
 from raftreg.listeners.precedence import MUST_PAUSE, Precedence
 from raftreg.listeners.turns import Turns, spare_turns
@@ -396,7 +396,7 @@ class Connections:
         connection.is_over = True
         self.closed[reason] += 1
         if connection.transport is not None:
-            connection.transport.abort()
+            transports.abort(connection.transport)
         elif connection.opening is not None:
             connection.opening.cancel()
         else:

@@ -13,6 +13,7 @@ from weakref import WeakKeyDictionary
 from aiohttp import web
 
 from raftreg.backoff import Backoff
+from raftreg.listeners import transports
 from raftreg.listeners.pace import outgoing
 from raftreg.listeners.request_log import broken
 from raftreg.listeners.turns import Turns
@@ -157,7 +158,7 @@ def _cut_off(request: web.Request) -> Iterator[None]:
         elif not isinstance(error, ConnectionError):
             broken(request, f"the download was cut off: {str(error) or type(error).__name__}")
         if request.transport is not None:
-            request.transport.abort()
+            transports.abort(request.transport)
         raise ConnectionResetError(f"the body could not be completed: {error}") from error
 
 

@@ -15,6 +15,7 @@ from aiohttp.typedefs import Handler
 
 from raftreg.certificates import subject_of
 from raftreg.credentials.invitations import HEADER_CLAIM
+from raftreg.listeners import transports
 from raftreg.listeners.admission import Admission
 from raftreg.listeners.answers import Answers
 from raftreg.listeners.pace import incoming
@@ -169,7 +170,7 @@ class PeerHandlers:
         """A listener that shuts down reads no more. The sender must notice at once, to ask another gateway."""
         for request in self._arriving.values():
             if request.transport is not None and not request.content.is_eof():
-                request.transport.abort()
+                transports.abort(request.transport)
 
     async def delete(self, request: web.Request) -> web.Response:
         store, key = self._store(request), request.match_info["key"]

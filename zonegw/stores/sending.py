@@ -6,6 +6,7 @@ from typing import Any
 
 import aiohttp
 
+from raftreg.listeners import transports
 from raftreg.listeners.pace import outgoing
 from zonegw.errors import BadRequest
 
@@ -92,7 +93,7 @@ class _Payload(aiohttp.Payload):
                 async with outgoing(transport, self._body.idle_s, bytes_per_s_min=1):
                     await writer.write(piece)
             except TimeoutError:
-                transport.abort()  # closing would wait for the buffer to drain
+                transports.abort(transport)  # closing would wait for the buffer to drain
                 raise
 
 

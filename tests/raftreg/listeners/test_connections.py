@@ -26,7 +26,8 @@ Client = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 class Service(asyncio.Protocol):
-    """Answers each line. `I am NAME` makes the caller known, and `work` is a request that never ends."""
+    """Answers each line. `I am NAME` makes the caller known, and `work` is a request that never ends. After `bye`
+    the connection is closed twice, and the service stops."""
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
@@ -44,6 +45,10 @@ class Service(asyncio.Protocol):
                 self._connections.keep(self)
             assert self._transport is not None
             self._transport.write(b"yes\n")
+            if words == ["bye"]:
+                self._transport.close()
+                self._transport.close()
+                asyncio.get_running_loop().call_soon(self._connections.close)
 
 
 @pytest.fixture(params=[asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
@@ -190,6 +195,21 @@ def test_silent_connections_end_before_their_tls_handshake(
             client = await asyncio.open_connection(HOST, port, ssl=context)
             assert await ask(client, "hello")
             assert connections.open <= 4
+
+    run(test())
+
+
+def test_a_stop_passes_a_connection_that_was_closed_twice(
+    run: Callable[[Awaitable[None]], None], tls: TlsFiles
+) -> None:
+    async def test() -> None:
+        failures = []
+        asyncio.get_running_loop().set_exception_handler(lambda _loop, context: failures.append(context))
+        async with listening(certificates.server_context(tls)) as (_, _, port):
+            client = await asyncio.open_connection(HOST, port, ssl=certificates.client_context(tls))
+            assert await ask(client, "bye")
+            assert await is_ended(client)
+        assert failures == []
 
     run(test())
 

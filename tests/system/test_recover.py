@@ -45,6 +45,11 @@ def offline(directory: Path) -> dict[str, Any]:
     return listed("--config", directory, "--offline")["a"]
 
 
+def wait_until_a_knows_all_commits(directory: Path) -> None:
+    commit = max(answer["commit"] for answer in wait_until_ready(directory, "abc").values())
+    assert wait_until(lambda: wait_until_ready(directory, "a")["a"]["commit"] >= commit, READY_S)
+
+
 async def old_cursor_is_gone(directory: Path, cursor: str) -> None:
     async with client(directory) as registry:
         with pytest.raises(errors.WrongEpoch):
@@ -55,9 +60,11 @@ async def old_cursor_is_gone(directory: Path, cursor: str) -> None:
 async def test_a_survivor_begins_a_new_epoch_with_all_that_it_holds_and_grows_again(directory: Path) -> None:
     with ran_before(directory, "abc"):
         assert await create(directory, UUIDS[0]) == 1
-        # An image whose commit the survivor hasn't heard of gets a new number.
-        commit = max(answer["commit"] for answer in wait_until_ready(directory, "abc").values())
-        assert wait_until(lambda: wait_until_ready(directory, "a")["a"]["commit"] >= commit, READY_S)
+        # An image gets a new number unless its commit is on the survivor's disk, where the next entry takes it.
+        wait_until_a_knows_all_commits(directory)
+        async with client(directory) as registry:
+            await registry.allocate_ids(1)
+        wait_until_a_knows_all_commits(directory)
     for name in "bc":
         shutil.rmtree(directory / name / "store")
     output = raftreg("recover", "--from-survivor", directory / "a", status=1)

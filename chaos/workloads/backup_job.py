@@ -64,9 +64,16 @@ class BackupJob:
             self._moved.notify_all()
 
     async def reached(self, number: int, timeout_s: float) -> None:
-        """Wait until `number` backups are done. Raises TimeoutError."""
-        async with asyncio.timeout(timeout_s), self._moved:
-            await self._moved.wait_for(lambda: self.done >= number)
+        """Wait until `number` backups are done. Raises TimeoutError if none ends for `timeout_s`."""
+        async with self._moved:
+            while self.done < number:
+                before = self.done
+                try:
+                    async with asyncio.timeout(timeout_s):
+                        while self.done == before:
+                            await self._moved.wait()
+                except TimeoutError:
+                    raise TimeoutError(f"no backup has ended for {timeout_s:g} s, after {before} of {number}") from None
 
     async def _client(self, name: str) -> None:
         while (number := await self._take()) is not None:

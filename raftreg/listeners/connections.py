@@ -260,8 +260,10 @@ class Connections:
             self._failing.add(connection.owner)
             return
         self._failing.discard(connection.owner)
+        if tls is None or connection.transport.is_closing():
+            return
         # A thief must not use up the connections of the certificate's successor.
-        if tls is None or getattr(connection.transport.get_extra_info("ssl_object"), "is_revoked", False):
+        if getattr(connection.transport.get_extra_info("ssl_object"), "is_revoked", False):
             return
         if (subject := subject_of(connection.transport.get_extra_info("peercert"))) is not None:
             self._identify(connection, f"{subject.role} {subject.name}")

@@ -199,15 +199,16 @@ def test_silent_connections_end_before_their_tls_handshake(
     run(test())
 
 
+@pytest.mark.parametrize("lines", [["bye"], ["hello", "bye"]], ids=["with the handshake", "later"])
 def test_a_stop_passes_a_connection_that_was_closed_twice(
-    run: Callable[[Awaitable[None]], None], tls: TlsFiles
+    run: Callable[[Awaitable[None]], None], tls: TlsFiles, lines: list[str]
 ) -> None:
     async def test() -> None:
         failures = []
         asyncio.get_running_loop().set_exception_handler(lambda _loop, context: failures.append(context))
         async with listening(certificates.server_context(tls)) as (_, _, port):
             client = await asyncio.open_connection(HOST, port, ssl=certificates.client_context(tls))
-            assert await ask(client, "bye")
+            assert all([await ask(client, line) for line in lines])
             assert await is_ended(client)
         assert failures == []
 

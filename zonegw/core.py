@@ -42,7 +42,7 @@ from zonegw.data.lost_data import LostData
 from zonegw.data.store_names import StoreNames
 from zonegw.data.undelete import Undelete
 from zonegw.data.upload_steps import UploadSteps
-from zonegw.database import adoption, level, usage
+from zonegw.database import adoption, level, repair, usage
 from zonegw.database.catalogue import POSITION_ROW, Catalogue
 from zonegw.database.id_pool import IdPool
 from zonegw.database.quarantine import Quarantine, skipped
@@ -271,7 +271,7 @@ class Core:
     def _begin(self) -> None:
         if not self.queue.is_parked_indexed(self.store.read()):
             self.quarantine.sweep("parked", self.retries.check)
-        damaged = DamagedRows(self.store, self.catalogue, self.queue, self.quarantine, self.feed.resync_soon)
+        damaged = DamagedRows(self.store, self.catalogue, self.queue, self.quarantine, self.feed.fetch_lost_soon)
         self._recover_despite(damaged)
 
     def _recover_despite(self, damaged: DamagedRows) -> None:
@@ -354,5 +354,6 @@ class Core:
             "lost data": self.lost_data.run,
             "lost data in remote stores": self.lost_data.run_remote,
             "adoption": partial(adoption.run, self.store, self.catalogue, self.config.zone),
+            "repair of the index": partial(repair.run, self.store, self.catalogue.get, self.config.zone),
         }
         return tasks | {name: partial(writer, run) for name, run in writers.items()}

@@ -11,7 +11,7 @@ from functools import lru_cache
 from itertools import islice
 from uuid import UUID
 
-from zonegw.database import folding, listing, markers, overlay, usage
+from zonegw.database import folding, listing, markers, overlay, repair, usage
 from zonegw.database.decoded import DecodedImages
 from zonegw.database.store import DamagedRow, Txn, u64, uuid_text
 from zonegw.records import Access, CreatePatch, Image, ImageChange, Location, OverlayRow, Patch, Position
@@ -75,6 +75,20 @@ class Catalogue:
     def by_number(self, txn: Txn, number: int) -> Image | None:
         key = txn.get("numbers", u64(number))
         return None if key is None else self.get(txn, uuid_text(key))
+
+    def walk(
+        self, txn: Txn, scopes: list[bytes], sort: listing.SortKey, *, reverse: bool, after: bytes | None,
+        value: bytes = b"",
+    ) -> Iterator[tuple[bytes, str]]:  # fmt: skip
+        """`listing.walk` without the entries that wait for a `repair`."""
+
+        def fits(entry: tuple[bytes, str]) -> bool:
+            if (image := self.shared(txn, entry[1])) is None or listing.place(image, sort) != entry[0]:
+                return False
+            return not set(scopes).isdisjoint(listing.image_scopes(image, self._zone))
+
+        entries = listing.walk(txn, scopes, sort, reverse=reverse, after=after, value=value)
+        return filter(fits, entries) if repair.is_due(txn) else entries
 
     def walk_numbers(self, txn: Txn, *, reverse: bool, after: bytes | None) -> Iterator[tuple[bytes, str]]:
         """(place, UUID) of the images that have a number, in the order of numbers, after the place `after`."""
@@ -338,9 +352,9 @@ class Catalogue:
         return known if change.get("deleted") else None
 
     def hide(self, txn: Txn, key: bytes) -> None:
-        """Drop the rows of an image that can't be processed. Index rows that remain lead readers to nothing."""
-        txn.delete("catalogue", key)
-        txn.delete("overlay", key)
+        """Drop the rows of an image that can't be processed."""
+        if txn.delete("catalogue", key) | txn.delete("overlay", key):
+            repair.note_dropped(txn, key)
 
     def intact_copy(self, txn: Txn, key: bytes) -> Image | None:
         """The image as the feed brought it; None also if its row is damaged."""
@@ -350,12 +364,10 @@ class Catalogue:
             return None
 
     def drop_damaged(self, txn: Txn, table: str, key: bytes) -> None:
-        """Drop the registry's version of an image, and its row of `table`. Since it is not known what readers saw, this
-        reads the whole index, and the image goes on counting for its project."""
+        """Drop the registry's version of an image, and its row of `table`."""
         txn.delete("catalogue", key)
         txn.delete(table, key)
-        for entry in [entry for entry, _ in txn.scan("listing") if entry.endswith(key)]:
-            txn.delete("listing", entry)
+        repair.note_dropped(txn, key)
         listing.reindex(txn, None, self.get(txn, uuid_text(key)), self._zone)
 
     def leave_tenant_set(self, txn: Txn, uuid: str, revision: int) -> list[Image]:
@@ -557,6 +569,8 @@ class Catalogue:
         usage.update(txn, before, after)
         if before is not None and after is None:
             markers.remember(txn, before)
+        if before is not None and (after is None or after["owner"] != before["owner"]):
+            repair.note_left(txn, before, key_of(before["uuid"]))
         self._index_number(txn, before, after)
 
     @staticmethod

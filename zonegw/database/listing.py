@@ -22,7 +22,7 @@ SortKey = Literal[
     "created_at", "updated_at", "name", "size", "status", "disk_format", "container_format", "id"
 ]  # fmt: skip
 
-ALL, PUBLIC, COMMUNITY = b"a", b"p", b"c"
+ALL, PUBLIC, COMMUNITY, OWNER = b"a", b"p", b"c", b"o"
 _UNLISTED = b"x"
 EVERY = [ALL, _UNLISTED + ALL]
 """The scopes of the whole catalogue. ALL has only what this zone lists."""
@@ -38,13 +38,23 @@ _in_all_keys: Final = itemgetter("owner", "visibility", "members", "created_at")
 
 
 @lru_cache(1024)
+def hashed(project: str) -> bytes:
+    return blake2b(project.encode(), digest_size=16).digest()
+
+
 def owner_scope(owner: str) -> bytes:
-    return b"o" + blake2b(owner.encode(), digest_size=16).digest()
+    return OWNER + hashed(owner)
+
+
+def owner_in(key: bytes) -> bytes | None:
+    """The hashed project, if the key is in the scope of an owner."""
+    scope = key.removeprefix(_UNLISTED)
+    return scope[1:17] if scope.startswith(OWNER) else None
 
 
 def member_scope(project: str, status: MemberStatus) -> bytes:
     """Images that are shared with a project and to which it answered `status`."""
-    return _MEMBER_CODES[status] + blake2b(project.encode(), digest_size=16).digest()
+    return _MEMBER_CODES[status] + hashed(project)
 
 
 def is_listed(image: Image, zone: str | None) -> bool:

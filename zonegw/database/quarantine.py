@@ -185,9 +185,9 @@ class Quarantine:
         """Images that can't be processed and of which nothing is kept: only a resync brings them again."""
         return int(txn.row("meta", _DROPPED) or 0)
 
-    def needs_resync(self, txn: Txn) -> bool:
-        """Whether nothing is kept of some image."""
-        return self.dropped(txn) > 0 or any(row["source"] == REGISTRY and not row["data"] for row in self.listed(txn))
+    def lost(self, txn: Txn) -> list[bytes]:
+        """The keys of the images of which only these are kept."""
+        return [row["key"] for row in self.listed(txn) if row["source"] == REGISTRY and not row["data"]]
 
     def problem(self, txn: Txn) -> str | None:
         """What the status says."""

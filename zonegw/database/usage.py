@@ -1,20 +1,24 @@
 """Usage by project: number and size of the images that readers see, updated in the transaction that changes an image.
 
 A quota check reads one row. An image with several copies counts its size for each, but not for those that
-replication rules have added.
+replication rules have added. Sums that may be wrong are counted again in steps, by the task of `repair`.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from functools import lru_cache
-from hashlib import blake2b
+from itertools import islice
 
-from zonegw.database import replicas
+from zonegw.database import listing, replicas
 from zonegw.database.store import Txn
 from zonegw.records import Image
 
 # Set once all images are counted.
 _COUNTED = b"usage.kept"
+# Before a hashed project whose sums may be wrong. The row is [last counted UUID, images, size] of the new count.
+_DOUBTED = b"usage.doubted."
+_NOT_BEGUN = ("", 0, "0")
+# Takes a few milliseconds.
+STEP_IMAGES = 128
 SHARE_BYTES = 28
 _NO_SHARE = bytes(SHARE_BYTES)
 
@@ -28,7 +32,7 @@ class Usage:
 
 
 def of(txn: Txn, project: str | None) -> Usage:
-    row = None if project is None else txn.row("usage", _key(project))
+    row = None if project is None else txn.row("usage", listing.hashed(project))
     return Usage() if row is None else Usage(row[0], int(row[1]))
 
 
@@ -45,12 +49,23 @@ def update(txn: Txn, before: Image | None, after: Image | None) -> None:
     if old != new:
         _add(txn, *old, sign=-1)
         _add(txn, *new, sign=1)
+        _follow(txn, before, sign=-1)
+        _follow(txn, after, sign=1)
+
+
+def _follow(txn: Txn, image: Image | None, *, sign: int) -> None:
+    """A new count of the owner that has passed the image needs its change too."""
+    if image is None or image["owner"] is None:
+        return
+    key = _DOUBTED + listing.hashed(image["owner"])
+    if (row := txn.row("meta", key)) is not None and image["uuid"] <= row[0]:
+        txn.put_row("meta", key, [row[0], row[1] + sign, str(int(row[2]) + sign * _share(image)[2])])
 
 
 def packed_share(image: Image) -> bytes:
     """What the image adds to the sums, in SHARE_BYTES."""
     project, _, size_bytes = _share(image)
-    return _NO_SHARE if project is None else _key(project) + size_bytes.to_bytes(SHARE_BYTES - 16)
+    return _NO_SHARE if project is None else listing.hashed(project) + size_bytes.to_bytes(SHARE_BYTES - 16)
 
 
 def add_packed(txn: Txn, shares: Iterable[bytes]) -> None:
@@ -58,6 +73,7 @@ def add_packed(txn: Txn, shares: Iterable[bytes]) -> None:
     for share in shares:
         if share != _NO_SHARE:
             _add_at(txn, share[:16], 1, int.from_bytes(share[16:]))
+    _count_anew(txn)
 
 
 def begin(txn: Txn, images: Iterable[Image]) -> None:
@@ -68,11 +84,48 @@ def begin(txn: Txn, images: Iterable[Image]) -> None:
         for image in images:
             _add(txn, *_share(image), sign=1)
         txn.put("meta", _COUNTED, b"")
+    _count_anew(txn)  # an earlier release may have changed images meanwhile
 
 
-def doubt(txn: Txn) -> None:
-    """The sums may be wrong: have the next `begin` count again."""
-    txn.delete("meta", _COUNTED)
+def doubt(txn: Txn, project: str | None) -> None:
+    """The sums of the project may be wrong: have them counted again."""
+    if project is not None:
+        doubt_hashed(txn, listing.hashed(project))
+
+
+def doubt_hashed(txn: Txn, key: bytes) -> None:
+    txn.put_row("meta", _DOUBTED + key, _NOT_BEGUN)
+
+
+def is_doubted(txn: Txn) -> bool:
+    return _first_doubted(txn) is not None
+
+
+def count_some(txn: Txn, read: Callable[[Txn, str], Image | None]) -> None:
+    """Count the next images of a doubted project. After its last one, the new sums replace the old."""
+    if (key := _first_doubted(txn)) is None:
+        return
+    last, images, size = txn.row("meta", _DOUBTED + key)
+    scopes, after = listing.of_all_zones([listing.OWNER + key]), listing.successor(listing.text_value(last))
+    uuids = [uuid for _, uuid in islice(listing.walk(txn, scopes, "id", reverse=False, after=after), STEP_IMAGES)]
+    sizes = [_share(image)[2] for uuid in uuids if (image := read(txn, uuid)) is not None]
+    images, size_bytes = images + len(sizes), int(size) + sum(sizes)
+    if len(uuids) == STEP_IMAGES:
+        txn.put_row("meta", _DOUBTED + key, [uuids[-1], images, str(size_bytes)])
+    else:
+        txn.delete("meta", _DOUBTED + key)
+        txn.delete("usage", key)
+        _add_at(txn, key, images, size_bytes)
+
+
+def _first_doubted(txn: Txn) -> bytes | None:
+    rows = txn.scan("meta", _DOUBTED, listing.successor(_DOUBTED))
+    return next((row.removeprefix(_DOUBTED) for row, _ in rows), None)
+
+
+def _count_anew(txn: Txn) -> None:
+    for row, _ in list(txn.scan("meta", _DOUBTED, listing.successor(_DOUBTED))):
+        txn.put_row("meta", row, _NOT_BEGUN)
 
 
 def _share(image: Image | None) -> tuple[str | None, int, int]:
@@ -87,7 +140,7 @@ def _share(image: Image | None) -> tuple[str | None, int, int]:
 
 def _add(txn: Txn, project: str | None, images: int, size_bytes: int, *, sign: int) -> None:
     if project is not None:
-        _add_at(txn, _key(project), sign * images, sign * size_bytes)
+        _add_at(txn, listing.hashed(project), sign * images, sign * size_bytes)
 
 
 def _add_at(txn: Txn, key: bytes, images: int, size_bytes: int) -> None:
@@ -99,8 +152,3 @@ def _add_at(txn: Txn, key: bytes, images: int, size_bytes: int) -> None:
         txn.put_row("usage", key, row)
     else:
         txn.delete("usage", key)
-
-
-@lru_cache(1024)
-def _key(project: str) -> bytes:
-    return blake2b(project.encode(), digest_size=16).digest()

@@ -121,7 +121,7 @@ class Members:
     ) -> bytes | None:  # fmt: skip
         """Add to `found` for one turn; returns after which place the next one goes on."""
         txn = self._images.store.committed()
-        for place, uuid in listing.walk(txn, scopes, "created_at", reverse=True, after=after):
+        for place, uuid in self._images.catalogue.walk(txn, scopes, "created_at", reverse=True, after=after):
             image = self._images.catalogue.get(txn, uuid)
             if image is not None and image["number"] is not None and self._images.lists(who, image):
                 found.append((image["number"], _member(image, project)["can_share"]))

@@ -217,7 +217,7 @@ def _walk(
     """(place, UUID) in order. The table of numbers has no scopes."""
     if sort == "number":
         return images.catalogue.walk_numbers(txn, reverse=reverse, after=after)
-    return listing.walk(txn, scopes, sort, reverse=reverse, after=after, value=value)
+    return images.catalogue.walk(txn, scopes, sort, reverse=reverse, after=after, value=value)
 
 
 def _place(image: Image, sort: ListKey) -> bytes:
@@ -301,7 +301,7 @@ async def _by_first_key(
     after = _before_group_of(mark, query) if mark else None
     while True:
         txn, start, read = images.store.committed(), after, []
-        for place, uuid in listing.walk(txn, scopes, sort, reverse=reverse, after=start):
+        for place, uuid in images.catalogue.walk(txn, scopes, sort, reverse=reverse, after=start):
             after = place
             if (image := images.catalogue.shared(txn, uuid)) is not None:
                 read.append((image, images.present(image)))

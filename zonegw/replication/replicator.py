@@ -187,7 +187,8 @@ class Replicator:
             for key in (key for key, row in rows if replicas.may_have_any(row)):
                 with skipped("an image of the catalogue"), store.transaction() as txn:
                     self.image_arrived(txn, uuid_text(key))
-                    usage.doubt(txn)
+                    image = self._catalogue.get(txn, uuid_text(key))
+                    usage.doubt(txn, None if image is None else image["owner"])
             after = rows[-1][0] + b"\x00"
             await store.pause()
         with store.transaction() as txn:

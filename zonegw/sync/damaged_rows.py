@@ -1,9 +1,9 @@
 """Damaged rows of the tables that all tasks share: whoever finds one fails once, and the row is out of the way after.
 
-- `catalogue`, `overlay`: the registry's version of the image is dropped, and the quarantine names it until a resync,
-  which begins at once, brings it again. Its queued writes stay, and so do its data: as orphans, if another zone has
-  deleted it meanwhile. It counts twice for its project until the next start.
-- `usage`: the sums of the project begin at 0, and are counted again at the next start.
+- `catalogue`, `overlay`: the registry's version of the image is dropped, and the quarantine names it until it is fetched
+  again, which begins at once. Its queued writes stay, and so do its data: as orphans, if another zone has deleted it
+  meanwhile. It counts twice for its project until the end of the `repair`.
+- `usage`: the sums of the project begin at 0, until they are counted again.
 - `retained`: the row goes to the quarantine.
 - `meta`: the row stays, and what needs it goes on failing with its name. A guess at the session or the ID blocks could
   apply a write twice or issue a number again.
@@ -27,16 +27,16 @@ logger = logging.getLogger(__name__)
 
 
 class DamagedRows:
-    """Gets the store's reports. `resync` has the registry send the images in quarantine again."""
+    """Gets the store's reports. `fetch` has the registry send the images in quarantine again."""
 
     def __init__(
-        self, store: Store, catalogue: Catalogue, queue: WriteQueue, quarantine: Quarantine, resync: Callable[[], None]
+        self, store: Store, catalogue: Catalogue, queue: WriteQueue, quarantine: Quarantine, fetch: Callable[[], None]
     ) -> None:
         self._catalogue = catalogue
         self._queue = queue
         self._store = store
         self._quarantine = quarantine
-        self._resync = resync
+        self._fetch = fetch
         store.on_damage(self._found)
 
     def _found(self, row: DamagedRow) -> None:
@@ -59,13 +59,13 @@ class DamagedRows:
                     self._show_own_writes(txn, str(UUID(bytes=row.key)), registered)
                 self._quarantine.put(txn, REGISTRY, row.key, None, row)
             elif row.table == "usage":
-                logger.error("%s: quotas are not exact before the next start", row)
+                logger.error("%s: the quota of one project is not exact until its images are counted again", row)
                 txn.delete("usage", row.key)
+                usage.doubt_hashed(txn, row.key)
             else:
                 return self._quarantine.move(txn, row.table, row.key, row)
-            usage.doubt(txn)
         if is_of_image:
-            self._resync()
+            self._fetch()
         return True
 
     def _show_own_writes(self, txn: Txn, uuid: str, registered: Image | None) -> None:

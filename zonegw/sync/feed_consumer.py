@@ -20,7 +20,7 @@ from zonegw.config.limits import Limits
 from zonegw.config.tenants import Tenants
 from zonegw.database import metadefs
 from zonegw.database.catalogue import Catalogue
-from zonegw.database.store import Store, Txn
+from zonegw.database.store import Store, Txn, uuid_text
 from zonegw.errors import Degraded, FeedGone, RegistryAway, RegistryRefused, StorageFull
 from zonegw.records import BootstrapChunk, FeedMessage, Image, Metadef, Position
 from zonegw.sync import bulk_copy
@@ -46,6 +46,8 @@ class Source(Protocol):
     def on_position(self, listener: Callable[[Position, float], None]) -> None: ...
 
     def bootstrap(self) -> AsyncIterator[BootstrapChunk]: ...
+
+    async def image(self, uuid: str) -> Image | None: ...
 
     async def metadefs(self) -> list[Metadef]: ...
 
@@ -100,7 +102,7 @@ class FeedConsumer:
         lasting = machine_clocks if clock is age_now else lambda: {"simulated": clock()}
         self._last_contact = LastContact(store, clock, lasting)
         self._confirmations: deque[tuple[Position, float]] = deque()
-        self._resync = self._has_gap = False
+        self._resync = self._has_gap = self._has_lost = False
         self.current = False
         self.last_error: str | None = None
         self.resyncs = 0
@@ -174,8 +176,14 @@ class FeedConsumer:
     def retry_set_aside(self) -> None:
         """Process images again that were set aside; have the registry send those of which nothing was kept."""
         self._intake.retry()
-        if self._intake.quarantine.needs_resync(self._store.read()):
+        if self._intake.quarantine.dropped(self._store.read()):
             self.resync_soon()
+        elif self._intake.quarantine.lost(self._store.read()):
+            self.fetch_lost_soon()
+
+    def fetch_lost_soon(self) -> None:
+        """Have the registry send the images that the quarantine names and lacks; all, if it had no room for a name."""
+        self._has_lost = True
 
     def resync_soon(self) -> None:
         """Have the registry send all images again."""
@@ -210,6 +218,8 @@ class FeedConsumer:
         """Bring the catalogue to a position from which the changefeed continues."""
         if self._copy is not None and (start := await self._copy.complete(self._is_copy_wanted)):
             await self._enter(start, {})
+        while self._has_lost:
+            await self._fetch_lost()
         if self._has_gap:
             is_enough = not self._resync and self._tenants.wants_all and self._tenants.holds_all(self._store.read())
             if is_enough and self._catch_up is not None and (start := await self._catch_up.run()):
@@ -226,6 +236,20 @@ class FeedConsumer:
                 # Without a position the next attempt comes anyway, and may go on with a bulk copy.
                 self._resync |= self._catalogue.position(self._store.committed()) is not None
                 raise
+
+    async def _fetch_lost(self) -> None:
+        """The images are from the catalogue's position or later, and the changefeed is closed: as in a bootstrap."""
+        self._has_lost, read = False, self._store.read()
+        self._resync |= self._intake.quarantine.dropped(read) > 0
+        if self._resync or (position := self._catalogue.position(read)) is None:
+            return
+        try:
+            for key in self._intake.quarantine.lost(read):
+                image = await self._source.image(uuid_text(key)) if len(key) == 16 else None
+                self._intake.restore(key, image, position)
+        except BaseException:
+            self._has_lost = True
+            raise
 
     def _is_copy_wanted(self, start: Position) -> bool:
         return self._tenants.wants_all and (self._session.entered_at() or start)[0] == start[0]
@@ -281,7 +305,7 @@ class FeedConsumer:
                 raise
             finally:
                 self._idle = None
-            if message is None or self._resync:
+            if message is None or self._resync or self._has_lost:
                 break
             if filling:
                 filling = self._fill(message)

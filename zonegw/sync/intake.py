@@ -13,7 +13,7 @@ from zonegw.config.limits import Limits
 from zonegw.database import overlay
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.quarantine import REGISTRY, Quarantine, concerns_record, packed
-from zonegw.database.store import Store, Txn, unpack
+from zonegw.database.store import Store, Txn, unpack, uuid_text
 from zonegw.records import Actor, Image, ImageChange, ImageGone, Location, Position
 from zonegw.sync import registry_images
 
@@ -113,6 +113,18 @@ class Intake:
         self._catalogue.put_bootstrapped(txn, image)
         self._data.image_arrived(txn, image["uuid"])
         self.quarantine.resolve(txn, REGISTRY, key_of(image["uuid"]))
+
+    def restore(self, key: bytes, image: Image | None, position: Position) -> None:
+        """Take the registry's answer about an image that is set aside; None if there is no such image."""
+        if image is None or (registry_images.is_valid(image) and not self._catalogue.shows(image)):
+            self._do(lambda txn: self.quarantine.resolve(txn, REGISTRY, key))
+            return
+        change: ImageChange = {
+            "type": "change", "kind": "image", "position": position, "uuid": uuid_text(key), "image": image,
+            "number": _field(image, "number"), "version": _field(image, "version"),
+            "revision": _field(image, "revision"), "changed": ["locations"],
+        }  # fmt: skip
+        self.change(change, lambda txn: None)
 
     def retry(self) -> int:
         """Try the images that are set aside again, after an upgrade for example; returns how many can be processed

@@ -337,6 +337,14 @@ class Uplink:
         with _translated():
             return [answer["fate"] for answer in await self._client.deletion_statuses(images)]
 
+    async def image(self, uuid: str) -> Image | None:
+        """The image as the registry has it now; None if it has none with this UUID, or only a deleted one."""
+        with _translated():
+            try:
+                return cast("Image", await self._client.get_image(uuid))
+            except (errors.ImageNotFound, errors.ImageDeleted):
+                return None
+
     async def images_with_data(self, keys: list[str]) -> dict[str, DataOwner]:
         """The images that have data under these keys, by key."""
         with _translated():

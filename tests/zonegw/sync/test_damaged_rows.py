@@ -12,7 +12,7 @@ from raftreg.client.client import Client
 from tests.harness.gateway import FORMATS, Zone, running, settings, until
 from tests.harness.registry import Registry
 from zonegw.cli.main import main
-from zonegw.database import usage
+from zonegw.database import repair, usage
 from zonegw.database.local_store import LocalStore
 from zonegw.database.store import pack
 from zonegw.sync.drainer import Drainer
@@ -36,6 +36,11 @@ def spoil(directory: Path, table: str, key: bytes | None, data: bytes = NO_MSGPA
 
 def set_aside(zone: Zone) -> list[tuple[str, bytes]]:
     return [(row["source"], row["key"]) for row in zone.gateway.quarantine.listed(zone.gateway.store.read())]
+
+
+async def repaired(zone):
+    read = zone.gateway.store.read
+    await until(lambda: not repair.is_due(read()) and not usage.is_doubted(read()), "the end of the repair")
 
 
 @pytest.mark.slow
@@ -74,8 +79,25 @@ async def test_a_damaged_image_comes_again_with_its_data_and_its_pending_write(
         assert (await client.get_image(image["id"]))["name"] == "new"
         assert await zone.data(image) == b"bytes"
         assert await zone.names() == await zone.names("?sort_key=updated_at") == ["new"]
-    async with running(tmp_path / "fra") as zone:
+        await repaired(zone)
         assert usage.of(zone.gateway.store.read(), image["owner"]).images == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_deleted", [False, True])
+async def test_only_the_damaged_image_is_read_again(cluster, client, tmp_path, monkeypatch, is_deleted):
+    async with running(tmp_path / "fra", registry=cluster) as zone:
+        image, _ = await zone.create(name="damaged"), await zone.create(name="intact")
+        await zone.drained()
+    spoil(tmp_path / "fra", "catalogue", UUID(image["id"]).bytes)
+    await (client.delete_image(image["id"]) if is_deleted else client.update_image(image["id"], set={"name": "new"}))
+    monkeypatch.delattr(FeedConsumer, "_bootstrap")
+    async with running(tmp_path / "fra", registry=cluster, **QUICK) as zone:
+        await until(lambda: zone.gateway.feed.current and not set_aside(zone), "the changefeed to go on")
+        names = ["intact"] if is_deleted else ["intact", "new"]
+        assert await zone.names("?sort=name:asc") == names
+        await repaired(zone)
+        assert usage.of(zone.gateway.store.read(), image["owner"]).images == len(names)
 
 
 @pytest.mark.slow
@@ -189,10 +211,10 @@ async def test_damaged_sums_are_counted_again_even_over_a_damaged_image(cluster:
         image, _ = await zone.create(name="one"), await zone.create(name="two")
         await zone.drained()
     spoil(tmp_path / "fra", "usage", None)
-    async with running(tmp_path / "fra") as zone:
-        assert [await zone.status("POST", "/v2/images", json={}) for _ in range(2)] == [503, 201]
     spoil(tmp_path / "fra", "catalogue", UUID(image["id"]).bytes)
-    async with running(tmp_path / "fra") as zone:
+    async with running(tmp_path / "fra", **QUICK) as zone:
+        assert [await zone.status("POST", "/v2/images", json={}) for _ in range(2)] == [503, 201]
+        await repaired(zone)
         assert usage.of(zone.gateway.store.read(), image["owner"]).images == 2
 
 

@@ -113,7 +113,8 @@ class Limits(ListenerLimits):
     inflight_entries_max: Count = 2
     """Entries that are proposed and not yet committed."""
     leader_wait_s: Amount = 0.8
-    """How long a request without a leader waits for the next one. Longer than an election, refused within a second."""
+    """How long a request without a leader waits for the next one. Longer than an election, refused within a second.
+    While a majority of the voters is linked, it waits for `timing.transfer_max_s` more."""
     successor_wait_s: Amount = 0.2
     """How long commands in a former leader's queue wait to learn the new leader."""
     transfer_lag_entries_max: Count = 8
@@ -239,7 +240,7 @@ class Limits(ListenerLimits):
     """Connections of a follower to the leader."""
     forward_connect_s: Amount = 0.4
     """Longest time to connect to the leader, which takes two round trips: raise it at an observer that is further than
-    150 ms away. A shorter one leaves time to find the next leader."""
+    150 ms away. Forwarded writes wait for `timing.transfer_max_s` more, unless the leader changes."""
     drain_quiet_s: Amount = 0.2
     """A stopping peer serves its open connections until no request has come for this time, and closes each of them with
     its next response."""

@@ -18,6 +18,7 @@ from raftreg.listeners.admission import Admission, Route
 from raftreg.listeners.answers import Answers
 from raftreg.listeners.request_log import note, request_id
 from raftreg.listeners.shares import Shares
+from raftreg.peer.leadership import NO_PATIENCE
 from raftreg.protocol import wire
 
 logger = logging.getLogger("raftreg.api.app")  # the name by which operators filter these lines
@@ -73,13 +74,13 @@ class RegistryAdmission(Admission):
     async def _at_the_leader(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Handle a write here, or forward it to the leader.
 
-        A write that finds no leader was surely not applied: it is tried again with the next leader, until
-        `leader_wait_s` after it arrived.
+        A write that finds no leader was surely not applied: it is tried again with the next leader, until the
+        wait that began at its arrival is over.
         """
         leadership, forwarder = self._context.leadership, self._forwarder
         hopped = wire.HEADER_HOP in request.headers
         # The forwarding peer does the waiting, so that the waits of two peers don't add up.
-        until = leadership.patience(0.0 if hopped else None)
+        until = NO_PATIENCE if hopped else leadership.patience()
         PATIENCE.set(until)
         while True:
             version = leadership.version

@@ -9,9 +9,11 @@ from __future__ import annotations
 import asyncio
 import ssl
 import time
+from typing import Any
 
 import aiohttp
 from aiohttp import web
+from aiohttp.connector import Connection
 
 from raftreg import errors
 from raftreg.api import rights
@@ -52,6 +54,30 @@ def _refused_by_observer(not_leader: errors.NotLeader, url: str | None) -> error
     """Peers accept no forwarded requests from observers, so the error names the leader's URL."""
     leader = f"{not_leader.leader} at {url}" if url else str(not_leader.leader)
     return errors.NotLeader(not_leader.leader, f"an observer does not accept writes; send them to {leader}", url=url)
+
+
+class _Connector(aiohttp.TCPConnector):
+    """Its waits for a connection can be ended. Their requests have surely not left."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self._waits: set[asyncio.Timeout] = set()
+
+    async def connect(self, *arguments: Any, **options: Any) -> Connection:
+        wait = asyncio.timeout(None)
+        try:
+            async with wait:
+                self._waits.add(wait)
+                return await super().connect(*arguments, **options)
+        except TimeoutError as error:
+            raise aiohttp.ConnectionTimeoutError("no connection was made in time") from error
+        finally:
+            self._waits.discard(wait)
+
+    def end_waits(self) -> None:
+        for wait in self._waits:
+            if not wait.expired():
+                wait.reschedule(0)
 
 
 class Forwarder:
@@ -140,7 +166,12 @@ class Forwarder:
             return web.Response(body=data, status=answer.status, headers=back)
 
     def _shorten_waits(self) -> None:
-        """Shorten the wait for answers of a former leader: they come soon or never. If it leads again, restore it."""
+        """Shorten the wait for answers of a former leader: they come soon or never. If it leads again, restore it.
+
+        Requests that still wait for a connection are tried again.
+        """
+        if self._session is not None and isinstance(self._session.connector, _Connector):
+            self._session.connector.end_waits()
         soon = asyncio.get_running_loop().time() + self._context.limits.forward_grace_s
         leader = self._context.leadership.leader
         for patience, (asked, until) in self._waits.items():
@@ -149,7 +180,9 @@ class Forwarder:
 
     def _client(self) -> aiohttp.ClientSession:
         if self._session is None:
-            connector = aiohttp.TCPConnector(
+            # A leader that keeps its links is only busy.
+            connect_s = self._context.limits.forward_connect_s + self._context.config.timing.transfer_max_s
+            connector = _Connector(
                 limit=self._context.limits.forward_connections_max, ssl=self._tls or False, keepalive_timeout=60
             )
             self._session = aiohttp.ClientSession(
@@ -157,7 +190,7 @@ class Forwarder:
                 cookie_jar=aiohttp.DummyCookieJar(),
                 middlewares=(send_once,),
                 auto_decompress=False,
-                timeout=aiohttp.ClientTimeout(sock_connect=self._context.limits.forward_connect_s),
+                timeout=aiohttp.ClientTimeout(sock_connect=connect_s),
             )
         return self._session
 

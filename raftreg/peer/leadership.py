@@ -1,8 +1,9 @@
 """Requests that wait for a leader, and leadership transfer without a failed request.
 
-A request that finds no leader waits here for the next one, for about as long as an election takes. During a transfer
-new commands wait (`holding`) while the entries under way commit. Then the leader asks a voter that has the whole log to
-stand for election. The transfer ends when that voter is known to lead, and the waiting commands are forwarded to it.
+A request that finds no leader waits here for the next one, for about as long as an election takes; longer while a
+majority is linked, since the machines are then only slow. During a transfer new commands wait (`holding`) while the
+entries under way commit. Then the leader asks a voter that has the whole log to stand for election. The transfer ends
+when that voter is known to lead, and the waiting commands are forwarded to it.
 
 The peer calls `after_tick` and `expire`: they wake waiting requests when leadership changes or their time is up.
 """
@@ -12,24 +13,28 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypedDict
 
 from raftreg import errors
 from raftreg.config import Limits
-from raftreg.peer.stuck import why_no_leader
+from raftreg.peer.stuck import reaches_majority, why_no_leader
 from raftreg.raft.node import RaftNode
 
 logger = logging.getLogger(__name__)
 
 Transferred = TypedDict("Transferred", {"from": str, "to": str | None, "took_s": float})
 """The leaders before and after a transfer."""
+NO_PATIENCE = -math.inf
+"""The end of the wait for a request that must not wait."""
 
 
 @dataclass(slots=True)
 class _Waiter:
-    deadline: float
+    until: float
+    latest: float
     changed: asyncio.Future[bool]
 
 
@@ -77,30 +82,38 @@ class Leadership:
         """Name of the leader as far as this peer knows."""
         return self._raft.leader
 
-    def patience(self, wait_s: float | None = None) -> float:
-        """Until when a request that arrives now may wait for a leader, by default `leader_wait_s` from now."""
-        return self._clock() + (self._limits.leader_wait_s if wait_s is None else wait_s)
+    def patience(self) -> float:
+        """Until when a request that arrives now may wait for a leader in any case."""
+        return self._clock() + self._limits.leader_wait_s
+
+    def is_over(self, until: float, latest: float) -> bool:
+        """Whether a wait has ended. While a majority is linked, it goes on after `until` for as long as a transfer may
+        take, but not after `latest`."""
+        now = self._clock()
+        if now < until:
+            return False
+        return now >= min(latest, until + self._raft.pace.transfer_max_s) or not reaches_majority(self._raft)
 
     def lost_for_long(self) -> bool:
         """Whether no leader has been known for longer than requests wait for one."""
         since = self._leaderless_since
         return since is not None and self._clock() - since > self._limits.leader_wait_s
 
-    async def known(self, until: float | None = None) -> str:
-        """The leader's name, as soon as one is known. Raises NoQuorum after `until`, by default `patience()`."""
+    async def known(self, until: float | None = None, latest: float = math.inf) -> str:
+        """The leader's name, as soon as one is known. Raises NoQuorum when the wait `is_over`."""
         deadline = self.patience() if until is None else until
         while (leader := self._raft.leader) is None:
-            if not await self.changed(self.version, deadline):
+            if not await self.changed(self.version, deadline, latest):
                 raise self.no_quorum()
         return leader
 
-    async def changed(self, version: int, until: float) -> bool:
-        """Wait until `self.version` differs from `version`; False when that takes longer than `until`."""
-        if self._clock() >= until:
+    async def changed(self, version: int, until: float, latest: float = math.inf) -> bool:
+        """Wait until `self.version` differs from `version`; False when the wait `is_over` before."""
+        if self.is_over(until, latest):
             return False
         if version != self.version:
             return True
-        waiter = _Waiter(until, asyncio.get_running_loop().create_future())
+        waiter = _Waiter(until, latest, asyncio.get_running_loop().create_future())
         self._waiting.append(waiter)
         return await waiter.changed
 
@@ -137,13 +150,10 @@ class Leadership:
 
     def expire(self) -> None:
         """End the waiting of requests whose time is up. Call it once per `tick_s`."""
-        if not self._waiting:
-            return
-        now = self._clock()
-        overdue = [waiter for waiter in self._waiting if waiter.deadline <= now]
-        self._waiting = [waiter for waiter in self._waiting if waiter.deadline > now and not waiter.changed.done()]
-        for waiter in overdue:
-            _settle(waiter.changed, False)
+        for waiter in self._waiting:
+            if self.is_over(waiter.until, waiter.latest):
+                _settle(waiter.changed, False)
+        self._waiting = [waiter for waiter in self._waiting if not waiter.changed.done()]
 
     # -- transfer -------------------------------------------------------------------------------------------------
 

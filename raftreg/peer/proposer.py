@@ -20,7 +20,7 @@ import msgpack
 
 from raftreg import errors
 from raftreg.config import Limits
-from raftreg.peer.leadership import Leadership
+from raftreg.peer.leadership import NO_PATIENCE, Leadership
 from raftreg.raft.node import RaftNode
 from raftreg.state.schema import Command, Result
 from raftreg.state.tables import pack
@@ -105,7 +105,7 @@ class Proposer:
     ) -> list[Result]:
         """Replicate the commands in this order, with no other command in between; returns one result for each.
 
-        Waits for a leader up to `leader_wait_s`, or until `patience` on the clock of `Leadership`. Definite failures:
+        Waits for a leader as `Leadership` allows, by default from now, or else with that `patience`. Definite failures:
         NotLeader when another peer leads, NoQuorum, Overloaded, StorageFull, TooLarge and what `admit` raises. After
         OutcomeUnknown the commands may have been applied, or still be: repeat them only with the same idempotency key
         or session sequence.
@@ -122,8 +122,10 @@ class Proposer:
             self._commands_waiting -= len(commands)
 
     async def _propose(self, commands: Sequence[Command], deadline: float, until: float) -> list[Result]:
+        latest = NO_PATIENCE if until == NO_PATIENCE else deadline
         while True:
-            await self._until_leader(until)
+            if not self._raft.is_leader:
+                await self._until_leader(until, latest)
             submission = self._accept(commands, deadline)
             self._waiting.append(submission)
             self._wake()
@@ -132,10 +134,10 @@ class Proposer:
             except _NotProposed:
                 until = max(until, self._clock() + self._limits.successor_wait_s)
 
-    async def _until_leader(self, until: float) -> None:
+    async def _until_leader(self, until: float, latest: float) -> None:
         """Return when this peer leads. Raises NotLeader as soon as another peer does."""
         while not self._raft.is_leader:
-            leader = await self._leadership.known(until)
+            leader = await self._leadership.known(until, latest)
             if leader != self._raft.name:
                 raise errors.NotLeader(leader)
 

@@ -1,7 +1,7 @@
 """Reads at three levels of consistency, all served from the open transaction of the store.
 
 - *linearizable*: sees every write that was acknowledged before the read began, by a read index that a quorum confirms.
-  When the leader changes meanwhile, a new read index is requested; after `leader_wait_s` without a leader the read is
+  When the leader changes meanwhile, a new read index is requested; when the wait for a leader is over, the read is
   refused.
 - *bounded*: a quorum confirmed this state at most `max_staleness_s` ago; otherwise the read is a linearizable one.
 - *stale*: the applied state of this peer.
@@ -17,6 +17,7 @@ from typing import Any
 
 from raftreg import errors
 from raftreg.peer.leadership import Leadership
+from raftreg.peer.stuck import reaches_majority
 from raftreg.raft.node import RaftNode
 from raftreg.state.tables import View
 
@@ -41,7 +42,7 @@ class Reads:
         self._waiting_max, self._deadline_s = waiting_max, deadline_s
         self._waiting = 0
         self._order = count()
-        self._unconfirmed: list[tuple[float, asyncio.Future[int | None]]] = []
+        self._unconfirmed: list[tuple[float, float, asyncio.Future[int | None]]] = []
         self._for_index: list[tuple[int, int, float, asyncio.Future[None]]] = []
 
     @property
@@ -80,25 +81,25 @@ class Reads:
         self._waiting += 1
         try:
             deadline = self._clock() + self._deadline_s
-            index = await self._confirmed(min(deadline, self._leadership.patience()))
+            index = await self._confirmed(min(deadline, self._leadership.patience()), deadline)
             if self._raft.applied < index:
                 await self._applied(index, deadline)
         finally:
             self._waiting -= 1
 
-    async def _confirmed(self, until: float) -> int:
+    async def _confirmed(self, until: float, deadline: float) -> int:
         """A read index from the leader. Raises NoQuorum when there was none in time."""
         while True:
             version = self._leadership.version
-            index = await self._read_index(until)
+            index = await self._read_index(until, deadline)
             if index is not None:
                 return index
-            if not await self._leadership.changed(version, until):
+            if not await self._leadership.changed(version, until, deadline):
                 raise self._leadership.no_quorum()
 
-    async def _read_index(self, until: float) -> int | None:
+    async def _read_index(self, until: float, deadline: float) -> int | None:
         confirmed: asyncio.Future[int | None] = asyncio.get_running_loop().create_future()
-        self._unconfirmed.append((until, confirmed))
+        self._unconfirmed.append((until, deadline, confirmed))
 
         def complete(index: int | None) -> None:
             if not confirmed.done():
@@ -124,12 +125,12 @@ class Reads:
     def expire(self) -> None:
         """End the reads whose time is up. Call it once per `tick_s`."""
         now = self._clock()
-        for until, confirmed in self._unconfirmed:
-            if until <= now and not confirmed.done():
+        for until, deadline, confirmed in self._unconfirmed:
+            if not confirmed.done() and self._leadership.is_over(until, deadline):
                 confirmed.set_result(None)
-        self._unconfirmed = [read for read in self._unconfirmed if not read[1].done()]
+        self._unconfirmed = [read for read in self._unconfirmed if not read[2].done()]
         if self._for_index:
-            self._expire_applied(now, self._leadership.lost_for_long())
+            self._expire_applied(now, self._leadership.lost_for_long() and not reaches_majority(self._raft))
 
     def _expire_applied(self, now: float, leaderless: bool) -> None:
         """A read waits for its index until its deadline, but not when there is no leader to catch up with."""

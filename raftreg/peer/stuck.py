@@ -5,11 +5,21 @@ from __future__ import annotations
 from raftreg.raft.node import RaftNode
 
 
+def _unable(raft: RaftNode) -> tuple[list[str], list[str]]:
+    """The voters without a link, and the others that recover."""
+    away = [peer for peer in raft.others if not raft.is_connected(peer)]
+    present = (peer for peer in raft.status.voters if peer not in away)
+    return away, sorted(filter(raft.status.is_known_to_recover, present))
+
+
+def reaches_majority(raft: RaftNode) -> bool:
+    """Whether this peer is linked to enough voters for a leader."""
+    return 2 * sum(map(len, _unable(raft))) < len(raft.status.voters)
+
+
 def why_no_leader(raft: RaftNode) -> str:
     """What keeps the voters from electing a leader, as far as this peer knows."""
-    voters = raft.status.voters
-    away = [peer for peer in raft.others if not raft.is_connected(peer)]
-    recovering = sorted(peer for peer in voters if peer not in away and raft.status.is_known_to_recover(peer))
+    voters, (away, recovering) = raft.status.voters, _unable(raft)
     needed = len(voters) // 2 + 1
     able = len(voters) - len(away) - len(recovering)
     if not recovering or able >= needed:

@@ -129,6 +129,27 @@ async def test_a_write_forwarded_to_a_silent_former_leader_fails_before_its_dead
         assert (answer.status, answer.error["code"], answer.error["key"]) == (504, "outcome_unknown", "k")
 
 
+@pytest.mark.slow
+async def test_a_write_that_still_connects_to_a_former_leader_goes_to_its_successor(tmp_path, monkeypatch):
+    connect, is_stuck = aiohttp.TCPConnector.connect, asyncio.Event()
+
+    async def stuck_once(connector, request, *arguments, **options):
+        if wire.HEADER_HOP in request.headers and not is_stuck.is_set():
+            is_stuck.set()
+            await asyncio.Event().wait()
+        return await connect(connector, request, *arguments, **options)
+
+    monkeypatch.setattr(aiohttp.TCPConnector, "connect", stuck_once)
+    async with registry(tmp_path, "abc", limits=Limits(leader_wait_s=READY_S)) as cluster:
+        _, first, second = await roles(cluster)
+        async with cluster.http("app", at=first) as http, cluster.http(at=second) as operator:
+            write = asyncio.create_task(http("POST", "ids", {"count": 1}))
+            await is_stuck.wait()
+            assert (await operator("POST", "leader/transfer", {"to": second})).status == 200
+            answer = await write
+        assert (answer.status, answer.headers[wire.HEADER_LEADER]) == (201, second)
+
+
 # -- letting clients go -------------------------------------------------------------------------------------------
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from raftreg import errors
 from tests.raftreg.raft.conftest import MakeCluster, with_and_without
 from tests.raftreg.raft.harness import A_HEARTBEAT_LATER, LONG_AFTER, SMALL_SNAPSHOTS, TIMING, Cluster, led
@@ -187,6 +189,23 @@ async def test_a_read_that_finds_no_leader_is_confirmed_by_the_one_that_is_elect
     cluster.elect("B", voters="C")
     await go_on(cluster, A_HEARTBEAT_LATER * 2)
     assert [await here.outcome(), await there.outcome()] == [None, None]
+
+
+@pytest.mark.parametrize("is_elected", [True, False])
+async def test_requests_wait_longer_for_a_slow_election_among_a_linked_majority(make_cluster, is_elected):
+    cluster = leaderless(make_cluster)
+    b = Services(cluster, "B")
+    write, read = await b.write("late").started(), await b.read().started()
+    await go_on(cluster, WAIT_S + TIMING.transfer_max_s - 0.2)
+    assert (write.waits, read.waits) == (True, True)
+    if is_elected:
+        cluster.elect("B", voters="C")
+    await go_on(cluster, 0.4)
+    outcomes = [await write.outcome(), await read.outcome()]
+    if is_elected:
+        assert outcomes == [[{"ok": "late"}], None]
+    else:
+        assert [type(outcome) for outcome in outcomes] == [errors.NoQuorum] * 2
 
 
 async def test_without_a_quorum_writes_and_reads_are_refused_after_the_wait_with_the_missing_voters(

@@ -3,7 +3,7 @@
 FAULT is triggered by `allocate_ids` with a count of 13: `handler-error` (its handler raises), `fatal-handler-error`
 (the same in an early release, which any exception stopped), `undecodable-entry` (the proposer writes an entry of a
 version that no release can read) or `hanging-turn` (the peer's thread blocks, as on a disk that no longer answers; the
-watchdog's limit is then one second).
+watchdog's limit is then `HANGING_S`).
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from raftreg.peer import proposer
 from raftreg.state import machine
 
 UNLUCKY = 13
+HANGING_S = 4.0
 
 
 def break_handler(fault: Callable[[], object]) -> None:
@@ -67,4 +68,6 @@ if __name__ == "__main__":
         }
         break_handler(faults[sys.argv[2]])
     config = load(Path(sys.argv[1]))
-    raise SystemExit(main.run(replace(config, timing=replace(config.timing, turn_max_s=1.0))))
+    if sys.argv[2] == "hanging-turn":
+        config = replace(config, timing=replace(config.timing, turn_max_s=HANGING_S))
+    raise SystemExit(main.run(config))

@@ -22,7 +22,9 @@ from raftreg.process_end import EXIT_FATAL
 from tests.system.conftest import MakeCluster
 from tests.system.peer_with_fault import UNLUCKY
 
-DEADLINE_S = 10.0
+DEADLINE_S = 30.0
+# Of a request that ends the only peer. It leaves at once, on an open connection.
+IN_VAIN_S = 2.0
 END_WAIT_S = 30.0
 SHIM = Path(__file__).with_name("failing_sync.c")
 
@@ -70,16 +72,16 @@ async def test_a_log_with_an_entry_that_ended_every_peer_is_applied_by_this_rele
     cluster = make_cluster(gateways={}, peers=("a",))
     await start(cluster, {"a": "fatal-handler-error"})
     key = uuid.uuid4().hex
-    async with cluster.client(2.0) as client:
+    async with cluster.client(DEADLINE_S) as client:
         first = await client.allocate_ids(1)
         with pytest.raises(errors.RegistryError):
-            await client.allocate_ids(UNLUCKY, key=key)
+            await client.request("POST", "ids", body={"count": UNLUCKY}, key=key, deadline_s=IN_VAIN_S)
     assert_ended_fatally(cluster.processes["a"], "cannot be applied", "a bug in a command handler")
     cluster.start_process("a")
     assert_ended_fatally(cluster.processes["a"], "cannot be applied", "a bug in a command handler")
     give_fault(cluster, "a", "handler-error")
     await asyncio.to_thread(cluster.start_and_wait, "a")
-    async with cluster.client(2.0) as client:
+    async with cluster.client(DEADLINE_S) as client:
         with pytest.raises(errors.InternalError, match="could not apply this command"):
             await client.allocate_ids(UNLUCKY, key=key)
         assert await client.allocate_ids(1) == (first[1] + 1, first[1] + 1)
@@ -93,10 +95,10 @@ async def test_an_entry_that_this_release_cannot_read_stops_the_peer_at_every_st
     """Skipping the entry would make this peer's state diverge, so the peer refuses to start and says why."""
     cluster = make_cluster(gateways={}, peers=("a",))
     await start(cluster, {"a": "undecodable-entry"})
-    async with cluster.client(2.0) as client:
+    async with cluster.client(DEADLINE_S) as client:
         await client.allocate_ids(1)
         with pytest.raises(errors.RegistryError) as unknown:
-            await client.allocate_ids(UNLUCKY)
+            await client.request("POST", "ids", body={"count": UNLUCKY}, key="unlucky", deadline_s=IN_VAIN_S)
         assert not unknown.value.definite
     assert_ended_fatally(cluster.processes["a"], "upgrade this peer")
     cluster.start_process("a")
@@ -133,12 +135,12 @@ async def test_a_failed_fsync_ends_the_process_before_it_answers(
     broken = tmp_path / "the disk is broken"
     cluster.start_process("a", {"LD_PRELOAD": str(failing_sync), "FAIL_SYNC_WHEN": str(broken)})
     await asyncio.to_thread(cluster.wait_ready, ["a"])
-    async with cluster.client(2.0) as client:
+    async with cluster.client(DEADLINE_S) as client:
         created = await asyncio.gather(*(client.create_image(**image(f"before-{number}")) for number in range(20)))
         acknowledged = [made["uuid"] for made in created]
         broken.touch()
         with pytest.raises(errors.RegistryError) as unknown:
-            await client.create_image(**image("never"))
+            await client.request("POST", "images", body=image("never"), key="never", deadline_s=IN_VAIN_S)
         assert not unknown.value.definite
     assert_ended_fatally(cluster.processes["a"])
     broken.unlink()

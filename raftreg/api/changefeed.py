@@ -345,4 +345,4 @@ class _Consumer:
 
 
 def _encode(message: dict[str, Any], as_msgpack: bool) -> bytes:
-    return wire.pack(message) if as_msgpack else wire.to_json(message) + b"\n"
+    return wire.encode(message, as_msgpack=True) if as_msgpack else wire.to_json(message) + b"\n"

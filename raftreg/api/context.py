@@ -25,7 +25,7 @@ from raftreg.credentials.holder import Holder
 from raftreg.handshake import Checked
 from raftreg.links.addresses import Addresses
 from raftreg.listeners import transports
-from raftreg.listeners.decoding import Decoding
+from raftreg.listeners.decoding import Decoding, arrived
 from raftreg.listeners.request_log import note, notes_of, request_id
 from raftreg.listeners.shares import Shares
 from raftreg.peer.leases import LeaseKeeper
@@ -210,7 +210,8 @@ class Context:
 
     def caller(self, request: web.Request) -> Caller:
         """Return the sender of an admitted request."""
-        return request[CALLER]
+        caller: Caller = request._state[CALLER]
+        return caller
 
     def _caller(self, request: web.Request) -> Caller:
         (subject, issued_us), peer = self._certificate(request), None
@@ -278,7 +279,7 @@ class Context:
 
         caller = self.caller(request).subject.key
         self._take_room(request, caller)
-        data = await (request.read() if request.content.is_eof() else self._arriving(request))
+        data = arrived(request) or await self._arriving(request)
         if not data:
             raise errors.BadRequest("the body is empty; send a map in JSON or msgpack")
         return await self.decoding.decoded(caller, data, decode)
@@ -298,12 +299,12 @@ class Context:
         if not self._bodies.free_for(caller, size):
             raise errors.TooManyRequests("too many large requests of this client at once (limits.bodies_max_bytes)")
         self._bodies.take(caller, size)
-        request[_ROOM] = caller, size
+        request._state[_ROOM] = caller, size
 
     def free_room(self, request: web.Request) -> None:
         """The request has ended, or needs its body no more."""
         if _ROOM in request._state:  # a miss in the request itself is slow
-            self._bodies.give_back(*request.pop(_ROOM))
+            self._bodies.give_back(*request._state.pop(_ROOM))
 
     def deadline_s(self, request: web.Request) -> float:
         """Return how long the caller waits for a write."""
@@ -365,16 +366,15 @@ class Context:
             rights.check_command(subject, command)
             if isinstance(key := command.get("key"), str):
                 self.check_age(key)
-        counter = self.metrics.proposals
         try:
             with self._places_in_queue(subject.key, proposed):
                 results = await self.proposer.propose(
                     proposed, deadline_s=self.deadline_s(request), patience=PATIENCE.get()
                 )
         except errors.RegistryError as error:
-            counter.labels(error.code).inc(len(proposed))
+            self.metrics.proposals.labels(error.code).inc(len(proposed))
             raise
-        counter.labels("answered").inc(len(proposed))
+        self.metrics.answered.inc(len(proposed))
         _note_results(request, results)
         return results
 
@@ -416,7 +416,7 @@ class Context:
             wire.HEADER_CLUSTER: self.cluster_id,
             wire.HEADER_PEER: self.peer_name,
             wire.HEADER_EPOCH: str(self.epoch),
-            wire.HEADER_REVISION: str(queries.revision(self.reads.view())),
+            wire.HEADER_REVISION: str(self.feed.newest),
             wire.HEADER_APPLIED: str(freshness["applied"]),
         }
         if self.addresses.news:

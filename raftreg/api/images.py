@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import re
 import uuid as uuids
+from functools import lru_cache
 from typing import Any, cast
 
 from aiohttp import web
@@ -27,12 +28,15 @@ from raftreg.protocol import wire
 from raftreg.state import archived, history, listing, queries
 from raftreg.state.commands import PROPERTY_PREFIX
 from raftreg.state.idempotency import SCOPE
+from raftreg.state.image_rows import unpack_image
 from raftreg.state.listing import BETWEEN, EQUAL
 from raftreg.state.schema import DeletedImage, Image, ImageRef, ImageWritten
 
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE | re.ASCII)
 _NUMBER = re.compile(r"[0-9]{1,16}", re.ASCII)
 _NUMBER_MAX = 2**53 - 1
+# Of the answers with one image that are kept: about 10 MB at most.
+_SHOWN_MAX, _SHOWN_ROW_BYTES_MAX = 1024, 2048
 
 _BATCH_OPS = ("create_image", "update_image", "delete_image", "allocate_ids")
 _NUMBERS_FILTERED = ("size", "min_disk", "min_ram", *(f"{name}_{end}" for name in BETWEEN for end in ("min", "max")))
@@ -103,6 +107,9 @@ class Images:
         """{"image": image}"""
         ref = reference(request)
         view = await self._context.view(request)
+        if len(ref) == 1 and (row := queries.live_row(view, ref)) and len(row) <= _SHOWN_ROW_BYTES_MAX:
+            as_msgpack = wants_msgpack(request)
+            return self._context.encoded(_shown(row, as_msgpack), as_msgpack)
         image = queries.get_image(view, ref)
         if image is None and (remains := archived.find(view, ref)):
             raise await self._archive.deleted(remains, ref)
@@ -186,6 +193,12 @@ class Images:
         return self._context.encoded(
             wire.encode_page("images", rows, {"next": marker}, as_msgpack=as_msgpack), as_msgpack
         )
+
+
+@lru_cache(_SHOWN_MAX)
+def _shown(row: bytes, as_msgpack: bool) -> bytes:
+    """Return the answer with a row's image. It is found by the row's bytes, so it is never outdated."""
+    return wire.encode({"image": unpack_image(row)}, as_msgpack=as_msgpack)
 
 
 def _filters(query: MultiMapping[str]) -> Document:

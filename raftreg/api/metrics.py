@@ -35,6 +35,7 @@ class PeerMetrics:
         self.requests = RequestMetrics("raftreg_http", STREAMS)
         registry.register(self.requests)
         self.proposals = Counter("raftreg_proposals", "Proposed commands by outcome.", ["outcome"], registry=registry)
+        self.answered = self.proposals.labels("answered")
         self.feed_cut_off = Counter(
             "raftreg_feed_cut_off",
             "Feed consumers that were disconnected because they read too slowly.",

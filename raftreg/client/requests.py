@@ -400,7 +400,7 @@ async def _only_tls(request: aiohttp.ClientRequest, handler: aiohttp.ClientHandl
 def _decoded(data: bytes, answer: aiohttp.ClientResponse, attempt: Attempt) -> Document:
     """Decode the body of a success. If it can't be decoded, the outcome is unknown."""
     try:
-        document: Document = wire.decode(data, answer.headers.get("Content-Type", ""))
+        document: Document = wire.decode_answer(data, answer.headers.get("Content-Type", ""))
     except errors.BadRequest as error:
         attempt.sent = True
         raise errors.InternalError(f"{answer.url.origin()} sent an answer that can't be decoded: {error}") from None

@@ -14,7 +14,7 @@ from aiohttp import hdrs, web
 from aiohttp.typedefs import Handler, Middleware
 
 from raftreg.listeners import request_log
-from raftreg.listeners.answers import Answers, sent_at_once
+from raftreg.listeners.answers import Answers
 from raftreg.listeners.metrics import RequestMetrics
 
 
@@ -40,7 +40,7 @@ class Admission:
         self._answers, self._connections, self._counts = answers, answers.connections, metrics
         self._log = request_log.RequestLog(api, reads)
         self._routes: dict[web.AbstractRoute, Route] = {}
-        self._urls: dict[str, tuple[web.UrlMappingMatchInfo, Handler, Route]] = {}
+        self._urls: dict[tuple[str, str], tuple[web.UrlMappingMatchInfo, Handler, Route]] = {}
 
     def application(self, *inner: Middleware, body_max_bytes: int = 1 << 20) -> web.Application:
         """The one application, still without routes, whose requests pass this step and then the `inner` middlewares."""
@@ -54,7 +54,7 @@ class Admission:
 
         def handle(request: web.Request) -> Awaitable[web.StreamResponse]:
             message = request._message
-            known = self._urls.get(message.path) if message.method == "GET" else None
+            known = self._urls.get((message.method, message.path))
             if known is None or hdrs.EXPECT in message.headers:
                 return through_router(request)
             request._match_info, handler, route = known
@@ -88,11 +88,12 @@ class Admission:
             return await request.app._handle(other)
         match, url = request.match_info, request._message.path
         route = self._routes.get(match.route) or self._route(match.route)
+        comes_again = request.method == "GET" or not match  # other URLs that name something are used once
         # Requests share the match, which only an application within another one changes.
-        if request.method == "GET" and route is not UNKNOWN and len(url) <= _URL_CHARS_MAX and len(match.apps) == 1:
+        if comes_again and route is not UNKNOWN and len(url) <= _URL_CHARS_MAX and len(match.apps) == 1:
             if len(self._urls) >= _URLS_MAX:
                 self._urls.clear()
-            self._urls[url] = match, handler, route
+            self._urls[request.method, url] = match, handler, route
         return await self._step(request, handler, route)
 
     async def _step(self, request: web.Request, handler: Handler, route: Route) -> web.StreamResponse:
@@ -101,7 +102,7 @@ class Admission:
             with self._connections.serving(request.protocol):
                 response = await self.answer(request, handler, route)
                 took_s = time.perf_counter() - began
-                is_begun = sent_at_once(request, response, self.stamp) or response.prepared
+                is_begun = self._answers.sent_at_once(request, response, self.stamp) or response.prepared
                 if not is_begun and not self._answers.has_room(request, response):
                     response = self.without_room(request, response)
                 if self._counts is not None:

@@ -12,12 +12,23 @@ from collections.abc import Callable
 from typing import TypeVar
 from weakref import WeakValueDictionary
 
+from aiohttp import web
+
 Decoded = TypeVar("Decoded")
 
 # Smaller bodies take less time than the rest of a request.
 _SMALL_BYTES = 16 * 1024
 # How much longer than a body took others have the event loop before the next one of the same caller.
 _PAUSE = 4
+
+
+def arrived(request: web.Request) -> bytes | None:
+    """The body, if it is small and all of it is there, as most are. `request.read` returns it again."""
+    content = request.content
+    is_here = content.is_eof() and content.total_bytes <= min(_SMALL_BYTES, request.client_max_size)
+    if request._read_bytes is None and is_here:
+        request._read_bytes = content.read_nowait()
+    return request._read_bytes
 
 
 class Decoding:

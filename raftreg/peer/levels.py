@@ -23,7 +23,7 @@ Document = dict[str, Any]
 def admit(view: View, proposed: Sequence[Command]) -> None:
     """Raises LevelNotInForce when a command belongs to a feature level that is not in force yet."""
     level = tables.read_shared_head(view).level
-    if level >= max(commands.NEWER.values()):
+    if level >= tables.FEATURE_LEVEL:
         return
     needed = max(map(commands.level_of, proposed), default=1)
     if needed <= level < WIDE_LEVEL and any(not _is_valid(one, level) and _is_valid(one, None) for one in proposed):

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import hashlib
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import msgpack
+import msgspec
 import orjson
 
 from raftreg import errors
@@ -42,6 +44,8 @@ CHAIN_START = bytes(16)
 
 # A new one for each value would allocate its large buffer again.
 _PACKER = msgpack.Packer()
+# Two to three times as fast as those of msgpack, but less strict: for what a peer has made itself.
+_encode_answer, _decode_answer = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder().decode
 _CHAIN_BYTES = 16
 _NUMBER_MAX = 2**63 - 1
 
@@ -114,7 +118,20 @@ def decode(data: bytes, content_type: str) -> Any:
 
 def encode(value: Any, *, as_msgpack: bool) -> bytes:
     """Encode the body of an answer."""
-    return pack(value) if as_msgpack else to_json(value)
+    if not as_msgpack:
+        return to_json(value)
+    try:
+        return _encode_answer(value)
+    except TypeError:  # it takes no subclass of str, for example
+        return pack(value)
+
+
+def decode_answer(data: bytes, content_type: str) -> Any:
+    """`decode` for the body of a peer's answer."""
+    if content_type.startswith(MSGPACK):
+        with suppress(msgspec.DecodeError, ValueError, RecursionError, OverflowError):
+            return _decode_answer(data)
+    return decode(data, content_type)
 
 
 def as_bytes(value: Any, name: str) -> bytes:

@@ -59,18 +59,27 @@ SCAN_ROWS_MAX = 1000
 # -- images -------------------------------------------------------------------------------------------------------
 
 
+def _number_of(view: View, ref: ImageRef) -> int | None:
+    if (number := ref.get("number")) is not None:
+        return number
+    found = view.get(uuid_key(ref["uuid"]))
+    return None if found is None else int.from_bytes(found, "big")
+
+
+def live_row(view: View, ref: ImageRef) -> bytes | None:
+    """Return the packed row of the image that `get_image` finds, if that is live."""
+    number = _number_of(view, ref)
+    return None if number is None else view.get(image_key(number))
+
+
 def get_image(view: View, ref: ImageRef) -> Image | DeletedImage | None:
     """Return an image by number or UUID; with both, the UUID is ignored. None if it is unknown or archived.
 
     `holders` of a deleted image are the registered zones that have not confirmed yet that they removed its data. A
     retired zone never will, and is left out.
     """
-    number = ref.get("number")
-    if number is None:
-        found = view.get(uuid_key(ref["uuid"]))
-        if found is None:
-            return None
-        number = int.from_bytes(found, "big")
+    if (number := _number_of(view, ref)) is None:
+        return None
     value = view.get(image_key(number))
     if value is not None:
         return unpack_image(value)

@@ -14,7 +14,7 @@ from urllib.parse import quote
 import orjson
 from aiohttp import web
 
-from raftreg.listeners.decoding import Decoding
+from raftreg.listeners.decoding import Decoding, arrived
 from raftreg.listeners.request_log import request_id
 from zonegw.access.identity import Identity
 from zonegw.config.imports import Network
@@ -38,12 +38,13 @@ _PIECE_BYTES = 1 << 16
 
 
 def identity(request: web.Request) -> Identity:
-    return request[IDENTITY]
+    who: Identity = request._state[IDENTITY]  # the request's own methods take much longer
+    return who
 
 
 def caller(request: web.Request) -> Request:
     """The client's identity, request ID and wait, as use cases take them."""
-    return Request(identity(request), request_id(request), request.get(WAIT_S))
+    return Request(identity(request), request_id(request), request._state.get(WAIT_S))
 
 
 def json_response(body: Any, *, status: int = 200, headers: dict[str, str] | None = None) -> web.Response:
@@ -95,8 +96,8 @@ async def images_text(
 
 async def whole_body(request: web.Request, limits: Limits) -> bytes:
     """The body, which stays with the request. Raises TimeoutError."""
-    if request.content.is_eof():  # it has arrived, as most have: no timer is needed
-        return await request.read()
+    if (body := arrived(request)) is not None:
+        return body
     async with asyncio.timeout(limits.json_body_max_s):
         return await request.read()
 

@@ -140,7 +140,7 @@ class Quarantine:
     def resolve(self, txn: Txn, source: str, key: bytes) -> None:
         """The record, if it is here, can be processed by now, or was replaced."""
         place = _place(source, key)
-        data = txn.get("quarantine", place) if txn.count("quarantine") else None
+        data = txn.get("quarantine", place)
         if data is not None:
             row = _read(place, data)
             txn.delete("quarantine", place)

@@ -32,6 +32,7 @@ _PARAMETER = re.compile(r"(?<=[?&])[\w.%-]+=\S+")
 _PORT = re.compile(r"\d{0,5}\W*")
 # A value that needs no care, as most do.
 _is_plain = re.compile(rf"[\w./@+-]{{1,{FIELD_CHARS_MAX}}}", re.ASCII).fullmatch
+_is_phrase = re.compile(rf"[\w./@+ -]{{1,{FIELD_CHARS_MAX}}}", re.ASCII).fullmatch
 _ESCAPES = {code: f"\\x{code:02x}" for code in (*range(32), *range(127, 160))} | {0x2028: "\\u2028", 0x2029: "\\u2029"}
 
 
@@ -61,6 +62,10 @@ def _cleaned(value: str) -> str:
     return _printable(without_secrets(value[:FIELD_CHARS_MAX]))
 
 
+def _quoted(value: str) -> str:
+    return f'"{value}"' if _is_phrase(value) else orjson.dumps(_cleaned(value)).decode()
+
+
 def _fields(record: logging.LogRecord) -> dict[str, object]:
     given: Mapping[str, object] = getattr(record, "fields", {})
     return {
@@ -76,16 +81,20 @@ class TextLines(logging.Formatter):
     def __init__(self, process: str) -> None:
         super().__init__()
         self._process = process
+        self._date = -1, ""  # the second of the last line, and its text
 
     def format(self, record: logging.LogRecord) -> str:
-        message = _printable(without_secrets(record.getMessage()))
-        words = [self.formatTime(record), self._process, record.levelname, f"{record.name}:", message]
-        for name, value in getattr(record, "fields", {}).items():
-            if isinstance(value, str) and not _is_plain(value):
-                words.append(f"{name}={orjson.dumps(_cleaned(value)).decode()}")
-            elif value is not None:
-                words.append(f"{name}={value}")
-        return "\n    ".join([" ".join(words), *_traceback(self, record)])
+        second, message = int(record.created), _printable(without_secrets(record.getMessage()))
+        if second != self._date[0]:
+            self._date = second, self.formatTime(record, self.default_time_format)
+        words = [
+            f"{name}={_quoted(value) if isinstance(value, str) and not _is_plain(value) else value}"
+            for name, value in getattr(record, "fields", {}).items()
+            if value is not None
+        ]
+        start = f"{self._date[1]},{int(record.msecs):03d} {self._process} {record.levelname} {record.name}: {message}"
+        line = " ".join([start, *words])
+        return "\n    ".join([line, *_traceback(self, record)]) if record.exc_info else line
 
 
 class JsonLines(logging.Formatter):

@@ -95,6 +95,18 @@ def _gist(record: logging.LogRecord) -> str:
     return f"{record.msg} {type(error).__name__} {last[0].f_code.co_filename}:{last[1]}"
 
 
+class _RequestRecord(logging.LogRecord):
+    """Has what differs between the lines of requests. The rest is the same for all, and costs more than that."""
+
+    _COMMON = vars(logging.LogRecord(REQUESTS.name, 0, "", 0, "", (), None))
+
+    def __init__(self, level: int, message: str) -> None:
+        vars(self).update(self._COMMON)
+        self.levelno, self.levelname, self.msg = level, logging.getLevelName(level), message
+        self.created = time.time()
+        self.msecs = self.created % 1 * 1000 // 1
+
+
 def request_ended(outcome: Outcome, message: str, fields: Mapping[str, object], *, is_error: bool = False) -> None:
     """Write the line of a request, or of work that a request began. Fields that are None are left out.
 
@@ -102,7 +114,7 @@ def request_ended(outcome: Outcome, message: str, fields: Mapping[str, object], 
     """
     level = logging.ERROR if is_error else _LEVELS[outcome]
     if REQUESTS.isEnabledFor(level):  # the logger itself would search the stack for a caller that is always the same
-        record = logging.LogRecord(REQUESTS.name, level, "", 0, message, (), None)
+        record = _RequestRecord(level, message)
         record.fields = {"outcome": outcome, **fields}
         REQUESTS.handle(record)
 

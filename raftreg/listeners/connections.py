@@ -120,11 +120,20 @@ class _Connection:
     def __enter__(self) -> None:
         """A request is under way during the block."""
         self.requests += 1
-        self.update()
+        if not self.is_known:
+            self.update()
+            return
+        for group in self.groups:
+            group.unused.pop(self, None)
 
     def __exit__(self, *_error: object) -> None:
         self.requests -= 1
-        self.update()
+        if self.requests or not self.is_known:
+            self.update()
+            return
+        self.used_at = time.monotonic()
+        for group in self.groups:
+            group.unused[self] = None
 
     def update(self) -> None:
         """Move to the end of the unused connections, or out of them while a known caller uses this one."""

@@ -33,8 +33,9 @@ _ELSEWHERE = frozenset({307, 421})
 _PATH_CHARS_MAX = 300
 _FIRST = dict.fromkeys(("request_id", "user", "project"))
 # `uuid4` would take a tenth of the time of a read, so IDs are made in advance, so many at once.
-_IDS_AT_ONCE = 64
-_VARIANTS = dict(zip("0123456789abcdef", 4 * "89ab", strict=True))
+_IDS_AT_ONCE = 256
+_FORM = b"req-xxxxxxxx-xxxx-4xxx-yxxx-xxxxxxxxxxxx "
+_VARIANTS = bytes.maketrans(b"0123456789abcdef", 4 * b"89ab")
 _unused_ids: list[str] = []
 
 
@@ -56,7 +57,7 @@ def broken(request: web.BaseRequest, reason: str) -> None:
 
 def request_id(request: web.BaseRequest) -> str:
     """Return the request's ID: the one that was noted, or else a new one."""
-    notes = notes_of(request)
+    notes = request._state.get(_NOTES) or notes_of(request)
     found: str | None = notes.get("request_id")
     if not found:
         if not _unused_ids:
@@ -67,10 +68,14 @@ def request_id(request: web.BaseRequest) -> str:
 
 def _new_ids() -> list[str]:
     """Each has a UUID of version 4."""
-    return [
-        f"req-{one[:8]}-{one[8:12]}-4{one[13:16]}-{_VARIANTS[one[16]]}{one[17:20]}-{one[20:]}"
-        for one in os.urandom(16 * _IDS_AT_ONCE).hex(" ", 16).split()
-    ]
+    text = bytearray(os.urandom(len(_FORM) * _IDS_AT_ONCE // 2).hex().encode())
+    for at, letter in enumerate(_FORM):
+        column = slice(at, None, len(_FORM))
+        if letter == ord("y"):
+            text[column] = text[column].translate(_VARIANTS)
+        elif letter != ord("x"):
+            text[column] = bytes([letter]) * _IDS_AT_ONCE
+    return text.decode().split()
 
 
 def given_id(request: web.BaseRequest) -> str | None:

@@ -18,6 +18,7 @@ class Invalid(Exception):
 
 
 Check = Callable[[Any, str], None]
+_PLAIN = frozenset((str, int, bool, type(None)))
 _UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}").fullmatch
 _IDENTIFIER = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{IDENTIFIER_CHARS_MAX - 1}}}").fullmatch
 
@@ -151,23 +152,24 @@ def map_of(
 ) -> Check:
     """Return the check of a map. With `nulls`, each field may be null.
 
-    Commands repeat most strings of the one before. So the last one that passed in a field passes again at once.
+    Commands repeat most values of the one before. So the last plain one that passed in a field passes again at once.
     """
-    passed: dict[str, str] = {}
+    passed: dict[str, object] = {}
+    last_passed = passed.get
 
     def check_all(value: Any, name: str) -> None:
         if type(value) is not dict:
             check_map(value, name)
         for field, item in value.items():
-            is_text = type(item) is str
-            if is_text and passed.get(field) == item:
+            # Equality would do for strings alone: 1 equals True and 1.0.
+            if (last := last_passed(field, passed)) is item or (last == item and type(item) is str):
                 continue
             if field not in checks:
                 raise Invalid(f"{name} has the unknown {noun} {shown(field)}; known are {', '.join(checks)}")
             if item is not None or not nulls:
                 checks[field](item, field)
-                if is_text:
-                    passed[field] = item
+            if type(item) in _PLAIN:
+                passed[field] = item
         for field in required:
             if field not in value:
                 raise Invalid(f"{name} needs {field}")

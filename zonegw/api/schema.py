@@ -1,6 +1,8 @@
 """The JSON form of images in the Images API v2, and the schemas that describe it."""
 
 import time
+from functools import lru_cache
+from operator import itemgetter
 from typing import Any, Final
 
 from zonegw.data.store_names import store_name
@@ -163,7 +165,19 @@ def schemas_for(disk_formats: tuple[str, ...], container_formats: tuple[str, ...
 
 
 def timestamp(microseconds: int) -> str:
-    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(microseconds // 1_000_000))
+    return _second_text(microseconds // 1_000_000)
+
+
+@lru_cache(64)
+def _second_text(second: int) -> str:
+    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(second))
+
+
+_AS_STORED = (
+    "name", "disk_format", "container_format", "visibility", "size", "virtual_size", "status", "checksum",
+    "protected", "min_ram", "min_disk", "owner", "os_hidden", "os_hash_algo", "os_hash_value",
+)  # fmt: skip
+_as_stored = itemgetter(*_AS_STORED)
 
 
 def present(image: Image, plain_in: str | None = None) -> dict[str, Any]:
@@ -172,11 +186,7 @@ def present(image: Image, plain_in: str | None = None) -> dict[str, Any]:
     uuid = image.get("spelling") or image["uuid"]
     path = f"/v2/images/{uuid}"
     shown: dict[str, Any] = {name: value for name, value in image["properties"].items() if name not in _ATTRIBUTES}
-    for name in (
-        "name", "disk_format", "container_format", "visibility", "size", "virtual_size", "status", "checksum",
-        "protected", "min_ram", "min_disk", "owner", "os_hidden", "os_hash_algo", "os_hash_value",
-    ):  # fmt: skip
-        shown[name] = image[name]
+    shown.update(zip(_AS_STORED, _as_stored(image), strict=True))
     shown |= {
         "id": uuid, "created_at": timestamp(image["created_at"]), "updated_at": timestamp(image["updated_at"]),
         "tags": image["tags"], "self": path, "file": f"{path}/file", "schema": "/v2/schemas/image",

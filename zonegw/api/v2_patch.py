@@ -3,13 +3,12 @@
 import re
 from collections.abc import Sequence
 from typing import Any
-from uuid import UUID
 
 from zonegw.api.schema import READ_ONLY, RESERVED_PREFIX, USUAL_PROPERTIES
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, Forbidden, UnsupportedMediaType
 from zonegw.images.attributes import DEFAULTS
-from zonegw.images.images import Changes
+from zonegw.images.images import Changes, is_uuid
 from zonegw.records import Image
 
 PATCH_V21 = "application/openstack-images-v2.1-json-patch"
@@ -46,11 +45,8 @@ def _whole(value: Any) -> Any:
 def _uuid(value: Any) -> str | None:
     if value is None:
         return None
-    try:
-        if isinstance(value, str) and str(UUID(value)) == value.lower():
-            return value.lower()
-    except ValueError:
-        pass
+    if isinstance(value, str) and is_uuid(value):
+        return value.lower()
     raise BadRequest(f"Invalid image id format: {value!r} is not a UUID")
 
 

@@ -11,7 +11,7 @@ import heapq
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from hashlib import blake2b
-from itertools import groupby
+from itertools import groupby, product
 from operator import itemgetter
 from typing import Final, Literal
 
@@ -35,6 +35,7 @@ SORT_CODES: dict[SortKey, bytes] = {
 }  # fmt: skip
 # The attributes that each key of an image depends on.
 _in_all_keys: Final = itemgetter("owner", "visibility", "members", "created_at")
+_in_one_key: Final = itemgetter(*SORT_CODES.keys() - {"id", "created_at"})
 
 
 @lru_cache(1024)
@@ -107,9 +108,23 @@ def keys(image: Image | None, sorts: Iterable[SortKey] = SORT_CODES, zone: str |
     """The image's keys in the indexes for `sorts`."""
     if image is None:
         return set()
-    scopes, last = image_scopes(image, zone), _tie_breaker(image)
-    places = [SORT_CODES[sort] + sort_value(image, sort) + last for sort in sorts]
-    return {scope + at for scope in scopes for at in places}
+    heads = _all_heads(image) if sorts is SORT_CODES else [SORT_CODES[sort] + sort_value(image, sort) for sort in sorts]
+    return set(map(b"".join, product(image_scopes(image, zone), heads, [_tie_breaker(image)])))
+
+
+def _all_heads(image: Image) -> tuple[bytes, ...]:
+    """Sort code and value for each index, without a call for each."""
+    return (
+        b"c\x01" + u64(image["created_at"]), b"u\x01" + u64(image["updated_at"]), b"n" + sort_value(image, "name"),
+        b"s" + sort_value(image, "size"), b"i" + text_value(image["uuid"]),
+        *_common_heads(image["status"], image["disk_format"], image["container_format"]),
+    )  # fmt: skip
+
+
+@lru_cache(256)
+def _common_heads(*values: str | None) -> list[bytes]:
+    codes = SORT_CODES["status"], SORT_CODES["disk_format"], SORT_CODES["container_format"]
+    return [code + (b"\x00" if one is None else text_value(one)) for code, one in zip(codes, values, strict=True)]
 
 
 def reindex(txn: Txn, before: Image | None, after: Image | None, zone: str | None = None) -> None:
@@ -117,11 +132,11 @@ def reindex(txn: Txn, before: Image | None, after: Image | None, zone: str | Non
     if before is None:
         txn.put_keys("listing", keys(after, zone=zone))
         return
-    sorts = [*SORT_CODES]
+    sorts: Iterable[SortKey] = SORT_CODES
     if after and _in_all_keys(before) == _in_all_keys(after) and is_listed(before, zone) and is_listed(after, zone):
-        sorts = [sort for sort in sorts if sort != "id" and before[sort] != after[sort]]
-        if not sorts:
+        if _in_one_key(before) == _in_one_key(after):
             return
+        sorts = [sort for sort in sorts if sort != "id" and before[sort] != after[sort]]
     old, new = keys(before, sorts, zone), keys(after, sorts, zone)
     if not is_listed(before, zone) and txn.get("listing", min(old)) is None:
         old = keys(before)  # as an earlier release has indexed it

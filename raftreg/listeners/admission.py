@@ -14,7 +14,7 @@ from aiohttp import hdrs, web
 from aiohttp.typedefs import Handler, Middleware
 
 from raftreg.listeners import request_log
-from raftreg.listeners.answers import Answers
+from raftreg.listeners.answers import Answers, sent_at_once
 from raftreg.listeners.metrics import RequestMetrics
 
 
@@ -102,7 +102,7 @@ class Admission:
             with self._connections.serving(request.protocol):
                 response = await self.answer(request, handler, route)
                 took_s = time.perf_counter() - began
-                is_begun = self._answers.sent_at_once(request, response, self.stamp) or response.prepared
+                is_begun = sent_at_once(request, response, self.stamp) or response.prepared
                 if not is_begun and not self._answers.has_room(request, response):
                     response = self.without_room(request, response)
                 if self._counts is not None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable
 
 from aiohttp import HttpVersion11, hdrs, web
@@ -12,14 +11,11 @@ from aiohttp.http import SERVER_SOFTWARE
 from aiohttp.http_writer import _serialize_headers
 
 from raftreg.listener_limits import ListenerLimits
-from raftreg.listeners import transports
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.pace import outgoing
 from raftreg.listeners.precedence import give_way
 from raftreg.listeners.request_log import broken
 from raftreg.listeners.shares import Shares
-
-logger = logging.getLogger(__name__)
 
 # The system takes megabytes at once, and other requests wait for that.
 _PIECE_BYTES = 1 << 17
@@ -44,7 +40,6 @@ class Answers:
     def __init__(self, connections: Connections, limits: ListenerLimits) -> None:
         self.connections, self._limits = connections, limits
         self._bytes = Shares(limits.answers_max_bytes)
-        self._ready: list[tuple[asyncio.Transport, bytes]] = []
 
     def has_room(self, request: web.Request, response: web.StreamResponse) -> bool:
         """Whether the answer may wait in memory for its client. Answers that were begun are not counted here."""
@@ -74,47 +69,32 @@ class Answers:
         except ConnectionError:  # aiohttp notices it by itself
             broken(request, "the client closed the connection before it had the answer")
 
-    def sent_at_once(
-        self, request: web.Request, response: web.StreamResponse,
-        stamp: Callable[[web.Request, web.StreamResponse], None],
-    ) -> bool:  # fmt: skip
-        """Send the usual answer, if this is one: a short body of a stated type, on an idle connection that stays open.
 
-        The bytes are those that aiohttp would send, through ten coroutines. `stamp` stands for `on_response_prepare`.
-        """
-        body, headers, message, status = response._body, response._headers, request._message, response._status
-        is_usual = (
-            isinstance(body, bytes) and len(body) <= _SHORT_BYTES and status not in (204, 304)
-            and response._keep_alive is None  # neither begun nor the last one
-            and not (response._cookies or response._chunked or response._compression)
-            and hdrs.CONTENT_TYPE in headers and hdrs.CONTENT_LENGTH not in headers
-            and message.method != "HEAD" and message.version == HttpVersion11 and not message.should_close
-        )  # fmt: skip
-        if not is_usual or (transport := _idle_transport(request)) is None:
-            return False
-        assert isinstance(body, bytes)
-        headers[hdrs.CONTENT_LENGTH] = str(len(body))
-        headers.setdefault(hdrs.DATE, rfc822_formatted_time())
-        headers.setdefault(hdrs.SERVER, SERVER_SOFTWARE)
-        stamp(request, response)
-        data = _serialize_headers(f"HTTP/1.1 {status} {response._reason}", headers) + body
-        if not self._ready:
-            asyncio.get_running_loop().call_soon(self._write_ready)
-        self._ready.append((transport, data))
-        response._keep_alive = response._eof_sent = True
-        return True
+def sent_at_once(
+    request: web.Request, response: web.StreamResponse, stamp: Callable[[web.Request, web.StreamResponse], None]
+) -> bool:
+    """Send the usual answer, if this is one: a short body of a stated type, on an idle connection that stays open.
 
-    def _write_ready(self) -> None:
-        """Write the answers of one iteration together: code that runs after a system call finds the processor's caches
-        cold. This comes before aiohttp learns that the requests have ended, so before their connections go on."""
-        ready, self._ready = self._ready, []
-        for transport, data in ready:
-            try:
-                if not transport.is_closing():
-                    transport.write(data)
-            except Exception as error:  # the others must get theirs
-                logger.warning("an answer can't be written, so its connection is closed: %r", error)
-                transports.abort(transport)
+    The bytes are those that aiohttp would send, through ten coroutines. `stamp` stands for `on_response_prepare`.
+    """
+    body, headers, message, status = response._body, response._headers, request._message, response._status
+    is_usual = (
+        isinstance(body, bytes) and len(body) <= _SHORT_BYTES and status not in (204, 304)
+        and response._keep_alive is None  # neither begun nor the last one
+        and not (response._cookies or response._chunked or response._compression)
+        and hdrs.CONTENT_TYPE in headers and hdrs.CONTENT_LENGTH not in headers
+        and message.method != "HEAD" and message.version == HttpVersion11 and not message.should_close
+    )  # fmt: skip
+    if not is_usual or (transport := _idle_transport(request)) is None:
+        return False
+    assert isinstance(body, bytes)
+    headers[hdrs.CONTENT_LENGTH] = str(len(body))
+    headers.setdefault(hdrs.DATE, rfc822_formatted_time())
+    headers.setdefault(hdrs.SERVER, SERVER_SOFTWARE)
+    stamp(request, response)
+    transport.write(_serialize_headers(f"HTTP/1.1 {status} {response._reason}", headers) + body)
+    response._keep_alive = response._eof_sent = True
+    return True
 
 
 def _idle_transport(request: web.Request) -> asyncio.Transport | None:

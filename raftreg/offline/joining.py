@@ -95,7 +95,7 @@ class Token:
         return base64.urlsafe_b64encode(msgpack.packb(parts)).decode().rstrip("=")
 
     @staticmethod
-    def parse(text: str, command: str = "raftreg peer add") -> Token:
+    def parse(text: str, command: str = "raftreg peer add", *, may_have_expired: bool = False) -> Token:
         """Raises InitError, which names the `command` that prints such tokens."""
         try:
             join, urls, cert, number = msgpack.unpackb(base64.urlsafe_b64decode(text + "=" * (-len(text) % 4)))
@@ -105,7 +105,7 @@ class Token:
                 raise ValueError("the key is not that of the certificate")
         except (ValueError, TypeError, binascii.Error, UnsupportedAlgorithm, x509.InvalidVersion):
             raise InitError(f"this is no token of `{command}`: copy the whole line that it has printed") from None
-        if token.cert.not_valid_after_utc < datetime.datetime.now(datetime.UTC):
+        if not may_have_expired and token.cert.not_valid_after_utc < datetime.datetime.now(datetime.UTC):
             raise InitError(f"the token has expired: run `{command}` again, with the same name and options")
         return token
 

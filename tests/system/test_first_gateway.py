@@ -15,7 +15,9 @@ from pathlib import Path
 
 import pytest
 
+from raftreg.certificates import create_authority
 from raftreg.cli.main import main as raftreg
+from raftreg.offline.joining import Token
 from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.registry import free_ports
 from tests.harness.serving_peers import wait_until_ready
@@ -82,6 +84,20 @@ def test_init_is_repeated_with_the_same_token_or_a_new_one(registry: Path, token
     assert "other values of data_dir" in said(zonegw, "init", "--join", token, "--data-dir", file.parent, status=2)
     assert "exists already" in said(zonegw, "init", "--join", token[:-40], status=2)
     assert {made: made.read_bytes() for made in file.parent.rglob("*.*")} == before
+
+
+def test_init_is_repeated_with_the_expired_token_of_a_release_that_left_no_record(token, file, monkeypatch):
+    said(zonegw, "init", "--join", token)
+    (file.parent / ".initialised").unlink()
+
+    def expired(*_):
+        raise RuntimeError("the token has expired")
+
+    monkeypatch.setattr("zonegw.sync.invitation.fetch_invitation", expired)
+    assert "nothing was changed" in said(zonegw, "init", "--join", token)
+    assert "other values of data_dir" in said(zonegw, "init", "--join", token, "--data-dir", file.parent, status=2)
+    foreign = Token.make(create_authority("another cluster"), ["https://127.0.0.1:1"])
+    assert "can't be compared" in said(zonegw, "init", "--join", foreign, status=2)
 
 
 def test_init_sets_every_port(token: str, file: Path) -> None:

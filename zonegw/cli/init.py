@@ -137,9 +137,11 @@ def _init(arguments: argparse.Namespace) -> int:
     try:
         invitation = fetch_invitation(token, file.parent)
     except RuntimeError as error:
-        if file.exists():
+        if not file.exists():
+            raise
+        if (former := _former_invitation(file, token)) is None:
             raise _exists(file, f"and can't be compared ({error})") from None
-        raise
+        invitation = former
     values = _values(arguments, invitation, file.parent, carried)
     if file.exists():
         _require_same(file, values, invitation)
@@ -199,6 +201,17 @@ def _holds(file: Path, content: bytes) -> bool:
 
 def _exists(file: Path, detail: str) -> ConfigError:
     return ConfigError(f"{file} exists already, {detail}: edit it, or move it and tls away for a new gateway")
+
+
+def _former_invitation(file: Path, token: str) -> GatewayInvitation | None:
+    """What a gateway has kept of its invitation, if a release that left no record set it up in the token's cluster."""
+    from zonegw.sync.invitation import GatewayInvitation, is_of_cluster
+
+    ca = file.parent / _TLS["ca"]
+    if (file.parent / _RECORD).exists() or not ca.exists() or not is_of_cluster(token, ca.read_bytes()):
+        return None
+    chosen = load(file)
+    return GatewayInvitation(chosen.gateway, chosen.zone, list(chosen.endpoints), ca.read_bytes(), b"", b"")
 
 
 def _require_same(file: Path, values: dict[str, Any], invitation: GatewayInvitation) -> None:

@@ -1,7 +1,11 @@
 """Fetches what `raftreg gateway add` has left with the registry for a new gateway (`raftreg.offline.joining`)."""
 
 import asyncio
+from contextlib import suppress
 from pathlib import Path
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
 
 from raftreg.offline import joining
 from raftreg.offline.init import InitError
@@ -14,3 +18,14 @@ def fetch_invitation(token: str, directory: Path | None = None) -> GatewayInvita
         return asyncio.run(joining.fetch(token, GatewayInvitation, "raftreg gateway add", directory))
     except InitError as error:
         raise RuntimeError(str(error)) from None
+
+
+def is_of_cluster(token: str, ca: bytes) -> bool:
+    """Whether one of the authorities in this PEM has made the token, which may have expired."""
+    with suppress(InitError, ValueError):
+        certificate = joining.Token.parse(token, may_have_expired=True).cert
+        for authority in x509.load_pem_x509_certificates(ca):
+            with suppress(InvalidSignature, ValueError):
+                certificate.verify_directly_issued_by(authority)
+                return True
+    return False

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.gateway import Zone, running
-from zonegw.cli.main import main, parser
+from zonegw.cli.main import _status_table, main, parser
 
 
 def commands(above: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
@@ -55,6 +55,14 @@ def test_a_page_is_chosen_by_whole_numbers(arguments: list[str], capsys: pytest.
         main(["parked", "list", *arguments])
     assert refused.value.code == 2
     assert "whole number" in capsys.readouterr().err
+
+
+async def test_the_status_of_the_first_release_is_shown_and_minutes_are_no_tenths_of_hours(tmp_path):
+    async with running(tmp_path) as zone:
+        document = zone.gateway.status.document() | {"staleness_s": 154}
+    del document["quarantined"], document["images_lacking_data"]
+    rows = dict(zip(*(map(str, column.cells) for column in _status_table(document).columns), strict=True))
+    assert (rows["staleness"], rows["records set aside"]) == ("3 min", "unknown")
 
 
 async def test_the_status_is_asked_without_a_proxy_and_only_of_gateways(

@@ -177,7 +177,7 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
         "staleness": _seconds(document["staleness_s"]),
         "pending writes": _with(str(document["queue_depth"]), "oldest", document["queue_oldest_s"]),
         "parked writes": str(document["parked"]),
-        "records set aside": str(document["quarantined"]),
+        "records set aside": str(document.get("quarantined", "unknown")),
         "image numbers left": _with(str(document["ids_on_hand"]), "enough for", document["runway_s"])
         + (", few" if document["ids_low"] else ""),
         "block": f"{block['first']} to {block['last']}, next {block['next']}" if block else "none",
@@ -186,7 +186,7 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
         **({} if document.get("learnt_projects") is None else {"learnt projects": str(document["learnt_projects"])}),
         **({"bulk copy": f"{copy['percent']}% of {copy['images']} images"} if copy else {}),
         **({"full": forecast.described(first, document["full_in_s"])} if (first := document.get("full_first")) else {}),
-        "images lacking data": str(document["images_lacking_data"]),
+        "images lacking data": str(document.get("images_lacking_data", "unknown")),
         **_empty_start(document.get("began_empty")),
         "sessions lost": str(len(document["sessions_lost"])),
         "writes sent again": str(sum(reoffer["writes"] for reoffer in document["reoffers"])),
@@ -220,7 +220,9 @@ def _with(value: str, label: str, seconds: float | None) -> str:
 def _seconds(value: float | None) -> str:
     if value is None:
         return "unknown"
-    return f"{value:.1f} s" if value < 120 else f"{value / 3600:.1f} h"
+    if value < 120:
+        return f"{value:.1f} s"
+    return f"{value / 60:.0f} min" if value < 7200 else f"{value / 3600:.1f} h"
 
 
 def _version(arguments: argparse.Namespace) -> int:

@@ -56,6 +56,8 @@ _VERDICTS = (errors.BadRequest, errors.TooLarge, errors.Forbidden, errors.NotFou
 _MALFORMED = (errors.BadRequest, errors.TooLarge)
 
 _DOUBLINGS_MAX = 8
+# On a link that is down, the client's own deadline comes so much earlier: its error names the cause.
+_REASON_S = 0.5
 
 _REPORTED = ("staleness_s", "queue_depth", "parked", "runway_s", "ids_on_hand")
 _REPORTED_BYTES = ("dedup_uploaded_bytes", "dedup_stored_bytes", "copied_image_bytes", "copied_link_bytes")
@@ -211,7 +213,7 @@ class Uplink:
                 self._unanswered_since = age_now()
             try:
                 deadline_s = self._beat_max_s()
-                async with asyncio.timeout(deadline_s):
+                async with asyncio.timeout(deadline_s + (0 if self.up else _REASON_S)):
                     await self._beat(deadline_s, status)
                 self._unanswered_since = None
                 self._settle(None)

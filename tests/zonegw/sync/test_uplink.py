@@ -11,7 +11,7 @@ import pytest
 
 from raftreg import errors
 from raftreg.client.client import Client
-from tests.harness.gateway import settings
+from tests.harness.gateway import settings, until
 from zonegw.config.limits import Limits
 from zonegw.sync.uplink import Uplink
 
@@ -40,6 +40,24 @@ class Restored(Client):
         if zone not in self._zones:
             raise errors.NotFound(f"zone {zone} is not registered", code="zone_not_found")
         return {"state": None}
+
+
+class WithoutQuorum(Client):
+    """Tries until its deadline, which is that of the uplink."""
+
+    async def register_zone(self, zone, **_fields):
+        await asyncio.sleep(0.06)
+        raise errors.NoQuorum("c knows no leader")
+
+
+async def test_a_link_that_is_down_names_the_cause_that_the_client_found(tmp_path):
+    config = settings(tmp_path)
+    config = replace(config, limits=replace(config.limits, uplink_deadline_s=0.05))
+    uplink = Uplink(config, WithoutQuorum(["http://registry:1"]))
+    before, probing = uplink.last_error, asyncio.create_task(uplink.probe())
+    await until(lambda: uplink.last_error != before, "the first attempt")
+    probing.cancel()
+    assert uplink.last_error == "no_quorum: c knows no leader"
 
 
 async def test_a_gateway_registers_again_at_a_registry_that_forgot_its_zone(tmp_path: Path) -> None:

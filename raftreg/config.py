@@ -289,7 +289,7 @@ class Limits(ListenerLimits):
     of the leader counts."""
     archive_after_s: Amount = 2 * 24 * 3600.0
     """Time from the last zone's confirmation of a delete until tombstone and history move from the database to archive
-    files. That of the leader counts."""
+    files, if the delete has also left the changefeed (`changes_keep_rows`). That of the leader counts."""
 
     # Zones.
     zone_lease_s: Amount = 15.0

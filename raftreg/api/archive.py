@@ -8,6 +8,7 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.context import Context, Document, number_parameter
+from raftreg.listeners.request_log import note
 from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.protocol import wire
 from raftreg.state import archived, history
@@ -41,6 +42,9 @@ class Archive:
             elif await self._keeper.holds(file):
                 data = b""
         if data is None:
+            note(
+                request, outcome="read"
+            )  # peers ask each other for a new file; the status names one that stays missing
             raise errors.NotFound(f"this peer can't read that from archive file {name[:60]!r}", code="archive_missing")
         return self._context.answer(request, {"data": data})
 

@@ -93,7 +93,7 @@ def verdict(file: Path, label: Label, rows: int, lacking: list[str]) -> str:
             f"{len(lacking)} archive files are missing, unreadable or damaged in {folder}, such as {lacking[0]}. "
             "They have only the histories of deleted images",
             f"copy that folder from the backup directory of {label.peer}, or its files from store/archive of any peer. "
-            "After a restore, copy them into store/archive of one voter instead, and let the peer's user own them",
+            "After a restore, start the peers, copy them into store/archive of one voter, and let its user own them",
         ]
     return "\n  ".join(lines)
 

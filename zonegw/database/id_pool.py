@@ -76,7 +76,8 @@ class IdPool:
                 number = block["next"]
                 block["next"] += 1
                 state["highest"] = max(state["highest"], number)
-                self._drop_used(state)
+                if number == block["last"]:
+                    self._drop_used(state)
                 txn.put_row("meta", POOL_ROW, state)
                 self._count_take(again=again)
                 self._warn(_left(state))

@@ -1,8 +1,8 @@
 """Damaged rows of the tables that all tasks share: whoever finds one fails once, and the row is out of the way after.
 
-- `catalogue`, `overlay`: the registry's version of the image is dropped, and the quarantine names it until it is fetched
-  again, which begins at once. Its queued writes stay, and so do its data: as orphans, if another zone has deleted it
-  meanwhile. It counts twice for its project until the end of the `repair`.
+- `catalogue`, `overlay`: the registry's version of the image is dropped, and the quarantine names it until it is
+  fetched again, which begins at once. Its queued writes stay, and so do its data: as orphans, if another zone has
+  deleted it meanwhile. It counts twice for its project until the end of the `repair`.
 - `usage`: the sums of the project begin at 0, until they are counted again.
 - `retained`: the row goes to the quarantine.
 - `meta`: the row stays, and what needs it goes on failing with its name. A guess at the session or the ID blocks could

@@ -42,9 +42,8 @@ class Archive:
             elif await self._keeper.holds(file):
                 data = b""
         if data is None:
-            note(
-                request, outcome="read"
-            )  # peers ask each other for a new file; the status names one that stays missing
+            # No warning: peers ask each other for a new file, and the status names one that stays missing.
+            note(request, outcome="read")
             raise errors.NotFound(f"this peer can't read that from archive file {name[:60]!r}", code="archive_missing")
         return self._context.answer(request, {"data": data})
 

@@ -20,6 +20,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
+from random import random
 
 from aiohttp import web
 
@@ -39,7 +40,11 @@ _ACCEPTS_MAX = 1
 # Begun in one loop iteration for one address: a handshake takes up to a millisecond.
 _HANDSHAKES_AT_ONCE = 1
 # Time between two for an address whose last one failed: the others of its processor's time are for known callers.
-_HANDSHAKE_AGAIN_S = 0.01
+_HANDSHAKE_AGAIN_S = 0.02
+# For so long after the failure. A flood comes in waves, and the next one must find its address still known.
+_FAILING_S = 2.0
+# Silent connections end within this last part of their time. Those that came together would end and return together.
+_SILENT_SPREAD = 0.3
 # Begun in one loop iteration for one caller: what each begins can take half a millisecond.
 _REQUESTS_AT_ONCE = 4
 # For a caller that has been alone for long. They hold up Raft, and the first request of another caller.
@@ -183,7 +188,7 @@ class Connections:
         self._parsing = Parsing(requests_at_once, alone_max)
         self._handshakes = Turns(_HANDSHAKES_AT_ONCE, short=True)
         self._repeated = Turns(1, _HANDSHAKE_AGAIN_S, short=True)
-        self._failing: set[str] = set()  # addresses whose last handshake failed, since the last sweep
+        self._failing: dict[str, float] = {}  # addresses whose last handshake failed, and when
         self._precedence = Precedence()
         self._requests = Turns(requests_at_once, alone_max=alone_max, holds=self._must_pause)
         self._of_strangers = Turns(1, _STRANGER_EVERY_S, short=True, holds=self._precedence.holds)
@@ -255,7 +260,7 @@ class Connections:
         try:
             if tls is not None:
                 # A turn is for a handshake that can be answered at once. Many would otherwise come due together.
-                async with asyncio.timeout(limit_s):
+                async with asyncio.timeout(self._limits.connection_handshake_max_s * (1 - _SILENT_SPREAD * random())):
                     await _readable(connection.socket)
                     turns = self._repeated if connection.owner in self._failing else self._handshakes
                     await turns.begin(connection.owner)
@@ -266,9 +271,9 @@ class Connections:
         except OSError as error:  # also those of TLS, and the time limit
             logger.debug("a connection from %s ended in its handshake: %r", connection.owner, error)
             connection.socket.close()
-            self._failing.add(connection.owner)
+            self._failing[connection.owner] = time.monotonic()
             return
-        self._failing.discard(connection.owner)
+        self._failing.pop(connection.owner, None)
         if tls is None or connection.transport.is_closing():
             return
         # A thief must not use up the connections of the certificate's successor.
@@ -432,7 +437,8 @@ class Connections:
         for group in (self._strangers, self._known):
             while group.unused and (first := next(iter(group.unused))).used_at < oldest:
                 self._cut(first, _IDLE)
-        self._failing.clear()
+        failed_since = time.monotonic() - _FAILING_S
+        self._failing = {address: at for address, at in self._failing.items() if at > failed_since}
         self._report("")
         self._sweeping = asyncio.get_running_loop().call_later(_SWEEP_S, self._sweep)
 

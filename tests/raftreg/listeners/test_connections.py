@@ -277,6 +277,23 @@ def test_a_certificate_gets_in_beside_many_handshakes_without_one(
     run(test())
 
 
+def test_an_address_whose_handshake_failed_stays_known_between_the_waves_of_a_flood(run, tls, monkeypatch):
+    async def test():
+        async with listening(certificates.server_context(tls)) as (connections, _, port):
+            monkeypatch.setattr("raftreg.listeners.connections._FAILING_S", 3600)
+            _, writer = await connect(port)
+            writer.write(b"GET / HTTP/1.1\r\n\r\n")
+            writer.close()
+            await until(lambda: HOST in connections._failing)
+            for remembered_s, failing in ((3600, [HOST]), (0, [])):
+                monkeypatch.setattr("raftreg.listeners.connections._FAILING_S", remembered_s)
+                connections._sweeping.cancel()
+                connections._sweep()
+                assert [*connections._failing] == failing
+
+    run(test())
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("secured", [True, False], ids=["handshakes", "first requests"])
 def test_a_process_whose_commits_are_slow_lets_more_clients_in_after_each(

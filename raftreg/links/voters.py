@@ -70,6 +70,7 @@ class _Peer:
     addresses: tuple[str, ...] = ()
     dialling: asyncio.Task[None] | None = None
     pulse: FrameProtocol | None = None
+    lacks_pulse: bool = False  # this peer has one, and the other's release has none
     alive_at: float = float("-inf")  # its last bytes or pulse, put off by the stalls of this peer
 
 
@@ -198,6 +199,7 @@ class PeerLinks:
         at, stalled_before_s, self._stalled_s = now(), self._stalled_s, self._raft.stalls.total_s
         self._follow_members()
         self._observers.check()
+        self._raft.pace.expect_stalls(any(peer.up and peer.lacks_pulse for peer in self._peers.values()))
         for name, peer in self._peers.items():
             outbound = self._network.link(name)
             if not peer.up or outbound is None or peer.inbound is None:
@@ -290,8 +292,11 @@ class PeerLinks:
             if not answered.done():
                 self._refused(name, link, link.ending())
                 return None
-            if self._pulse is not None and answered.result().get("takes_pulse"):
+            takes_pulse = answered.result().get("takes_pulse")
+            if self._pulse is not None and takes_pulse:
                 self._pulse.accompany(link, name, address)
+            if (peer := self._peers.get(name)) is not None:
+                peer.lacks_pulse = self._pulse is not None and not takes_pulse
             return self._on_hello_ack(name, link, answered.result())
         except BaseException:
             link.abort()

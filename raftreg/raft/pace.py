@@ -23,6 +23,8 @@ _QUICKER_COMMITS = 5
 # A voter counts as busy for this time after its pulse. Meanwhile timeouts are longer by the second amount: the pulse
 # itself waits for the interpreter's lock, which a search for garbage holds.
 _BUSY_S, _BUSY_EXTRA_S = 3.0, 0.5
+# Timeouts are so much longer while a linked voter has a release without a pulse, whose stalls look like its end.
+_WITHOUT_PULSE_EXTRA_S = 1.5
 
 
 class Pace:
@@ -40,6 +42,7 @@ class Pace:
         self._last_s = 0.0
         self.slowest_s = 0.0
         self._busy_until = float("-inf")
+        self._without_pulse_s = 0.0
 
     def committed(self, seconds: float) -> None:
         """This peer has committed to its disk."""
@@ -57,6 +60,10 @@ class Pace:
     def heard_pulse(self) -> None:
         """Another voter is too busy for its ticks."""
         self._busy_until = now() + _BUSY_S
+
+    def expect_stalls(self, are_expected: bool) -> None:
+        """Whether another voter may be too busy for its ticks, and can't say so."""
+        self._without_pulse_s = _WITHOUT_PULSE_EXTRA_S if are_expected else 0.0
 
     @property
     def others_are_busy(self) -> bool:
@@ -80,7 +87,7 @@ class Pace:
     def extra_s(self) -> float:
         """How much longer than configured this peer waits for another one. A commit above `turn_max_s` ends a
         process."""
-        return self._commits_s + (_BUSY_EXTRA_S if self.others_are_busy else 0.0)
+        return self._commits_s + max(self._without_pulse_s, _BUSY_EXTRA_S if self.others_are_busy else 0.0)
 
     @property
     def _commits_s(self) -> float:

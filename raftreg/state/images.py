@@ -1,4 +1,7 @@
-"""Images in apply: create, update with conflicts per attribute, and delete. A deleted image leaves a tombstone."""
+"""Images in apply: create, update with conflicts per attribute, and delete. A deleted image leaves a tombstone.
+
+The module is long because the three commands share how an image is found, bounded, stored and recorded.
+"""
 
 from __future__ import annotations
 

@@ -7,9 +7,12 @@ from uuid import UUID
 import pytest
 
 from tests.zonegw.database.test_catalogue import image
+from tests.zonegw.group import test_replicated_store
 from zonegw.database import listing, repair, usage
 from zonegw.database.catalogue import Catalogue, key_of
+from zonegw.group.store import ReplicatedStore
 
+log = test_replicated_store.log
 OWNERS = ("p", "q", None)
 
 
@@ -17,8 +20,10 @@ def is_repaired(txn):
     return not repair.is_due(txn) and not usage.is_doubted(txn)
 
 
-@pytest.mark.parametrize("seed", range(6))
-def test_lists_are_right_during_a_repair_and_all_rows_after_it(store, monkeypatch, seed):
+@pytest.mark.parametrize(("seed", "in_group"), [*((seed, False) for seed in range(6)), (6, True), (7, True)])
+def test_lists_are_right_during_a_repair_and_all_rows_after_it(store, log, tmp_path, monkeypatch, seed, in_group):
+    if in_group:
+        store = ReplicatedStore(log, tmp_path, store.limits, leads=True)
     monkeypatch.setattr(repair, "STEP_ENTRIES", 60)
     monkeypatch.setattr(usage, "STEP_IMAGES", 2)
     chance, catalogue, revisions, shown = random.Random(seed), Catalogue(zone="fra"), count(1), {}
@@ -60,6 +65,12 @@ def assert_exact(txn, images):
     for owner in filter(None, OWNERS):
         sizes = [one["size"] for one in images if one["owner"] == owner]
         assert usage.of(txn, owner) == usage.Usage(len(sizes), sum(sizes))
+
+
+@pytest.mark.parametrize("values", [{}, {"name": None}, {"size": 5, "disk_format": "raw", "container_format": "bare"}])
+def test_the_keys_for_all_indexes_are_those_for_each(values):
+    one = image(created_at=3, updated_at=4, **values)
+    assert listing.keys(one) == {key for sort in listing.SORT_CODES for key in listing.keys(one, [sort])}
 
 
 def test_neither_the_drop_of_an_image_nor_a_step_reads_the_whole_index(store, monkeypatch):

@@ -133,24 +133,40 @@ class Group:
         await until(lambda: all(name not in self.gateway(other).peers.linked() for other in self.gateways), "its end")
 
     async def crash(self, name: str) -> None:
-        """End without a leadership transfer; the others elect a leader when `elect` is called."""
+        """End without a leadership transfer; the others elect a leader, at the latest when `elect` is called."""
         peer = self.running[name]
         await peer.replica.stop()
         peer.failed.set_result(None)
         await self.stop(name)
 
-    async def elect(self, name: str) -> None:
-        """Let this peer stand without waiting for its long timeout."""
-        raft = self.running[name].replica.raft
+    async def elect(self, name: str | None = None) -> None:
+        """Make this peer the leader, or any, without the long timeouts.
+
+        Another one may have the longer log, or have won since the old leader's port closed. It then hands over.
+        """
+        rafts = [peer.replica.raft for peer in self.running.values() if peer.replica._ticks._loop]
+        clock, again_at, patience_s = asyncio.get_running_loop().time, 0.0, 0.25
 
         def leads() -> bool:
-            if not raft.core.is_leader_or_candidate:
-                for peer in self.running.values():
-                    peer.replica.raft.status._leader_heard_at = float("-inf")
-                raft.core.set_election_deadline(0)
-            return raft.is_leader
+            nonlocal again_at, patience_s
+            newest = max(raft.term for raft in rafts)
+            leader = next((raft for raft in rafts if raft.is_leader and raft.term == newest), None)
+            if leader and name in (None, leader.name):
+                # Then no earlier attempt can depose it.
+                return all(raft.leader == leader.name and not raft.elections._may_stand for raft in rafts)
+            if clock() < again_at:
+                return False
+            if leader is None:
+                for raft in rafts:
+                    raft.status._leader_heard_at = float("-inf")
+                best = max(rafts, key=lambda one: (one.journal.last_term, one.journal.last_index, one.name == name))
+                best.core.set_election_deadline(0)
+            elif not leader.transfer_leadership(name):
+                return False
+            again_at, patience_s = clock() + patience_s, 1.5 * patience_s
+            return False
 
-        await until(leads, f"{name} to be elected")
+        await until(leads, f"{name or 'a peer'} to be elected")
 
     async def leader(self) -> str:
         def leading() -> list[str]:

@@ -141,7 +141,7 @@ async def test_staged_data_are_imported_after_the_death_of_the_gateway_that_took
         assert (await three["c"].get(image["self"]))["status"] == "importing"
     await three["b"].names()
     await three.crash("a")
-    await three.elect("b")
+    await three.elect()
     for image in images:
         await status_becomes(three["c"], image, "active")
         assert await three["c"].data(image) == image["id"].encode() + DATA[:100_000]

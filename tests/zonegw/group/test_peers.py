@@ -137,7 +137,7 @@ async def test_a_witness_that_alone_has_a_write_passes_it_on_with_leadership(tmp
         await zone["a"].create(name="while b was away")
         await zone.crash("a")
         await zone.start("b")
-        await zone.elect("W")
+        await zone.elect()
         assert await zone.leader() == "b"
         assert (await zone["b"].names(), await number_of_new(zone, "b")) == (["while b was away"], 2)
 
@@ -229,7 +229,7 @@ async def test_a_survivor_drops_a_create_whose_number_another_leader_has_issued_
         await zone.crash("a")
         for name in "bc":
             await zone.start(name)
-        await zone.elect("b")
+        await zone.elect()
         assert await number_of_new(zone, "b") == 2
         for name in "bc":
             await zone.crash(name)
@@ -364,5 +364,6 @@ async def test_a_row_that_is_damaged_on_the_leaders_disk_stays_intact_at_the_oth
     await until(lambda: bool(ended), "the gateway to stop")
     assert "`zonegw rejoin`" in ended[0]
     await three.crash("a")
+    await three.elect()
     assert await three["b"].status("GET", image["self"]) == 200
     assert [three.gateway(name).replica.rows.count(table) for name in "bc"] == [1, 1]

@@ -78,6 +78,7 @@ from zonegw.sync.history import History
 from zonegw.sync.intake import Intake
 from zonegw.sync.learning import Learning
 from zonegw.sync.own_changes import OwnChanges
+from zonegw.sync.pauses import Pauses
 from zonegw.sync.retirement import Retirement
 from zonegw.sync.retries import Retries
 from zonegw.sync.revocations import Revocations
@@ -184,10 +185,11 @@ class Core:
             self.store, self.queue, self.ids, self.catalogue, history, uplink, config, clock=clock, new_uuid=new_uuid
         )
         self.intake = Intake(self.store, self.catalogue, lifecycle, self.quarantine, limits)
-        own = OwnChanges(self.store, self.queue, self.catalogue, self.intake, history, limits)
+        pauses = Pauses(self.store, clock)
+        own = OwnChanges(self.store, self.queue, self.catalogue, self.intake, history, limits, pauses)
         self.drainer = Drainer(
             self.store, self.queue, self.ids, self.catalogue, uplink, self.sessions, lifecycle, self.quarantine,
-            limits, self.metrics, own,
+            limits, self.metrics, own, pauses,
         )  # fmt: skip
         self.retries = Retries(
             self.store, self.queue, self.catalogue, self.quarantine, limits, on_queued=self.drainer.wake
@@ -197,7 +199,7 @@ class Core:
         self.held_projects = HeldProjects(self.store, self._take, ask)
         self.feed = FeedConsumer(
             self.store, self.catalogue, uplink, self.drainer, lifecycle, self.zones, tenants, self.intake, history,
-            limits, own=own, clock=age_now if clock is time.monotonic else clock,
+            limits, own=own, pauses=pauses, clock=age_now if clock is time.monotonic else clock,
             copy=BulkCopy(
                 self.store, self.catalogue, uplink.bulk, self.intake, lifecycle, zone, config.data_dir / "bulk-copy"
             ),

@@ -90,7 +90,8 @@ class Limits(ListenerLimits):
     ] = SESSION_WINDOW_MAX  # fmt: skip
     """Pending writes in one request to the registry. From feature level 4 on, up to four requests are in flight."""
     turn_rows_max: Count = 2
-    """Changes of the feed processed in one loop iteration, or eight times as many acks: about a millisecond."""
+    """Changes of the feed processed in one step, or eight times as many acks: about a millisecond. A busy gateway
+    takes several steps in a loop iteration."""
     commit_postponed_turns_max: Count = 32
     """Loop iterations with such work that may share one commit while no client waits for it."""
     drain_batch_max_bytes: Count = 512 * KIB

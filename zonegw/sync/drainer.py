@@ -52,6 +52,7 @@ from zonegw.sync import registry_images
 from zonegw.sync.batches import Batch, Batches
 from zonegw.sync.in_flight import InFlight
 from zonegw.sync.own_changes import SHARED_ROWS_FACTOR, OwnChanges
+from zonegw.sync.pauses import Pauses
 from zonegw.sync.sessions import LOST, SessionLost, Sessions, refusing_fence
 
 # A batch costs a request and three commits here, however few writes it has. So a zone that is busy for long begins one
@@ -89,7 +90,7 @@ class Drainer:
     def __init__(
         self, store: Store, queue: WriteQueue, ids: IdPool, catalogue: Catalogue, link: Link, sessions: Sessions,
         data: DataLifecycle, quarantine: Quarantine, limits: Limits, metrics: GatewayMetrics,
-        own: OwnChanges,
+        own: OwnChanges, pauses: Pauses,
     ) -> None:  # fmt: skip
         self._store = store
         self._queue = queue
@@ -102,7 +103,7 @@ class Drainer:
         self._data = data
         self._quarantine = quarantine
         self._sessions = sessions
-        self._own = own
+        self._own, self._pauses = own, pauses
         self._batches = Batches(store, queue, ids, catalogue, limits)
         self._in_flight = InFlight(limits)
         self._wake = asyncio.Event()
@@ -216,10 +217,13 @@ class Drainer:
         self._round_to, self._round_at = newest, min(due + further * ROUND_S, clock())
 
     async def _check_caught_up(self) -> None:
-        if not self.caught_up:
+        if not self.caught_up and self._has_caught_up():
             await self._store.durable()  # the state must not be ahead of the queue that the status shows
-            oldest = next(self._queue.pending(self._store.read()), None)
-            self.caught_up = oldest is None or oldest.position > self._catch_up_to
+            self.caught_up = self._has_caught_up()
+
+    def _has_caught_up(self) -> bool:
+        oldest = next(self._queue.pending(self._store.read()), None)
+        return oldest is None or oldest.position > self._catch_up_to
 
     async def _idle(self) -> None:
         try:
@@ -381,14 +385,14 @@ class Drainer:
                 followers = self._refused(txn, session, write, error)
             self._answer(write, None if followers is None else _refusal(error))
             self._answer_parked(followers or [])
-            await self._store.pause()
+            await self._pauses.pause()
         await self._acknowledge(session, applied)
 
     async def _acknowledge(self, session: Session, applied: list[tuple[PendingWrite, Applied]]) -> None:
         rows = SHARED_ROWS_FACTOR * self._limits.turn_rows_max
         for first in range(0, len(applied), rows):
             if first:
-                await self._store.pause()
+                await self._pauses.pause()
             some, before = applied[first : first + rows], (session.acked_sequence, session.acked_hash)
             try:
                 with self._store.transaction() as txn:

@@ -31,6 +31,7 @@ from zonegw.sync.intake import Intake
 from zonegw.sync.last_contact import LastContact, machine_clocks
 from zonegw.sync.learning import Learning
 from zonegw.sync.own_changes import OwnChanges
+from zonegw.sync.pauses import Pauses
 from zonegw.sync.tenant_set import TenantSet
 from zonegw.sync.zones import Zones
 
@@ -80,7 +81,7 @@ class FeedConsumer:
 
     def __init__(
         self, store: Store, catalogue: Catalogue, source: Source, session: Session, data: DataLifecycle, zones: Zones,
-        tenants: TenantSet, intake: Intake, history: History, limits: Limits, *, own: OwnChanges,
+        tenants: TenantSet, intake: Intake, history: History, limits: Limits, *, own: OwnChanges, pauses: Pauses,
         clock: Callable[[], float] = time.monotonic, copy: BulkCopy | None = None, catch_up: CatchUp | None = None,
         learning: Learning | None = None,
     ) -> None:  # fmt: skip
@@ -90,7 +91,7 @@ class FeedConsumer:
         self._limits = limits
         self._tenants = tenants
         self._intake = intake
-        self._own = own
+        self._own, self._pauses = own, pauses
         self._history = history
         self._session = session
         self._data = data
@@ -291,7 +292,7 @@ class FeedConsumer:
         has_caught_up = False
         for number in count(1):
             if number % self._limits.turn_rows_max == 0:
-                await self._store.pause()  # many messages may have arrived at once
+                await self._pauses.pause()  # many messages may have arrived at once
             if has_caught_up and self._must_learn():
                 return True
             # During a back-fill the registry may scan many images before the next message; its requests have deadlines.

@@ -18,6 +18,7 @@ from zonegw.database.write_queue import PendingWrite, WriteQueue
 from zonegw.records import Applied, FeedMessage, Image, ImageChange, OwnRun, Position
 from zonegw.sync.history import History
 from zonegw.sync.intake import Intake
+from zonegw.sync.pauses import Pauses
 
 # So many times `turn_rows_max` acks share a transaction, which then takes about a millisecond.
 SHARED_ROWS_FACTOR = 8
@@ -37,8 +38,10 @@ class OwnChanges:
     """Joins the answers that the drainer gets with the feed that the consumer reads."""
 
     def __init__(
-        self, store: Store, queue: WriteQueue, catalogue: Catalogue, intake: Intake, history: History, limits: Limits
-    ) -> None:
+        self, store: Store, queue: WriteQueue, catalogue: Catalogue, intake: Intake, history: History, limits: Limits,
+        pauses: Pauses,
+    ) -> None:  # fmt: skip
+        self._pauses = pauses
         self._store = store
         self._queue = queue
         self._catalogue = catalogue
@@ -120,7 +123,7 @@ class OwnChanges:
             wanted = ((epoch, revision) for revision in range(first, min(first + self._rows, last + 1)))
             if found := list(takewhile(self._kept.__contains__, wanted)):
                 self._intake.changes([unpack(self._kept[at]) | {"position": at} for at in found], advance)
-                await self._store.pause()
+                await self._pauses.pause()
             elif (epoch, first) <= self._newest or not await self._next_answer():
                 return False
         return True

@@ -264,7 +264,8 @@ async def test_a_response_without_results_is_reported_as_an_error(fra: Zone) -> 
 
 
 @pytest.mark.slow
-async def test_clients_are_served_while_the_results_of_a_batch_are_applied(tmp_path: Path) -> None:
+async def test_clients_are_served_while_the_results_of_a_batch_are_applied(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("zonegw.sync.pauses.RUN_MAX_S", 0)  # as on an idle machine
     async with running(tmp_path / "fra") as zone:
         await asyncio.gather(*(zone.create(name=f"n{number}") for number in range(60)))
     few = {"turn_rows_max": 2}

@@ -1,0 +1,28 @@
+"""When the changefeed and the drain yield to the event loop.
+
+They work in steps of about a millisecond. With one step in each iteration, a gateway whose iterations take 0.1 s would
+fall behind for as long as it is busy. So after a pause they go on for a part of the time that it took.
+"""
+
+from collections.abc import Callable
+
+from zonegw.database.store import Store
+
+# Each then has up to a third of the time.
+_PART = 0.5
+# A pause may also have waited for a slow disk, which is no reason to hold up reads.
+RUN_MAX_S = 0.05
+
+
+class Pauses:
+    """Call `pause` between two steps."""
+
+    def __init__(self, store: Store, clock: Callable[[], float]) -> None:
+        self._store, self._clock = store, clock
+        self._due = float("-inf")
+
+    async def pause(self) -> None:
+        if (began := self._clock()) >= self._due:
+            await self._store.pause()
+            now = self._clock()
+            self._due = now + min(RUN_MAX_S, _PART * (now - began))

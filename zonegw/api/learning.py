@@ -36,6 +36,8 @@ class Projects(Protocol):
 
     async def require_owners(self, images: list[str | int]) -> None: ...
 
+    async def require_owned(self, project: str) -> None: ...
+
 
 class Waiting:
     """Puts the waits before the handlers of the Images API."""
@@ -124,7 +126,7 @@ class Waiting:
         if not identity(request).is_admin or query.as_project:
             await self._own(request)
         elif query.owner is not None:
-            await self._projects.require([query.owner])
+            await self._projects.require_owned(query.owner)
         else:
             await self._of_all_projects(request, query)
 

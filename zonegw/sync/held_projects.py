@@ -10,7 +10,7 @@ from zonegw.blobs.steps import Ask, Result, Step
 from zonegw.database import learnt
 from zonegw.database.store import Store
 from zonegw.errors import Degraded, GatewayError, NotLeader, OutcomeUnknown, Unavailable
-from zonegw.sync.learning import FindOwners, LearnProjects
+from zonegw.sync.learning import FindOwners, LearnProjects, OwnsNothing
 
 # Enough for some hundred thousand images. Clients and balancers hardly wait longer.
 _WAIT_MAX_S = 120.0
@@ -53,6 +53,11 @@ class HeldProjects:
     async def require_owners(self, images: list[str | int]) -> None:
         """The same for the owners of these images, which are named by UUID or number."""
         await self.require(await self._step(FindOwners(images)))
+
+    async def require_owned(self, project: str) -> None:
+        """The same for the images that a project owns. A name without any may be mistyped, and is not learnt."""
+        if self._lacking([project]) and not await self._step(OwnsNothing(project)):
+            await self.require([project])
 
     def _lacking(self, projects: Iterable[str]) -> list[str]:
         read = self._store.committed()

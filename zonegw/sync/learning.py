@@ -43,6 +43,12 @@ class FindOwners(Step[list[str]]):
     images: list[str | int]
 
 
+class OwnsNothing(Step[bool]):
+    """Whether the registry says that it has no image of this owner."""
+
+    project: str
+
+
 class Learning:
     """`is_on` and the filter change in `decide` and `read_some` only, while the changefeed is closed."""
 
@@ -132,7 +138,7 @@ class Learning:
     # Steps.
 
     def handlers(self) -> Handlers:
-        return {LearnProjects: self._learn, FindOwners: self._find_owners}
+        return {LearnProjects: self._learn, FindOwners: self._find_owners, OwnsNothing: self._owns_nothing}
 
     async def _learn(self, step: LearnProjects) -> bool:
         read = self._store.read()
@@ -164,6 +170,15 @@ class Learning:
         except (RegistryAway, RegistryRefused) as error:
             raise Degraded(text, cause=error) from error
         return [owner for owner in set(owners) if owner]
+
+    async def _owns_nothing(self, step: OwnsNothing) -> bool:
+        if not self._uplink.up:
+            return False
+        try:
+            chunk, _, _ = await self._uplink.bulk.selection([Part("owner", step.project)])
+        except (RegistryAway, RegistryRefused):
+            return False
+        return not chunk["images"]
 
 
 def _parts_of(project: str) -> list[Part]:

@@ -82,6 +82,16 @@ async def test_a_zone_holds_global_images_its_own_and_those_of_the_projects_that
         assert (await zone.get("/zonegw/v1/status"))["learnt_projects"] == 6
 
 
+async def test_an_administrators_list_of_an_owner_without_images_teaches_the_zone_nothing(cluster, client, tmp_path):
+    await client.raise_level()
+    async with running(tmp_path / "fra", registry=cluster, learns=True) as zone:
+        await zone.drained()
+        assert await zone.names("?owner=dmeo", user="root") == []
+        assert not learnt.is_asked_for(zone.gateway.store.committed(), "dmeo")
+        await register(client, "first", "dmeo")
+        assert await zone.names("?owner=dmeo", user="root") == ["first"]
+
+
 async def test_cut_off_an_unknown_project_boots_and_backs_up_but_gets_no_list(cluster, client, tmp_path):
     await client.raise_level()
     public, private = await register(client, "public", "x", "public"), await register(client, "of bob", "other")

@@ -206,7 +206,8 @@ class Deletions:
         if status == "deleted":
             logger.info("image %s was deleted while the changefeed did not reach this zone", uuid)
             self.image_deleted(txn, row["image"], by_stranger=True)  # the registry no longer knows by whom
-        elif status == "unknown" and row["fate"] is None:
+        # An image that clients still see is on its way to a restored registry.
+        elif status == "unknown" and row["fate"] is None and self._catalogue.get(txn, uuid) is None:
             logger.warning("the registry does not know image %s: its data are kept (zonegw data orphan list)", uuid)
         # A live image that is missing in the catalogue does not belong to the configured tenants.
         if status == "deleted" or (status == "live" and self._catalogue.get(txn, uuid) is not None):

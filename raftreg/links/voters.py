@@ -199,7 +199,7 @@ class PeerLinks:
         at, stalled_before_s, self._stalled_s = now(), self._stalled_s, self._raft.stalls.total_s
         self._follow_members()
         self._observers.check()
-        self._raft.pace.expect_stalls(any(peer.up and peer.lacks_pulse for peer in self._peers.values()))
+        self._raft.pace.expect_stalls([name for name, peer in self._peers.items() if peer.up and peer.lacks_pulse])
         for name, peer in self._peers.items():
             outbound = self._network.link(name)
             if not peer.up or outbound is None or peer.inbound is None:

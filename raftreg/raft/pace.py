@@ -42,7 +42,7 @@ class Pace:
         self._last_s = 0.0
         self.slowest_s = 0.0
         self._busy_until = float("-inf")
-        self._without_pulse_s = 0.0
+        self._without_pulse: list[str] = []
 
     def committed(self, seconds: float) -> None:
         """This peer has committed to its disk."""
@@ -61,9 +61,14 @@ class Pace:
         """Another voter is too busy for its ticks."""
         self._busy_until = now() + _BUSY_S
 
-    def expect_stalls(self, are_expected: bool) -> None:
-        """Whether another voter may be too busy for its ticks, and can't say so."""
-        self._without_pulse_s = _WITHOUT_PULSE_EXTRA_S if are_expected else 0.0
+    def expect_stalls(self, voters: list[str]) -> None:
+        """These linked voters may be too busy for their ticks, and neither send a pulse nor get one."""
+        self._without_pulse = voters
+
+    def reported_s(self, voter: str) -> float:
+        """The slowest commit, as this voter is told it. One without a pulse has no other way to learn that it should
+        wait longer."""
+        return self.slowest_s + (_WITHOUT_PULSE_EXTRA_S / _COMMITS_WAITED_FOR if voter in self._without_pulse else 0.0)
 
     @property
     def others_are_busy(self) -> bool:
@@ -87,7 +92,9 @@ class Pace:
     def extra_s(self) -> float:
         """How much longer than configured this peer waits for another one. A commit above `turn_max_s` ends a
         process."""
-        return self._commits_s + max(self._without_pulse_s, _BUSY_EXTRA_S if self.others_are_busy else 0.0)
+        if self._without_pulse:
+            return self._commits_s + _WITHOUT_PULSE_EXTRA_S
+        return self._commits_s + (_BUSY_EXTRA_S if self.others_are_busy else 0.0)
 
     @property
     def _commits_s(self) -> float:

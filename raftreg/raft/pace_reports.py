@@ -30,7 +30,7 @@ class PaceReports:
 
     def tell(self, voter: str) -> None:
         """Report to one voter now."""
-        report = PaceReport(type="pace", slowest_s=self._pace.slowest_s, recovering=self._status.recovering)
+        report = PaceReport(type="pace", slowest_s=self._pace.reported_s(voter), recovering=self._status.recovering)
         self._mailbox.say_now(voter, report)
 
     def _on_report(self, peer: str, message: PaceReport) -> None:

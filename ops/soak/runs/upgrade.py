@@ -23,7 +23,7 @@ import aiohttp
 from chaos.checkout import RUN_DIR
 from chaos.cluster.cluster import READY_TIMEOUT_S, started
 from chaos.cluster.processes import ProcessError, until, wait_until
-from chaos.cluster.readout import registry_images
+from chaos.cluster.readout import get, registry_images
 from chaos.workloads.images_api import OCTETS, ImagesApi, ImagesApiError
 from ops.measure.driver import Pace, meanwhile, pace
 from ops.measure.latencies import quantiles_ms
@@ -149,7 +149,10 @@ class _Operator:
         await asyncio.to_thread(cluster.start_process, name)
 
         def is_back() -> bool:
-            return cluster.is_ready(name) and self._group.is_whole()
+            if name in cluster.peers:
+                return cluster.is_ready(name) and self._group.is_whole()
+            # As the guide has it: a gateway is ready while its zone still drains a long queue.
+            return get(cluster.wiring.listen(f"images-{name}"), "/readyz", None) is not None and self._group.is_whole()
 
         if not await asyncio.to_thread(wait_until, is_back, READY_TIMEOUT_S, _LOOK_S):
             raise ProcessError(f"not ready after {READY_TIMEOUT_S:.0f} s: {cluster.processes[name].ending()}")

@@ -18,6 +18,7 @@ import sys
 import time
 import tomllib
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -74,9 +75,8 @@ def prepare(*environments: Environment) -> None:
     """Make each environment, or update it. Concurrent runs wait for each other. Raises SetupError."""
     try:
         RUN_DIR.mkdir(exist_ok=True)
-        with _alone():
-            for env in environments:
-                _make(env)
+        with _alone(), ThreadPoolExecutor() as pool:  # pip waits for the network for half of its time
+            list(pool.map(_make, environments))
     except PermissionError as error:
         raise SetupError(
             f"No permission: {error.filename or error}. Set-up writes .venv and .run in {ROOT}: run make as the user "
@@ -243,4 +243,4 @@ def _read(path: Path) -> str:
 
 def say(message: str) -> None:
     """Print a message of set-up on standard error."""
-    print(f"set-up: {message}", file=sys.stderr, flush=True)
+    print(f"set-up: {message}\n", end="", file=sys.stderr, flush=True)

@@ -13,6 +13,7 @@ import ipaddress
 import os
 import re
 import socket
+import ssl
 import struct
 import sys
 import threading
@@ -29,6 +30,8 @@ _NAMESPACE = "/proc/thread-self/ns/net"
 _CLONE_NEWNET = 0x40000000
 _SIOCSIFFLAGS, _SIOCSIFADDR, _SIOCSIFNETMASK = 0x8914, 0x8916, 0x891C
 _libc = ctypes.CDLL(None, use_errno=True)
+_AUTHORITIES = "SSL_CERT_FILE"
+_MACHINE_AUTHORITIES = os.environ.get(_AUTHORITIES, ssl.get_default_verify_paths().openssl_cafile)
 _outer = _inner = None
 _refused = []
 _counted = Counter()
@@ -52,6 +55,8 @@ def pytest_configure(config):
 def pytest_collection_finish():
     """Only processes that run tests collect them."""
     global _outer, _inner
+    # No test meets a public authority, and loading them all is a fifth of a server's start.
+    os.environ[_AUTHORITIES] = os.devnull
     if sys.platform != "linux" or is_isolated():
         return
     _outer = os.open(_NAMESPACE, os.O_RDONLY)
@@ -96,7 +101,9 @@ def installing_packages():
     """Processes that this thread starts in the block have the machine's network. For pip, never for the product."""
     _enter(_outer)
     try:
-        yield
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv(_AUTHORITIES, _MACHINE_AUTHORITIES)
+            yield
     finally:
         _enter(_inner)
 

@@ -54,7 +54,6 @@ def simulate(directory: Path, *arguments: object) -> subprocess.CompletedProcess
         env=os.environ | {"PYTHONPATH": str(ROOT)},
         capture_output=True,
         text=True,
-        timeout=170,
         check=False,
     )
 

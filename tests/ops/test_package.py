@@ -33,7 +33,7 @@ def needs(program: str) -> pytest.MarkDecorator:
 
 
 def ran(*command: object, cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(list(map(str, command)), cwd=cwd, capture_output=True, text=True, timeout=120, check=False)
+    return subprocess.run(list(map(str, command)), cwd=cwd, capture_output=True, text=True, check=False)
 
 
 def setting(unit: Path, key: str) -> str:

@@ -63,7 +63,8 @@ def has_caught_up(cluster: Cluster, peer: str) -> bool:
 async def test_a_peer_with_a_corrupt_row_stops_and_rejoins_while_writes_continue(
     make_cluster: MakeCluster, seed: int, leads: bool
 ) -> None:
-    cluster, peer = make_cluster(gateways={}, peer_limits={"scrub_step_rows": 1 if leads else 500}), "c"
+    # The leader's own scrub must not come first. The follower's must read faster than the load writes, on any machine.
+    cluster, peer = make_cluster(gateways={}, peer_timing={"scrub_step_s": 3600 if leads else 0.001}), "c"
     await asyncio.to_thread(cluster.start)
     directory = cluster.wiring.peer_dir(peer)
     async with RegistryLoad(cluster, seed=seed, clients=4) as load:

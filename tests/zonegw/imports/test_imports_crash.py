@@ -10,6 +10,7 @@ from typing import Any
 import aiohttp
 import pytest
 
+from chaos.cluster import processes
 from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, plain_tokens, running, until
 from tests.harness.registry import Registry
 from tests.harness.web_source import web_source
@@ -71,19 +72,18 @@ async def test_an_import_that_always_kills_the_gateway_fails(tmp_path: Path) -> 
 
 
 async def test_a_kill_during_staging_leaves_a_queued_image_and_no_data(tmp_path: Path) -> None:
-    sent = asyncio.Event()
-
     async def body() -> AsyncIterator[bytes]:
         yield BLOB
-        sent.set()
         await asyncio.Event().wait()
+
+    async def is_uploading():
+        async with http.get(f"{url}{image['self']}") as answer:
+            return (await answer.json())["status"] == "uploading"
 
     async with killed(tmp_path) as (http, url):
         image = await created(http, url)
         staging = asyncio.create_task(http.put(f"{url}{image['self']}/stage", data=body(), headers=OCTETS))
-        await sent.wait()
-        async with http.get(f"{url}{image['self']}") as answer:
-            assert (await answer.json())["status"] == "uploading"
+        await processes.until(is_uploading, WAIT_S)
     with pytest.raises(aiohttp.ClientError):
         await staging
     async with running(tmp_path) as zone:

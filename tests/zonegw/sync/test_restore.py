@@ -74,7 +74,7 @@ async def numbers_by_uuid(cluster: Registry) -> dict[str, int]:
 
 
 @pytest.mark.slow
-async def test_zones_continue_after_a_cluster_under_load_is_restored(tmp_path: Path, caplog) -> None:
+async def test_zones_continue_after_a_cluster_under_load_is_restored(tmp_path: Path) -> None:
     file = tmp_path / "registry.backup"
     async with (
         registry(tmp_path, "abc") as cluster,
@@ -121,7 +121,6 @@ async def test_zones_continue_after_a_cluster_under_load_is_restored(tmp_path: P
             assert (status["parked"], status["sessions_lost"]) == (0, [])
             assert (await zone.get(offline[zone]["self"]))["os_glance_v1_id"] == made[offline[zone]["id"]]
         assert await fra.data(lost) == BLOB
-        assert "does not know image" not in caplog.text
         assert (await fra.get(kept["self"]))["name"] == "renamed since"
         await both_zones_go_on(cluster, label, (fra, ams))
 

@@ -74,12 +74,17 @@ def plan(ctx: Context, before: Image | None, image: Image) -> None:
     # A copy outlives its rule, with its delay, and still costs no quota.
     for zone, replica in () if old is None else old["zones"].items():
         if any(at["zone"] == zone for at in image["locations"]):
-            new["zones"].setdefault(zone, replica)
+            _keep_at_least(new["zones"].setdefault(zone, replica), replica.get("keep_s", 0))
     if origin != image["home_zone"]:
         new["origin"] = origin
     image.pop("replication", None)
     if new["rules"] or new["zones"]:
         image["replication"] = new
+
+
+def _keep_at_least(replica: Replica, keep_s: int) -> None:
+    if keep_s > replica.get("keep_s", 0):
+        replica["keep_s"] = keep_s
 
 
 def _covers(rule: Rule, image: Image, origin: str | None) -> bool:
@@ -107,8 +112,7 @@ def _place(view: View, rule: Rule, image: Image, replicas: dict[str, Replica]) -
             replica = replicas.setdefault(zone, {})
             if "store" in rule:
                 replica.setdefault("store", rule["store"])
-            if rule.get("keep_s", 0) > replica.get("keep_s", 0):
-                replica["keep_s"] = rule["keep_s"]
+            _keep_at_least(replica, rule.get("keep_s", 0))
     return len(zones) == wanted and all(map(holders.get, zones))
 
 

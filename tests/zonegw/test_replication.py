@@ -41,8 +41,9 @@ async def backup(zone, day, size=20_000, **more):
 
 async def reported(client, images, missing=0, rule="backups"):
     async def is_so():
-        sums = (await client.rules())["rules"][rule]
-        return (sums["images"], sums["missing"]) == (images, missing)
+        report = await client.rules()
+        sums = report["rules"][rule]
+        return not report["applying"] and (sums["images"], sums["missing"]) == (images, missing)
 
     await until_registry(is_so, 60)
 
@@ -113,6 +114,7 @@ async def test_a_delete_follows_after_the_delay_also_in_a_zone_of_other_tenants(
         assert await ams.status("GET", plain["self"], user="bob") == 404
 
         await client.set_rule("kept", None)
+        await reported(client, 2)
         for image in (kept, plain):
             assert await fra.status("DELETE", image["self"]) == 204
         await until(lambda: len(files(ams)) == len(files(fra)) == 1, "the removals")

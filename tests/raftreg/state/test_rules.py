@@ -100,6 +100,25 @@ def test_copies_cost_no_quota_and_keep_their_delay_also_after_their_rule(life):
     assert queries.get_project(life.view, "p")["bytes"] == 1
 
 
+@pytest.mark.parametrize("other", [{}, {"keep_s": 2}])
+@pytest.mark.parametrize("change", [rule(), rule(to_zones=["ams"], keep_s=1), update(1, set={"tags": []})])
+def test_the_delay_of_a_copy_that_exists_only_grows_also_beside_another_rule(life, other, change):
+    life.do(rule(to_zones=["ams"], tags=["t"], keep_s=9), rule("other", to_zones=["ams"], **other))
+    life.ok(copy(backup(life, tags=["t"]), "ams"))
+    for command, keep_s in ((change, 9), (update(1, set={"name": "x"}), 9), (rule(copies=2, keep_s=20), 20)):
+        life.ok(command)
+        settle(life)
+        assert wanted(life, 1) == {"ams": {"keep_s": keep_s}}
+
+
+def test_a_shorter_delay_holds_for_copies_that_are_still_to_be_made(life):
+    life.ok(rule(to_zones=["ams"], keep_s=9))
+    backup(life)
+    life.ok(rule(to_zones=["ams"], keep_s=1))
+    settle(life)
+    assert wanted(life, 1) == {"ams": {"keep_s": 1}}
+
+
 def test_while_the_home_zone_is_away_another_one_may_only_register_the_copy_that_it_owes(life):
     life.ok(rule(to_zones=["ams"]))
     number = backup(life)

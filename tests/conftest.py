@@ -20,7 +20,7 @@ from chaos.cluster import environment, processes
 from chaos.power_loss import recorder
 from raftreg.log_output import TextLines
 from tests.harness import ceph, network, workers
-from tests.harness.commands import forked_command
+from tests.harness.commands import forked_command, started
 from tests.harness.seeds import SEED
 from tests.harness.state_life import Gateway, Life, a_state
 
@@ -43,7 +43,7 @@ providers.is_local_module_file = lambda path: False
 
 # Each gateway parses the same rules several times, which is a third of its start.
 policy_parser._parse_text_rule = functools.cache(policy_parser._parse_text_rule)
-processes.short_command = forked_command
+processes.short_command, processes.popen = forked_command, started
 
 SLOW_TIMEOUT_S = 600
 

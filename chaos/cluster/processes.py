@@ -150,8 +150,9 @@ def python_command(module: str, *arguments: object) -> list[str]:
     return [sys.executable, "-m", module, *map(str, arguments)]
 
 
-# Tests replace it by one that saves the time of the imports.
+# Tests replace these by others that save the time of the imports.
 short_command = python_command
+popen: Callable[..., subprocess.Popen[bytes]] = subprocess.Popen
 
 
 def run_module(module: str, *arguments: object, timeout_s: float) -> str:
@@ -197,7 +198,7 @@ class Process:
             raise ProcessError(f"{self.name} is running already, as process {self._pid}")
         self.log.parent.mkdir(parents=True, exist_ok=True)
         with self.log.open("ab") as log:
-            self._popen = subprocess.Popen(
+            self._popen = popen(
                 self.command,
                 cwd=self._cwd,
                 env=self._env | dict(extra_env or {}),

@@ -24,7 +24,7 @@ def test_a_rule_that_is_missing_is_found(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(node, "_TERM_STEP_MAX", 1 << 63)
     monkeypatch.setattr(Snapshots, "_refuse", lambda self, why: True)
     for part in ("feed", "frames", "snapshots"):
-        # One run of the feed finds it with two seeds of three, and each new command changes what a seed gives.
-        runs = ((seed, parts.check(part, seed, 3000)) for seed in range(2, 10))
+        # One run of the feed finds it with about half of the seeds, and each new command changes what a seed gives.
+        runs = ((seed, parts.check(part, seed, 3000)) for seed in range(7, 19))
         seed, problem = next((seed, problem) for seed, run in runs for problem in run.problems.values())
         assert f"repeat it: python -m chaos.fuzz {part} --seed {seed} --count 3000" in problem

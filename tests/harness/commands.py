@@ -1,11 +1,13 @@
-"""Short commands of `raftreg` and `zonegw` without the time of their imports, which is most of what they cost.
+"""`raftreg` and `zonegw` without the time of their imports, which is most of what a command or a short run costs.
 
 A server has imported both programs. For each command it forks a process, which takes the arguments, environment,
-directory, umask and standard streams of `command_caller.py`. Signals, limits and preloaded libraries are not passed on:
-start servers, and commands that need those, with `python_command`.
+directory, umask and standard streams of the caller, but not its limits. `forked_command` is for shells and passes no
+signals on; `started` gives the process itself. Forks share their hash seed, so the guides, the story and the chaos
+runs start new interpreters.
 """
 
 import atexit
+import contextlib
 import functools
 import gc
 import importlib
@@ -17,11 +19,13 @@ import shlex
 import shutil
 import signal
 import socket
+import struct
 import subprocess
 import sys
 import tempfile
 import threading
 import traceback
+import weakref
 from pathlib import Path
 
 from chaos.checkout import ROOT
@@ -31,6 +35,7 @@ from chaos.cluster.processes import python_command
 PROGRAMS = {"raftreg.cli.main": "raftreg", "zonegw.cli.main": "zonegw"}
 CALLER = Path(__file__).with_name("command_caller.py")
 _ENVIRONMENT = environment.clean(os.environ)
+_WATCHED, _NUMBER = b"w", struct.Struct("i")
 
 
 def forked_command(module, *arguments):
@@ -38,6 +43,52 @@ def forked_command(module, *arguments):
     if module not in PROGRAMS:
         return python_command(module, *arguments)
     return [str(programs() / PROGRAMS[module]), *map(str, arguments)]
+
+
+def started(command, *, stdout, cwd=ROOT, env=None, **options):
+    """As `subprocess.Popen` for a program that reads nothing, and writes output and errors into one file."""
+    env = os.environ if env is None else env
+    is_ours = any(command[:3] == python_command(module) for module in PROGRAMS)
+    needs_own = any(name.startswith(("LD_", "PYTHON")) and env[name] != _ENVIRONMENT.get(name) for name in env)
+    if is_ours and not needs_own:
+        return Forked(command, stdout, cwd, env)
+    return subprocess.Popen(command, stdout=stdout, cwd=cwd, env=env, **{"stderr": subprocess.STDOUT} | options)
+
+
+class Forked:
+    """What tests use of `subprocess.Popen`. The process is killed when this object is gone."""
+
+    def __init__(self, command, log, directory, env):
+        self.args, self.returncode = command, None
+        self._parent = socket.socket(socket.AF_UNIX)
+        weakref.finalize(self, self._parent.close)
+        self._parent.connect(str(programs() / "socket"))
+        with open(os.devnull) as nothing:
+            socket.send_fds(self._parent, [_WATCHED], [nothing.fileno(), log.fileno(), log.fileno()])
+        variables = {os.fsencode(name): os.fsencode(value) for name, value in env.items()}
+        self._parent.sendall(marshal.dumps((command[2], command[3:], variables, str(directory), 0o022)))
+        (self.pid,) = _NUMBER.unpack(self._parent.recv(_NUMBER.size))
+
+    def wait(self, timeout=None):
+        ending = select.poll()
+        ending.register(self._parent, select.POLLIN)
+        if not ending.poll(None if timeout is None else 1000 * timeout):
+            raise subprocess.TimeoutExpired(self.args, timeout)
+        (self.returncode,) = _NUMBER.unpack(self._parent.recv(_NUMBER.size, socket.MSG_PEEK))
+        return self.returncode
+
+    def poll(self):
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self.wait(0)
+        return self.returncode
+
+    def send_signal(self, number):
+        if self.poll() is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self.pid, number)
+
+    terminate = functools.partialmethod(send_signal, signal.SIGTERM)
+    kill = functools.partialmethod(send_signal, signal.SIGKILL)
 
 
 @functools.cache
@@ -64,7 +115,7 @@ def _serve(listener):
     for name in PROGRAMS.values():
         for module in pkgutil.iter_modules([str(ROOT / name / "cli")], f"{name}.cli."):
             importlib.import_module(module.name)
-    importlib.import_module("zonegw.main")
+        importlib.import_module(f"{name}.main")
     gc.freeze()
     gc.enable()
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
@@ -74,18 +125,31 @@ def _serve(listener):
                 listener.close()
                 signal.signal(signal.SIGCHLD, signal.SIG_DFL)
                 try:
-                    caller.sendall(bytes([_run(caller)]))
+                    _answer(caller)
                 finally:
                     os._exit(0)
 
 
-def _run(caller):
-    """Run the caller's command in this process, and return its exit status."""
-    for number, descriptor in enumerate(socket.recv_fds(caller, 1, 3)[1]):
+def _answer(caller):
+    kind, streams, *_ = socket.recv_fds(caller, 1, 3)
+    for number, descriptor in enumerate(streams):
         os.dup2(descriptor, number)
         os.close(descriptor)
-    module, arguments, variables, directory, umask = marshal.load(caller.makefile("rb"))
-    threading.Thread(target=_end_with, args=[caller], daemon=True).start()
+    command = marshal.load(caller.makefile("rb"))
+    if kind != _WATCHED:
+        _end_with(caller, os.getpid())
+        caller.sendall(bytes([_run(*command)]))
+    elif pid := os.fork():
+        _end_with(caller, pid)
+        caller.sendall(_NUMBER.pack(pid))
+        caller.sendall(_NUMBER.pack(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])))
+    else:
+        caller.close()
+        os._exit(_run(*command))
+
+
+def _run(module, arguments, variables, directory, umask):
+    """Run a command in this process, and return its exit status."""
     os.environ.clear()
     os.environb.update(variables)
     os.chdir(directory)
@@ -103,15 +167,19 @@ def _run(caller):
     if isinstance(status, str):
         print(status, file=sys.stderr)
         status = 1
+    threading._shutdown()
     atexit._run_exitfuncs()
     sys.stdout.flush()
     sys.stderr.flush()
     return status or 0
 
 
-def _end_with(caller):
-    caller.recv(1)
-    os._exit(1)
+def _end_with(caller, pid):
+    def kill():
+        caller.recv(1)
+        os.kill(pid, signal.SIGKILL)
+
+    threading.Thread(target=kill, daemon=True).start()
 
 
 if __name__ == "__main__":

@@ -5,6 +5,7 @@ and writes continue throughout.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 
 import pytest
 
@@ -12,6 +13,7 @@ from chaos.cluster.cluster import Cluster
 from chaos.cluster.processes import wait_until
 from chaos.faults.stores import rot
 from chaos.workloads.registry_load import RegistryLoad
+from raftreg.errors import RegistryError
 from tests.raftreg.cli.test_main import raftreg
 from tests.system.conftest import MakeCluster
 from tests.system.test_fatal_faults import assert_ended_fatally
@@ -26,17 +28,10 @@ async def verify(cluster: Cluster, *, status: int) -> None:
 
 
 async def make_lead(cluster: Cluster, peer: str) -> None:
-    """Make `peer` the leader by stopping other leaders: of the followers with the newest log, the last by name takes
-    over.
-    """
-    for _ in range(6):
-        leader = await asyncio.to_thread(cluster.wait_leader)
-        if leader == peer:
-            return
-        await asyncio.to_thread(cluster.stop_process, leader)
-        await asyncio.to_thread(cluster.wait_leader)
-        await asyncio.to_thread(cluster.start_and_wait, leader)
-    raise AssertionError(f"{peer} did not become leader")
+    async with cluster.client() as operator, asyncio.timeout(FOUND_WAIT_S):
+        while await asyncio.to_thread(cluster.wait_leader) != peer:
+            with contextlib.suppress(RegistryError):  # while the peer catches up
+                await operator.transfer_leadership(peer)
 
 
 async def rejoin(cluster: Cluster, peer: str) -> None:

@@ -15,6 +15,7 @@ from raftreg.client.client import Client, client_ssl_context
 from raftreg.config import load
 from raftreg.errors import RegistryError
 from raftreg.state.tables import FEATURE_LEVEL
+from tests.harness.commands import started
 from tests.harness.registry import free_ports, until
 from tests.harness.serving_peers import READY_S, wait_until_ready
 from tests.raftreg.cli.test_main import COMMAND, peer_arguments, raftreg
@@ -38,7 +39,7 @@ class Peers:
         options = ["--observer"] if name == OBSERVER else []
         with (self.directory / f"{name}.log").open("ab") as log:
             command = [*release, "serve", *options, str(self.directory / name)]
-            self._running[name] = subprocess.Popen(command, stdout=log, stderr=log, cwd=ROOT)
+            self._running[name] = started(command, stdout=log, cwd=ROOT)
 
     def stop(self, name: str) -> None:
         process = self._running.pop(name)

@@ -18,9 +18,8 @@ from pathlib import Path
 
 import pytest
 
-from chaos.cluster.processes import python_command
 from raftreg.cli import main
-from tests.harness.commands import forked_command
+from tests.harness.commands import forked_command, started
 from tests.harness.registry import free_ports
 from tests.harness.serving_peers import wait_until_ready
 
@@ -33,7 +32,7 @@ def raftreg(*arguments: object, status: int | None = 0) -> str:
     A traceback is never an answer to a user.
     """
     done = subprocess.run(
-        (python_command if "serve" in arguments else forked_command)("raftreg.cli.main", *arguments),
+        forked_command("raftreg.cli.main", *arguments),
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
@@ -49,7 +48,7 @@ def raftreg(*arguments: object, status: int | None = 0) -> str:
 def serving(directory: Path, *options: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run a peer as a process, and kill it at the end if it is still running."""
     with (directory.parent / f"{directory.name}.log").open("ab") as log:
-        process = subprocess.Popen([*COMMAND, "serve", *options, str(directory)], stdout=log, stderr=log)
+        process = started([*COMMAND, "serve", *options, str(directory)], stdout=log)
         try:
             yield process
         finally:

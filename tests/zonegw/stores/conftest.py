@@ -12,7 +12,7 @@ from tests.zonegw.stores.seaweed_server import Seaweed, seaweed
 from tests.zonegw.stores.swift_server import Swift, swift, why_not
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def swift_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Swift]:
     if (reason := why_not()) is not None:
         pytest.skip(reason)
@@ -20,13 +20,13 @@ def swift_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Swift]:
         yield server
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def seaweed_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Seaweed]:
     with seaweed(tmp_path_factory.mktemp("weed")) as server:
         yield server
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def users(swift_server: Swift, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Keystone]:
     """Keystone, and a Swift proxy that accepts its tokens."""
     url = f"{swift_server.keystone_url}/v1/KEY_$(project_id)s"

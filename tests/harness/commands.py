@@ -159,6 +159,8 @@ def _run(module, arguments, variables, directory, umask):
     sys.stdout = os.fdopen(1, "w", errors=sys.stdout.errors, closefd=False)
     sys.stderr = os.fdopen(2, "w", buffering=1, errors=sys.stderr.errors, closefd=False)
     try:
+        if os.environ.get("LD_PRELOAD") != _ENVIRONMENT.get("LD_PRELOAD"):
+            sys.exit("A fork cannot preload a library: start this command with `python_command`.")
         status = sys.modules[module].main()
     except SystemExit as end:
         status = end.code

@@ -19,7 +19,7 @@ from chaos.checkout import ROOT
 from chaos.cluster import environment
 from chaos.cluster.cluster import READY_TIMEOUT_S, Cluster, started
 from chaos.cluster.disturbances import Disturbances
-from chaos.cluster.processes import short_command, wait_until
+from chaos.cluster.processes import python_command, wait_until
 from chaos.workloads.images_api import OCTETS, ImagesApi
 from raftreg import certificates
 from raftreg.config import TlsFiles
@@ -47,7 +47,7 @@ class Ageing(Cluster):
     async def command(self, *arguments: object, status: int = 0) -> str:
         """Run a `raftreg` command with the cluster's clock; returns all its output."""
         done = await asyncio.to_thread(
-            subprocess.run, short_command("raftreg.cli.main", *arguments), cwd=ROOT, capture_output=True, text=True,
+            subprocess.run, python_command("raftreg.cli.main", *arguments), cwd=ROOT, capture_output=True, text=True,
             env=environment.clean(os.environ) | dict(self.clock.environment("all")), timeout=READY_TIMEOUT_S,
         )  # fmt: skip
         assert done.returncode == status, done

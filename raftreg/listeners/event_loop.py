@@ -41,10 +41,17 @@ class Loop(uvloop.Loop):
         return transport
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
-        """TLS may still have something to send when its socket is closed. That is a lost connection like any other."""
-        is_closed = str(context.get("exception")).endswith("the handler is closed")
-        if not (is_closed and context.get("message") == "Fatal error on SSL protocol"):
+        if not _is_lost_connection(context):
             super().default_exception_handler(context)
+
+
+def _is_lost_connection(context: dict[str, Any]) -> bool:
+    """TLS, or aiohttp's task for the body of a request, had something to send when the socket was closed. The user of
+    the connection gets an error of its own."""
+    error, task = context.get("exception"), context.get("future")
+    if isinstance(task, asyncio.Task) and isinstance(error, ConnectionResetError):
+        return getattr(task.get_coro(), "__qualname__", "") == "ClientRequest.write_bytes"
+    return str(error).endswith("the handler is closed") and context.get("message") == "Fatal error on SSL protocol"
 
 
 def keep_end(transport: Any) -> None:

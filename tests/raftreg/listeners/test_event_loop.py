@@ -1,6 +1,7 @@
 """A reader that has paused gets the whole TLS stream of a sender that has closed meanwhile."""
 
 import asyncio
+import gc
 import random
 import socket
 
@@ -91,3 +92,28 @@ def test_only_the_use_of_a_closed_socket_by_tls_is_kept_out_of_the_log(caplog):
     uvloop.run(report(), loop_factory=Loop)
     assert caplog.messages == [fatal, "elsewhere"]
     assert caplog.records[0].exc_info[1] is other
+
+
+def test_a_connection_that_closes_at_the_end_of_an_upload_fails_the_request_and_logs_nothing(caplog):
+    async def upload(port):
+        transports = []
+
+        class Connector(aiohttp.TCPConnector):
+            async def connect(self, *arguments, **options):
+                connection = await super().connect(*arguments, **options)
+                transports.append(connection.transport)
+                return connection
+
+        async def body():
+            yield b"data"
+            await asyncio.sleep(0)
+            transports[0].close()
+
+        async with aiohttp.ClientSession(connector=Connector()) as http:
+            with pytest.raises(aiohttp.ClientConnectionError):
+                await http.put(f"http://127.0.0.1:{port}", data=body())
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        uvloop.run(upload(server.getsockname()[1]), loop_factory=Loop)
+    gc.collect()
+    assert caplog.messages == []

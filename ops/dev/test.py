@@ -38,8 +38,12 @@ AHEAD = (
     "tests/formats", "tests/raftreg/backup", "tests/raftreg/credentials", "tests/raftreg/test_certificates.py",
     "tests/zonegw/database", "tests/zonegw/identity", "tests/zonegw/images", "tests/zonegw/test_with_registry.py",
 )  # fmt: skip
-# Keystone makes all its data anew, and takes long.
-NOT_AHEAD = ("tests/zonegw/identity/test_keystone.py",)
+# These make all their data anew too, and take long.
+NOT_AHEAD = (
+    "tests/formats/test_first_release.py::test_peers_of_both_releases",
+    "tests/zonegw/database/test_queue_shares.py", "tests/zonegw/database/test_write_queue.py",
+    "tests/zonegw/identity/test_keystone.py", "tests/zonegw/identity/test_unified_limits.py",
+)  # fmt: skip
 SLEEP_SOURCE = Path(__file__).with_name("faketime_sleep.c")
 
 QUICK = "not slow and not exhaustive"
@@ -49,7 +53,7 @@ CHOICES: dict[str, tuple[list[str], int]] = {
     "--slow-too": (["-m", "not exhaustive"], CORES + 2),
     "--slow-only": (["-m", "slow and not exhaustive"], CORES + 2),
     "--exhaustive": (["-m", "exhaustive"], CORES + 1),
-    "--ahead": (["-m", "not exhaustive", *AHEAD, *(f"--ignore={path}" for path in NOT_AHEAD)], CORES + 1),
+    "--ahead": (["-m", "not exhaustive", *AHEAD, *(f"--deselect={name}" for name in NOT_AHEAD)], CORES + 1),
 }
 
 

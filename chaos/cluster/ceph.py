@@ -125,6 +125,7 @@ class Ceph:
         everywhere = {
             "fsid": self.fsid, "mon_host": f"[v2:{address}]", "keyring": self.keyring, "ms_bind_msgr1": False,
             "run_dir": directory, "crash_dir": directory, "log_file": "", "admin_socket": "",
+            "osd_pool_default_pg_num": 1,
         }  # fmt: skip
         monitor = {
             "public_addr": f"v2:{address}", "mon_data": directory / "monitor", "mon_cluster_log_to_file": False,

@@ -280,9 +280,10 @@ def web_servers() -> str:
 
 def ceph() -> str:
     """Ceph's servers, tools and Python binding. Without a configuration, none of them listens."""
-    if all(map(program, ("ceph-mon", "ceph-osd", "rbd"))):
+    if all(map(program, ("ceph-mon", "ceph-osd", "radosgw", "rbd"))):
         return "is installed"
-    _install_package("ceph-mon", "ceph-osd", "ceph-common", or_else="dnf install ceph-mon ceph-osd ceph-common")
+    packages = ("ceph-mon", "ceph-osd", "ceph-common")
+    _install_package(*packages, "radosgw", or_else=f"dnf install {' '.join(packages)} ceph-radosgw")
     return "installed"
 
 
@@ -338,7 +339,7 @@ DEPENDENCIES = (
     Dependency("Prometheus", "tests of alerts and dashboards", prometheus),
     Dependency("nginx and Tinyproxy", "tests of imports from the web, and of HTTP proxies", web_servers),
     Dependency(f"SeaweedFS and Python {NEWEST_PYTHON}", "tests of S3, and with the newest Python", conda_programs),
-    Dependency("Ceph", "tests of the RBD store, and of clones", ceph),
+    Dependency("Ceph", "tests of the RBD store, of clones, and of S3", ceph),
     Dependency("qemu-img, e2fsprogs and restic", "tests of conversions, and the benchmark of backups", disk_tools),
     Dependency("wrk", "the benchmark of reads", wrk),
     Dependency("RabbitMQ", "tests of notifications", rabbitmq),

@@ -8,7 +8,7 @@ import pytest
 from tests.cloud import test_clones
 from tests.cloud.test_clones import boot, zone_with
 from tests.harness.gateway import FORMATS
-from tests.zonegw.stores.seaweed_server import seaweed
+from tests.zonegw.stores.s3_servers import seaweed
 from tests.zonegw.stores.swift_server import ACCOUNT, USER
 from tests.zonegw.test_replication import BACKUPS, reported
 

@@ -6,6 +6,7 @@ gets no new data, but its data are still read and deleted. Staged data are alway
 
 import asyncio
 import logging
+import socket
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import aclosing, asynccontextmanager
 from functools import lru_cache, partial
@@ -41,7 +42,8 @@ class OwnStores:
     def __init__(self, config: Config) -> None:
         self.zone = config.zone
         entries = [entry for entry in config.stores if entry.zone is None]
-        made = {entry.name: opened(entry, config.limits) for entry in entries}
+        user = f"{config.gateway} {socket.gethostname()} {config.data_dir}"
+        made = {entry.name: opened(entry, config.limits, user) for entry in entries}
         self.local = self._local(made, config)
         self.aliases = {alias: entry.name for entry in entries for alias in entry.aliases}
         self.offered = list(made) or [DEFAULT_STORE]

@@ -26,7 +26,7 @@ logger = logging.getLogger(__name__)
 
 FULL = frozenset({413, 507})
 FINE = frozenset({200, 201, 202, 204, 206})
-# The name with which a store is checked. No object ever gets it.
+# Stores are checked with this name, or with names that begin with it. No image data get such a name.
 PROBE = "zonegw-check"
 
 

@@ -5,12 +5,14 @@ from zonegw.config.stores import FilesystemConfig, RbdConfig, S3Config, StoreCon
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import DataStore
 from zonegw.stores.rbd import RbdStore
-from zonegw.stores.s3 import S3Store
 from zonegw.stores.swift import SwiftStore
 
 
-def opened(config: StoreConfig, limits: Limits) -> DataStore:
-    """Make the store without connecting to it: a remote store may be down when the gateway starts."""
+def opened(config: StoreConfig, limits: Limits, user: str = "") -> DataStore:
+    """Make the store without connecting to it: a remote store may be down when the gateway starts.
+
+    `user` differs between the gateways that use the store, so that their checks don't disturb each other.
+    """
     if isinstance(config, FilesystemConfig):
         return FilesystemStore(
             config.directory, max_bytes=config.max_bytes or limits.data_store_max_bytes,
@@ -20,7 +22,9 @@ def opened(config: StoreConfig, limits: Limits) -> DataStore:
     if isinstance(config, SwiftConfig):
         return SwiftStore(config, limits)
     if isinstance(config, S3Config):
-        return S3Store(config, limits)
+        from zonegw.stores.s3 import S3Store  # importing botocore takes a tenth of a second
+
+        return S3Store(config, limits, user)
     if isinstance(config, RbdConfig):
         return RbdStore(config, limits)
     raise AssertionError(f"{type(config).__name__} is no kind of store")

@@ -6,6 +6,7 @@ parts of an interrupted upload are found by its key (`s3_uploads`), which was re
 """
 
 import asyncio
+import hashlib
 import re
 from base64 import b64encode
 from collections.abc import AsyncGenerator, AsyncIterator
@@ -33,6 +34,8 @@ __all__ = ["FULL", "S3Store", "part_bytes"]
 PART_MIN_BYTES, PART_MAX_BYTES = 5 * MIB, 5 * GIB
 # Names in one page of a list: S3 returns no more.
 PAGE_NAMES = 1000
+# Of each request of a check, so that the status soon has the reason of a failure.
+CHECK_ATTEMPTS = 2
 
 
 def part_bytes(limits: Limits, index: int, size: int | None) -> int:
@@ -45,13 +48,15 @@ def part_bytes(limits: Limits, index: int, size: int | None) -> int:
 
 
 class S3Store:
-    """Objects named by their keys."""
+    """Objects named by their keys. `user` tells this gateway from the others that use the bucket."""
 
     kind = "s3"
     holds_parts = True
 
-    def __init__(self, config: S3Config, limits: Limits) -> None:
+    def __init__(self, config: S3Config, limits: Limits, user: str = "") -> None:
         self.name = config.name
+        # The same after a restart, so that a check removes what an interrupted one has left.
+        self._probe = f"{PROBE}-{hashlib.sha256(repr((user, config.name)).encode()).hexdigest()[:16]}"
         self._config = config
         self._limits = limits
         self._s3 = S3Connection(config, limits)
@@ -120,14 +125,14 @@ class S3Store:
             part.close()
         return [task.result() for task in tasks]
 
-    async def _put(self, key: str, part: Part, params: dict[str, str]) -> str:
+    async def _put(self, key: str, part: Part, params: dict[str, str], attempts: int | None = None) -> str:
         body = Body(part, self._limits.store_idle_max_s, self._limits.store_put_wait_max_s)
         md5 = b64encode(part.digest("md5")).decode()
         headers = {"Content-Length": str(part.size), "Content-MD5": md5, SHA256: part.digest("sha256").hex()}
-        async with self._s3.ask("PUT", key, params=params, headers=headers, body=body) as answer:
+        async with self._s3.ask("PUT", key, params=params, headers=headers, body=body, attempts=attempts) as answer:
             return answer.headers["ETag"]
 
-    async def _complete(self, key: str, upload: str, tags: list[str], size: int) -> None:
+    async def _complete(self, key: str, upload: str, tags: list[str], size: int, attempts: int | None = None) -> None:
         rows = "".join(
             f"<Part><PartNumber>{number}</PartNumber><ETag>{escape(tag)}</ETag></Part>"
             for number, tag in enumerate(tags, 1)
@@ -135,7 +140,7 @@ class S3Store:
         data = f"<CompleteMultipartUpload>{rows}</CompleteMultipartUpload>".encode()
         request = Request("POST", key, {"Content-Type": "application/xml"}, {"uploadId": upload}, data=data)
         try:
-            await self._s3.xml(request, "CompleteMultipartUpload")
+            await self._s3.xml(request, "CompleteMultipartUpload", attempts)
         except DataUnavailable as error:
             # A repeated request finds no upload if only the answer to the first one was lost.
             if isinstance(error, Temporary) or await self.size(key) != size:
@@ -178,10 +183,10 @@ class S3Store:
 
     # Removal.
 
-    async def delete(self, key: str) -> None:
+    async def delete(self, key: str, attempts: int | None = None) -> None:
         with suppress(NotFound):
-            await self._s3.document(Request("DELETE", key))
-        await self._uploads.abort(key)
+            await self._s3.document(Request("DELETE", key), attempts)
+        await self._uploads.abort(key, attempts)
 
     # State.
 
@@ -194,10 +199,21 @@ class S3Store:
         return True
 
     async def check(self) -> None:
-        """Raises the error that an upload would meet. It begins one and aborts it, which leaves nothing."""
-        await self._begin(PROBE, attempts=2)
-        await self._uploads.abort(PROBE)
-        await self.size(PROBE)
+        """Raises the error that an upload, a download or a delete would meet: it sends each of their requests, for an
+        object of one byte. It deletes first, so that nothing piles up in a bucket that refuses deletes."""
+        key, attempts = self._probe, CHECK_ATTEMPTS
+        await self.delete(key, attempts)
+        await self.size(key)
+        with Part(None, ("md5", "sha256"), lambda: None) as part:
+            await part.add(b"?")
+            upload = await self._begin(key, attempts)
+            tag = await self._put(key, part, {"partNumber": "1", "uploadId": upload}, attempts)
+            await self._complete(key, upload, [tag], part.size, attempts)
+            await self._put(key, part, {}, attempts)
+        async for _ in self.read(key, 0, part.size):
+            pass
+        await self._begin(key, attempts)  # for the delete to abort
+        await self.delete(key, attempts)
 
     async def properties(self) -> dict[str, Any]:
         return {"endpoint": self._config.endpoint, "bucket": self._config.bucket}

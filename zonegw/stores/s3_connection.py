@@ -1,13 +1,18 @@
 """Requests to one S3 bucket, with version 4 signatures."""
 
 import hashlib
-import hmac
+import logging
 import re
+from collections.abc import Mapping
+from dataclasses import replace
 from datetime import UTC, datetime
 from urllib.parse import quote
 from xml.etree import ElementTree
 
 import aiohttp
+from botocore.auth import SIGV4_TIMESTAMP, S3SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
 from yarl import URL
 
 from zonegw.config.limits import Limits
@@ -26,6 +31,9 @@ _AGAIN = re.compile(
     r"<Code>(?:SlowDown\w*|Throttl\w*|InternalError|ServiceUnavailable|RequestTimeout|OperationAborted|IncompleteBody"
     r"|BadDigest|XAmzContentSHA256Mismatch)</Code>"
 )
+
+# Its debug lines have the signature, with which a reader of the log could repeat the request.
+logging.getLogger("botocore").setLevel(logging.INFO)
 
 
 class S3Connection(Connection):
@@ -50,11 +58,13 @@ class S3Connection(Connection):
     async def _authorized(self, request: Request) -> aiohttp.ClientResponse:
         config, endpoint, credentials = self._config, URL(self._config.endpoint), {}
         bucket = endpoint.path.rstrip("/") + ("" if config.virtual_hosted else f"/{config.bucket}")
+        if request.is_write:  # aiohttp would add this header after the signature
+            request = replace(request, headers={"Content-Type": "application/octet-stream", **(request.headers or {})})
         if config.access_key:
             path = f"{bucket}/{request.path}" if request.path else bucket or "/"
             sha256 = (request.headers or {}).get(SHA256) or hashlib.sha256(request.data or b"").hexdigest()
-            host = endpoint.host_port_subcomponent or ""
-            credentials = signed(request.method, host, path, request.query, config, datetime.now(UTC), sha256)
+            host, now = endpoint.host_port_subcomponent or "", datetime.now(UTC)
+            credentials = signed(request.method, host, path, request.query, config, now, sha256, request.headers)
         return await self._send(request, f"{endpoint.origin()}{quote(bucket)}", credentials, proxy=proxy_for(endpoint))
 
     def _is_failure(self, body: bytes) -> bool:
@@ -72,18 +82,20 @@ class S3Connection(Connection):
 
 
 def signed(
-    method: str, host: str, path: str, query: str, config: S3Config, now: datetime, sha256: str = NOTHING
-) -> dict[str, str]:
-    """The signed headers of a request whose body has this digest."""
-    day, at = now.strftime("%Y%m%d"), now.strftime("%Y%m%dT%H%M%SZ")
-    headers = {"host": host, SHA256: sha256, "x-amz-date": at}
-    names = ";".join(headers)
-    lines = "".join(f"{name}:{value}\n" for name, value in headers.items())
-    canonical = "\n".join([method, quote(path), query, lines, names, sha256])
-    scope = f"{day}/{config.region}/s3/aws4_request"
-    to_sign = "\n".join(["AWS4-HMAC-SHA256", at, scope, hashlib.sha256(canonical.encode()).hexdigest()])
-    key = f"AWS4{secret(config.secret_key_file)}".encode()
-    for part in (day, config.region, "s3", "aws4_request", to_sign):
-        key = hmac.digest(key, part.encode(), "sha256")
-    credential = f"Credential={config.access_key}/{scope}, SignedHeaders={names}, Signature={key.hex()}"
-    return headers | {"Authorization": f"AWS4-HMAC-SHA256 {credential}"}
+    method: str, host: str, path: str, query: str, config: S3Config, now: datetime, sha256: str = NOTHING,
+    headers: Mapping[str, str] | None = None,
+) -> dict[str, str]:  # fmt: skip
+    """The headers of a request whose body has this digest, with botocore's signature of all of them.
+
+    Amazon S3 and Ceph refuse a request whose `Content-MD5` or `Content-Type` is not signed.
+    """
+    signer = S3SigV4Auth(Credentials(config.access_key, secret(config.secret_key_file)), "s3", config.region)
+    at = now.strftime(SIGV4_TIMESTAMP)
+    sent = {**(headers or {}), "host": host, SHA256: sha256, "x-amz-date": at}
+    request = AWSRequest(method, f"//{host}{quote(path)}?{query}", sent)
+    request.context["timestamp"] = at
+    # These are the steps of `add_auth`, which would read the body again for its digest.
+    signature = signer.signature(signer.string_to_sign(request, signer.canonical_request(request)), request)
+    names = signer.signed_headers(signer.headers_to_sign(request))
+    credential = f"Credential={signer.scope(request)}, SignedHeaders={names}, Signature={signature}"
+    return sent | {"Authorization": f"AWS4-HMAC-SHA256 {credential}"}

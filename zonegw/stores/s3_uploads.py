@@ -17,13 +17,13 @@ class UnfinishedUploads:
     def __init__(self, config: S3Config, limits: Limits, connection: S3Connection | None = None) -> None:
         self._s3 = connection or S3Connection(config, limits)
 
-    async def abort(self, key: str) -> None:
+    async def abort(self, key: str, attempts: int | None = None) -> None:
         """Abort the uploads of a key. Raises DataUnavailable."""
         also = tuple(NONE_THERE)
         listing = Request("GET", "", params={"prefix": key, "uploads": ""}, also=also)
-        for row in (await self._s3.xml(listing, "ListMultipartUploads")).iterfind("{*}Upload"):
+        for row in (await self._s3.xml(listing, "ListMultipartUploads", attempts)).iterfind("{*}Upload"):
             if row.findtext("{*}Key") == key and (upload := row.findtext("{*}UploadId")):
-                await self._s3.document(Request("DELETE", key, params={"uploadId": upload}, also=also))
+                await self._s3.document(Request("DELETE", key, params={"uploadId": upload}, also=also), attempts)
 
     async def close(self) -> None:
         await self._s3.close()

@@ -1,4 +1,4 @@
-"""One Swift, Keystone and SeaweedFS for all tests here, because each takes seconds to start."""
+"""One Swift, Keystone, SeaweedFS and RGW for all tests here, because each takes seconds to start."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from ops.dev import keystone as keystone_server
 from ops.dev.keystone import Keystone, keystone
-from tests.zonegw.stores.seaweed_server import Seaweed, seaweed
+from tests.zonegw.stores.s3_servers import S3Server, rgw, seaweed
 from tests.zonegw.stores.swift_server import Swift, swift, why_not
 
 
@@ -21,8 +21,14 @@ def swift_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Swift]:
 
 
 @pytest.fixture(scope="package")
-def seaweed_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Seaweed]:
+def seaweed_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
     with seaweed(tmp_path_factory.mktemp("weed")) as server:
+        yield server
+
+
+@pytest.fixture(scope="package")
+def rgw_server(ceph, tmp_path_factory):
+    with rgw(ceph, tmp_path_factory.mktemp("rgw")) as server:
         yield server
 
 

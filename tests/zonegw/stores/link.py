@@ -2,9 +2,11 @@
 
 import asyncio
 import contextlib
+import io
 import re
 from collections import Counter
 from dataclasses import dataclass
+from http.client import parse_headers
 from urllib.parse import urlsplit
 
 REQUEST_LINE = re.compile(rb"([A-Z]+ /\S*) HTTP/1\.1\r\n")
@@ -30,7 +32,7 @@ class Link:
         self.port, self.url = port, ""
         self.bytes_per_s = None
         self.fault = lambda line: None
-        self.asked = []
+        self.asked, self.headers = [], []
         self.tasks = set()
         self._wire = asyncio.Lock()
 
@@ -65,6 +67,7 @@ class Link:
             while piece := await requests.read(1 << 17):
                 if line := REQUEST_LINE.match(piece):
                     self.asked.append(line[1].decode())
+                    self.headers.append(parse_headers(io.BytesIO(piece[line.end() :])))
                     fault = self.fault(self.asked[-1])
                 if fault == "cut":
                     return

@@ -1,4 +1,4 @@
-"""The contract of data stores, tested with files, a real Swift, the same Swift as S3, SeaweedFS, and Ceph."""
+"""The contract of data stores, tested with files, a real Swift, the same Swift as S3, SeaweedFS, and Ceph's RBD and RGW."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import pytest
 
 from chaos.cluster.ceph import Ceph
 from tests.zonegw.stores.link import Link, linked
-from tests.zonegw.stores.seaweed_server import Seaweed
+from tests.zonegw.stores.s3_servers import S3Server
 from tests.zonegw.stores.swift_server import ACCOUNT, USER, Swift
 from zonegw.config.limits import Limits
 from zonegw.config.stores import FilesystemConfig, RbdConfig, S3Config, StoreConfig, SwiftConfig
@@ -62,7 +62,7 @@ class Kind:
 
     kind: str
     directory: Path
-    server: Swift | Seaweed | Ceph | None
+    server: Swift | S3Server | Ceph | None
     container: str
     link: Link | None = None
 
@@ -88,13 +88,13 @@ class Kind:
             return [path.name for path in self.directory.rglob("*") if path.is_file()]
         if self.kind == "rbd":
             return objects_by_image(self.server, self.container)
-        if self.kind == "seaweed":
+        if isinstance(self.server, S3Server):
             return await self.server.names(self.container)
         beside = f"{self.container}_segments" if self.kind == "swift" else f"{self.container}+segments"
         return await self.server.names(self.container) + await self.server.names(beside)
 
 
-REMOTE = ["swift", "s3", "seaweed"]
+REMOTE = ["swift", "s3", "seaweed", "rgw"]
 
 
 @pytest.fixture(
@@ -109,7 +109,7 @@ async def kind(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[
         ceph = request.getfixturevalue("ceph")
         yield Kind(name, tmp_path, ceph, ceph.new_pool())
         return
-    server = request.getfixturevalue("seaweed_server" if name == "seaweed" else "swift_server")
+    server = request.getfixturevalue("swift_server" if name == "s3" else f"{name}_server")
     container = f"images-{mint_key()}"
     if name != "swift":
         await server.ask("PUT", container)

@@ -11,7 +11,7 @@ from zonegw.stores.interface import is_container, mint_key
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
-@pytest.fixture(params=[("swift", "swift_server"), ("s3", "seaweed_server")], ids=lambda pair: pair[0])
+@pytest.fixture(params=[("swift", "swift_server"), ("s3", "seaweed_server"), ("s3", "rgw_server")], ids=" ".join)
 def service(request):
     return request.param[0], request.getfixturevalue(request.param[1])
 

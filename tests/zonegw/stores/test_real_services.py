@@ -1,4 +1,4 @@
-"""Real Swift and SeaweedFS behind bad links, proxies and private certificates, and with wrong settings."""
+"""Real Swift, SeaweedFS and RGW behind bad links, proxies and private certificates, and with wrong settings."""
 
 import asyncio
 import json
@@ -27,7 +27,7 @@ COMPLETION = "^POST .*uploadId|multipart-manifest"
 
 
 def at(*kinds):
-    return pytest.mark.parametrize("kind", kinds or ("swift", "seaweed"), indirect=True)
+    return pytest.mark.parametrize("kind", kinds or ("swift", "seaweed", "rgw"), indirect=True)
 
 
 async def round_trip(store, data=LARGE, size=None):
@@ -101,7 +101,7 @@ async def test_objects_of_any_plain_name_are_listed_in_pages_when_they_are_compl
     assert await kind.everything() == []
 
 
-@at("seaweed")
+@at("seaweed", "rgw")
 async def test_300_uploads_of_one_project_succeed_and_the_stalled_ones_hold_up_no_others(store, tmp_path):
     memory, go_on = PartMemory(replace(LIMITS, s3_memory_max_bytes=20 * MIB), tmp_path), asyncio.Event()
 
@@ -214,6 +214,8 @@ async def test_every_request_to_s3_uses_the_proxy(kind, tmp_path, monkeypatch, s
         ("s3", {"region": "moon-1"}, "region"),
         ("seaweed", {"access_key": "nobody"}, "InvalidAccessKeyId"),
         ("seaweed", {"access_key": f"{ACCOUNT}:{READER}"}, "denies access"),
+        ("rgw", {"bucket": "misspelt"}, "create the bucket misspelt"),
+        ("rgw", {"access_key": f"{ACCOUNT}:{READER}"}, "denies access"),
         ("swift", {"user": f"{ACCOUNT}:{READER}"}, "denies access"),
     ],
     indirect=["kind"],

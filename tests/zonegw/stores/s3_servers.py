@@ -1,4 +1,4 @@
-"""A real S3 server on loopback: SeaweedFS in one process, with the credentials of the tests' Swift."""
+"""Real S3 servers on loopback, with the credentials of the tests' Swift: SeaweedFS, and Ceph's object gateway."""
 
 import contextlib
 import functools
@@ -14,7 +14,7 @@ from zonegw.config.stores import S3Config
 
 
 @dataclass
-class Seaweed:
+class S3Server:
     url: str
     key_file: Path
 
@@ -31,8 +31,22 @@ class Seaweed:
 
 
 @contextlib.contextmanager
-def seaweed(directory: Path) -> Iterator[Seaweed]:
+def seaweed(directory: Path) -> Iterator[S3Server]:
     users = {f"{ACCOUNT}:{USER}": ["Admin"], f"{ACCOUNT}:{READER}": ["Read", "List"]}
     port = functools.cache(lambda _name: free_ports(1)[0])
     with serving("weed", configure(directory, users, KEY, port), directory, port("s3")):
-        yield Seaweed(f"http://127.0.0.1:{port('s3')}", directory / "key")
+        yield S3Server(f"http://127.0.0.1:{port('s3')}", directory / "key")
+
+
+@contextlib.contextmanager
+def rgw(ceph, directory):
+    """READER has no rights in the buckets of USER."""
+    (directory / "key").write_text(KEY)
+    for user in (USER, READER):
+        keys = (f"--access-key={ACCOUNT}:{user}", f"--secret={KEY}", "--max-buckets=0")
+        ceph.run("radosgw-admin", "user", "create", f"--uid={user}", f"--display-name={user}", *keys)
+    (port,) = free_ports(1)
+    arguments = ["-d", "-c", str(ceph.conf), f"--rgw-frontends=beast endpoint=127.0.0.1:{port}"]
+    arguments += ["--rgw-thread-pool-size=16", "--rgw-override-bucket-index-max-shards=1", "--rgw-enable-apis=s3"]
+    with serving("radosgw", arguments, directory, port):
+        yield S3Server(f"http://127.0.0.1:{port}", directory / "key")

@@ -1,0 +1,84 @@
+"""What a store sends to S3, seen on the link to real servers: its signatures, and the requests of its check."""
+
+import asyncio
+import re
+from contextlib import AsyncExitStack
+
+import pytest
+
+from tests.zonegw.stores import test_contract
+from tests.zonegw.stores.link import Answer
+from tests.zonegw.stores.test_contract import LARGE, LIMITS, SMALL, broken, pieces, read
+from zonegw.errors import BadRequest, DataUnavailable
+from zonegw.stores.opening import opened
+
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("kind", ["seaweed", "rgw"], indirect=True)]
+kind, store = test_contract.kind, test_contract.store
+
+
+async def use(store):
+    for name, data in (("small", SMALL), ("large", LARGE)):
+        await store.write(name, pieces(data))
+        assert await read(store, name, 0, await store.size(name)) == data
+    with pytest.raises(BadRequest):
+        await store.write("interrupted", broken(LARGE))
+    for name in ("small", "large", "interrupted"):
+        await store.delete(name)
+
+
+def shapes(link):
+    """The requests so far without their values: method, bucket or object, names of parameters and of headers."""
+    found = set()
+    for line, headers in zip(link.asked, link.headers, strict=True):
+        found.add((line.split()[0], line.count("/") > 1, *re.findall(r"[?&](\w+)", line), *sorted(headers)))
+    return found
+
+
+async def test_each_header_that_a_server_may_want_signed_is_signed(kind, store):
+    """Amazon S3 demands that of `Content-MD5` and `x-amz-`, and Ceph 19.2.6 of `Content-Type`."""
+    await use(store)
+    seen = set()
+    for headers in kind.link.headers:
+        signed = set(re.search("SignedHeaders=([^,]+)", headers["Authorization"])[1].split(";"))
+        sent = {name.lower() for name in headers}
+        assert sent - signed <= {"accept", "accept-encoding", "authorization", "content-length", "user-agent"}
+        seen |= signed
+    assert {"content-md5", "content-type", "x-amz-content-sha256"} <= seen
+
+
+async def test_a_check_sends_each_kind_of_request_and_leaves_nothing(kind, store):
+    await store.check()
+    checked = shapes(kind.link)
+    assert await kind.everything() == []
+    await use(store)
+    assert shapes(kind.link) == checked
+
+
+async def test_a_check_fails_at_any_refused_request_and_the_next_process_removes_what_it_left(kind, store):
+    await store.check()
+    for refused in range(len(kind.link.asked)):
+        answers = iter([None] * refused + [Answer(403)])
+        kind.link.fault = lambda _, answers=answers: next(answers, None)
+        with pytest.raises(DataUnavailable, match="store s denies access"):
+            await store.check()
+        async with test_contract.store_of(kind) as restarted:
+            await restarted.check()
+        assert await kind.everything() == []
+
+
+async def test_nothing_piles_up_in_a_bucket_that_refuses_aborts(kind, store):
+    kind.link.fault = lambda line: Answer(403) if re.match("DELETE .*uploadId", line) else None
+    for _ in range(3):
+        with pytest.raises(DataUnavailable, match="DELETE"):
+            await store.check()
+    assert len(await kind.everything()) == 1
+
+
+async def test_the_checks_of_several_gateways_do_not_disturb_each_other(kind):
+    async with AsyncExitStack() as stack:
+        stores = [opened(kind.config(), LIMITS, user) for user in "abc"]
+        for one in stores:
+            stack.push_async_callback(one.close)
+        for _ in range(5):
+            await asyncio.gather(*(one.check() for one in stores))
+    assert await kind.everything() == []

@@ -19,7 +19,7 @@ from oslo_policy import _parser as policy_parser
 from chaos.cluster import environment, processes
 from chaos.power_loss import recorder
 from raftreg.log_output import TextLines
-from tests.harness import ceph, network, workers
+from tests.harness import ceph, costs, network, workers
 from tests.harness.commands import forked_command, started
 from tests.harness.seeds import SEED
 from tests.harness.state_life import Gateway, Life, a_state
@@ -49,7 +49,7 @@ SLOW_TIMEOUT_S = 600
 
 
 def pytest_addoption(pluginmanager):
-    for plugin in (ceph, network, workers):
+    for plugin in (ceph, costs, network, workers):
         pluginmanager.register(plugin)
 
 

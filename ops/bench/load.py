@@ -5,14 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from pathlib import Path
 from typing import Generic
 
+from chaos.cluster import families
 from chaos.cluster.processes import Process
 from ops.measure.connections import C, WrongAnswer
 from ops.measure.driver import Answers, drive, lasting
@@ -174,27 +173,13 @@ class Numbers:
 
 def cpu_s(processes: Iterable[Process]) -> float:
     """Processor seconds of these processes and of all their descendants, also of those that have ended."""
-    # After the program's name: utime, stime, cutime and cstime are fields 11 to 14.
-    fields = (_read(pid, "stat").rpartition(")")[2].split()[11:15] for pid in _family(processes))
-    return sum(int(ticks) for times in fields for ticks in times) / os.sysconf("SC_CLK_TCK")
+    return families.cpu_s(_pids(processes))
 
 
 def memory_bytes(processes: Iterable[Process]) -> int:
     """Memory of these processes and their descendants. Shared pages count once, and mapped files don't count."""
-    text = "".join(_read(pid, "smaps_rollup") for pid in _family(processes))
-    return 1024 * sum(map(int, re.findall(r"Pss_(?:Anon|Shmem): +(\d+) kB", text)))
+    return families.memory_bytes(_pids(processes))
 
 
-def _family(processes: Iterable[Process]) -> list[int]:
-    pids = [process.identity.pid for process in processes if process.identity]
-    for pid in pids:  # grows meanwhile
-        for task in Path(f"/proc/{pid}/task").glob("*"):
-            pids.extend(map(int, _read(pid, f"task/{task.name}/children").split()))
-    return pids
-
-
-def _read(pid: int, name: str) -> str:
-    try:
-        return Path(f"/proc/{pid}/{name}").read_text(encoding="ascii", errors="replace")
-    except (FileNotFoundError, ProcessLookupError):
-        return ""
+def _pids(processes: Iterable[Process]) -> list[int]:
+    return [process.identity.pid for process in processes if process.identity]

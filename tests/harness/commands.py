@@ -118,7 +118,7 @@ def _serve(listener):
         importlib.import_module(f"{name}.main")
     gc.freeze()
     gc.enable()
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    signal.signal(signal.SIGCHLD, _reap)
     while sys.stdin not in select.select([listener, sys.stdin], [], [])[0]:
         with listener.accept()[0] as caller:
             if not os.fork():
@@ -128,6 +128,13 @@ def _serve(listener):
                     _answer(caller)
                 finally:
                     os._exit(0)
+
+
+def _reap(*_):
+    """With SIG_IGN, the processor time of the forks would count for no process."""
+    with contextlib.suppress(ChildProcessError):
+        while os.waitpid(-1, os.WNOHANG)[0]:
+            pass
 
 
 def _answer(caller):

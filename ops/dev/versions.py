@@ -17,6 +17,7 @@ PYTHONS = {"lowest": lock.OLDEST_PYTHON, "newest": deps.NEWEST_PYTHON}
 # Real processes of both programs, and the code that depends most on details of a library.
 TESTS = (
     "tests/system/test_zones.py::test_an_isolated_zone_accepts_backups_and_sends_them_later",
+    "tests/formats/test_cuts.py",
     "tests/raftreg/listeners/test_event_loop.py",
     "tests/raftreg/test_certificates.py",
     "tests/zonegw/access/test_policy.py",

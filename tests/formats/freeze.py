@@ -5,11 +5,12 @@ the files of `tests.formats.make`, a directory holds
 
     site.tar.xz    a stopped peer and gateway with configurations, certificates, a token and the image files of IMAGES
     group.tar.xz   a group that the release has made of the gateway of 32406e3; a second gateway has joined and left
+    zones.tar.xz   deduplicated backups, their rule and copies, and borrowed data (`tests.formats.zones`)
     surface.json   commands, flags, configuration keys, routes, metrics and Python names
 
-32406e3 has no groups, and its keys were read from its source. Its histories.msgpack.xz has random entries of
-`chaos.fuzz.apply`, each with the digest that this release reached. 0.1.0 and 0.1.0-level-N came with 922449c, and were
-written between the two releases.
+The releases before 18faf43 have no zones.tar.xz. 32406e3 has no groups, and its keys were read from its source.
+Its histories.msgpack.xz has random entries of `chaos.fuzz.apply`, each with the digest that this release reached. 0.1.0
+and 0.1.0-level-N came with 922449c, and were written between the first two releases.
 """
 
 import asyncio
@@ -22,7 +23,7 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-from tests.formats import surface
+from tests.formats import surface, zones
 from tests.formats.site import site, source_of
 
 HERE = Path(__file__).parent
@@ -98,6 +99,13 @@ def write_group(source, work, kept):
     return metrics
 
 
+def write_zones(source, work, kept):
+    """Returns the names of the metrics."""
+    metrics = surface.metrics(run(source, zones.__file__, work / "zones"))
+    pack(work / "zones", kept / "zones.tar.xz")
+    return metrics
+
+
 def write_surface(offered, kept):
     """One line for each name."""
     for part in ("commands", "names"):
@@ -119,7 +127,8 @@ def main(commit):
         source = source_of(commit, work / "source") or sys.exit(f"{commit} is no commit of this repository")
         kept.mkdir()
         (kept / "expected.json").write_text(run(source, "-c", _STORES, kept, work))
-        metrics = asyncio.run(write_site(source, work, kept)) | write_group(source, work, kept)
+        metrics = asyncio.run(write_site(source, work, kept))
+        metrics |= write_group(source, work, kept) | write_zones(source, work, kept)
         write_surface(json.loads(run(source, surface.__file__)) | {"metrics": sorted(metrics)}, kept)
         with SUMS.open("a") as file:
             file.writelines(sums(kept.rename(HERE / commit)))

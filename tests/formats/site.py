@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tomllib
 
 import aiohttp
 
@@ -34,7 +35,11 @@ def source_of(commit, directory):
         return None
     directory.mkdir()
     subprocess.run(["tar", "-x"], cwd=directory, input=archive.stdout, check=True)
-    # Both releases import this library for S3, which no site here uses, and today's environment lacks.
+    # Backups and the status name the release by its installed metadata.
+    version = tomllib.loads((directory / "pyproject.toml").read_text())["project"]["version"]
+    (metadata := directory / f"raftreg-{version}.dist-info").mkdir()
+    (metadata / "METADATA").write_text(f"Name: raftreg\nVersion: {version}\n")
+    # The releases 0.1.0 import this library for S3, which no site here uses, and today's environment lacks.
     (directory / "obstore").mkdir()
     for name in ("__init__", "exceptions", "store"):
         (directory / f"obstore/{name}.py").write_text("BaseError = S3Store = NotImplementedError\n")

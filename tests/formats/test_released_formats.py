@@ -9,7 +9,9 @@ from __future__ import annotations
 import json
 import shutil
 import tomllib
+from contextlib import closing
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -17,13 +19,27 @@ import lmdb
 import pytest
 
 from chaos.checkout import ROOT
+from raftreg.archive.directory import Directory
 from raftreg.backup import create as backup
+from raftreg.backup.file import Backup
 from raftreg.config import load
 from raftreg.offline import check as offline_check
 from raftreg.offline import init as cluster_init
 from raftreg.offline import recovery
-from raftreg.state import commands, first_release, history, indexes, levels, listing, machine, queries, tables
-from raftreg.state.tables import read_head
+from raftreg.state import (
+    archived,
+    archiving,
+    commands,
+    first_release,
+    history,
+    indexes,
+    levels,
+    listing,
+    machine,
+    queries,
+    tables,
+)
+from raftreg.state.tables import read_head, unpack
 from raftreg.storage.store import Store
 from raftreg.stored_peer import Configured
 from raftreg.upgraded_store import UpgradedStore
@@ -34,6 +50,7 @@ from tests.harness.state_life import Life, a_state
 from zonegw.database.store import TABLES
 
 RELEASES = sorted(file.parent for file in make.HERE.glob("*/expected.json"))
+WITH_ARCHIVE = [one for one in RELEASES if json.loads((one / "expected.json").read_text())["peer"]["level"] >= 4]
 # Fixtures hold staged data, which a gateway would delete a week after they were made.
 HOURS_OF_A_CENTURY = 100 * 365 * 24
 # Indexes, caches, and tables that have rows after a fault only.
@@ -82,7 +99,7 @@ def test_the_state_migrates_to_the_highest_level_with_a_crash_in_every_step(rele
 
     def step():
         life = Life(store.view(), validate=False)
-        life.ok({"op": "raise_level", "level": queries.level(life.view) + 1})
+        life.ok({"op": "raise_level", "level": min(queries.level(life.view) + 1, tables.FEATURE_LEVEL)})
         return life.digest()
 
     monkeypatch.setattr(levels, "MIGRATION_ROWS_MAX", 8)
@@ -134,6 +151,19 @@ async def test_a_peer_goes_on_from_the_store(release: Path, tmp_path: Path) -> N
                 assert (image["uuid"], image["name"]) == (uuid, name)
             assert (await client.create_image())["number"] == wanted["counts"]["next_id"]
             assert (await client.status())["epoch"] == wanted["epoch"]
+
+
+@pytest.mark.parametrize("release", WITH_ARCHIVE, ids=lambda one: one.name)
+def test_the_archive_is_read_from_the_store_and_from_the_backup(release, tmp_path):
+    stored = Directory(unpacked(release, tmp_path))
+    with closing(Store(tmp_path / "a", map_size_bytes=make.MAP_SIZE_BYTES, read_only=True)) as store:
+        (listed,) = archived.files(store.view())
+        (number,) = (one for one in range(1, 10) if archived.serial_of(store.view(), one))
+    with Backup(release / "registry.backup") as saved:
+        list(chain(saved.rows(), saved.log()))
+        assert list(saved.archived()) == [(listed.name, stored.read(listed.name))]
+    record = archiving.Record(*unpack(stored.record(listed.name, number)))
+    assert (record.tombstone["name"], [act[2] for act in record.acts]) == ("archived", ["created", "deleted"])
 
 
 def test_a_backup_is_read_and_restored(release: Path, tmp_path: Path) -> None:

@@ -32,6 +32,19 @@ async def downloads(zone):
     return {image["name"]: await zone.data(image) for image in await zone.all_pages("")}
 
 
+async def founder(zone):
+    """Start the stored gateway `a` of a group, with new certificates and addresses."""
+    authority, own = certificates.create_authority("valid today"), zone.directory / "a/group"
+    certificates.issue(authority, certificates.Subject("a", "peer"), zone.directory / "tls")
+    shutil.copytree(zone.directory / "tls", own, dirs_exist_ok=True)
+    (own / "ca.key").write_bytes(certificates.key_pem(authority.key))
+    rules = zone.configure("a").group
+    await zone.start("a")
+    await zone.leader()
+    raft, api = (f"{host}:{port}" for host, port in (rules.raft_listen, rules.api_listen))
+    await zone.command("a", "peer", "move", "a", "--raft", raft, "--api", api)
+
+
 @each("site")
 def test_configurations_tokens_and_certificates_are_accepted(archive, tmp_path):
     unpack(archive, tmp_path)
@@ -61,17 +74,9 @@ async def test_a_gateway_serves_its_image_files(archive, tmp_path):
 @pytest.mark.slow
 async def test_a_group_goes_on_and_gives_all_files_their_second_copy(archive, tmp_path, monkeypatch):
     monkeypatch.setattr(adoption, "STEP_ROWS", 2)
-    own = unpack(archive, tmp_path / "a") / "group"
-    authority = certificates.create_authority("valid today")
-    certificates.issue(authority, certificates.Subject("a", "peer"), tmp_path / "tls")
-    shutil.copytree(tmp_path / "tls", own, dirs_exist_ok=True)
-    (own / "ca.key").write_bytes(certificates.key_pem(authority.key))
+    unpack(archive, tmp_path / "a")
     async with group(tmp_path, "") as zone:
-        rules = zone.configure("a").group
-        await zone.start("a")
-        await zone.leader()
-        raft, api = (f"{host}:{port}" for host, port in (rules.raft_listen, rules.api_listen))
-        await zone.command("a", "peer", "move", "a", "--raft", raft, "--api", api)
+        await founder(zone)
         await zone.add("c")
         files = [data_of(name) for name in (*SHOWN, "trashed", "grouped")]
         await until(lambda: all(zone.holders(data) == ["a", "c"] for data in files), "two copies of each file")

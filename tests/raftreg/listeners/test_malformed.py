@@ -7,12 +7,14 @@ import contextlib
 import gc
 import socket
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
 
 import pytest
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from raftreg.listener_limits import ListenerLimits
+from raftreg.listeners import malformed
 from raftreg.listeners.connections import Connections, Site
 from raftreg.listeners.intake import Intake, Parsing
 from tests.harness.registry import free_ports
@@ -76,13 +78,21 @@ async def test_the_refusals_of_one_address_wait_for_each_other(monkeypatch: pyte
                 second.recv(1, socket.MSG_DONTWAIT)
 
 
-async def test_many_malformed_requests_are_one_line_without_a_traceback(caplog: pytest.LogCaptureFixture) -> None:
+async def test_many_malformed_requests_are_one_line_a_minute_without_a_traceback(caplog, monkeypatch):
+    """The filter belongs to the process, so earlier tests have used it."""
+    for name, value in vars(malformed.MalformedRequests()).items():
+        monkeypatch.setattr(malformed._FILTER, name, value)
+    monkeypatch.setattr(malformed, "time", clock := SimpleNamespace(monotonic=lambda: 0))
     async with listening() as port:
-        for line in LINES * 3:
+        for line in LINES[:3] * 3:
             await refused(port, line)
+        clock.monotonic = lambda: 60
+        await refused(port, LINES[1], "127.0.0.2")
     records = [record for record in caplog.records if record.name == "aiohttp.server"]
-    assert len(records) <= 1
-    assert all(record.exc_info is None for record in records)
+    assert [(record.levelname, record.exc_info, record.getMessage().rpartition(": ")[0]) for record in records] == [
+        ("WARNING", None, "requests that can't be parsed: 1, the last one from 127.0.0.1"),
+        ("WARNING", None, "requests that can't be parsed: 9, the last one from 127.0.0.2"),
+    ]
 
 
 @pytest.mark.parametrize("line", [b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", LINES[-1]])

@@ -1,4 +1,4 @@
-"""The contract of data stores, tested with files, a real Swift, the same Swift as S3, SeaweedFS, and Ceph's RBD and RGW."""
+"""The contract of data stores, with files, a real Swift, the same Swift as S3, SeaweedFS, and Ceph's RBD and RGW."""
 
 from __future__ import annotations
 

@@ -199,17 +199,19 @@ class S3Store:
         return True
 
     async def check(self) -> None:
-        """Raises the error that an upload, a download or a delete would meet: it sends each of their requests, for an
-        object of one byte. It deletes first, so that nothing piles up in a bucket that refuses deletes."""
+        """Raises the error that an upload, a download or a delete would meet: it sends each of their requests, for a
+        tiny object. It deletes first, so that nothing piles up in a bucket that refuses deletes."""
         key, attempts = self._probe, CHECK_ATTEMPTS
         await self.delete(key, attempts)
         await self.size(key)
         with Part(None, ("md5", "sha256"), lambda: None) as part:
+            # This order, since Swift keeps the parts of an object that a plain one replaces.
             await part.add(b"?")
+            await self._put(key, part, {}, attempts)
+            await part.add(b"?")  # with the same size, a refused completion would pass for a repeated one
             upload = await self._begin(key, attempts)
             tag = await self._put(key, part, {"partNumber": "1", "uploadId": upload}, attempts)
             await self._complete(key, upload, [tag], part.size, attempts)
-            await self._put(key, part, {}, attempts)
         async for _ in self.read(key, 0, part.size):
             pass
         await self._begin(key, attempts)  # for the delete to abort

@@ -125,7 +125,7 @@ def settings(document: Mapping[str, Any]) -> Settings:
         if isinstance(row, dict) and isinstance(pattern := row.get("pattern"), str) and not _is_anchored(pattern):
             warn(
                 f"property_protections[{number}].pattern '{pattern}' matches anywhere in a name, as in Glance; in "
-                f"release 32406e3 it matched whole names only. Write '^({pattern})$' for whole names, or "
+                f"the first 0.1.0 it matched whole names only. Write '^({pattern})$' for whole names, or "
                 f"'.*({pattern}).*' for any part"
             )
     return found

@@ -1,4 +1,4 @@
-"""`make bench`: measure against release 922449c, etcd and Glance, and hold the figures against targets.
+"""`make bench`: measure against release 0.1.0, etcd and Glance, and hold the figures against targets.
 
     make bench                     everything, in twenty minutes; QUICK=1: in three, with one short turn each
     make bench ARGS="registry --no-rivals --work create"

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from chaos.cluster.cluster import Cluster, started
 from ops.bench.load import Missing, System
-from ops.bench.targets import BASELINE
+from ops.bench.targets import BASELINE, BASELINE_COMMIT
 from ops.dev import setup
 from ops.measure.connections import Http
 from ops.package.release import BuildError
@@ -25,10 +25,10 @@ def install() -> releases.Release:
 
     def build(directory: Path) -> None:
         setup.say(f"installing release {BASELINE} into .run/soak")
-        releases.earlier(directory, BASELINE)
+        releases.earlier(directory, BASELINE_COMMIT)
 
     try:
-        directory = images.made_once(f"release-{BASELINE}-{zlib.crc32(sys.version.encode()):08x}", build)
+        directory = images.made_once(f"release-{BASELINE_COMMIT}-{zlib.crc32(sys.version.encode()):08x}", build)
     except BuildError as error:
         raise Missing(str(error)) from error
     return releases.Release(BASELINE, directory / "env" / "bin" / "python")

@@ -22,7 +22,7 @@ from ops.bench.load import (
     Work,
 )
 
-BASELINE = "922449c"
+BASELINE, BASELINE_COMMIT = "0.1.0", "922449c"
 # (work, clients) -> the least ratio of our operations per second to those of that release; None without a target.
 REGISTRY: dict[tuple[Work, int], float | None] = {
     (READ, 1): None, (READ, 64): 1.5, (ID, 64): 1.5, (CREATE, 1): None, (CREATE, 64): 1.5, (CREATE_BATCH, 16): None,

@@ -38,14 +38,15 @@ def broken_links(page: Path) -> Iterator[str]:
 
 
 def problems(root: Path) -> Iterator[str]:
-    """A page may name the releases, which the changelog's headings list; that of the figures also their commit."""
-    releases = tuple(re.findall(rf"(?m)^## .*?({_COMMIT})", _prose(root / "CHANGELOG.md")))
+    """Releases go by their versions. Only the upgrade page has their commits, in a table; and the page of the figures
+    has the commit that was measured."""
     for page in pages(root):
         name = page.relative_to(root)
         yield from (f"{name}: the link to {link} leads nowhere" for link in broken_links(page))
-        commits = {found[:7] for found in re.findall(_COMMIT, _prose(page)) if not found.startswith(releases)}
+        text = re.sub(rf"(?m)^\|.*\| {_COMMIT} \|", "", _prose(page)) if page.name == "upgrade.md" else _prose(page)
+        commits = {found[:7] for found in re.findall(_COMMIT, text)}
         if len(commits) > (1 if page.name == "performance.md" else 0):
-            yield f"{name}: names commits that are no releases ({', '.join(sorted(commits))}); state the present"
+            yield f"{name}: names commits ({', '.join(sorted(commits))}); state the present, or name a version"
 
 
 def main() -> int:

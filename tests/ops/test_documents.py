@@ -12,20 +12,23 @@ from ops.package import deb
 @pytest.mark.parametrize(
     ("page", "text", "wrong"),
     [
-        ("a.md", "# `[a.b]`\n# X\n# X\n[1](#ab) [2](#x-1) [3](../CHANGELOG.md#release-abc1234)", None),
+        ("a.md", "# `[a.b]`\n# X\n# X\n[1](#ab) [2](#x-1) [3](../CHANGELOG.md#010)", None),
         ("a.md", "[other host](https://docs.example/none.md)", None),
         ("a.md", "[two\nlines](none.md)", "none.md"),
         ("a.md", "![picture](none.png)", "none.png"),
         ("a.md", "[1](../CHANGELOG.md#none)", "#none"),
         ("a.md", "```sh\n# comment\n```\n[1](#comment)", "#comment"),
-        ("a.md", "abc1234, 34359738368, defaced, ce591a01-9dc1-4839-8074-e39950ec82b5", None),
+        ("a.md", "0.1.0, 34359738368, defaced, ce591a01-9dc1-4839-8074-e39950ec82b5", None),
         ("a.md", "measured on `12ab345`.", "12ab345"),
+        ("a.md", "| 0.1.0 | 12ab345 |", "12ab345"),
+        ("upgrade.md", "| 0.1.0 | 12ab345 |", None),
+        ("upgrade.md", "| 0.1.0 | 12ab345 |\nFrom 12ab345", "12ab345"),
         ("performance.md", "12ab345, 12ab3456", None),
         ("performance.md", "12ab345, 99ab345", "99ab345"),
     ],
 )
 def test_only_what_is_wrong_is_named(tmp_path, page, text, wrong):
-    (tmp_path / "CHANGELOG.md").write_text("## Release abc1234\n")
+    (tmp_path / "CHANGELOG.md").write_text("## 0.1.0\n")
     (tmp_path / "docs").mkdir()
     (tmp_path / "docs" / page).write_text(text)
     assert [wrong in problem for problem in documents.problems(tmp_path)] == ([True] if wrong else [])

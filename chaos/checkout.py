@@ -1,5 +1,6 @@
 """The checkout that runs: its directories and its commit."""
 
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -10,5 +11,7 @@ RUN_DIR = ROOT / ".run"
 
 def commit() -> str:
     """The current commit, with the suffix -dirty when the checkout differs from it."""
+    if shutil.which("git") is None:
+        return "unknown"
     described = subprocess.run(["git", "describe", "--always", "--dirty"], capture_output=True, text=True, check=False)
     return described.stdout.strip() or "unknown"

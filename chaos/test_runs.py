@@ -16,7 +16,6 @@ from pathlib import Path
 import pytest
 
 from chaos.checker.results import PASS, overall
-from chaos.cluster.groups.balancer import NO_HAPROXY, haproxy
 from chaos.cluster.processes import wait_until
 from chaos.cluster.under_test import ClusterUnderTest, Shape
 from chaos.faults.fault import Fault
@@ -24,6 +23,7 @@ from chaos.faults.known import FAULTS, faults
 from chaos.scenarios import Plan, run
 from chaos.workloads.known import WORKLOADS, workloads
 
+ON_A_CLUSTER = pytest.mark.needs("cc", "haproxy", "small disks", "toxiproxy")
 BASIC = ["kill", "pause", "partition-leader", "partition-zone", "latency-peer", "latency-zone"]
 GROUPS = (("register", "images", "ids", "feed", "set"), ("life", "conflict", "sharing", "data", "backup"))
 OF_GROUPS = ("group",)
@@ -51,6 +51,7 @@ def _running(directories: pytest.TempPathFactory, shape: Shape) -> Iterator[Clus
 @pytest.mark.exhaustive
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("kind", FAULTS.values(), ids=FAULTS.keys())
+@ON_A_CLUSTER
 def test_a_fault_heals_what_it_broke(request: pytest.FixtureRequest, kind: type[Fault]) -> None:
     cluster: ClusterUnderTest = request.getfixturevalue("one_group" if kind.within_zone else "singles")
     fault = kind()
@@ -68,9 +69,10 @@ def test_a_fault_heals_what_it_broke(request: pytest.FixtureRequest, kind: type[
     assert cluster.mend() == []
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("names", GROUPS, ids="+".join)
+@ON_A_CLUSTER
+@pytest.mark.release
 def test_every_basic_fault_once_leaves_all_promises_kept(tmp_path: Path, names: tuple[str, ...]) -> None:
     seed = int(os.environ.get("SEED") or 1)
     plan = Plan(tmp_path / "run", seed, 1.0, faults(BASIC), workloads(names), each_once=True)
@@ -86,9 +88,9 @@ def test_every_basic_fault_once_leaves_all_promises_kept(tmp_path: Path, names: 
     )
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.skipif(haproxy() is None, reason=NO_HAPROXY)
+@ON_A_CLUSTER
+@pytest.mark.release
 def test_a_group_that_is_cut_off_loses_nothing_with_its_leaders(tmp_path: Path) -> None:
     seed = int(os.environ.get("SEED") or 1)
     names = ["group-partition-leader", "group-wipe-leader"]

@@ -19,8 +19,7 @@ from oslo_policy import _parser as policy_parser
 from chaos.cluster import environment, processes
 from chaos.power_loss import recorder
 from raftreg.log_output import TextLines
-from tests.harness import ceph, costs, network, workers
-from tests.harness.commands import forked_command, started
+from tests.harness import ceph, commands, costs, needs, network, workers
 from tests.harness.seeds import SEED
 from tests.harness.state_life import Gateway, Life, a_state
 
@@ -43,13 +42,13 @@ providers.is_local_module_file = lambda path: False
 
 # Each gateway parses the same rules several times, which is a third of its start.
 policy_parser._parse_text_rule = functools.cache(policy_parser._parse_text_rule)
-processes.short_command, processes.popen = forked_command, started
+processes.short_command, processes.popen = commands.forked_command, commands.started
 
 SLOW_TIMEOUT_S = 600
 
 
 def pytest_addoption(pluginmanager):
-    for plugin in (ceph, costs, network, workers):
+    for plugin in (ceph, costs, needs, network, workers):
         pluginmanager.register(plugin)
 
 
@@ -66,6 +65,7 @@ def pytest_collection():
     try:
         return (yield)
     finally:
+        commands.ENVIRONMENT |= environment.clean(os.environ)  # with the paths that `needs` has set meanwhile
         gc.freeze()
         gc.enable()
 

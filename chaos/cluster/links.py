@@ -12,7 +12,6 @@ and takes errors of the server for success. `Links` corrects this.
 from __future__ import annotations
 
 import os
-import shutil
 import threading
 import uuid
 from collections.abc import Callable, Iterable, Iterator
@@ -28,8 +27,7 @@ from toxiproxy import Toxiproxy
 from toxiproxy.exceptions import InvalidToxic, NotFound, ProxyExists
 
 from chaos import config
-from chaos.checkout import RUN_DIR
-from chaos.cluster import ports
+from chaos.cluster import ports, programs
 from chaos.cluster.processes import python_command
 
 Direction = Literal["upstream", "downstream"]
@@ -37,7 +35,6 @@ Mode = Literal["reset", "blackhole"]
 Names = str | Iterable[str]
 """One link or several."""
 BOTH: tuple[Direction, ...] = ("upstream", "downstream")
-BUILT_SERVER = RUN_DIR / "bin" / "toxiproxy-server"
 
 T = TypeVar("T")
 
@@ -51,7 +48,7 @@ class LinkError(Exception):
 
 def toxiproxy_command(control: str) -> list[str] | None:
     """The command of a Toxiproxy server whose control interface is on HOST:PORT; None if it is not installed."""
-    program = shutil.which("toxiproxy-server") or (str(BUILT_SERVER) if os.access(BUILT_SERVER, os.X_OK) else None)
+    program = programs.program("toxiproxy-server")
     host, port = ports.split(control)
     return [program, "-host", host, "-port", str(port)] if program else None
 

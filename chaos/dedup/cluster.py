@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-import shutil
 from pathlib import Path
 from typing import Any
 
 from chaos import config
-from chaos.checkout import RUN_DIR
-from chaos.cluster import seaweed
+from chaos.cluster import programs, seaweed
 from chaos.cluster.cluster import READY_TIMEOUT_S
 from chaos.cluster.ports import listens, split
 from chaos.cluster.processes import Process, wait_until
@@ -56,7 +54,7 @@ class DedupCluster(ClusterUnderTest):
                 self.small_disks.put_under(directory, 2 * config.SMALL_DISK_BYTES)
 
     def _start_s3(self) -> None:
-        program = shutil.which("weed", path=RUN_DIR / "conda" / "bin") or shutil.which("weed")
+        program = programs.program("weed")
         if program is None:
             raise ClusterError("this workload needs SeaweedFS: make deps installs it")
         directory, users = self.base / S3, {self.bucket.access_key: ["Admin"]}

@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator
 
 from playwright.async_api import Browser, Locator, Page, async_playwright
 
-PROGRAM = shutil.which("chromium") or shutil.which("chromium-browser")
 MISSING = "there is no Chromium in PATH: make deps installs it"
 # Chromium would look up its maker's hosts at each start.
 ARGUMENTS = [
@@ -18,13 +17,17 @@ ARGUMENTS = [
 ]
 
 
+def program() -> str | None:
+    return shutil.which("chromium") or shutil.which("chromium-browser")
+
+
 @contextlib.asynccontextmanager
 async def chromium() -> AsyncIterator[Browser]:
     """A browser without a window. Raises FileNotFoundError."""
-    if PROGRAM is None:
+    if program() is None:
         raise FileNotFoundError(MISSING)
     async with async_playwright() as playwright:
-        browser = await playwright.chromium.launch(executable_path=PROGRAM, args=ARGUMENTS)
+        browser = await playwright.chromium.launch(executable_path=program(), args=ARGUMENTS)
         async with browser:
             yield browser
 

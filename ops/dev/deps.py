@@ -16,17 +16,16 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from chaos.cluster import environment
+from chaos.cluster.programs import BIN_DIR, CONDA_DIR, program
 from ops.dev import setup
 
 TOXIPROXY_VERSION = "v2.12.0"
 TOXIPROXY_MODULE = "github.com/Shopify/toxiproxy/v2/cmd/server"
-BIN_DIR = setup.RUN_DIR / "bin"
 TOXIPROXY = BIN_DIR / "toxiproxy-server"
 # The last one in the classifiers of pyproject.toml.
 NEWEST_PYTHON = "3.14"
 # Programs from conda-forge, and their packages. One call installs all, because reading the channel takes longest.
 CONDA_PACKAGES = {"weed": "seaweedfs>=4.18,<5", f"python{NEWEST_PYTHON}": f"python={NEWEST_PYTHON}"}
-CONDA_DIR = setup.RUN_DIR / "conda"
 RABBITMQ_DIR = setup.RUN_DIR / "rabbitmq"
 RABBITMQ_SCRIPT = "usr/lib/rabbitmq/lib/rabbitmq_server-*/sbin/rabbitmq-server"
 ERLANG_PARTS = ("eldap", "inets", "mnesia", "os-mon", "parsetools", "ssl", "syntax-tools", "tools", "xmerl")
@@ -225,7 +224,7 @@ def faketime() -> str:
 
 def haproxy() -> str:
     """HAProxy. Debian's package also starts it as a service, which listens on no port."""
-    if shutil.which("haproxy", path=os.pathsep.join([os.environ.get("PATH", os.defpath), "/usr/sbin"])):
+    if program("haproxy"):
         return "is installed"
     _install_package("haproxy", or_else="dnf install haproxy, apk add haproxy or brew install haproxy")
     return "installed"
@@ -234,9 +233,8 @@ def haproxy() -> str:
 def prometheus() -> str:
     """Prometheus and promtool in .run/bin, out of Debian's packages. These are not installed: that would start a
     service which listens on all addresses."""
-    path = os.pathsep.join([str(BIN_DIR), os.environ.get("PATH", os.defpath)])
     names = ("prometheus", "promtool")
-    if all(shutil.which(name, path=path) for name in names):
+    if all(map(program, names)):
         return "is installed"
     with tempfile.TemporaryDirectory() as directory:
         unpacked = Path(directory)
@@ -255,12 +253,6 @@ def chromium() -> str:
         return "is installed"
     _install_package("chromium", "fonts-dejavu-core", or_else="dnf install chromium, or apk add chromium")
     return "installed"
-
-
-def program(name: str) -> str | None:
-    """The path of a program that `make deps` or the system has installed."""
-    places = [str(BIN_DIR), str(CONDA_DIR / "bin"), os.environ.get("PATH", os.defpath), "/usr/sbin"]
-    return shutil.which(name, path=os.pathsep.join(places))
 
 
 def web_servers() -> str:
@@ -303,6 +295,17 @@ def wrk() -> str:
     return "installed"
 
 
+def tools() -> str:
+    """Small programs that tests call: those of the guide's commands, and those that check and try the packages."""
+    packages = {
+        "curl": "curl", "debootstrap": "debootstrap", "git": "git", "groff": "groff-base", "jq": "jq",
+        "mount": "mount", "openssl": "openssl", "systemd-analyze": "systemd",
+    }  # fmt: skip
+    if missing := [package for name, package in packages.items() if program(name) is None]:
+        _install_package(*missing, or_else=" ".join(missing))
+    return "are installed"
+
+
 def rabbitmq_server() -> str | None:
     """The script that runs RabbitMQ in the foreground, as the calling user."""
     found = (path for root in (RABBITMQ_DIR, Path("/")) for path in root.glob(RABBITMQ_SCRIPT))
@@ -341,6 +344,7 @@ DEPENDENCIES = (
     Dependency(f"SeaweedFS and Python {NEWEST_PYTHON}", "tests of S3, and with the newest Python", conda_programs),
     Dependency("Ceph", "tests of the RBD store, of clones, and of S3", ceph),
     Dependency("qemu-img, e2fsprogs and restic", "tests of conversions, and the benchmark of backups", disk_tools),
+    Dependency("curl, jq and other tools", "tests of the guide and of the packages", tools),
     Dependency("wrk", "the benchmark of reads", wrk),
     Dependency("RabbitMQ", "tests of notifications", rabbitmq),
     Dependency("Chromium", "tests of the console in a browser", chromium),

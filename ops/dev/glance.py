@@ -86,10 +86,6 @@ gc.enable()
 """
 
 
-def is_installed() -> bool:
-    return setup.GLANCE.command("gunicorn").exists()
-
-
 class Glance:
     """By default it has the store `local`, with its files in `files`. With `stores={}` it has these files as its one,
     unnamed store, like an older site. `settings` are further options by section."""

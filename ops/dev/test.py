@@ -1,11 +1,11 @@
 """`make test` and `make test-all`: pytest with the tests of the target.
 
-    python -m ops.dev.test [--slow-too | --slow-only | --ahead | --exhaustive] [PYTEST ARGUMENT...]
+    python -m ops.dev.test [--slow-too | --slow-only | --gate | --release | --ahead | --exhaustive] [PYTEST ARGUMENT...]
 
-Without a choice: all tests but those marked slow. `--ahead` repeats the tests of dates and ages with the clock 400 days
-ahead. `--slow-too` is all of this. Only `--exhaustive` runs the tests that are marked so: run them after a change of
-Raft, storage or `chaos`. If there are several choices, the last one counts. With `--no-skips`, a test that lacks a
-program or a service fails.
+Without a choice: all tests but the slow ones; none may be skipped. `--gate` and `--release` divide the slow ones into
+those of every change and those marked `release`. `--ahead` repeats the tests of dates and ages with the clock 400 days
+ahead. `--slow-too` is all of this. Only `--exhaustive` runs the tests that are marked so. If there are several choices,
+the last one counts. With `--no-skips`, a test that lacks a program or a service fails.
 
 Test modules are spread over a few processes; `-n 0` runs them in one, for a debugger. The exit status is
 pytest's.
@@ -47,11 +47,14 @@ NOT_AHEAD = (
 SLEEP_SOURCE = Path(__file__).with_name("faketime_sleep.c")
 
 QUICK = "not slow and not exhaustive"
+GATE = "slow and not release and not exhaustive"
 # The arguments that select the tests, and the number of processes.
 CHOICES: dict[str, tuple[list[str], int]] = {
-    "": (["-m", QUICK], CORES + 4),
+    "": (["-m", QUICK, "--no-skips"], CORES + 4),
     "--slow-too": (["-m", "not exhaustive"], CORES + 2),
     "--slow-only": (["-m", "slow and not exhaustive"], CORES + 2),
+    "--gate": (["-m", GATE], CORES + 3),
+    "--release": (["-m", "release and not exhaustive"], CORES + 2),
     "--exhaustive": (["-m", "exhaustive"], CORES + 1),
     "--ahead": (["-m", "not exhaustive", *AHEAD, *(f"--deselect={name}" for name in NOT_AHEAD)], CORES + 1),
 }
@@ -61,7 +64,8 @@ def pytest_arguments(choice: str, rest: Sequence[str]) -> list[str]:
     """The arguments for pytest: the target's own, then the caller's, which take precedence."""
     selection, processes = CHOICES[choice]
     slowest = [f"--durations={SLOWEST_SHOWN_MAX}", "--durations-min=1"]
-    return [*selection, *slowest, "-n", str(processes), *rest]
+    costs = f"--costs=.run/costs/{choice.removeprefix('--') or 'quick'}.tsv"
+    return [*selection, *slowest, costs, "-n", str(processes), *rest]
 
 
 def limit_memory() -> None:

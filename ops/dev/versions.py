@@ -10,7 +10,7 @@ import sys
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 
-from chaos.cluster import environment
+from chaos.cluster import environment, programs
 from ops.dev import deps, lock, setup
 
 PYTHONS = {"lowest": lock.OLDEST_PYTHON, "newest": deps.NEWEST_PYTHON}
@@ -44,7 +44,7 @@ def main(arguments: Sequence[str]) -> int:
 
 def _passes(name: str, tests: Sequence[str]) -> bool:
     version = PYTHONS[name]
-    python = sys.executable if sys.version.startswith(f"{version}.") else deps.program(f"python{version}")
+    python = sys.executable if sys.version.startswith(f"{version}.") else programs.program(f"python{version}")
     if python is None:
         print(f"{name}: there is no python{version} in PATH; make deps installs only the newest Python")
         return False

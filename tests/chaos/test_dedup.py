@@ -31,7 +31,7 @@ def test_a_backup_that_one_zone_does_not_serve_and_a_left_over_pack_are_found(do
     assert [check.result for check in check_dedup(history.operations, histories(history.operations))] == results
 
 
-@pytest.mark.slow
+@pytest.mark.needs("small disks")
 def test_a_disk_that_loses_power_keeps_only_what_was_synced(tmp_path):
     disks, place = SmallDisks(tmp_path / "disks"), tmp_path / "place"
     if disks.missing:

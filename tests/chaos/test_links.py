@@ -51,14 +51,12 @@ class Upstream:
         self._listener.close()
 
 
-@pytest.fixture(params=["toxiproxy", "own"])
+@pytest.fixture(params=[pytest.param("toxiproxy", marks=pytest.mark.needs("toxiproxy")), "own"])
 def proxy_process(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str, processes.Process]]:
     """A proxy process and its control address."""
     reservation = ports.Reservation()
     own = request.param == "own"
     command = links.own_command(reservation.address) if own else links.toxiproxy_command(reservation.address)
-    if command is None:
-        pytest.skip("there is no toxiproxy-server in PATH or .run/bin (make deps builds it where Go is)")
     process = processes.Process(
         request.param,
         command,

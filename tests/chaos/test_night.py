@@ -11,7 +11,6 @@ from chaos.checker.checks import Evidence, check_run
 from chaos.checker.history import Operation
 from chaos.checker.results import FAIL, PASS, UNKNOWN
 from chaos.checker.validators.night import check_night, figures
-from chaos.cluster.groups.balancer import NO_HAPROXY, haproxy
 from chaos.night import scenario
 from chaos.night.cluster import SHAPE, peak_memory
 from chaos.scenarios import Plan
@@ -122,10 +121,10 @@ def test_options_that_do_not_fit_are_refused(arguments, advice, capsys):
     assert advice in capsys.readouterr().err.splitlines()[-1]
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has /proc")
-@pytest.mark.skipif(haproxy() is None, reason=NO_HAPROXY)
+@pytest.mark.needs("haproxy", "toxiproxy")
+@pytest.mark.release
 def test_a_small_night_fails_no_request_whose_gateway_lives(tmp_path):
     plan = Plan(tmp_path / "run", SEED, 0.0, scenario.FAULTS, (), SHAPE)
     ran = asyncio.run(scenario.run(plan, scenario.Load(uploads=21, downloads=30, image_mib=1)))

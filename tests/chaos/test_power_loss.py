@@ -63,8 +63,8 @@ def read_rebuilt(record: Path, base: bytes, directory: Path, seed: int, moments:
     return read.returncode, read.stdout + read.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.needs("cc")
 def test_every_rebuilt_file_opens_and_has_exactly_the_last_committed_transaction_or_the_next(
     library: Path, base: bytes, tmp_path: Path, seed: int
 ) -> None:
@@ -77,6 +77,7 @@ def test_every_rebuilt_file_opens_and_has_exactly_the_last_committed_transaction
     assert status == 0, output
 
 
+@pytest.mark.needs("cc")
 def test_the_record_misses_nothing_of_what_was_written(library: Path, base: bytes, tmp_path: Path) -> None:
     record = record_writer(library, tmp_path)
     everything = disk_of(record, base).after_power_loss(Kept.EVERYTHING, random.Random(0))
@@ -84,6 +85,7 @@ def test_the_record_misses_nothing_of_what_was_written(library: Path, base: byte
 
 
 @pytest.mark.parametrize("options", [{"sync": False}, {"metasync": False}], ids=str)
+@pytest.mark.needs("cc")
 def test_an_environment_that_does_not_sync_is_detected(
     library: Path, base: bytes, tmp_path: Path, options: dict[str, bool]
 ) -> None:
@@ -93,6 +95,7 @@ def test_an_environment_that_does_not_sync_is_detected(
     assert (status == 1 and "instead of" in output) or "does not open" in output or status < 0, (status, output)
 
 
+@pytest.mark.needs("cc")
 def test_writes_through_a_shared_map_are_refused_instead_of_being_missed(
     library: Path, base: bytes, tmp_path: Path
 ) -> None:
@@ -101,7 +104,7 @@ def test_writes_through_a_shared_map_are_refused_instead_of_being_missed(
         disk_of(record, base)
 
 
-@pytest.mark.slow
+@pytest.mark.needs("cc")
 def test_a_killed_process_leaves_a_record_that_rebuilds(library: Path, base: bytes, tmp_path: Path) -> None:
     process = start_writer(library, tmp_path, 1_000_000)
     try:
@@ -114,6 +117,7 @@ def test_a_killed_process_leaves_a_record_that_rebuilds(library: Path, base: byt
         assert status == 0, output
 
 
+@pytest.mark.needs("cc")
 def test_a_rebuilt_file_takes_the_place_of_the_real_one_and_is_the_same_for_the_same_seed(
     library: Path, base: bytes, tmp_path: Path
 ) -> None:
@@ -128,6 +132,7 @@ def size(file: Path) -> int:
     return file.stat().st_size if file.exists() else 0
 
 
+@pytest.mark.needs("cc")
 def test_a_process_that_cannot_record_does_not_run(library: Path, base: bytes, tmp_path: Path) -> None:
     (tmp_path / "record").mkdir()
     process = start_writer(library, tmp_path, TRANSACTIONS)

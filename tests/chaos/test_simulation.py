@@ -58,7 +58,7 @@ def simulate(directory: Path, *arguments: object) -> subprocess.CompletedProcess
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_last_line_gives_the_result_and_counts_of_the_schedules(tmp_path: Path) -> None:
     """Not among the slow ones: it notices a part of a peer that the simulator lacks."""
     done = simulate(tmp_path, "--seeds", 4, "--base", 40)
@@ -132,7 +132,7 @@ def test_a_search_names_the_first_seed_that_fails_although_a_later_one_ends_soon
     assert found.findall(together.stdout) == found.findall(alone.stdout) != []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_rule_that_no_schedule_misses_fails_the_run(tmp_path: Path) -> None:
     done = simulate(tmp_path, "--seeds", 1, "--base", 40, "--peers", 3, "--without", "chunks-commit-nothing",
                     "--faults", "lost-request", "flap", "clock-jump")  # fmt: skip

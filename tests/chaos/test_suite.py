@@ -84,6 +84,7 @@ def test_a_fault_that_would_spoil_a_workload_is_left_out_with_the_reason(tmp_pat
     assert left_out == {"spoiling": "it would spoil register"}
 
 
+@pytest.mark.needs("small disks")
 def test_a_small_disk_is_full_for_good_and_gives_back_what_it_holds(tmp_path: Path) -> None:
     disks, store = SmallDisks(tmp_path / "disks"), tmp_path / "store"
     if disks.missing:
@@ -107,6 +108,7 @@ def test_a_small_disk_is_full_for_good_and_gives_back_what_it_holds(tmp_path: Pa
 _LOOK = "import os, time; print(time.time(), os.statvfs('.').f_bavail, time.monotonic()); input(); print(time.time())"
 
 
+@pytest.mark.needs("cc")
 def test_disk_and_clock_of_a_process_are_disturbed_while_it_runs(tmp_path: Path) -> None:
     disturbances = Disturbances(tmp_path / "disturbances")
     if disturbances.missing:

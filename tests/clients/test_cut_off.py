@@ -24,6 +24,7 @@ def glance(place_cut_off: Place, shell: Shell) -> Commands:
     return glance_of(place_cut_off, shell, place_cut_off.alice)
 
 
+@pytest.mark.release
 def test_an_image_created_in_an_isolated_zone_reaches_the_other_zone_after_healing(
     a_place: Place, shell: Shell, data: Path, tmp_path: Path
 ) -> None:
@@ -42,6 +43,7 @@ def test_an_image_created_in_an_isolated_zone_reaches_the_other_zone_after_heali
     assert (tmp_path / "copy").read_bytes() == DATA
 
 
+@pytest.mark.release
 def test_a_user_of_openstackclient_does_not_notice_a_short_outage(a_place: Place, shell: Shell) -> None:
     """The client retries after the time given in the refusal; the link is healed by then."""
     openstack, value = openstack_of(a_place, shell, a_place.alice), fresh("value")

@@ -18,7 +18,6 @@ import pytest
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.ports import split
 from chaos.cluster.wiring import GATEWAYS
-from ops.dev import setup
 from ops.dev.keystone import REGION, Keystone, keystone
 from tests.clients.servers import offering
 from tests.harness import disk_images
@@ -50,8 +49,6 @@ class Cloud:
 @pytest.fixture(scope="package")
 def users(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Keystone]:
     """Keystone with tenants in two projects and the accounts of services."""
-    if not setup.OPENSTACK.command("keystone-manage").exists():
-        pytest.skip("there is no Keystone: make test-all installs it in .run")
     with keystone(tmp_path_factory.mktemp("users")) as server:
         server.add_user("zonegw", "service", "service")
         for service in ("nova", "cinder"):

@@ -12,7 +12,7 @@ from tests.zonegw.stores.s3_servers import seaweed
 from tests.zonegw.stores.swift_server import ACCOUNT, USER
 from tests.zonegw.test_replication import BACKUPS, reported
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.needs("ceph", "openstack", "weed"), pytest.mark.timeout(300)]
 cluster, service = test_clones.cluster, test_clones.service
 DISK = random.Random(1).randbytes(2 << 20)
 
@@ -35,6 +35,7 @@ def a_day(ceph, nova, disk, base, day):
     return {"id": uuid, "self": f"/v2/images/{uuid}"}, ceph.run("rbd", "export", f"vms/{disk}", "-")
 
 
+@pytest.mark.release
 async def test_replicated_snapshots_cost_what_changed_and_outlive_their_ceph(
     ceph, s3, cluster, users, service, tmp_path
 ):

@@ -16,7 +16,7 @@ from tests.clients.driving import Commands, Libraries, Library, Shell
 from tests.cloud.conftest import Cloud
 from tests.harness import network
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.needs("openstack")
 
 FORMATS = ("--disk-format", "raw", "--container-format", "bare")
 
@@ -103,6 +103,7 @@ def test_glance_needs_only_the_login(cloud: Cloud, shell: Shell, data: Path) -> 
     assert made["id"] in [row["ID"] for row in glance("image-list").rows]
 
 
+@pytest.mark.release
 def test_a_connection_outlives_revoked_and_expired_tokens(cloud: Cloud, libraries: Libraries) -> None:
     sdk = libraries.cloud("alice")
     name = fresh("lasting")
@@ -126,6 +127,7 @@ def test_a_connection_outlives_revoked_and_expired_tokens(cloud: Cloud, librarie
     assert sdk.session.get_token() != revoked
 
 
+@pytest.mark.release
 def test_a_connection_goes_on_without_keystone(cloud: Cloud, libraries: Libraries, data: Path) -> None:
     sdk: Library = libraries.cloud("bob")
     list_before = sdk.image.images()

@@ -22,7 +22,7 @@ from tests.harness.guide import Guide, blocks_of
 from tests.harness.registry import registry
 from tests.harness.web_source import web_source
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.needs("ceph", "curl", "jq", "openstack", "qemu-img")
 
 DISK = random.Random(1).randbytes(1 << 18) + bytes(3 << 18) + b"end!" * (1 << 18)
 SHA512 = hashlib.sha512(DISK).hexdigest()
@@ -124,7 +124,7 @@ def start_of(ceph, disk):
     return ceph.run("rbd", "export", disk, "-")[: len(DISK)]
 
 
-@pytest.mark.parametrize("is_cut_off", [False, True])
+@pytest.mark.parametrize("is_cut_off", [pytest.param(False, marks=pytest.mark.release), True])
 async def test_servers_and_volumes_are_clones_and_outlive_their_images(
     is_cut_off, ceph, cluster, users, service, tmp_path, monkeypatch
 ):
@@ -210,6 +210,7 @@ async def test_a_packed_qcow2_from_the_web_becomes_a_clone_in_the_ceph_of_anothe
             assert own.fsid in (await zone.get(f"{image['self']}/locations", user="root"))[0]["url"]
 
 
+@pytest.mark.release
 def test_the_guide_leads_to_the_first_clone(ceph, tmp_path):
     machine = GATEWAYS["ams"]
     with Guide(tmp_path) as guide:

@@ -7,21 +7,15 @@ from pathlib import Path
 
 import pytest
 
-from chaos.cluster.groups.balancer import NO_HAPROXY, haproxy
-from ops.dev import setup
 from ops.dev.keystone import ASK_S, PASSWORD, PROJECT, USER, keystone
 from tests.harness.guide import Guide
 
-HAS_KEYSTONE = setup.OPENSTACK.command("keystone-manage").exists()
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(haproxy() is None, reason=NO_HAPROXY),
-    pytest.mark.skipif(not HAS_KEYSTONE, reason="there is no Keystone: make test-all installs it in .run"),
-]
+pytestmark = pytest.mark.needs("curl", "haproxy", "openssl", "openstack")
 AMS, FRA = "10.0.1.1", "10.0.2.1"
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.release
 def test_the_guide_leads_from_nothing_to_an_image_in_the_other_zone(tmp_path: Path) -> None:
     with keystone(tmp_path, region="RegionOne") as users, Guide(tmp_path) as guide:
         # What the page expects of its reader.

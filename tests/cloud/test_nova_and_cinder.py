@@ -18,7 +18,7 @@ from tests.clients.conftest import DATA, fresh, soon
 from tests.clients.driving import Libraries, Library, Refused
 from tests.cloud.conftest import Cloud
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.needs("openstack")
 
 RAW = {"disk_format": "raw", "container_format": "bare"}
 ACCOUNT = """auth_type = password
@@ -186,6 +186,7 @@ def test_cinder_makes_a_volume_from_an_image_and_an_image_from_a_volume(cinder: 
         cinder.show(image)
 
 
+@pytest.mark.release
 def test_a_snapshot_finishes_after_the_token_of_its_user_has_ended(
     cloud: Cloud, services: Services, data: Path
 ) -> None:

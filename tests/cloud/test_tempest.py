@@ -18,7 +18,7 @@ from ops.dev import setup
 from ops.dev.keystone import PASSWORD, REGION, Keystone
 from tests.cloud.conftest import Cloud, zones
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.needs("openstack"), pytest.mark.timeout(600)]
 
 DRIVER = Path(__file__).with_name("tempest_driver.py")
 RUN_MAX_S = 500
@@ -115,6 +115,7 @@ def test_one_store(
     assert not found, "\n".join(found)
 
 
+@pytest.mark.release
 def test_several_stores(cloud: Cloud, accounts: str, source: str, tmp_path: Path) -> None:
     found = problems(cloud.keystone, REGION, accounts, source, tmp_path, *SEVERAL_STORES)
     assert not found, "\n".join(found)

@@ -36,11 +36,7 @@ CHECKS = (
     "ensure_resource_availability",
 )  # fmt: skip
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.timeout(900),
-    pytest.mark.skipif(not PROGRAM.exists(), reason="there is no Schemathesis: make test-all installs it in .run"),
-]
+pytestmark = [pytest.mark.release, pytest.mark.needs("schemathesis"), pytest.mark.timeout(900)]
 
 
 @dataclass

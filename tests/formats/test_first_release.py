@@ -128,7 +128,8 @@ async def test_answers_and_idempotency_keys_hold_across_the_raise(tmp_path):
             assert await client.fates([{"number": 1, "uuid": uuid_of("whole")}]) == [{"fate": "live"}]
 
 
-@pytest.mark.slow
+@pytest.mark.needs("git")
+@pytest.mark.release
 async def test_peers_of_both_releases_agree_whichever_leads_and_one_can_go_back(tmp_path):
     old = source_of(FIRST.name, tmp_path / "source") or pytest.skip(f"the history of this checkout lacks {FIRST.name}")
     async with site(tmp_path / "site", old, "abc") as mixed, mixed.client() as client:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.cluster.ceph import running, why_not
+from chaos.cluster.ceph import running
 from raftreg.settings import literal
 
 
@@ -12,8 +12,6 @@ def entry(ceph, name="ceph", pool="images"):
 
 
 def _cluster(tmp_path_factory):
-    if reason := why_not():
-        pytest.skip(reason)
     with running(tmp_path_factory.mktemp("ceph")) as cluster:
         yield cluster
 

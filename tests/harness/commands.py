@@ -34,7 +34,7 @@ from chaos.cluster.processes import python_command
 
 PROGRAMS = {"raftreg.cli.main": "raftreg", "zonegw.cli.main": "zonegw"}
 CALLER = Path(__file__).with_name("command_caller.py")
-_ENVIRONMENT = environment.clean(os.environ)
+ENVIRONMENT = environment.clean(os.environ)
 _WATCHED, _NUMBER = b"w", struct.Struct("i")
 
 
@@ -49,7 +49,7 @@ def started(command, *, stdout, cwd=ROOT, env=None, **options):
     """As `subprocess.Popen` for a program that reads nothing, and writes output and errors into one file."""
     env = os.environ if env is None else env
     is_ours = any(command[:3] == python_command(module) for module in PROGRAMS)
-    needs_own = any(name.startswith(("LD_", "PYTHON")) and env[name] != _ENVIRONMENT.get(name) for name in env)
+    needs_own = any(name.startswith(("LD_", "PYTHON")) and env[name] != ENVIRONMENT.get(name) for name in env)
     if is_ours and not needs_own:
         return Forked(command, stdout, cwd, env)
     return subprocess.Popen(command, stdout=stdout, cwd=cwd, env=env, **{"stderr": subprocess.STDOUT} | options)
@@ -102,7 +102,7 @@ def programs():
         (directory / name).chmod(0o700)
     with socket.create_server(address, family=socket.AF_UNIX) as listener:
         server = subprocess.Popen(
-            python_command(__name__, listener.fileno()), cwd=ROOT, env=_ENVIRONMENT, stdin=subprocess.PIPE,
+            python_command(__name__, listener.fileno()), cwd=ROOT, env=ENVIRONMENT, stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL, pass_fds=[listener.fileno()],
         )  # fmt: skip
     atexit.register(shutil.rmtree, directory)
@@ -166,7 +166,7 @@ def _run(module, arguments, variables, directory, umask):
     sys.stdout = os.fdopen(1, "w", errors=sys.stdout.errors, closefd=False)
     sys.stderr = os.fdopen(2, "w", buffering=1, errors=sys.stderr.errors, closefd=False)
     try:
-        if os.environ.get("LD_PRELOAD") != _ENVIRONMENT.get("LD_PRELOAD"):
+        if os.environ.get("LD_PRELOAD") != ENVIRONMENT.get("LD_PRELOAD"):
             sys.exit("A fork cannot preload a library: start this command with `python_command`.")
         status = sys.modules[module].main()
     except SystemExit as end:

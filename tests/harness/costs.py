@@ -43,7 +43,7 @@ def pytest_runtest_logreport(report):
 
 
 def pytest_terminal_summary(terminalreporter, config):
-    if not _seconds.total():
+    if not _seconds.total() or hasattr(config, "workerinput"):
         return
     files = Counter()
     for test, seconds in _seconds.items():

@@ -80,7 +80,7 @@ class Guide:
 
     def __init__(self, directory: Path) -> None:
         if sys.platform != "linux":
-            pytest.skip("the guide's machines need the many loopback addresses of Linux")
+            pytest.skip("only Linux has the many loopback addresses that the guide's machines need")
         self.directory = directory
         self.values: dict[str, str] = {}
         self.carried: dict[str, str] = {}
@@ -199,8 +199,8 @@ class Guide:
         return text
 
     def _environment(self, machine: str) -> dict[str, str]:
-        programs = [Path(sys.executable).parent, setup.CLIENTS.path / "bin", setup.RUN_DIR / "bin"]
-        path = os.pathsep.join([*map(str, programs), os.environ.get("PATH", os.defpath), "/usr/sbin"])
+        programs = [Path(sys.executable).parent, setup.CLIENTS.path / "bin"]
+        path = os.pathsep.join([*map(str, programs), os.environ["PATH"]])
         # Without the variable, `zonegw` would look in the real /etc.
         own = {"HOME": self.real("/root", machine), "ZONEGW_CONFIG": self.real("/etc/zonegw/zonegw.toml", machine)}
         return environment.clean(os.environ) | own | {"PATH": path}

@@ -1,15 +1,27 @@
-"""Certificates for localhost as operators make them with the `openssl` command."""
+"""Certificates of servers on localhost."""
 
 import ssl
 import subprocess
 from pathlib import Path
 
+from raftreg import certificates
+
 NAMES = "subjectAltName=IP:127.0.0.1,DNS:localhost"
 KINDS = ("authority", "self-signed", "intermediate")
 
 
-def certified(directory: Path, kind: str = "authority") -> tuple[ssl.SSLContext, Path]:
+def certified(directory: Path) -> tuple[ssl.SSLContext, Path]:
     """A server's context, made of server.pem and server.key in `directory`, and the file that its clients trust."""
+    authority = certificates.create_authority("tests")
+    made = certificates.make(authority, certificates.Subject("server", "peer"), ["127.0.0.1", "localhost"])
+    (directory / "authority.pem").write_bytes(certificates.certificate_pem(authority.certificate))
+    (directory / "server.pem").write_bytes(made.pem)
+    (directory / "server.key").write_bytes(certificates.key_pem(made.key))
+    return _context(directory), directory / "authority.pem"
+
+
+def by_openssl(directory: Path, kind: str) -> tuple[ssl.SSLContext, Path]:
+    """The same as operators make them with the `openssl` command, which leaves out what strict clients demand."""
 
     def openssl(line: str) -> None:
         subprocess.run(["openssl", *line.split()], cwd=directory, check=True, capture_output=True)
@@ -29,6 +41,10 @@ def certified(directory: Path, kind: str = "authority") -> tuple[ssl.SSLContext,
         if kind == "intermediate":
             issue(kind, "authority", "basicConstraints=CA:TRUE")
         issue("server", kind, NAMES)
+    return _context(directory), directory / ("server.pem" if kind == "self-signed" else f"{kind}.pem")
+
+
+def _context(directory):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(directory / "server.pem", directory / "server.key")
-    return context, directory / ("server.pem" if kind == "self-signed" else f"{kind}.pem")
+    return context

@@ -1,17 +1,13 @@
-"""For tests: the shipped rules and dashboards, and where Prometheus and promtool are."""
+"""For tests: the shipped rules and dashboards."""
 
 from __future__ import annotations
 
 import json
-import os
 import re
-import shutil
 from typing import Any
 
-import pytest
 import yaml
 
-from ops.dev.deps import BIN_DIR
 from tests.harness.guide import DEPLOY
 
 RULES_FILE = DEPLOY / "prometheus" / "rules.yml"
@@ -21,12 +17,6 @@ RULES: dict[str, dict[str, Any]] = {
 DASHBOARDS: dict[str, dict[str, Any]] = {
     file.stem: json.loads(file.read_text()) for file in sorted((DEPLOY / "grafana" / "dashboards").glob("*.json"))
 }
-
-
-def program(name: str) -> str:
-    """The path of `prometheus` or `promtool`; skips the test without it."""
-    found = shutil.which(name, path=os.pathsep.join([str(BIN_DIR), os.environ.get("PATH", os.defpath)]))
-    return found or pytest.skip(f"{name} is not installed: make deps")
 
 
 def minutes(duration: str) -> int:

@@ -7,10 +7,7 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
-
-from chaos.cluster import environment, processes
-from ops.dev import deps
+from chaos.cluster import environment, processes, programs
 from tests.harness.registry import free_ports
 
 START_S = 120
@@ -19,8 +16,7 @@ START_S = 120
 @contextlib.contextmanager
 def serving(name: str, arguments: list[str], directory: Path, port: int) -> Iterator[subprocess.Popen[bytes]]:
     """A program that listens on the port. Its output is in NAME.log."""
-    if (program := deps.program(name)) is None:
-        pytest.skip(f"there is no {name}: make deps installs it")
+    program = programs.program(name) or name
     log, env = directory / f"{name}.log", environment.clean(os.environ)
 
     def listens() -> bool:

@@ -15,8 +15,9 @@ SHARING = ("tests/cloud/", "tests/clients/", "tests/zonegw/stores/")
 # The longest tests come first, so that all processes end at about the same time.
 FIRST = (*SHARING, "chaos/", "tests/contract/", "tests/system/", "tests/ops/", "tests/zonegw/group/")
 GRACE_MAX_S = 60
-# A reason to skip that begins so names nothing that could be installed.
-NOTHING_MISSING = ("root ", "only Linux ", "this file system ", "the history of this checkout ")
+# A reason to skip that begins so names nothing that could be installed. Only slow tests may depend on more than Linux.
+NO_LINUX = "only Linux "
+NOTHING_MISSING = (NO_LINUX, "root ", "the history of this checkout ")
 
 _ERRORS, _TIMEOUT = pytest.StashKey(), pytest.StashKey()
 
@@ -61,7 +62,7 @@ def pytest_make_collect_report(collector):
 def _without_skip(report, config):
     if report.skipped and config.getoption("no_skips") and not hasattr(report, "wasxfail"):
         reason = report.longrepr[2].removeprefix("Skipped: ")
-        if not reason.startswith(NOTHING_MISSING):
+        if not reason.startswith(NOTHING_MISSING if {"slow", "exhaustive"} & set(report.keywords) else NO_LINUX):
             report.outcome, report.longrepr = "failed", f"skipped in spite of --no-skips: {reason}"
     return report
 

@@ -14,7 +14,7 @@ import pytest
 
 from raftreg.cli import main as raftreg_cli
 from tests.harness.guide import DEPLOY, PAGES, blocks_of
-from tests.harness.prometheus import RULES, RULES_FILE, metrics_in, minutes, program
+from tests.harness.prometheus import RULES, RULES_FILE, metrics_in, minutes
 from zonegw.cli import main as zonegw_cli
 
 GIB, DAY_S = 2**30, 86_400
@@ -266,15 +266,16 @@ def unit_test(alert: str, situation: str, labels: dict[str, str] | None) -> dict
 
 
 def promtool(*arguments: object) -> None:
-    done = subprocess.run([program("promtool"), *map(str, arguments)], capture_output=True, text=True, check=False)
+    done = subprocess.run(["promtool", *map(str, arguments)], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.needs("prometheus")
 def test_the_example_configuration_and_its_rules_are_valid() -> None:
     promtool("check", "config", "--lint-fatal", DEPLOY / "prometheus" / "prometheus.yml")
 
 
-@pytest.mark.slow
+@pytest.mark.needs("prometheus")
 def test_every_alert_fires_after_its_time_and_is_silent_otherwise(tmp_path: Path) -> None:
     files = []
     for alert, rule in RULES.items():

@@ -119,7 +119,7 @@ def test_an_outage_is_named_by_zone_start_and_length(capsys: pytest.CaptureFixtu
     assert "--outage" in capsys.readouterr().err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_load_through_an_outage_is_served_and_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
-import shutil
 import socket
 import sys
 from collections.abc import AsyncIterator, Callable
@@ -107,7 +106,7 @@ async def test_wrong_answers_are_counted_and_are_no_operations() -> None:
     assert "2 was issued twice" in answers.failures[0]
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has /proc")
 def test_the_processor_time_and_memory_of_a_server_include_its_children(tmp_path: Path) -> None:
     child = "import time\nheld = b'x' * 50_000_000\nwhile time.process_time() < 0.3: pass\nprint('done')\ninput()"
     parent = f"import subprocess as s, sys; s.Popen([sys.executable, '-uc', {child!r}], stdin=s.PIPE).wait()"
@@ -178,7 +177,7 @@ async def test_the_empty_server_answers_the_work_that_it_stands_beside(has_tls: 
 
 
 @pytest.mark.exhaustive
-@pytest.mark.skipif(not shutil.which("wrk"), reason="needs wrk: make deps")
+@pytest.mark.needs("wrk")
 async def test_wrk_counts_only_right_answers() -> None:
     async with empty_server.running(load.GET, has_tls=False) as system:
         right = await wrk.turn(system, load.GET, 2, 1)

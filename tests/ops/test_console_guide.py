@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 import urllib.request
 from pathlib import Path
 
@@ -13,8 +12,7 @@ import pytest
 from tests.harness.guide import Guide
 
 
-@pytest.mark.slow
-@pytest.mark.skipif(not shutil.which("openssl"), reason="there is no openssl")
+@pytest.mark.needs("openssl")
 def test_the_printed_address_shows_the_registry_and_a_browser_can_get_a_certificate(tmp_path: Path) -> None:
     with Guide(tmp_path) as guide:
         guide.sh("raftreg init /etc/raftreg --peer a=10.0.0.1:9590,10.0.0.1:9591")

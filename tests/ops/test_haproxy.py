@@ -12,14 +12,14 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from chaos.cluster.groups.balancer import NO_HAPROXY, Balancer, can_drop_rights, haproxy
+from chaos.cluster.groups.balancer import Balancer, can_drop_rights
 from chaos.cluster.ports import split
 from chaos.cluster.processes import wait_until
 from chaos.cluster.wiring import Wiring
 from raftreg.protocol.http_once import send_once
 from tests.harness.private_ca import certified
 
-pytestmark = pytest.mark.skipif(haproxy() is None, reason=NO_HAPROXY)
+pytestmark = pytest.mark.needs("haproxy")
 
 
 def port_of(request):

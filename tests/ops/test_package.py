@@ -7,7 +7,6 @@ import contextlib
 import importlib.metadata
 import re
 import shlex
-import shutil
 import socket
 import subprocess
 import sys
@@ -28,10 +27,6 @@ PROGRAMS = Path(sys.executable).parent
 EXPOSURE_MAX = 20
 
 
-def needs(program: str) -> pytest.MarkDecorator:
-    return pytest.mark.skipif(shutil.which(program) is None, reason=f"{program} is not installed")
-
-
 def ran(*command: object, cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
     return subprocess.run(list(map(str, command)), cwd=cwd, capture_output=True, text=True, check=False)
 
@@ -41,7 +36,7 @@ def setting(unit: Path, key: str) -> str:
     return str(value)
 
 
-@needs("systemd-analyze")
+@pytest.mark.needs("systemd-analyze")
 @pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.name)
 def test_systemd_accepts_a_unit_and_finds_it_well_confined(unit: Path, tmp_path: Path) -> None:
     copy = tmp_path / unit.name.replace("@", "@a")
@@ -107,8 +102,7 @@ def test_the_man_page_of_a_command_has_all_its_verbs_and_options(program: str, g
             assert [word for word in (parser.prog, *options) if word not in page] == []
 
 
-@pytest.mark.slow
-@needs("groff")
+@pytest.mark.needs("groff", "grotty", "preconv", "troff")
 def test_the_man_pages_are_formatted_without_a_warning(generated: dict[str, str], tmp_path: Path) -> None:
     for name, text in generated.items():
         if name.startswith("man/"):
@@ -117,7 +111,7 @@ def test_the_man_pages_are_formatted_without_a_warning(generated: dict[str, str]
             assert (name, shown.returncode, shown.stderr) == (name, 0, "")
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="the bash of macOS is too old")
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has a bash that is new enough")
 @pytest.mark.parametrize(
     ("typed", "offered"),
     [
@@ -154,8 +148,9 @@ def test_a_release_has_all_that_the_product_requires_and_no_tool_of_development(
     assert not shipped & {"pytest", "mypy", "ruff", "hypothesis", "shtab"}
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(setup.INSTALL_TIMEOUT_S)
+@pytest.mark.needs("dpkg", "dpkg-deb", "git")
+@pytest.mark.release
 def test_the_debian_package_runs_with_nothing_but_debian_s_python(tmp_path: Path) -> None:
     with network.installing_packages():
         built = ran(sys.executable, "-m", "ops.package", "deb", "--into", tmp_path, cwd=setup.ROOT)

@@ -105,17 +105,17 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Checkout:
     return checkout
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_two_set_ups_at_once_make_one_environment(made: Checkout) -> None:
     assert made.installed("alpha") == "1.0"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_environment_that_is_up_to_date_is_left_alone_and_needs_no_package_source(made: Checkout) -> None:
     assert made.prepare(PIP_FIND_LINKS="/nonexistent") == (0, "")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_changed_lock_installs_the_new_version_and_removes_what_it_names_no_more(made: Checkout) -> None:
     made.lock(made.offer("alpha", "2.0"), made.offer("beta", "1.0"))
     assert made.prepare()[0] == 0
@@ -125,7 +125,7 @@ def test_a_changed_lock_installs_the_new_version_and_removes_what_it_names_no_mo
     assert (made.installed("alpha"), made.installed("beta")) == ("2.0", None)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_package_that_is_not_what_was_locked_is_refused_and_set_up_starts_again_next_time(made: Checkout) -> None:
     before = (made.root / "ops" / "locks" / "test.txt").read_text()
     good = made.offer("gamma", "1.0")
@@ -138,7 +138,7 @@ def test_a_package_that_is_not_what_was_locked_is_refused_and_set_up_starts_agai
     assert made.installed("gamma") is None
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_settings_of_pip_and_python_that_point_elsewhere_do_not_divert_it(made: Checkout, tmp_path: Path) -> None:
     before = (made.root / "ops" / "locks" / "test.txt").read_text()
     made.lock(before, made.offer("delta", "1.0"))
@@ -148,7 +148,7 @@ def test_settings_of_pip_and_python_that_point_elsewhere_do_not_divert_it(made: 
     assert not (tmp_path / "there").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_environment_whose_interpreter_is_gone_is_made_anew(made: Checkout) -> None:
     before = made.installed("alpha")
     assert before is not None
@@ -158,7 +158,7 @@ def test_an_environment_whose_interpreter_is_gone_is_made_anew(made: Checkout) -
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may write everywhere")
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_checkout_of_another_user_is_named_with_what_to_do(made: Checkout) -> None:
     (made.env / "made-from").unlink()
     made.env.chmod(0o500)

@@ -6,7 +6,6 @@ import fcntl
 import os
 import re
 import subprocess
-import sys
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -93,11 +92,8 @@ def test_a_cluster_that_can_not_be_stopped_is_not_removed_nor_one_in_use(tmp_pat
 
 
 def _environment() -> dict[str, str]:
-    """The environment without the variables of a surrounding make, which would add output. The running Python comes
-    first.
-    """
-    kept = {name: value for name, value in os.environ.items() if not name.startswith("MAKE")}
-    return kept | {"PATH": os.pathsep.join([str(Path(sys.base_prefix) / "bin"), os.environ["PATH"]])}
+    """The environment without the variables of a surrounding make, which would add output."""
+    return {name: value for name, value in os.environ.items() if not name.startswith("MAKE")}
 
 
 def _make(

@@ -97,7 +97,7 @@ def test_a_destination_that_is_not_read_holds_nobody_up_and_every_line_is_writte
     assert numbers == sorted(numbers)
 
 
-@pytest.mark.skipif(not Path("/dev/full").exists(), reason="the system has no /dev/full")
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has /dev/full")
 def test_lines_that_a_full_disk_refused_are_counted_when_it_has_room_again(tmp_path: Path) -> None:
     with Path("/dev/full").open("wb") as full, (tmp_path / "log").open("wb") as log, writing(full.fileno()) as writer:
         for _ in range(3):

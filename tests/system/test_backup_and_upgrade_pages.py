@@ -12,8 +12,9 @@ from tests.harness.guide import Guide
 AMS = GATEWAYS["ams"]
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
+@pytest.mark.needs("curl", "jq")
+@pytest.mark.release
 def test_the_drill_restores_a_copy_and_the_restore_brings_back_what_a_zone_wrote_later(tmp_path: Path) -> None:
     with Guide(tmp_path) as guide:
         assert "raftreg " in guide.run("install.md")

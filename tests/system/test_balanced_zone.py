@@ -7,20 +7,13 @@ import asyncio
 import aiohttp
 import pytest
 
-from chaos.cluster.groups import balancer
 from tests.system.conftest import MakeCluster, started
 
 DATA = bytes(range(256)) * 1024
 
 
-@pytest.mark.parametrize("with_haproxy", [True, pytest.param(False, marks=pytest.mark.slow)])
-async def test_an_image_outlives_the_disk_of_the_leader(
-    make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch, with_haproxy: bool
-) -> None:
-    if not with_haproxy:
-        monkeypatch.setattr(balancer, "haproxy", lambda: None)
-    elif balancer.haproxy() is None:
-        pytest.skip(balancer.NO_HAPROXY)
+@pytest.mark.parametrize("with_haproxy", [False, pytest.param(True, marks=pytest.mark.needs("haproxy", "toxiproxy"))])
+async def test_an_image_outlives_the_disk_of_the_leader(make_cluster: MakeCluster, with_haproxy: bool) -> None:
     cluster = await started(make_cluster, peers=["a"], groups={"fra": 3}, proxied=with_haproxy)
     group, fra, ams = cluster.groups["fra"], cluster.zones["fra"], cluster.zones["ams"]
     connector = aiohttp.TCPConnector(force_close=True)

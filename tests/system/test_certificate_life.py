@@ -126,8 +126,9 @@ async def until_refused(http: aiohttp.ClientSession, url: str, status: int | Non
             await asyncio.sleep(0.05)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)  # it starts Python two dozen times
+@pytest.mark.needs("cc", "haproxy")
+@pytest.mark.release
 async def test_certificates_are_issued_renewed_under_load_revoked_and_refused(tmp_path: Path) -> None:
     cluster = Ageing(tmp_path)
     if cluster.clock.missing:

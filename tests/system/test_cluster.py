@@ -109,8 +109,8 @@ def test_an_interrupted_init_is_done_again(make_cluster: MakeCluster) -> None:
     assert cluster.leader() == "a"
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(2 * STORY_TIMEOUT_S)
+@pytest.mark.needs("haproxy", "toxiproxy")
 def test_the_story_runs_and_succeeds(story: subprocess.Popen[bytes]) -> None:
     output, _ = story.communicate(timeout=STORY_TIMEOUT_S)
     assert story.returncode == 0, output.decode()
@@ -118,8 +118,8 @@ def test_the_story_runs_and_succeeds(story: subprocess.Popen[bytes]) -> None:
     assert "All 7 backups download in fra" in output.decode()
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(2 * STORY_TIMEOUT_S)
+@pytest.mark.release
 def test_a_story_that_is_ended_early_leaves_nothing_running(story: subprocess.Popen[bytes]) -> None:
     saved = RUN_DIR / "story" / "cluster.json"
 

@@ -25,11 +25,10 @@ from raftreg.client.client import new_key
 from tests.harness.registry import free_ports
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.needs("chromium"),
     pytest.mark.asyncio(loop_scope="module"),
     pytest.mark.timeout(400),
     pytest.mark.probes_ipv6,  # Chromium does, without sending anything
-    pytest.mark.skipif(browser.PROGRAM is None, reason=browser.MISSING),
 ]
 expect.set_options(timeout=60_000)
 
@@ -102,6 +101,7 @@ async def create(api: ImagesApi, name: str) -> dict[str, Any]:
     return made
 
 
+@pytest.mark.release
 async def test_a_killed_leader_and_a_zone_that_is_cut_off_are_seen(cluster: Cluster, open_page: Open) -> None:
     page, ams = await open_page(cluster.consoles["registry"]), await open_page(cluster.consoles["ams"])
     await expect(page.locator("#verdict")).to_have_text("All peers and zones are well")
@@ -135,6 +135,7 @@ async def test_a_killed_leader_and_a_zone_that_is_cut_off_are_seen(cluster: Clus
     await expect(page.locator("#verdict")).to_have_text("All peers and zones are well")
 
 
+@pytest.mark.release
 async def test_the_page_says_when_its_server_hangs_and_shows_a_group_lose_its_leader(
     cluster: Cluster, open_page: Open
 ) -> None:
@@ -157,6 +158,7 @@ async def test_the_page_says_when_its_server_hangs_and_shows_a_group_lose_its_le
     await asyncio.to_thread(cluster.groups["fra"].wait_whole)
 
 
+@pytest.mark.release
 async def test_parked_writes_are_retried_and_discarded_by_keyboard_after_a_confirmation(
     cluster: Cluster, open_page: Open
 ) -> None:
@@ -234,6 +236,7 @@ async def test_a_tenant_signs_in_and_sees_its_own_images_and_nothing_of_the_gate
     assert (await page.evaluate("sessionStorage.length"), word in await page.content()) == (0, False)
 
 
+@pytest.mark.release
 async def test_a_peer_serves_a_browser_with_a_certificate_few_rows_at_a_time_and_names_stay_text(
     cluster: Cluster, open_page: Open
 ) -> None:

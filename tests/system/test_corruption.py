@@ -53,8 +53,8 @@ def has_caught_up(cluster: Cluster, peer: str) -> bool:
     return status is not None and not status["recovering"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("leads", [False, True], ids=["follower, by its own scrub", "leader, by verify --scrub"])
+@pytest.mark.release
 async def test_a_peer_with_a_corrupt_row_stops_and_rejoins_while_writes_continue(
     make_cluster: MakeCluster, seed: int, leads: bool
 ) -> None:

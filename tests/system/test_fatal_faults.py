@@ -5,7 +5,6 @@ lost.
 from __future__ import annotations
 
 import asyncio
-import shutil
 import subprocess
 import sys
 import uuid
@@ -66,7 +65,7 @@ async def test_a_peer_that_alone_fails_to_apply_a_command_is_found_and_stops(mak
         assert after[0] > issued[1]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_log_with_an_entry_that_ended_every_peer_is_applied_by_this_release(make_cluster: MakeCluster) -> None:
     """An early release stopped at any exception, and again at each start, since the entry was committed."""
     cluster = make_cluster(gateways={}, peers=("a",))
@@ -118,15 +117,14 @@ async def test_a_blocked_peer_exits_and_the_others_continue(make_cluster: MakeCl
 
 @pytest.fixture
 def failing_sync(tmp_path: Path) -> Path:
-    compiler = shutil.which("cc") or shutil.which("gcc")
-    if compiler is None or not sys.platform.startswith("linux"):
-        pytest.skip("a failing disk is played by a preloaded library: needs Linux and a C compiler")
+    if not sys.platform.startswith("linux"):
+        pytest.skip("a failing disk is played by a preloaded library: needs Linux")
     library = tmp_path / "failing_sync.so"
-    subprocess.run([compiler, "-shared", "-fPIC", "-O1", "-o", str(library), str(SHIM), "-ldl"], check=True)
+    subprocess.run(["cc", "-shared", "-fPIC", "-O1", "-o", str(library), str(SHIM), "-ldl"], check=True)
     return library
 
 
-@pytest.mark.slow
+@pytest.mark.needs("cc")
 async def test_a_failed_fsync_ends_the_process_before_it_answers(
     make_cluster: MakeCluster, failing_sync: Path, tmp_path: Path
 ) -> None:

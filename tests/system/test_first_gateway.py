@@ -139,7 +139,7 @@ def test_a_wrong_token_makes_nothing(token: str, file: Path) -> None:
     assert not file.parent.exists()
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+@pytest.mark.needs("root")
 def test_what_root_writes_belongs_to_the_owner_of_the_directory(token: str, file: Path) -> None:
     file.parent.mkdir()
     os.chown(file.parent, 4711, 4711)

@@ -14,8 +14,8 @@ from tests.harness.guide import Guide
 FRA, CLIENT = "10.0.2.1", "10.0.0.8"
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)  # it starts Python two dozen times
+@pytest.mark.needs("curl", "jq")
 def test_the_page_issues_renews_revokes_and_extends(tmp_path: Path) -> None:
     with Guide(tmp_path) as guide:
         small_cluster(guide, zones=("fra",))

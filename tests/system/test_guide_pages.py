@@ -9,12 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from chaos.cluster.groups.balancer import NO_HAPROXY, haproxy
 from raftreg.settings import to_toml
 from tests.harness.first_cluster import small_cluster
 from tests.harness.guide import Guide, blocks_of
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.needs("curl", "jq"), pytest.mark.timeout(900)]
 AMS, FRA = "10.0.1.1", "10.0.2.1"
 CURL = 'curl -fsS -H "X-Auth-Token: $TOKEN"'
 
@@ -34,6 +33,7 @@ def test_the_example_of_the_readme(tmp_path: Path) -> None:
         assert "| ID | Name |" in guide.run("../../README.md")
 
 
+@pytest.mark.release
 def test_users_image_data_and_the_life_of_a_zone(tmp_path: Path) -> None:
     with Guide(tmp_path) as guide:
         small_cluster(guide)
@@ -83,6 +83,7 @@ def test_users_image_data_and_the_life_of_a_zone(tmp_path: Path) -> None:
         assert guide.sh(f"{CURL} http://{AMS}:9292/v2/images/$NEW/file", on=AMS) == "salvaged"
 
 
+@pytest.mark.release
 def test_maintenance_of_the_registry(tmp_path: Path) -> None:
     with Guide(tmp_path) as guide:
         small_cluster(guide, peers="abc", zones=())
@@ -113,7 +114,7 @@ def set_keys_of_groups(guide: Guide, machine: str) -> None:
     file.write_text(to_toml(keys | {"data_dir": guide.real("/var/lib/zonegw", machine)}))
 
 
-@pytest.mark.skipif(haproxy() is None, reason=NO_HAPROXY)
+@pytest.mark.needs("haproxy", "openssl")
 def test_a_gateway_becomes_a_group_behind_haproxy(tmp_path: Path) -> None:
     with Guide(tmp_path) as guide:
         small_cluster(guide, zones=("ams",))

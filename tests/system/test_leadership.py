@@ -10,7 +10,6 @@ import pytest
 from chaos.cluster.cluster import Cluster
 from ops.soak.load.plain_clients import PlainClients
 from tests.raftreg.cli.test_main import raftreg
-from tests.system.conftest import MakeCluster, started
 
 CHANGES = 60  # writes answered between two events
 # A busy machine may pause a process for a default election timeout. Here only the test may move leadership.
@@ -22,14 +21,30 @@ STEADY = {
 }
 
 
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    cluster = Cluster(tmp_path_factory.mktemp("the cluster"), gateways={}, peer_timing=STEADY)
+    try:
+        cluster.start()
+        yield cluster
+    finally:
+        cluster.stop()
+
+
+@pytest.fixture
+def cluster(shared):
+    """All peers run, whatever the test before has stopped."""
+    shared.start_and_wait(*(peer for peer in shared.peers if not shared.processes[peer].running))
+    return shared
+
+
 async def command(cluster: Cluster, *arguments: str, status: int = 0) -> str:
     """Run a command of `raftreg` on this cluster and return its output."""
     return await asyncio.to_thread(raftreg, *arguments, "--config", cluster.wiring.registry, status=status)
 
 
 @pytest.mark.slow
-async def test_no_request_fails_during_ten_leadership_transfers(make_cluster: MakeCluster) -> None:
-    cluster = await started(make_cluster, gateways={}, peer_timing=STEADY)
+async def test_no_request_fails_during_ten_leadership_transfers(cluster: Cluster) -> None:
     leader = await asyncio.to_thread(cluster.wait_leader)
     async with PlainClients(cluster) as clients, cluster.client() as operator:
         for number in range(9):
@@ -46,11 +61,10 @@ async def test_no_request_fails_during_ten_leadership_transfers(make_cluster: Ma
     assert leader == await asyncio.to_thread(cluster.wait_leader)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("leads", [True, False], ids=["leaders", "followers"])
-async def test_no_request_fails_while_peers_are_stopped(make_cluster: MakeCluster, leads: bool) -> None:
+@pytest.mark.release
+async def test_no_request_fails_while_peers_are_stopped(cluster: Cluster, leads: bool) -> None:
     """A stopping follower waits for the answers to the requests that it has forwarded."""
-    cluster = await started(make_cluster, gateways={}, peer_timing=STEADY)
     async with PlainClients(cluster) as clients:
         for number in range(5):
             await clients.progress(CHANGES)
@@ -67,8 +81,7 @@ async def test_no_request_fails_while_peers_are_stopped(make_cluster: MakeCluste
 
 @pytest.mark.slow
 @pytest.mark.parametrize("to", ["nobody", None])
-async def test_an_impossible_transfer_is_refused_with_the_reason(make_cluster: MakeCluster, to: str | None) -> None:
-    cluster = await started(make_cluster, gateways={}, peer_timing=STEADY)
+async def test_an_impossible_transfer_is_refused_with_the_reason(cluster: Cluster, to: str | None) -> None:
     leader = await asyncio.to_thread(cluster.wait_leader)
     to = to or next(peer for peer in cluster.peers if peer != leader)
     await asyncio.to_thread(cluster.kill, to) if to in cluster.peers else None

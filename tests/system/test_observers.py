@@ -98,8 +98,8 @@ async def test_an_observer_s_feed_bootstrap_and_heartbeats_come_from_its_own_sta
             assert (await beat(relay=True)).get("relay") != "observer"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["blackhole", "reset"])
+@pytest.mark.release
 async def test_an_isolated_observer_serves_stale_reads_and_reports_growing_staleness(
     make_cluster: MakeCluster, mode: links.Mode
 ) -> None:

@@ -19,7 +19,7 @@ from tests.system.conftest import MakeCluster, asking, started
 SOON_S = 30.0
 
 
-@pytest.mark.parametrize("mode", ["blackhole", pytest.param("reset", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("mode", ["blackhole", pytest.param("reset", marks=pytest.mark.needs("toxiproxy"))])
 async def test_an_isolated_leader_is_replaced_and_its_writes_happen_once(
     make_cluster: MakeCluster, seed: int, mode: links.Mode
 ) -> None:
@@ -41,7 +41,8 @@ async def test_an_isolated_leader_is_replaced_and_its_writes_happen_once(
     assert result.ok, f"seed {seed}, base {cluster.base}: {result.problems}"
 
 
-@pytest.mark.slow
+@pytest.mark.needs("toxiproxy")
+@pytest.mark.release
 async def test_a_flapping_link_between_two_peers_interrupts_no_peer_for_long(
     make_cluster: MakeCluster, seed: int
 ) -> None:
@@ -57,8 +58,8 @@ async def test_a_flapping_link_between_two_peers_interrupts_no_peer_for_long(
     assert result.ok, f"seed {seed}, base {cluster.base}: {result.problems}"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["blackhole", "reset"])
+@pytest.mark.needs("toxiproxy")
 async def test_without_a_quorum_every_peer_gives_the_reason_and_serves_stale_reads(
     make_cluster: MakeCluster, mode: links.Mode
 ) -> None:

@@ -16,6 +16,7 @@ from chaos.workloads.registry_load import RegistryLoad
 from tests.system.conftest import MakeCluster
 from tests.system.zones import SOON_S, Zones
 
+pytestmark = pytest.mark.needs("cc")
 MOMENT_MAX_S = 0.5
 
 
@@ -50,7 +51,6 @@ class Disks:
         return self._cluster.base / f"record-{name}"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("count", [3, pytest.param(30, marks=[pytest.mark.exhaustive, pytest.mark.timeout(900)])])
 async def test_power_failures_of_all_peers_lose_no_acknowledged_write(
     make_cluster: MakeCluster, library: Path, seed: int, count: int
@@ -71,7 +71,7 @@ async def test_power_failures_of_all_peers_lose_no_acknowledged_write(
     assert result.acknowledged > 10 * count, "the clients have hardly written anything"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_peer_whose_power_failed_rejoins_the_others_and_nothing_is_lost(
     make_cluster: MakeCluster, library: Path, seed: int
 ) -> None:
@@ -91,7 +91,6 @@ async def test_a_peer_whose_power_failed_rejoins_the_others_and_nothing_is_lost(
     assert result.ok, f"seed {seed}: {result.problems}\n" + "\n".join(disks.drawn)
 
 
-@pytest.mark.slow
 async def test_power_failures_of_a_gateway_lose_no_acknowledged_backup(
     make_cluster: MakeCluster, library: Path, seed: int
 ) -> None:
@@ -116,7 +115,7 @@ async def test_power_failures_of_a_gateway_lose_no_acknowledged_backup(
         await zones.check_acknowledged()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_disks_that_lose_synced_writes_are_detected(
     make_cluster: MakeCluster, library: Path, tmp_path: Path, seed: int
 ) -> None:

@@ -89,7 +89,7 @@ def test_a_process_is_known_until_it_ends_even_as_a_zombie(tmp_path: Path) -> No
     assert processes.identify(child.pid) is None
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere ps tells of processes, not of threads")
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells of threads")
 def test_a_process_has_not_ended_before_the_last_of_its_threads() -> None:
     """Its first thread is a zombie while another thread still holds all its files."""
     child = subprocess.Popen([sys.executable, "-c", FIRST_THREAD_ENDS], stdout=subprocess.PIPE)

@@ -17,7 +17,7 @@ from chaos.cluster.processes import wait_until
 from chaos.cluster.readout import get_json
 from tests.harness.first_cluster import GATEWAYS, small_cluster
 from tests.harness.guide import PAGES, START_MAX_S, Guide
-from tests.harness.prometheus import DASHBOARDS, RULES, metrics_in, minutes, program
+from tests.harness.prometheus import DASHBOARDS, RULES, metrics_in, minutes
 
 MONITOR, WITNESS = "10.0.0.7", "10.0.2.2"
 AMS, FRA = GATEWAYS["ams"], GATEWAYS["fra"]
@@ -108,12 +108,11 @@ def queries_of_dashboards() -> list[str]:
     return [query.replace("$__rate_interval", f"{5 * SCRAPE_S}s").replace("$zone", "(ams|fra)") for query in queries]
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(900)
+@pytest.mark.needs("curl", "jq", "prometheus")
 def test_prometheus_fires_and_clears_alerts_and_answers_every_query_and_the_runbooks_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    program("prometheus"), program("promtool")
     with Guide(tmp_path) as guide:
         small_cluster(guide, peers="abc")
         found_group(guide)

@@ -106,8 +106,8 @@ def peers(tmp_path: Path) -> Iterator[Peers]:
     made.kill()
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
+@pytest.mark.release
 async def test_a_cluster_is_upgraded_peer_by_peer_with_one_step_back_and_raises_its_level(peers: Peers) -> None:
     for name in "abco":
         peers.start(name, THIS)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import csv
 import os
-import shutil
 from pathlib import Path
 
 from chaos.checkout import ROOT
 from chaos.cluster import environment
 from chaos.cluster.processes import Process, python_command
+from chaos.cluster.programs import program
 from chaos.cluster.readout import get
 from chaos.cluster.wiring import Wiring
 
@@ -19,7 +19,7 @@ NO_HAPROXY = "there is no haproxy in PATH or /usr/sbin (make deps installs it)"
 
 def haproxy() -> str | None:
     """The path of HAProxy; None if it is not installed."""
-    return shutil.which("haproxy", path=os.pathsep.join([os.environ.get("PATH", os.defpath), "/usr/sbin"]))
+    return program("haproxy")
 
 
 def can_drop_rights() -> bool:

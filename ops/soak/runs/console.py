@@ -32,7 +32,7 @@ Times = dict[str, list[tuple[float, float]]]
 
 
 async def run(count: int = ROUNDS) -> Outcome:
-    if browser.PROGRAM is None:
+    if browser.program() is None:
         return Outcome("console", skipped=browser.MISSING)
     times: Times = defaultdict(list)
     async with peers.running(proxied=True, gateways={"ams-1": "ams"}) as cluster, browser.chromium() as chromium:

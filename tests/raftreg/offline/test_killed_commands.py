@@ -22,6 +22,7 @@ from raftreg.state import machine
 from tests.harness.registry import registry
 from tests.raftreg.backup.test_backup import fill
 
+pytestmark = pytest.mark.needs("cc")
 SOURCE = Path(__file__).with_name("kill_at.c")
 IMAGES = 5
 # `make test` kills at this many points of a command, spread over all; the exhaustive tests at each.
@@ -52,11 +53,10 @@ class Runner:
 
 @pytest.fixture(scope="module")
 def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Runner]:
-    compiler = shutil.which("cc") or shutil.which("gcc")
-    if compiler is None or not sys.platform.startswith("linux"):
-        pytest.skip("a preloaded library kills the command: needs Linux and a C compiler")
+    if not sys.platform.startswith("linux"):
+        pytest.skip("a preloaded library kills the command: needs Linux")
     library = tmp_path_factory.mktemp("kill_at") / "kill_at.so"
-    subprocess.run([compiler, "-shared", "-fPIC", "-O1", "-o", str(library), str(SOURCE), "-ldl"], check=True)
+    subprocess.run(["cc", "-shared", "-fPIC", "-O1", "-o", str(library), str(SOURCE), "-ldl"], check=True)
     runner = Runner(library)
     yield runner
     runner.close()

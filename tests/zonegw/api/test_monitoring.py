@@ -51,6 +51,7 @@ async def test_a_proxy_on_this_machine_that_is_not_trusted_does_not_count_as_thi
     assert await statuses(zone, None, {header: "127.0.0.1"}) == {401}
 
 
+@pytest.mark.needs("root")
 async def test_a_client_with_another_address_needs_a_token_except_at_the_monitoring_address(tmp_path: Path) -> None:
     if not network.is_isolated():
         pytest.skip(network.NO_NAMESPACE)

@@ -6,7 +6,7 @@ import ssl
 import pytest
 
 from tests.harness.gateway import FORMATS, running
-from tests.harness.private_ca import certified
+from tests.harness.private_ca import by_openssl
 from tests.system.test_first_gateway import edit, said, zonegw
 from zonegw import main
 from zonegw.errors import ConfigError
@@ -14,8 +14,9 @@ from zonegw.errors import ConfigError
 DATA = bytes(range(256)) * 8192
 
 
+@pytest.mark.needs("openssl")
 async def test_it_serves_clients_and_commands_and_takes_a_renewed_certificate(tmp_path):
-    file, trust = tmp_path / "zonegw.toml", ssl.create_default_context(cafile=certified(tmp_path, "self-signed")[1])
+    file, trust = tmp_path / "zonegw.toml", ssl.create_default_context(cafile=by_openssl(tmp_path, "self-signed")[1])
     async with running(tmp_path, images='tls_cert = "server.pem"\ntls_key = "server.key"') as zone:
         zone.url = zone.url.replace("http:", "https:")
         async with zone.ask("POST", "/v2/images", json=FORMATS, ssl=trust) as answer:
@@ -24,7 +25,7 @@ async def test_it_serves_clients_and_commands_and_takes_a_renewed_certificate(tm
         await zone.upload(image, DATA, ssl=trust)
         assert await zone.data(image, ssl=trust) == DATA
 
-        certified(tmp_path, "intermediate")
+        by_openssl(tmp_path, "intermediate")
         edit(file, "127.0.0.1:0", zone.url.removeprefix("https://"))
         assert "certificate" in await asyncio.to_thread(said, zonegw, "status", "--config", file, status=1)
         await main._reload(zone.gateway, lambda: zone.gateway.config)

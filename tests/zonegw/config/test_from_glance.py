@@ -36,7 +36,7 @@ def written(directory, text, beside=None):
     return directory / "glance-api.conf"
 
 
-@pytest.mark.slow
+@pytest.mark.needs("qemu-img")
 def test_a_gateway_gets_the_settings_and_copies_of_secrets_and_policy(token, file, tmp_path):
     conf = written(tmp_path, SAMPLE.replace("/srv", str(tmp_path)).replace("/etc/ceph", str(tmp_path)), BESIDE)
     (tmp_path / "old").mkdir()

@@ -1,5 +1,7 @@
 """The ID pool: every number once, rising, with runway on hand."""
 
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -117,9 +119,9 @@ def test_birth_time_is_read_where_the_file_system_has_it(tmp_path: Path) -> None
     path = tmp_path / "file"
     path.write_bytes(b"")
     born = store_identity.birth_time_ns(path)
-    if born is None:
-        pytest.skip("this file system keeps no birth times")
-    assert abs(born - path.stat().st_ctime_ns) < 10**9
+    # It prints 0 for an unknown time.
+    shown = subprocess.check_output(["stat", "-c%W" if sys.platform == "linux" else "-f%B", path])
+    assert (born or 0) // 10**9 == int(shown)
     path.chmod(0o600)
     assert store_identity.birth_time_ns(path) == born
     assert store_identity.birth_time_ns(tmp_path / "missing") is None

@@ -9,19 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from ops.dev import setup
 from ops.dev.keystone import PASSWORD, Keystone, keystone
 from raftreg.settings import literal
 from tests.harness.gateway import FORMATS, Zone, running
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.timeout(600),
-    pytest.mark.skipif(
-        not setup.OPENSTACK.command("keystone-manage").exists(),
-        reason="there is no Keystone: make test-all installs it in .run",
-    ),
-]
+pytestmark = [pytest.mark.needs("openstack"), pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")
@@ -140,6 +132,7 @@ async def test_without_keystone_only_the_tokens_that_it_has_confirmed_stay_good(
         users.serve()
 
 
+@pytest.mark.release
 async def test_a_service_token_lets_an_expired_token_finish_its_work(users: Keystone, tmp_path: Path) -> None:
     # Only this token is short-lived: on a busy machine the others would end before Keystone has checked them.
     users.restart(token_life_s=10)

@@ -22,7 +22,7 @@ from zonegw.errors import BadRequest, DataUnavailable
 from zonegw.imports import web_download
 from zonegw.imports.web_download import WebDownload
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.needs("nginx")
 DATA = random.Random(1).randbytes(4 << 20)
 LOOPBACK = '[import.web_download]\nallowed_ports = []\nallow_internal = ["127.0.0.1/32"]\n'
 
@@ -71,6 +71,7 @@ def test_no_image_becomes_active_if_the_server_is_killed(tmp_path, port, monkeyp
 
 
 @pytest.mark.parametrize("scheme", ["https", "http"])
+@pytest.mark.needs("tinyproxy")
 def test_a_proxy_gets_only_checked_addresses_and_listed_names(tmp_path, port, monkeypatch, scheme):
     def fetched(host, **rules):
         async def run():

@@ -112,6 +112,7 @@ def test_packed_data_come_out_whole_or_not_at_all(tmp_path, kind):
 
 
 @pytest.mark.parametrize("driver", ["qcow2", "vmdk", "vdi"])
+@pytest.mark.needs("qemu-img")
 def test_a_disk_that_lacks_its_last_byte_is_not_whole(tmp_path, driver):
     size, file = len(converted(tmp_path, driver)), str(tmp_path / "out")
     worker.check_whole(driver, file)
@@ -120,7 +121,7 @@ def test_a_disk_that_lacks_its_last_byte_is_not_whole(tmp_path, driver):
         worker.check_whole(driver, file)
 
 
-@pytest.mark.slow
+@pytest.mark.needs("qemu-img")
 async def test_many_imports_of_every_format_become_raw_disks(tmp_path):
     sources = [
         ("qcow2", PACKERS["unzstd"](converted(tmp_path, "qcow2", "-c"))),
@@ -159,7 +160,7 @@ async def test_uploads_isos_ramdisks_and_compressed_containers_keep_their_bytes(
         assert await zone.data(await zone.create_active(packed)) == packed
 
 
-@pytest.mark.slow
+@pytest.mark.needs("qemu-img")
 async def test_a_failed_step_leaves_a_queued_image_with_the_reason_and_no_data(tmp_path, monkeypatch):
     qcow2, unsafe = converted(tmp_path, "qcow2"), disk_images.qcow2(backing=True)
     async with running(tmp_path, more=f'{STEPS}result_max_bytes = {3 * MIB}\n[inspection]\noff = ["qcow2"]') as zone:
@@ -188,7 +189,7 @@ async def test_a_failed_step_leaves_a_queued_image_with_the_reason_and_no_data(t
         assert "install qemu-img" in await refusal(zone, qcow2, "qcow2")
 
 
-@pytest.mark.slow
+@pytest.mark.needs("qemu-img")
 async def test_a_conversion_to_qcow2_stays_within_the_quota(tmp_path):
     async with running(tmp_path, more='[import]\nconvert_to = "qcow2"\n[quotas]\nimage_size_total = 2') as zone:
         assert "quota image_size_total" in await refusal(zone, b"\xff" * 2 * MIB, "raw")
@@ -212,7 +213,7 @@ async def test_a_step_that_takes_too_long_is_ended(tmp_path, stalled):
         await until(lambda: stalled[0].returncode is not None, "the child to end")
 
 
-@pytest.mark.slow
+@pytest.mark.needs("qemu-img")
 async def test_steps_show_progress_end_with_their_image_and_pass_to_another_gateway(tmp_path, stalled, monkeypatch):
     packed = gzip.compress(converted(tmp_path, "qcow2"))
     async with group(tmp_path, more=STEPS, rules="drain_max_s = 0.01") as zone:
@@ -235,8 +236,8 @@ async def test_steps_show_progress_end_with_their_image_and_pass_to_another_gate
         await until(lambda: set(zone.holders(packed)) <= {"c"} and not work_files(tmp_path), "the originals to go")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("must_succeed", [True, False])
+@pytest.mark.needs("qemu-img")
 async def test_all_stores_get_the_same_bytes_over_a_restart(tmp_path, cluster, monkeypatch, must_succeed):
     more = STEPS + "".join(f'[[stores]]\nname = "{name}"\ntype = "filesystem"\ndirectory = "{name}"\n' for name in "xy")
     place, between = runner.Import._place, asyncio.Event()

@@ -12,18 +12,14 @@ import pytest
 
 from chaos.cluster.ports import Reservation
 from chaos.cluster.processes import wait_until
-from ops.dev import deps, glance
+from ops.dev import glance
 from tests.harness.gateway import FORMATS, WAIT_S, running, until
 from tests.harness.group import group
 from tests.harness.rabbitmq import rabbitmq
 from tests.zonegw.notifications.test_outbox import table
 from zonegw.notifications import broker
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.timeout(400),
-    pytest.mark.skipif(not (deps.rabbitmq_server() and glance.is_installed()), reason="run `make deps test-all`"),
-]
+pytestmark = [pytest.mark.needs("glance", "rabbitmq"), pytest.mark.timeout(400)]
 
 UPLOADED, BROKEN, IMPORTED = (f"00000000-0000-4000-8000-00000000000{number}" for number in range(3))
 SPACE, SCHEMA = "metadefs/namespaces/N", {"title": "T", "type": "string", "enum": ["a"]}
@@ -139,6 +135,7 @@ async def test_quorum_queues_of_several_topics_get_events_over_tls_also_after_th
         await until(lambda: "certificate" in str(zone.gateway.notifier.publisher.problem), "an unknown authority")
 
 
+@pytest.mark.release
 async def test_no_event_is_lost_when_the_broker_hangs_and_dies_and_leaders_change(tmp_path, rabbit, request):
     request.addfinalizer((dead := Reservation()).release)
     lines = 'publisher_id = "group"\ndisabled = ["image.update", "image.prepare"]'

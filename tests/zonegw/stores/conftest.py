@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 
 import pytest
@@ -9,13 +10,13 @@ import pytest
 from ops.dev import keystone as keystone_server
 from ops.dev.keystone import Keystone, keystone
 from tests.zonegw.stores.s3_servers import S3Server, rgw, seaweed
-from tests.zonegw.stores.swift_server import Swift, swift, why_not
+from tests.zonegw.stores.swift_server import Swift, swift
 
 
 @pytest.fixture(scope="package")
 def swift_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Swift]:
-    if (reason := why_not()) is not None:
-        pytest.skip(reason)
+    if not hasattr(os, "setxattr"):
+        pytest.skip("only Linux has the extended attributes that Swift's object server needs")
     with swift(tmp_path_factory.mktemp("server")) as server:
         yield server
 

@@ -237,13 +237,6 @@ def _user() -> str:
     return pwd.getpwuid(os.geteuid()).pw_name
 
 
-def why_not() -> str | None:
-    """The reason why Swift can't run here."""
-    if not setup.OPENSTACK.command("swift-proxy-server").exists():
-        return "there is no Swift: make test-all installs it in .run"
-    return None if hasattr(os, "setxattr") else "Swift's object server needs extended attributes"
-
-
 @contextlib.contextmanager
 def swift(directory: Path, *, token_life_s: int = 3600) -> Iterator[Swift]:
     server = Swift(directory / "swift", token_life_s)

@@ -95,11 +95,23 @@ class Kind:
 
 
 REMOTE = ["swift", "s3", "seaweed", "rgw"]
+DISTURBED = ["swift slow", "swift throttling", "seaweed slow", "seaweed throttling"]
+BEFORE_A_RELEASE = {"s3", *DISTURBED}
+NEEDS = {"rbd": "ceph", "rgw": "ceph", "seaweed": "weed", "swift": "openstack", "s3": "openstack"}
 
 
-@pytest.fixture(
-    params=["filesystem", "rbd", *REMOTE, "swift slow", "swift throttling", "seaweed slow", "seaweed throttling"]
-)
+def case(name, *more):
+    """Parameters that begin with a kind of store."""
+    need = NEEDS.get(name.split()[0])
+    marks = [pytest.mark.needs(need)] if need else []
+    return pytest.param(name, *more, marks=[*marks, pytest.mark.release] if name in BEFORE_A_RELEASE else marks)
+
+
+def at(*kinds):
+    return pytest.mark.parametrize("kind", [*map(case, kinds)], indirect=True)
+
+
+@pytest.fixture(params=[*map(case, ["filesystem", "rbd", *REMOTE, *DISTURBED])])
 async def kind(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Kind]:
     name, _, how = request.param.partition(" ")
     if name == "filesystem":
@@ -209,7 +221,7 @@ async def test_reading_a_missing_key_raises_not_found(store: DataStore) -> None:
     await store.delete(key)
 
 
-@pytest.mark.parametrize("kind", ["filesystem", "rbd", *REMOTE], indirect=True)
+@at("filesystem", "rbd", *REMOTE)
 async def test_a_store_reports_that_it_is_reachable_and_its_properties(store: DataStore) -> None:
     assert await store.reachable()
     assert await store.properties()
@@ -225,7 +237,7 @@ async def test_data_can_be_read_and_deleted_after_a_restart(kind: Kind) -> None:
         assert await store.size(key) is None
 
 
-@pytest.mark.parametrize("kind", REMOTE, indirect=True)
+@at(*REMOTE)
 class TestElsewhere:
     """Stores behind a network connection."""
 

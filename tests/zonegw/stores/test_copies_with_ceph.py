@@ -11,7 +11,7 @@ from tests.zonegw.interzone.test_copier import COPY, NOISE, known_to, received
 from tests.zonegw.interzone.test_missing_chunks import DEDUP, cost, day
 
 
-@pytest.mark.slow
+@pytest.mark.needs("ceph")
 async def test_ceph_gets_images_for_members_and_by_prefetch_and_sends_only_missing_chunks(tmp_path, cluster, ceph):
     pool = ceph.new_pool()
     more = f"[policy]\n[cache.prefetch]\n{entry(ceph, pool=pool)}default = true\n{DEDUP}"

@@ -4,6 +4,7 @@ import pytest
 
 from tests.harness.gateway import running
 from tests.zonegw.blobs.test_dedup import command, day, quick_and_small, rotation, swept  # noqa: F401
+from tests.zonegw.stores.test_contract import case
 from tests.zonegw.stores.test_in_gateways import entry
 from zonegw.blobs.stores import Origins
 from zonegw.stores.interface import is_container, mint_key
@@ -11,9 +12,9 @@ from zonegw.stores.interface import is_container, mint_key
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
-@pytest.fixture(params=[("swift", "swift_server"), ("s3", "seaweed_server"), ("s3", "rgw_server")], ids=" ".join)
+@pytest.fixture(params=[*map(case, ("swift", "seaweed", "rgw"))])
 def service(request):
-    return request.param[0], request.getfixturevalue(request.param[1])
+    return "swift" if request.param == "swift" else "s3", request.getfixturevalue(f"{request.param}_server")
 
 
 async def test_backups_are_rotated_read_without_their_gateway_and_leave_nothing(service, tmp_path):

@@ -25,7 +25,7 @@ from zonegw.stores.connection import PROBE
 from zonegw.stores.interface import mint_key
 from zonegw.stores.swift import SwiftStore
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.release, pytest.mark.needs("openstack"), pytest.mark.timeout(300)]
 MIB = 1 << 20
 BLOB = os.urandom(6 * MIB + 11)
 LIMITS = {

@@ -12,7 +12,7 @@ from uuid import uuid4
 import pytest
 
 from chaos.cluster.ceph import bindings
-from ops.dev import glance, keystone, setup
+from ops.dev import keystone, setup
 from tests.harness.ceph import entry as ceph_entry
 from tests.harness.gateway import settings
 from tests.zonegw.stores.swift_server import ACCOUNT, KEY, USER
@@ -41,6 +41,9 @@ async def stores(directory, more):
         await own.close()
 
 
+AT_THE_SITE = pytest.mark.needs("ceph", "glance", "openstack", "weed")
+
+
 def files(base):
     return (
         f'[[stores]]\nname = "file"\ntype = "filesystem"\ndirectory = "{base}/a"\nmore_directories = ["{base}/b %41"]\n'
@@ -50,8 +53,6 @@ def files(base):
 @pytest.fixture(scope="module")
 def site(tmp_path_factory, ceph, swift_server, users, seaweed_server):
     """Two images in each of Glance's stores, and our stores for the same places, each named after its type."""
-    if not glance.is_installed():
-        pytest.skip("there is no Glance: make test-all installs it in .run")
     base, pool = tmp_path_factory.mktemp("site"), ceph.new_pool()
     asyncio.run(seaweed_server.ask("PUT", "glance"))
     (base / "data").write_bytes(DATA)
@@ -101,8 +102,9 @@ async def content(own, found, start=0):
     return b"".join([piece async for piece in data.read(start, data.size, MIB)])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("index", range(len(WRITTEN)), ids=[store for store, _, _ in WRITTEN])
+@AT_THE_SITE
+@pytest.mark.release
 async def test_glances_data_are_read_in_place_and_only_their_owner_repairs_and_deletes_them(site, index, tmp_path):
     (url, neighbour), (store, kind, _) = site.urls[index :: len(WRITTEN)], WRITTEN[index]
     async with stores(tmp_path, site.ours) as own:
@@ -125,7 +127,8 @@ async def test_glances_data_are_read_in_place_and_only_their_owner_repairs_and_d
         assert await content(own, await locate(own, neighbour)) == DATA
 
 
-@pytest.mark.slow
+@AT_THE_SITE
+@pytest.mark.release
 async def test_the_short_form_of_ceph_names_the_snapshot_if_there_is_one(site, ceph, tmp_path):
     url, old = site.urls[len(WRITTEN) + 2], str(uuid4())
     ceph.run("rbd", "import", "-", f"{site.pool}/{old}", data=DATA)
@@ -138,7 +141,8 @@ async def test_the_short_form_of_ceph_names_the_snapshot_if_there_is_one(site, c
         assert old not in ceph.rbd("ls", site.pool) + ceph.rbd("trash", "ls", site.pool)
 
 
-@pytest.mark.slow
+@AT_THE_SITE
+@pytest.mark.release
 async def test_an_equal_name_in_another_cluster_pool_service_or_container_must_be_copied(site, ceph, tmp_path):
     rbd, s3, swift = site.urls[len(WRITTEN) + 2 : len(WRITTEN) + 5]
     async with stores(tmp_path, site.ours) as own:

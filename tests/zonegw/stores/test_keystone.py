@@ -20,7 +20,7 @@ from zonegw.errors import DataUnavailable
 from zonegw.stores.interface import mint_key
 from zonegw.stores.swift import SwiftStore
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.release, pytest.mark.needs("openstack"), pytest.mark.timeout(600)]
 BLOB = os.urandom(100_000)
 
 

@@ -9,7 +9,7 @@ from tests.harness.gateway import FORMATS, running, until
 from tests.harness.group import group
 from zonegw.identity.static_tokens import create_token
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.needs("ceph")
 
 
 async def written(zone, image):

@@ -23,7 +23,7 @@ from zonegw.stores.interface import mint_key
 from zonegw.stores.rbd import RbdStore, library
 from zonegw.stores.rbd.image import opened
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.needs("ceph"), pytest.mark.timeout(300)]
 DATA = random.Random(1).randbytes(9 * MIB + 3)
 SMALL = DATA[:70_000]
 FILES = '[[stores]]\nname = "files"\ntype = "filesystem"\ndirectory = "files"\n'

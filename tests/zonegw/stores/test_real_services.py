@@ -10,24 +10,21 @@ import pytest
 
 from raftreg.settings import literal
 from tests.harness.gateway import running, until
-from tests.harness.private_ca import KINDS, certified
+from tests.harness.private_ca import KINDS, by_openssl, certified
 from tests.harness.web_servers import tinyproxy
 from tests.zonegw.stores import test_contract
 from tests.zonegw.stores.link import Answer, linked
 from tests.zonegw.stores.swift_server import ACCOUNT, READER
-from tests.zonegw.stores.test_contract import LARGE, LIMITS, MIB, REMOTE, SMALL, pieces, read, store_of
+from tests.zonegw.stores.test_contract import LARGE, LIMITS, MIB, REMOTE, SMALL, at, case, pieces, read, store_of
 from zonegw.errors import BodyTooLarge, DataUnavailable
 from zonegw.stores import checks, s3, swift
 from zonegw.stores.part_memory import PartMemory
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 kind, store = test_contract.kind, test_contract.store
+MAIN = ("swift", "seaweed", "rgw")
 SECOND_PART = "^PUT .*(partNumber=2|/00000001)"
 COMPLETION = "^POST .*uploadId|multipart-manifest"
-
-
-def at(*kinds):
-    return pytest.mark.parametrize("kind", kinds or ("swift", "seaweed", "rgw"), indirect=True)
 
 
 async def round_trip(store, data=LARGE, size=None):
@@ -35,7 +32,7 @@ async def round_trip(store, data=LARGE, size=None):
     assert await read(store, "image", 0, len(data)) == data
 
 
-@at()
+@at(*MAIN)
 @pytest.mark.parametrize(
     ("request_line", "fault"),
     [
@@ -43,6 +40,7 @@ async def round_trip(store, data=LARGE, size=None):
         (COMPLETION, Answer(504, late=True)), ("^GET .*/image$", "cut answer"), ("", Answer(429)),
     ],
 )  # fmt: skip
+@pytest.mark.release
 async def test_a_transfer_outlives_a_request_that_fails(kind, request_line, fault):
     left = kind.link.once(request_line, fault)
     limits = replace(LIMITS, store_idle_max_s=2, store_put_wait_max_s=10) if fault == "stall" else LIMITS
@@ -51,7 +49,8 @@ async def test_a_transfer_outlives_a_request_that_fails(kind, request_line, faul
     assert not left
 
 
-@at()
+@at(*MAIN)
+@pytest.mark.release
 async def test_a_part_may_take_longer_than_a_stall(kind):
     kind.link.bytes_per_s = 3 * MIB
     limits = replace(LIMITS, store_idle_max_s=2, s3_part_bytes=16 * MIB, swift_segment_bytes=16 * MIB)
@@ -71,8 +70,9 @@ async def test_an_error_in_an_answer_with_status_200_is_an_error(kind, store):
 
 
 @pytest.mark.parametrize(
-    ("kind", "size"), [("swift", len(LARGE)), ("seaweed", len(LARGE)), ("seaweed", None)], indirect=["kind"]
+    ("kind", "size"), [case("swift", len(LARGE)), case("seaweed", len(LARGE)), case("seaweed", None)], indirect=["kind"]
 )
+@pytest.mark.release
 async def test_parts_grow_and_a_size_that_can_not_fit_is_refused_before_any_request(kind, size):
     async with store_of(kind, replace(LIMITS, s3_parts_max=2, swift_segments_max=2)) as store:
         with pytest.raises(BodyTooLarge):
@@ -82,6 +82,7 @@ async def test_parts_grow_and_a_size_that_can_not_fit_is_refused_before_any_requ
 
 
 @at(*REMOTE)
+@pytest.mark.release
 async def test_objects_of_any_plain_name_are_listed_in_pages_when_they_are_complete(kind, store, monkeypatch):
     for module in (s3, swift):
         monkeypatch.setattr(module, "PAGE_NAMES", 2)
@@ -102,6 +103,7 @@ async def test_objects_of_any_plain_name_are_listed_in_pages_when_they_are_compl
 
 
 @at("seaweed", "rgw")
+@pytest.mark.release
 async def test_300_uploads_of_one_project_succeed_and_the_stalled_ones_hold_up_no_others(store, tmp_path):
     memory, go_on = PartMemory(replace(LIMITS, s3_memory_max_bytes=20 * MIB), tmp_path), asyncio.Event()
 
@@ -150,6 +152,7 @@ async def test_no_request_stays_open_while_an_upload_of_unknown_size_pauses(kind
 
 @at("swift", "swift throttling")
 @pytest.mark.parametrize("kept_bytes", [0, swift.KEPT_MAX_BYTES], ids=["streamed", "kept"])
+@pytest.mark.release
 async def test_containers_that_were_deleted_are_made_again(kind, store, monkeypatch, kept_bytes):
     monkeypatch.setattr(swift, "KEPT_MAX_BYTES", kept_bytes)
     for size in (None, 5 * MIB):
@@ -161,6 +164,7 @@ async def test_containers_that_were_deleted_are_made_again(kind, store, monkeypa
 
 @at("swift")
 @pytest.mark.parametrize("listed", [[], [1], [2], [1, 2], [0, 2]])
+@pytest.mark.release
 async def test_segments_that_a_list_lacks_are_deleted_even_after_an_interruption(kind, listed):
     lagging = Answer(200, json.dumps([{"name": f"image/{index:08}"} for index in listed]))
     async with store_of(kind, replace(LIMITS, swift_segment_bytes=3)) as store:
@@ -173,10 +177,12 @@ async def test_segments_that_a_list_lacks_are_deleted_even_after_an_interruption
     assert await kind.everything() == []
 
 
-@at()
+@at(*MAIN)
 @pytest.mark.parametrize("certificate", KINDS)
+@pytest.mark.needs("openssl")
+@pytest.mark.release
 async def test_a_private_certificate_works_with_its_file_and_is_named_without(kind, tmp_path, certificate):
-    tls, trusted = certified(tmp_path, certificate)
+    tls, trusted = by_openssl(tmp_path, certificate)
     async with linked(kind.server.url, tls) as kind.link:
         async with store_of(kind, ca_file=trusted) as store:
             await round_trip(store, LARGE[:MIB])
@@ -188,6 +194,7 @@ async def test_a_private_certificate_works_with_its_file_and_is_named_without(ki
 
 @at("seaweed")
 @pytest.mark.parametrize("scheme", ["http", "https"])
+@pytest.mark.needs("tinyproxy")
 async def test_every_request_to_s3_uses_the_proxy(kind, tmp_path, monkeypatch, scheme):
     tls, trusted = certified(tmp_path)
     async with (
@@ -210,13 +217,13 @@ async def test_every_request_to_s3_uses_the_proxy(kind, tmp_path, monkeypatch, s
 @pytest.mark.parametrize(
     ("kind", "wrong", "named"),
     [
-        ("s3", {"bucket": "misspelt"}, "create the bucket misspelt"),
-        ("s3", {"region": "moon-1"}, "region"),
-        ("seaweed", {"access_key": "nobody"}, "InvalidAccessKeyId"),
-        ("seaweed", {"access_key": f"{ACCOUNT}:{READER}"}, "denies access"),
-        ("rgw", {"bucket": "misspelt"}, "create the bucket misspelt"),
-        ("rgw", {"access_key": f"{ACCOUNT}:{READER}"}, "denies access"),
-        ("swift", {"user": f"{ACCOUNT}:{READER}"}, "denies access"),
+        case("s3", {"bucket": "misspelt"}, "create the bucket misspelt"),
+        case("s3", {"region": "moon-1"}, "region"),
+        case("seaweed", {"access_key": "nobody"}, "InvalidAccessKeyId"),
+        case("seaweed", {"access_key": f"{ACCOUNT}:{READER}"}, "denies access"),
+        case("rgw", {"bucket": "misspelt"}, "create the bucket misspelt"),
+        case("rgw", {"access_key": f"{ACCOUNT}:{READER}"}, "denies access"),
+        case("swift", {"user": f"{ACCOUNT}:{READER}"}, "denies access"),
     ],
     indirect=["kind"],
 )

@@ -12,7 +12,7 @@ from tests.zonegw.stores.test_contract import LARGE, LIMITS, SMALL, broken, piec
 from zonegw.errors import BadRequest, DataUnavailable
 from zonegw.stores.opening import opened
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("kind", ["seaweed", "rgw"], indirect=True)]
+pytestmark = test_contract.at("s3", "seaweed", "rgw")
 kind, store = test_contract.kind, test_contract.store
 
 

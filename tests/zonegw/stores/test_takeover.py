@@ -33,7 +33,7 @@ from zonegw.blobs import keys
 from zonegw.cli.from_glance.translation import translated
 from zonegw.cli.main import main
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.needs("ceph", "glance", "openstack", "weed"), pytest.mark.timeout(600)]
 
 GATEWAY, GLANCE = "10.0.1.1", "10.0.1.9"
 HASHES = ("checksum", "os_hash_algo", "os_hash_value")
@@ -42,8 +42,6 @@ HASHES = ("checksum", "os_hash_algo", "os_hash_value")
 @pytest.fixture(scope="module")
 def site(tmp_path_factory, ceph, users, swift_server, seaweed_server):
     """The Glance of ams has all stores and records. That of lon has one store and short pages, and never changes."""
-    if not glance.is_installed():
-        pytest.skip("there is no Glance: make test-all installs it in .run")
     base, pool = tmp_path_factory.mktemp("takeover"), ceph.new_pool()
     owner, member = users.add_user("olga", "owners", "member"), users.add_user("max", "members", "member")
     users.add_user("mover", "movers", "admin", "service")
@@ -333,6 +331,7 @@ class CutOver:
                 assert ask("GET", f"images/{ids[kind]}/file") == self.before[kind][2], kind
 
 
+@pytest.mark.release
 async def test_two_regions_are_taken_over_and_one_goes_back_and_comes_again(site, tmp_path, caplog):
     caplog.set_level(logging.DEBUG, "zonegw")
     auth = (
@@ -388,6 +387,7 @@ async def killed_import(directory, proxy, stalls, is_under_way):
     proxy.stalls = None
 
 
+@pytest.mark.release
 async def test_a_killed_import_of_an_older_glance_with_other_project_ids_ends_as_a_whole_one(
     site, tmp_path, monkeypatch
 ):

@@ -11,13 +11,11 @@ from tests.harness.registry import registry
 from zonegw.cli.main import main
 from zonegw.stores.filesystem import FilesystemStore
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.needs("glance"), pytest.mark.timeout(600)]
 
 
 @pytest.fixture
 def server(tmp_path, monkeypatch):
-    if not glance.is_installed():
-        pytest.skip("there is no Glance: make test-all installs it in .run")
     with glance.glance(tmp_path, stores={}) as started:
         tenant = started.cloud()
         tenant["auth"]["token"] = "olga:owners:member,reader"

@@ -76,7 +76,7 @@ class S3Store:
             pieces = Pieces(passing, size)
             with await self._part(pieces, 0, size) as first:
                 if await pieces.more():
-                    upload = await self._begin(key)
+                    upload, _ = await self._begin(key)
                     tags = await self._put_parts(key, upload, first, pieces, size)
                     await pieces.check_end()
                     await self._complete(key, upload, tags, digests.size)
@@ -94,11 +94,12 @@ class S3Store:
     def _too_large(self) -> BodyTooLarge:
         return BodyTooLarge(f"store {self.name} takes no image of this size (limits.s3_part_bytes, s3_parts_max)")
 
-    async def _begin(self, key: str, attempts: int | None = None) -> str:
+    async def _begin(self, key: str, attempts: int | None = None) -> tuple[str, str]:
+        """The ID of a new upload, and the key as the server has understood it."""
         begun = await self._s3.xml(Request("POST", key, params={"uploads": ""}), "InitiateMultipartUpload", attempts)
         if not (upload := begun.findtext("{*}UploadId")):
             raise DataUnavailable(f"store {self.name} returned no ID for an upload")
-        return upload
+        return upload, begun.findtext("{*}Key") or key
 
     async def _put_parts(self, key: str, upload: str, part: Part, pieces: Pieces, size: int | None) -> list[str]:
         """Send `part` and all further ones, while the next is received; returns their ETags."""
@@ -204,12 +205,16 @@ class S3Store:
         key, attempts = self._probe, CHECK_ATTEMPTS
         await self.delete(key, attempts)
         await self.size(key)
+        upload, understood = await self._begin(key, attempts)
+        if understood.lstrip("/") != key:  # no list of this gateway would find its objects, nor this upload
+            await self._s3.document(Request("DELETE", key, params={"uploadId": upload}), attempts)
+            cause = f"S3 takes {key} for {understood!r:.200}: `endpoint` has the bucket, but `virtual_hosted` is false"
+            raise DataUnavailable(f"store {self.name} can't list its objects", cause=cause)
         with Part(None, ("md5", "sha256"), lambda: None) as part:
             # This order, since Swift keeps the parts of an object that a plain one replaces.
             await part.add(b"?")
             await self._put(key, part, {}, attempts)
             await part.add(b"?")  # with the same size, a refused completion would pass for a repeated one
-            upload = await self._begin(key, attempts)
             tag = await self._put(key, part, {"partNumber": "1", "uploadId": upload}, attempts)
             await self._complete(key, upload, [tag], part.size, attempts)
         async for _ in self.read(key, 0, part.size):

@@ -75,10 +75,22 @@ class S3Connection(Connection):
         details = [" ".join(pair) for pair in re.findall(r"<(Code|Message|Endpoint|RequestId)>([^<]{1,200})<", text)]
         if (region := answer.headers.get("x-amz-bucket-region")) not in (None, self._config.region):
             details.append(f"the bucket's region is {region}")
+        if answer.status == 403 and (answer.method == "HEAD" or "<Code>AccessDenied<" in text):
+            details.append(f"the request needs {_permission(answer.method, answer.url.query)}")
         cause = " · ".join([f"S3 answered {answer.status}", *details])
         if "<Code>NoSuchBucket<" in text:  # its 404 must not count as that of an object
-            return 400, f"{cause}; create the bucket {self._config.bucket}, or correct its name"
+            advice = f"create the bucket {self._config.bucket}, or correct its name, `endpoint` or `virtual_hosted`"
+            return 400, f"{cause}; {advice}"
         return 507 if FULL.search(text) else 503 if _AGAIN.search(text) else answer.status, cause
+
+
+def _permission(method: str, query: Mapping[str, str]) -> str:
+    """The action that a bucket's policy must allow for a request of a store."""
+    if method == "DELETE":
+        return "s3:AbortMultipartUpload" if "uploadId" in query else "s3:DeleteObject"
+    if method == "GET" and query:
+        return "s3:ListBucketMultipartUploads" if "uploads" in query else "s3:ListBucket"
+    return {"GET": "s3:GetObject", "HEAD": "s3:GetObject and s3:ListBucket"}.get(method, "s3:PutObject")
 
 
 def signed(

@@ -2,12 +2,14 @@
 
 import asyncio
 import json
+import re
 import time
 from dataclasses import asdict, replace
 from uuid import uuid4
 
 import pytest
 
+from chaos.checkout import ROOT
 from raftreg.settings import literal
 from tests.harness.gateway import running, until
 from tests.harness.private_ca import KINDS, by_openssl, certified
@@ -18,7 +20,9 @@ from tests.zonegw.stores.swift_server import ACCOUNT, READER
 from tests.zonegw.stores.test_contract import LARGE, LIMITS, MIB, REMOTE, SMALL, at, case, pieces, read, store_of
 from zonegw.errors import BodyTooLarge, DataUnavailable
 from zonegw.stores import checks, s3, swift
+from zonegw.stores.connection import Request
 from zonegw.stores.part_memory import PartMemory
+from zonegw.stores.s3_connection import S3Connection
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 kind, store = test_contract.kind, test_contract.store
@@ -231,6 +235,32 @@ async def test_a_check_names_a_wrong_setting(kind, wrong, named):
     async with store_of(kind, **wrong) as store:
         with pytest.raises(DataUnavailable, match=named):
             await store.check()
+
+
+@at("rgw")
+async def test_the_permissions_of_the_manual_suffice_and_a_check_names_one_that_is_missing(kind):
+    """This release of RGW may let a user read the objects that it wrote, whatever the policy says."""
+    actions = set(re.findall(r"s3:\w+", (ROOT / "docs/guide/stores.md").read_text()))
+    assert len(actions) == 6
+
+    async def allow(allowed):
+        statement = {
+            "Effect": "Allow", "Principal": {"AWS": [f"arn:aws:iam:::user/{READER}"]}, "Action": sorted(allowed),
+            "Resource": [f"arn:aws:s3:::{kind.container}{below}" for below in ("", "/*")],
+        }  # fmt: skip
+        policy = json.dumps({"Version": "2012-10-17", "Statement": [statement]}).encode()
+        owner = S3Connection(kind.config(), LIMITS)
+        await owner.document(Request("PUT", "", params={"policy": ""}, data=policy))
+        await owner.close()
+
+    async with store_of(kind, access_key=f"{ACCOUNT}:{READER}") as store:
+        for missing in sorted(actions - {"s3:GetObject"}):
+            await allow(actions - {missing})
+            with pytest.raises(DataUnavailable, match=rf"needs .*{missing}\b"):
+                await store.check()
+            await allow(actions)
+            await store.check()
+        await round_trip(store)
 
 
 @at(*REMOTE)

@@ -82,3 +82,10 @@ async def test_the_checks_of_several_gateways_do_not_disturb_each_other(kind):
         for _ in range(5):
             await asyncio.gather(*(one.check() for one in stores))
     assert await kind.everything() == []
+
+
+async def test_an_endpoint_that_ends_in_the_bucket_is_named_and_leaves_nothing(kind):
+    async with test_contract.store_of(kind, endpoint=f"{kind.link.url}/{kind.container}") as store:
+        with pytest.raises(DataUnavailable, match=r"`endpoint`|Key is not expected"):  # the latter is Swift's
+            await store.check()
+    assert await kind.everything() == []

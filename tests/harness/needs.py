@@ -9,6 +9,7 @@ directory of links, which changes with the test.
 
 import errno
 import os
+import re
 import shutil
 import sys
 import tempfile
@@ -48,19 +49,20 @@ FILES = {
     "schemathesis": setup.CONTRACT.stamp,
     "rabbitmq": Path(deps.rabbitmq_server() or deps.RABBITMQ_DIR / "rabbitmq-server"),
 }
-# An empty file of such a name hides the library from a child.
+# A link of such a name to an empty file hides the library from a child.
 LIBRARIES = {"ceph": LIBRBD}
 AS_ROOT = {"root", "small disks"}
 NO_ROOT = "root on Linux is needed"
 
-_ADVICE = "this test has not declared it, or it is not installed: see `needs` in docs/testing.md"
+_NAME = re.compile(r"\w[\w .+-]*")
+_ADVICE = "this test has not declared it by its name, or it is not installed: see `needs` in docs/testing.md"
 _hidden_path = os.environ.get(programs.HIDDEN_PATH) or programs.search_path()
 _links = None
 _declared = frozenset()
 
 
 def of(item):
-    return frozenset(name for mark in item.iter_markers("needs") for name in mark.args)
+    return [name for mark in item.iter_markers("needs") for name in mark.args]
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -75,10 +77,7 @@ def pytest_collectstart(collector):
     os.environ[programs.HIDDEN_PATH] = _hidden_path
     os.environ["PATH"] = str(_links)
     os.environ["LD_LIBRARY_PATH"] = os.pathsep.join(filter(None, [str(_links), os.environ.get("LD_LIBRARY_PATH")]))
-    _link(BASE)
-    (_links / "python3").symlink_to(os.path.realpath(sys.executable))
-    for library in LIBRARIES.values():
-        (_links / library).touch()
+    _show(frozenset())
     sys.addaudithook(_audit)
 
 
@@ -91,38 +90,41 @@ def pytest_collection_modifyitems(items):
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item):
-    global _declared
-    before, _declared = _declared, of(item)
-    for need in before - _declared:
-        for name in _names(_programs(need)):
-            (_links / name).unlink(missing_ok=True)
-        if need in LIBRARIES:
-            (_links / LIBRARIES[need]).touch()
-    for need in _declared - before:
-        _link(_programs(need))
-        if need in LIBRARIES:
-            (_links / LIBRARIES[need]).unlink()
-    if _declared & AS_ROOT and (sys.platform != "linux" or os.geteuid() != 0):
-        pytest.skip(NO_ROOT)
-    for need in sorted(_declared):
-        if missing := [names for names in _programs(need) if not any(map(shutil.which, names.split("|")))]:
-            pytest.skip(f"there is no {missing[0]}: make deps installs it")
-        if need in FILES and not FILES[need].exists():
-            pytest.skip(f"there is no {FILES[need].parent}: make deps test-all installs it")
+    if wrong := [need for need in of(item) if not isinstance(need, str) or not _NAME.fullmatch(need)]:
+        pytest.fail(f"needs({wrong[0]!r}): give each need as a name of its own, without a path", pytrace=False)
+    if (declared := frozenset(of(item))) != _declared:
+        _show(declared)
+    if reason := next(filter(None, map(_lack, sorted(declared))), None):
+        item.add_marker(pytest.mark.skip(reason))
+
+
+def _lack(need):
+    if need in AS_ROOT and (sys.platform != "linux" or os.geteuid() != 0):
+        return NO_ROOT
+    if need in FILES and not FILES[need].exists():
+        return f"there is no {FILES[need].parent}: run make deps test-all"
+    if missing := [names for names in _programs(need) if not any(map(shutil.which, names.split("|")))]:
+        return f"there is no program {missing[0]}: run make deps, or correct the name in `needs`"
+    return None
 
 
 def _programs(need):
     return PROGRAMS.get(need, (need,))
 
 
-def _names(wanted):
-    return [name for names in wanted for name in names.split("|")]
-
-
-def _link(wanted):
-    for name in _names(wanted):
-        if found := shutil.which(name, path=_hidden_path):
-            (_links / name).symlink_to(os.path.abspath(found))
+def _show(declared):
+    """Change the directory. Servers that run meanwhile keep the links that stay."""
+    global _declared
+    _declared = declared
+    names = {*BASE, *(name for need in declared for names in _programs(need) for name in names.split("|"))}
+    wanted = {name: os.path.abspath(found) for name in names if (found := shutil.which(name, path=_hidden_path))}
+    wanted |= {library: os.devnull for need, library in LIBRARIES.items() if need not in declared}
+    wanted["python3"] = os.path.realpath(sys.executable)
+    present = set(os.listdir(_links))
+    for name in present - wanted.keys():
+        (_links / name).unlink()
+    for name in wanted.keys() - present:
+        (_links / name).symlink_to(wanted[name])
 
 
 def _is_hidden(program):
@@ -140,5 +142,5 @@ def _audit(event, arguments):
         found = program if os.sep in program else shutil.which(program, path=path)
         if found is None or _is_hidden(Path(found)):
             raise FileNotFoundError(errno.ENOENT, _ADVICE, program)
-    elif event == "ctypes.dlopen" and arguments[0] not in (None, *(LIBRARIES.get(need) for need in _declared)):
+    elif event == "ctypes.dlopen" and arguments[0] not in (None, "libc.so.6", *map(LIBRARIES.get, _declared)):
         raise FileNotFoundError(errno.ENOENT, _ADVICE, arguments[0])

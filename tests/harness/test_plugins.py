@@ -133,6 +133,23 @@ def test_missing(use):
 
 
 @pytest.mark.slow
+def test_a_slip_in_a_declaration_harms_no_file_and_no_other_test(tmp_path):
+    (program := tmp_path / "program").touch(0o755)
+    tests = f"""
+import subprocess, pytest
+WRONG = [[{str(program)!r}], ["../program"], [["sh", "cat"]]]
+HARMLESS = [["sh"], ["python3", "python3"], []]
+@pytest.mark.parametrize("_", [pytest.param(0, marks=pytest.mark.needs(*one)) for one in WRONG + HARMLESS])
+def test_it(_):
+    subprocess.run(["sh", "-c", "python3 --version"], check=True)
+"""
+    output = outcome(tmp_path, tests)
+    assert re.search("3 passed, .*3 errors", output)
+    assert "give each need as a name of its own, without a path" in output
+    assert program.exists()
+
+
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has /proc")
 def test_the_cost_of_a_test_includes_its_children_whether_they_have_ended_or_not(tmp_path):
     tests = """

@@ -17,6 +17,7 @@ from raftreg import config
 from raftreg.backup import create as backup
 from raftreg.cli.main import main as raftreg
 from raftreg.client.client import Client
+from tests.harness.registry import free_ports
 from tests.raftreg.backup.test_backup import fill
 from zonegw.cli.main import main as zonegw
 
@@ -251,10 +252,11 @@ def test_an_address_in_use_is_named(here: Path, capfd: pytest.CaptureFixture[str
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         assert f"127.0.0.1:{port}" in check("serve --config X", gateway(port=port), capfd, zonegw)
-        for name, listener in (("raft", ':9"'), ("api", ':10"')):
+        (free,) = free_ports(1)  # only root could listen on the ports of the example
+        for name, raft, api in (("raft", port, free), ("api", free, port)):
             shutil.copytree("good", name)
             file = Path(name, "a", "raftreg.toml")
-            file.write_text(file.read_text().replace(listener, f':{port}"'))
+            file.write_text(file.read_text().replace(':9"', f':{raft}"').replace(':10"', f':{api}"'))
             assert f"127.0.0.1:{port}" in check("serve X", f"{name}/a", capfd, raftreg)
 
 

@@ -13,7 +13,7 @@ from raftreg.listeners.monitoring import PROBE_PATHS
 from raftreg.listeners.request_log import CURRENT_ID, given_id, notes_of, request_id
 from raftreg.listeners.shares import Shares
 from raftreg.listeners.turns import Turns
-from zonegw.api.context import IDENTITY, IS_STALE, WAIT_S, Links
+from zonegw.api.context import IDENTITY, IS_STALE, LEADER_CURSOR, WAIT_S, Links
 from zonegw.api.cors import Cors
 from zonegw.api.discovery import CURRENT, SUPPORTED
 from zonegw.api.monitoring import OPERATORS_ROUTES, Monitored, is_from_this_machine
@@ -114,7 +114,7 @@ class ImagesAdmission(Admission):
         headers["x-openstack-request-id"] = request_id(request)
         headers["X-Zonegw-State"] = status.state
         headers["X-Zonegw-Staleness"] = "unknown" if staleness is None else f"{staleness:.3f}"
-        headers[REVISION] = status.cursor()
+        headers[REVISION] = kept.get(LEADER_CURSOR) or status.cursor()
         if _IS_CACHED in kept:
             headers[IDENTITY_HEADER] = "cached"
         if kept.get(IS_STALE):

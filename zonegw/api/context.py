@@ -32,6 +32,8 @@ IDENTITY = web.RequestKey("identity", Identity)
 BASE_URL = web.RequestKey("base_url", str)
 # The answer is from a gateway that can't reach a majority of its group.
 IS_STALE = web.RequestKey("is_stale", bool)
+# The feed position of a group's leader when it answered about this request. The gateway's own may lag.
+LEADER_CURSOR = web.RequestKey("leader_cursor", str)
 DECODING = web.AppKey("decoding", Decoding)
 # A long list is sent in pieces of this size and one image more.
 _PIECE_BYTES = 1 << 16

@@ -20,6 +20,7 @@ from raftreg.listeners.admission import Admission
 from raftreg.listeners.answers import Answers
 from raftreg.listeners.pace import incoming
 from raftreg.listeners.request_log import given_id, note
+from zonegw.api.admission import REVISION
 from zonegw.api.data_transfer import PIECE_BYTES
 from zonegw.blobs.checks import Copy
 from zonegw.config.limits import Limits
@@ -45,18 +46,23 @@ _DELETED_MAX = 4096
 
 def build_group_app(
     routes: list[web.RouteDef], forwarded: Mapping[str, web.Application], replica: Replica, limits: Limits,
-    answers: Answers,
+    answers: Answers, cursor: Callable[[], str],
 ) -> web.Application:  # fmt: skip
-    """The application, with the routes of `PeerHandlers` and the applications for forwarded requests by prefix."""
+    """The application, with the routes of `PeerHandlers` and the applications for forwarded requests by prefix.
+
+    Answers have this gateway's feed position `cursor()`, which a follower passes on to the client of a write.
+    """
 
     @web.middleware
     async def answer(request: web.Request, handler: Handler) -> web.StreamResponse:
         try:
             _check_caller(request, replica)
-            return await handler(request)
+            response = await handler(request)
         except GatewayError as error:
             note(request, code=error.code, reason=str(error))
             return web.Response(status=error.http_status, text=str(error))
+        response.headers[REVISION] = cursor()
+        return response
 
     admission = Admission("group", answers, reads=(TOKENS_PATH, STEPS_PATH + "/{kind}", COPIES_PATH + "/{store}"))
     app = admission.application(answer, body_max_bytes=limits.json_body_max_bytes)

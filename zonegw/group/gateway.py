@@ -132,7 +132,9 @@ class GroupGateway:
         )  # fmt: skip
         routes = handlers.routes() + self.fitness.routes() + CacheHandlers(self.machine.cache, limits).routes()
         routes += self._leader.routes()
-        app = build_group_app(routes, forwarded, self.replica, limits, listeners.answers)
+        app = build_group_app(
+            routes, forwarded, self.replica, limits, listeners.answers, lambda: self.roles.current.core.status.cursor()
+        )
         app.on_shutdown.append(handlers.break_off_copies)
         assert self._rules.api_listen is not None
         await listeners.listen(

@@ -10,6 +10,7 @@ import asyncio
 from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import nullcontext, suppress
+from contextvars import ContextVar
 from enum import Enum, auto
 from functools import partial
 from typing import TypeVar
@@ -22,7 +23,8 @@ from raftreg.listeners.request_log import CURRENT_ID, note, request_id
 from raftreg.raft.clock import now
 from zonegw.access.identity import Identity
 from zonegw.api import data_transfer
-from zonegw.api.context import BASE_URL, IDENTITY, WAIT_S, Links, whole_body
+from zonegw.api.admission import REVISION
+from zonegw.api.context import BASE_URL, IDENTITY, LEADER_CURSOR, WAIT_S, Links, whole_body
 from zonegw.api.data_transfer import received
 from zonegw.api.refusals import message_in
 from zonegw.blobs.steps import Body, declared_body
@@ -50,6 +52,8 @@ _OF_CONNECTION = frozenset({
     "content-length",
 })  # fmt: skip
 _NOT_FORWARDED = _OF_CONNECTION | {"x-auth-token", "x-service-token", ORIGIN_HEADER.lower()}
+# The write for which this task asks the leader.
+_WRITE: ContextVar[web.Request | None] = ContextVar("write", default=None)
 
 
 class Kind(Enum):
@@ -181,6 +185,7 @@ class Router:
             return await self._reads.serve(request, lambda core: surface.handle(core, place, request))
         if kind is Kind.LOCAL:
             return await surface.handle(self._roles.current.core, place, request)
+        _WRITE.set(request)
         kind = await self._by_body(kind, request)
         if kind in (Kind.UPLOAD, Kind.IMPORT) and self._replica.lacks_majority:
             await self._replica.caught_up()  # refused as soon as any other write
@@ -249,6 +254,8 @@ class Router:
             raise OutcomeUnknown(text, cause=away.cause) from None
         if answer.status == MISDIRECTED:
             raise _Misdirected
+        if (write := _WRITE.get()) is not None and REVISION in answer.headers:
+            write[LEADER_CURSOR] = answer.headers[REVISION]
         return answer
 
     async def _forward(self, prefix: str, request: web.Request, has_data: bool, leader: str) -> web.StreamResponse:

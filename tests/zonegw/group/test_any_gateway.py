@@ -59,6 +59,31 @@ async def test_a_follower_that_has_not_applied_a_write_yet_waits_for_it(three: G
 
 
 @pytest.mark.slow
+async def test_a_follower_that_lags_answers_no_write_with_an_earlier_revision(tmp_path, cluster):
+    async def revision(name, method, path, status, **options):
+        async with three[name].ask(method, path, **options) as answer:
+            assert answer.status == status
+            return [*map(int, answer.headers["X-Zonegw-Revision"].split("."))]
+
+    async with group(tmp_path / "fra", registry=cluster) as three:
+        image = await three["a"].create(**FORMATS)
+        await three["c"].get(image["self"])
+        link = three.gateway("c").replica.links._peers["a"].inbound
+        link.transport.pause_reading()
+        lagging, leader = (three.gateway(name).roles.current.core.status for name in "ca")
+        await three["a"].create()
+        await until(lambda: leader.cursor() != lagging.cursor(), "the leader to be ahead")
+        for method, path, status, options in (
+            ("PUT", image["file"], 204, {"data": b"data", "headers": OCTETS}),
+            ("DELETE", image["self"], 204, {}),
+            ("DELETE", image["self"], 404, {}),
+        ):
+            before = await revision("b", "GET", "/v2/images", 200)
+            assert await revision("c", method, path, status, **options) >= before
+        link.transport.resume_reading()
+
+
+@pytest.mark.slow
 async def test_a_follower_answers_as_the_leader_does(three: Group) -> None:
     image = await three["a"].create_active(b"data", name="ü")
     queued = await three["a"].create(**FORMATS)

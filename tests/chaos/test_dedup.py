@@ -56,6 +56,7 @@ def test_a_disk_that_loses_power_keeps_only_what_was_synced(tmp_path):
 
 @pytest.mark.exhaustive
 @pytest.mark.timeout(1200)
+@pytest.mark.needs("cc", "haproxy", "small disks", "toxiproxy", "weed")
 def test_every_fault_once_loses_no_backup(tmp_path):
     plan = Plan(tmp_path / "run", SEED, 30.0, [*FAULTS.values()], [Dedup], SHAPE, each_once=True)
     checks = asyncio.run(run(plan, made_by=DedupCluster)).checks

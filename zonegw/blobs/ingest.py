@@ -11,13 +11,15 @@ Between the two steps no leader is needed. Data of a block that fails become gar
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Any, Protocol
 
 import msgspec
 
 from zonegw.blobs import leases
 from zonegw.blobs.dedup import writer
-from zonegw.blobs.dedup.steps import BeginManifest, FinishManifest
+from zonegw.blobs.dedup.known import Relatives
+from zonegw.blobs.dedup.steps import BeginManifest, FinishManifest, add_parent
 from zonegw.blobs.ledger.arrivals import Ticket, gateway_of
 from zonegw.blobs.steps import Ask, Result, Step
 from zonegw.blobs.stores import OwnStores
@@ -119,8 +121,10 @@ class Arrival:
         if plan is None:
             return await own.write(own.get(store), key, body, size, caller)
         shelf, reserve_bytes = own.shelves[store], self._holder.limits.disk_reserve_bytes
-        written = await writer.write(shelf, own.scratch, plan.description, plan.parents, body, reserve_bytes)
-        await self._ask(FinishManifest(self.ticket, store, written.size, written.stored_bytes))
+        entries = own.relatives(store, plan.description.owner, plan.description.server)
+        relatives = Relatives(entries, partial(add_parent, self._ask, self.ticket, store))
+        written = await writer.write(shelf, own.scratch, plan.description, plan.parents, body, reserve_bytes, relatives)
+        await self._ask(FinishManifest(self.ticket, store, written.size, written.stored_bytes, written.samples))
         return Stored(key, written.size, written.md5, written.sha512, store)
 
     async def _admitted(self, body: AsyncIterator[bytes], allowance: Allowance | None) -> AsyncIterator[bytes]:

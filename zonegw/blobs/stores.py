@@ -7,16 +7,16 @@ gets no new data, but its data are still read and deleted. Staged data are alway
 import asyncio
 import logging
 import socket
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping
 from contextlib import aclosing, asynccontextmanager
 from functools import lru_cache, partial
 from typing import Any, Protocol, cast
 
 from zonegw.blobs import keys
 from zonegw.blobs.data import Data
-from zonegw.blobs.dedup.known import Known, known_from
+from zonegw.blobs.dedup.known import Known, Relatives, known_from
 from zonegw.blobs.dedup.manifest import Manifest
-from zonegw.blobs.dedup.parents import parents_of
+from zonegw.blobs.dedup.parents import may_build_on, parents_of, relatives_of
 from zonegw.blobs.dedup.shelf import KINDS, Place, Shelf
 from zonegw.blobs.ledger import manifests
 from zonegw.config.gateway import Config
@@ -144,8 +144,17 @@ class OwnStores:
         if rows is None or not (parents := parents_of(rows(), self.zone, name, image)):
             yield None
             return
-        async with known_from(self.shelves[name], self.scratch, parents) as known:
+
+        async def admit(uuid: str, key: str) -> bool:
+            return may_build_on(rows(), self.zone, name, image["owner"], uuid, key)
+
+        relatives = Relatives(self.relatives(name, image["owner"], image["properties"].get("instance_uuid")), admit)
+        async with known_from(self.shelves[name], self.scratch, parents, relatives) as known:
             yield known
+
+    def relatives(self, name: str, owner: str | None, server: str | None) -> Iterable[list[tuple[str, bytes]]]:
+        """The entries of `Relatives` for an image in a store."""
+        return () if self._rows is None else relatives_of(self._rows, name, owner, server)
 
     async def write(
         self, store: DataStore, key: str, body: AsyncIterator[bytes], size: int | None, caller: str

@@ -2,16 +2,20 @@
 
 import logging
 import struct
-from collections.abc import AsyncIterator, Iterable, Sequence
+from bisect import bisect_right
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.chunks import Entry, in_thread
 from zonegw.blobs.dedup.layout import Index, Slots
 from zonegw.blobs.dedup.manifest import Address, Manifest, chunks_at
+from zonegw.blobs.dedup.samples import SAMPLE_BYTES
 from zonegw.blobs.dedup.scratch import Tables, on_disk
 from zonegw.blobs.dedup.shelf import Shelf
+from zonegw.blobs.ledger import series
 from zonegw.errors import DataUnavailable
 
 logger = logging.getLogger(__name__)
@@ -20,8 +24,14 @@ logger = logging.getLogger(__name__)
 _AHEAD_BYTES = 2 << 30
 # Packs whose slots in the table are remembered, since parents share most of theirs.
 _REMEMBERED_MAX = 256
+# Relatives that one image tries to make its parents. Each costs the reading of its indexes.
+_ADOPTIONS_MAX = 8
 _RECORD = struct.Struct("<32s24sH")
-_SCHEMA = "CREATE TABLE chunks (digest BLOB PRIMARY KEY, address BLOB) WITHOUT ROWID"
+_SCHEMA = (
+    "CREATE TABLE chunks (digest BLOB PRIMARY KEY, address BLOB) WITHOUT ROWID; "
+    "CREATE TABLE relatives (number INTEGER PRIMARY KEY, entry TEXT); "
+    "CREATE TABLE samples (sample BLOB PRIMARY KEY, number INTEGER) WITHOUT ROWID"
+)
 # Records go in and out as one string, because each row would wait for the interpreter's lock.
 _EACH = "WITH RECURSIVE each(at) AS (SELECT 1 UNION ALL SELECT at + ?2 FROM each WHERE at + ?2 <= length(?1)) "
 _ADD = _EACH + "INSERT OR {} INTO chunks SELECT substr(?1, at, 32), substr(?1, at + 32, 26) FROM each"
@@ -29,16 +39,72 @@ _FIND = (
     _EACH + "SELECT group_concat(hex(digest) || hex(address), '') FROM each CROSS JOIN chunks"
     " ON digest = substr(?1, at, 32)"
 )
+_ADD_SAMPLES = _EACH + "INSERT OR IGNORE INTO samples SELECT substr(?1, at, ?2), last_insert_rowid() FROM each"
+_CLOSEST = (
+    _EACH + "SELECT number, entry FROM each CROSS JOIN samples ON sample = substr(?1, at, ?2)"
+    " CROSS JOIN relatives USING (number) GROUP BY number ORDER BY count(*) DESC, number LIMIT 1"
+)
+
+
+class Relatives(NamedTuple):
+    """Images that become parents if the new one has their samples. `entries` are those of a series with their samples,
+    some at a time. `admit` takes a UUID and a key, and returns whether the new image may build on them from now on."""
+
+    entries: Iterable[list[tuple[str, bytes]]]
+    admit: Callable[[str, str], Awaitable[bool]]
 
 
 class Known:
     """For one task at a time. What can't be read of a parent is unknown."""
 
-    def __init__(self, shelf: Shelf, tables: Tables, parents: list[Manifest]) -> None:
-        self._shelf, self._tables = shelf, tables
-        self._next_pages = dict.fromkeys(parents, 0)
+    def __init__(self, shelf: Shelf, tables: Tables, relatives: Relatives | None) -> None:
+        self._shelf, self._tables, self._relatives = shelf, tables, relatives
+        self._next_pages: dict[Manifest, int] = {}
+        # The position at which each became a parent.
+        self._since: dict[Manifest, int] = {}
+        self.adoptions_left = 0
         self._listed: dict[bytes, Slots] = {}
         self._position = 0
+
+    async def add_parent(self, key: str) -> None:
+        try:
+            if (parent := await Manifest.open(self._shelf, key)) is not None:
+                self._next_pages[parent] = bisect_right(parent.description.ends, self._position - _AHEAD_BYTES)
+                self._since[parent] = self._position
+        except DataUnavailable as error:
+            _passed_over(key, error)
+
+    async def learn_relatives(self) -> None:
+        for entries in self._relatives.entries if self._relatives else ():
+            await on_disk(self._note_samples, entries)
+
+    def _note_samples(self, entries: list[tuple[str, bytes]]) -> None:
+        for entry, samples in entries:
+            if samples:
+                self._tables.run("INSERT INTO relatives VALUES (NULL, ?)", entry)
+                self._tables.run(_ADD_SAMPLES, samples, SAMPLE_BYTES)
+                self.adoptions_left = _ADOPTIONS_MAX
+
+    async def with_relatives(self, digests: list[bytes], found: dict[bytes, Address]) -> dict[bytes, Address]:
+        """`found`, which is the result of `find`, after the relatives with samples among the other digests have become
+        parents."""
+        while self._relatives and self.adoptions_left:
+            unknown = b"".join(digest[:SAMPLE_BYTES] for digest in digests if digest not in found)
+            if not (entry := await on_disk(self._take_closest, unknown)):
+                break
+            self.adoptions_left -= 1
+            uuid, key = series.image_of(entry)
+            if await self._relatives.admit(uuid, key):
+                await self.add_parent(key)
+                await self.advance(0)
+                found = await on_disk(self.find, digests)
+        return found
+
+    def _take_closest(self, samples: bytes) -> str | None:
+        for number, entry in self._tables.run(_CLOSEST, samples, SAMPLE_BYTES):
+            self._tables.run("DELETE FROM relatives WHERE number = ?", number)
+            return str(entry)
+        return None
 
     async def advance(self, size: int) -> None:
         """So many further bytes of the image will be looked for."""
@@ -47,7 +113,7 @@ class Known:
             ends = parent.description.ends
             try:
                 while (number := self._next_pages[parent]) < len(ends):
-                    if number and ends[number - 1] > 2 * self._position + _AHEAD_BYTES:
+                    if number and ends[number - 1] > 2 * self._position - self._since[parent] + _AHEAD_BYTES:
                         break
                     await self._learn(await parent.page(number))
                     self._next_pages[parent] += 1
@@ -89,8 +155,9 @@ class Known:
     async def has(self, entries: Sequence[Entry]) -> list[bool]:
         """Which of the image's next chunks are known."""
         await self.advance(sum(entry.size for entry in entries))
-        found = await on_disk(self.find, [entry.digest for entry in entries])
-        return [entry.digest in found for entry in entries]
+        digests = [entry.digest for entry in entries]
+        found = await self.with_relatives(digests, await on_disk(self.find, digests))
+        return [digest in found for digest in digests]
 
     async def read(self, entries: Sequence[Entry]) -> list[bytes | None]:
         """The verified data of chunks; None for those that are unknown, or can't be read now."""
@@ -103,18 +170,17 @@ class Known:
 
 
 @asynccontextmanager
-async def known_from(shelf: Shelf, directory: Path, parents: Iterable[str]) -> AsyncIterator[Known]:
+async def known_from(
+    shelf: Shelf, directory: Path, parents: Iterable[str], relatives: Relatives | None = None
+) -> AsyncIterator[Known]:
     """The chunks of the manifests with these keys, in a table in `directory`."""
-    manifests = []
-    for key in parents:
-        try:
-            if (manifest := await Manifest.open(shelf, key)) is not None:
-                manifests.append(manifest)
-        except DataUnavailable as error:
-            _passed_over(key, error)
     tables = Tables(directory, _SCHEMA)
     try:
-        yield Known(shelf, tables, manifests)
+        known = Known(shelf, tables, relatives)
+        for key in parents:
+            await known.add_parent(key)
+        await known.learn_relatives()
+        yield known
     finally:
         await in_thread(tables.close)
 

@@ -4,7 +4,7 @@ They are the project's own, or can be downloaded by every project. So neither th
 anything about the data of another project.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from itertools import islice
 from typing import Any
@@ -20,6 +20,8 @@ from zonegw.stores.interface import is_key
 _OF_SERVER, _OF_PROJECT = 2, 3
 # Of a series. Some of its images may be unfinished, or another project's by now.
 _SEARCHED_MAX = 32
+# A week's backups of a thousand servers. Their samples take up to 20 MiB of a temporary table.
+_RELATIVES_MAX, _RELATIVES_AT_ONCE = 8192, 128
 
 
 def entries_of(manifest: Description) -> list[str]:
@@ -31,26 +33,53 @@ def entries_of(manifest: Description) -> list[str]:
 
 
 def parents_of(read: Txn, zone: str, store: str, image: Mapping[str, Any]) -> list[str]:
-    """The keys of the server's nearest images in the store; else of its base image and the project's nearest."""
+    """The keys of the server's nearest images in the store, and of its base image if it was rebuilt since; else of its
+    base image and the project's nearest."""
     owner, properties = image.get("owner"), image.get("properties") or {}
 
-    def stored(uuid: str) -> list[str]:
-        if (other := _usable(read, uuid, owner)) is None:
-            return []
-        here = (at for at in other["locations"] if at["zone"] == zone and is_key(at["key"]))
-        owned = (at["key"] for at in here if owners.owns(read, other, at))
-        return [key for key in owned if manifests.is_written(read, store, key)]
-
-    def nearest(count: int, server: str | None) -> list[str]:
+    def nearest(count: int, server: str | None) -> list[tuple[str, str]]:
         near = islice(series.around(read, series.name(store, owner, server), image["created_at"]), _SEARCHED_MAX)
-        return list(islice((key for uuid, key in near if key in stored(owners.owner(read, key) or uuid)), count))
+        return list(islice((found for found in near if may_build_on(read, zone, store, owner, *found)), count))
 
-    if (server := properties.get("instance_uuid")) and (siblings := nearest(_OF_SERVER, server)):
-        return siblings
+    base_ref = properties.get("base_image_ref") or ""
     base: list[str] = []
     with suppress(ValueError):  # no UUID
-        base = stored(properties.get("base_image_ref") or "")
-    return list(dict.fromkeys(base + nearest(_OF_PROJECT, None)))
+        base = _stored(read, zone, store, owner, base_ref)
+    if (server := properties.get("instance_uuid")) and (near := nearest(_OF_SERVER, server)):
+        last = _usable(read, near[0][0], owner)
+        if last is not None and last["properties"].get("base_image_ref") == base_ref:
+            base = []
+    else:
+        near = nearest(_OF_PROJECT, None)
+    return list(dict.fromkeys(base + [key for _, key in near]))
+
+
+def relatives_of(
+    rows: Callable[[], Txn], store: str, owner: str | None, server: str | None
+) -> Iterator[list[tuple[str, bytes]]]:
+    """For the first image of a server: the project's latest entries with their samples, some at a time. The server may
+    have been restored from one of them."""
+    if not server or series.latest(rows(), series.name(store, owner, server), None, 1):
+        return
+    before = None
+    for _ in range(_RELATIVES_MAX // _RELATIVES_AT_ONCE):
+        if not (found := series.latest(rows(), series.name(store, owner, None), before, _RELATIVES_AT_ONCE)):
+            return
+        before = found[-1][0]
+        yield found
+
+
+def may_build_on(read: Txn, zone: str, store: str, project: str | None, uuid: str, key: str) -> bool:
+    """Whether an image of the project may have the one of this entry as a parent."""
+    return key in _stored(read, zone, store, project, owners.owner(read, key) or uuid)
+
+
+def _stored(read: Txn, zone: str, store: str, project: str | None, uuid: str) -> list[str]:
+    if (other := _usable(read, uuid, project)) is None:
+        return []
+    here = (at for at in other["locations"] if at["zone"] == zone and is_key(at["key"]))
+    owned = (at["key"] for at in here if owners.owns(read, other, at))
+    return [key for key in owned if manifests.is_written(read, store, key)]
 
 
 def _usable(read: Txn, uuid: str, project: str | None) -> Image | None:

@@ -5,13 +5,13 @@ from typing import ClassVar
 import msgspec
 
 from zonegw.blobs.dedup.layout import Description
-from zonegw.blobs.dedup.parents import entries_of, parents_of
-from zonegw.blobs.ledger import arrivals, manifests
+from zonegw.blobs.dedup.parents import entries_of, may_build_on, parents_of
+from zonegw.blobs.ledger import arrivals, manifests, series
 from zonegw.blobs.ledger.arrivals import Ticket
-from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
+from zonegw.blobs.steps import FINISH_PATIENCE_S, Ask, Handlers, Step
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store, Txn
-from zonegw.errors import LeaseLost
+from zonegw.errors import GatewayError, LeaseLost
 from zonegw.records import UploadRow
 
 
@@ -31,6 +31,23 @@ class BeginManifest(Step[Plan | None]):
     store: str
 
 
+class AddParent(Step[bool]):
+    """An arrival has met samples of the image with this UUID and key. True: it is one of its parents now."""
+
+    ticket: Ticket
+    store: str
+    uuid: str
+    key: str
+
+
+async def add_parent(ask: Ask, ticket: Ticket, store: str, uuid: str, key: str) -> bool:
+    """The upload goes on without the parent if there is no leader, or one of an earlier release."""
+    try:
+        return await ask(AddParent(ticket, store, uuid, key))
+    except GatewayError:
+        return False
+
+
 class FinishManifest(Step[None]):
     patience_s: ClassVar[float] = FINISH_PATIENCE_S
 
@@ -38,6 +55,7 @@ class FinishManifest(Step[None]):
     store: str
     size: int
     stored_bytes: int
+    samples: bytes = b""
 
 
 class NoteSuspects(Step[None]):
@@ -52,7 +70,12 @@ class ManifestSteps:
         self._store, self._catalogue, self._zone = store, catalogue, zone
 
     def handlers(self) -> Handlers:
-        return {BeginManifest: self._begin, FinishManifest: self._finish, NoteSuspects: self._note}
+        return {
+            BeginManifest: self._begin,
+            AddParent: self._add_parent,
+            FinishManifest: self._finish,
+            NoteSuspects: self._note,
+        }
 
     async def _begin(self, step: BeginManifest) -> Plan | None:
         arrival, key = _held(self._store.read(), step.ticket), step.ticket.key
@@ -68,12 +91,22 @@ class ManifestSteps:
             # Another zone may send a key a second time.
             return Plan(description, row.parents) if manifests.is_writing(txn, key, row) else None
 
+    async def _add_parent(self, step: AddParent) -> bool:
+        with self._store.transaction() as txn:
+            image = self._catalogue.get(txn, _held(txn, step.ticket)["uuid"])
+            if image is None or not may_build_on(txn, self._zone, step.store, image["owner"], step.uuid, step.key):
+                return False
+            return manifests.add_parent(txn, step.ticket.key, step.key)
+
     async def _finish(self, step: FinishManifest) -> None:
         with self._store.transaction() as txn:
-            _held(txn, step.ticket)
+            arrival = _held(txn, step.ticket)
             manifests.written(txn, step.store, step.ticket.key, step.size, step.stored_bytes)
             if not manifests.is_written(txn, step.store, step.ticket.key):
                 raise LeaseLost
+            image, row = self._catalogue.get(txn, arrival["uuid"]), manifests.get(txn, step.ticket.key)
+            if step.samples and image is not None and row is not None:
+                series.put_samples(txn, series.name(step.store, image["owner"], None), row.entries, step.samples)
 
     async def _note(self, step: NoteSuspects) -> None:
         with self._store.transaction() as txn:

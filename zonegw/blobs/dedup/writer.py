@@ -12,9 +12,10 @@ from blake3 import blake3
 
 from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.chunks import ZEROS, Chunk, Cutter, compress
-from zonegw.blobs.dedup.known import Known, known_from
+from zonegw.blobs.dedup.known import Known, Relatives, known_from
 from zonegw.blobs.dedup.layout import HOLE, RUN, Description
 from zonegw.blobs.dedup.manifest import Address
+from zonegw.blobs.dedup.samples import Sampler
 from zonegw.blobs.dedup.scratch import Draft, on_disk
 from zonegw.blobs.dedup.shelf import Shelf, together
 from zonegw.database.store import free_bytes
@@ -36,16 +37,17 @@ class Written(NamedTuple):
     md5: str
     sha512: str
     stored_bytes: int
+    samples: bytes = b""
 
 
 async def write(
     shelf: Shelf, directory: Path, description: Description, parents: list[str], body: AsyncIterator[bytes],
-    reserve_bytes: int = 0,
+    reserve_bytes: int = 0, relatives: Relatives | None = None,
 ) -> Written:  # fmt: skip
     """Store `body` under the key `description.id`. The manifests with the keys `parents` must stay until this returns.
     Temporary files go to `directory`, whose disk has `reserve_bytes` for the database. What a failure leaves is
     collected. Raises StorageFull, DataUnavailable, and errors of `body`."""
-    async with known_from(shelf, directory, parents) as known:
+    async with known_from(shelf, directory, parents, relatives) as known:
         writer = _Writer(shelf, directory, description, known, reserve_bytes)
         shelf.writers += 1
         try:
@@ -89,7 +91,7 @@ class _Writer:
     ) -> None:
         self._shelf, self._directory, self._description, self._known = shelf, directory, description, known
         self._reserve_bytes = reserve_bytes
-        self._cutter = Cutter()
+        self._cutter, self._sampler = Cutter(), Sampler()
         self._pages = _Pages(Draft(directory, bytes.fromhex(description.id)))
         # The last pack is being filled. One more may be on its way to the store.
         self._packs: deque[Draft] = deque()
@@ -117,25 +119,29 @@ class _Writer:
             await digested(*digesting.popleft())
         description.ends, description.sha512 = self._pages.ends, sha512.hexdigest()
         self._stored_bytes += await self._pages.draft.store(self._shelf, description)
-        return Written(description.size, md5.hexdigest(), description.sha512, self._stored_bytes)
+        samples = self._sampler.samples() if description.server else b""
+        return Written(description.size, md5.hexdigest(), description.sha512, self._stored_bytes, samples)
 
     def _batch_bytes(self) -> int:
         return min(max(_PENDING_BYTES // 4 // self._shelf.writers, _BATCH_MIN_BYTES), _BATCH_MAX_BYTES)
 
     async def _take(self, batch: list[bytes]) -> None:
         if waiting := await on_disk(self._cut, batch):
-            await together(map(self._verify, self._unverified(waiting[1])))
-            await on_disk(self._append, *waiting)
+            chunks, found = waiting
+            found = await self._known.with_relatives([chunk.digest for chunk in chunks], found)
+            await together(map(self._verify, self._unverified(found)))
+            await on_disk(self._append, chunks, found)
         while len(self._packs) > 1:
             await self._stored()
             self._storing = asyncio.create_task(self._store_pack(self._packs.popleft()))
             await asyncio.sleep(0)  # a task that has begun closes its pack also when it is cancelled
 
     def _cut(self, batch: list[bytes]) -> tuple[list[Chunk], dict[bytes, Address]] | None:
-        """Append the batch's chunks; or return them with their addresses, if a pack must be verified first."""
+        """Append the batch's chunks; or return them with their addresses, if a pack must be verified first, or a
+        relative may have them."""
         chunks = self._cutter.take(batch)
         found = self._known.find(chunk.digest for chunk in chunks)
-        if self._unverified(found):
+        if self._known.adoptions_left or self._unverified(found):
             return chunks, found
         self._append(chunks, found)
         return None
@@ -162,6 +168,8 @@ class _Writer:
                 if pack.size >= pack_bytes or pack.slots >= _PACK_SLOTS:
                     self._begin_pack()
             self._pages.add(*found[digest], size)
+            if digest != ZEROS:
+                self._sampler.add(found[digest][0], digest)
         for draft in (*self._packs, self._pages.draft):
             draft.flush()
         self._known.add(new)

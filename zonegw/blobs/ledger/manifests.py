@@ -79,6 +79,16 @@ def begin(txn: Txn, store: str, key: str, parents: list[str], entries: Sequence[
     return row
 
 
+def add_parent(txn: Txn, key: str, parent: str) -> bool:
+    """Returns whether the running arrival may build on it from now on."""
+    row = get(txn, key)
+    if row is None or not is_writing(txn, key, row) or not is_written(txn, row.store, parent):
+        return False
+    if parent not in row.parents:
+        _put(txn, key, msgspec.structs.replace(row, parents=[*row.parents, parent]))
+    return True
+
+
 def written(txn: Txn, store: str, key: str, size: int, stored_bytes: int | None, entries: Sequence[str] = ()) -> None:
     """The manifest is durable. Without `stored_bytes` a sweep has found it, counts them, and gives its `entries`."""
     row = get(txn, key) or Row(store, entries=list(entries))

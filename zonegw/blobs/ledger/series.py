@@ -1,12 +1,15 @@
 """Series: the written manifests of one server, or of one project, in the order of their images' creation.
 
-Entries are keys in the table `meta`. They say where to look for chunks, not who may use them.
+Entries are keys in the table `meta`. They say where to look for chunks, not who may use them. The value is true, or
+in a project's series the image's samples (`dedup.samples`).
 """
 
 from collections.abc import Iterator
+from contextlib import suppress
 from hashlib import blake2b
+from itertools import islice
 
-from zonegw.database.store import Txn, pack
+from zonegw.database.store import Txn, pack, unpack
 
 _ENTRIES = b"dedup.series."
 
@@ -24,6 +27,32 @@ def add(txn: Txn, entries: list[str]) -> None:
         txn.put_row("meta", _ENTRIES + one.encode(), True)
 
 
+def put_samples(txn: Txn, series: str, entries: list[str], samples: bytes) -> None:
+    for one in entries:
+        if one.startswith(series):
+            txn.put_row("meta", _ENTRIES + one.encode(), samples)
+
+
+def latest(txn: Txn, series: str, before: str | None, count: int) -> list[tuple[str, bytes]]:
+    """Entries with their samples, backwards from the entry `before`."""
+    first = _ENTRIES + series.encode()
+    rows = txn.scan("meta", first, first + b"\xff" if before is None else _ENTRIES + before.encode(), reverse=True)
+    return [(key.removeprefix(_ENTRIES).decode(), _samples_in(data)) for key, data in islice(rows, count)]
+
+
+def _samples_in(data: bytes) -> bytes:
+    with suppress(ValueError, TypeError):  # a damaged row is no reason to fail an upload
+        if isinstance(value := unpack(data), bytes):
+            return value
+    return b""
+
+
+def image_of(one: str) -> tuple[str, str]:
+    """UUID and key of an entry."""
+    *_rest, uuid, key = one.split(".")
+    return uuid, key
+
+
 def remove(txn: Txn, entries: list[str]) -> None:
     for one in entries:
         txn.delete("meta", _ENTRIES + one.encode())
@@ -34,5 +63,4 @@ def around(txn: Txn, series: str, created_us: int) -> Iterator[tuple[str, str]]:
     first, middle = _ENTRIES + series.encode(), _ENTRIES + entry(series, created_us + 1, "", "").encode()
     for start, end, reverse in ((first, middle, True), (middle, first + b"\xff", False)):
         for found, _ in txn.scan("meta", start, end, reverse=reverse):
-            *_rest, uuid, key = found.decode().split(".")
-            yield uuid, key
+            yield image_of(found.decode())

@@ -29,6 +29,17 @@ CONDA_PACKAGES = {"weed": "seaweedfs>=4.18,<5", f"python{NEWEST_PYTHON}": f"pyth
 RABBITMQ_DIR = setup.RUN_DIR / "rabbitmq"
 RABBITMQ_SCRIPT = "usr/lib/rabbitmq/lib/rabbitmq_server-*/sbin/rabbitmq-server"
 ERLANG_PARTS = ("eldap", "inets", "mnesia", "os-mon", "parsetools", "ssl", "syntax-tools", "tools", "xmerl")
+# The packages of `make cloud`, each with one of its files.
+CLOUD_PACKAGES = {
+    "binutils": "usr/bin/as",
+    "libvirt-daemon": "usr/sbin/libvirtd",
+    "libvirt-daemon-driver-qemu": "usr/lib/*/libvirt/connection-driver/libvirt_driver_qemu.so",
+    "mariadb-client-core": "usr/bin/mariadb",
+    "mariadb-server-core": "usr/sbin/mariadbd",
+    "python3-libvirt": "usr/lib/python3/dist-packages/libvirt.py",
+    "qemu-block-extra": "usr/lib/*/qemu/block-rbd.so",
+    "qemu-system-x86": "usr/bin/qemu-system-x86_64",
+}
 
 # A busy core with a slow line needs a few minutes.
 BUILD_TIMEOUT_S = 600
@@ -322,6 +333,13 @@ def rabbitmq() -> str:
     return f"unpacked into {RABBITMQ_DIR}"
 
 
+def hypervisor_and_database() -> str:
+    """What a running Nova needs. These packages have programs only: those with the services are left out."""
+    if missing := [package for package, file in CLOUD_PACKAGES.items() if not any(Path("/").glob(file))]:
+        _install_package(*missing, or_else="these are Debian's names, and make cloud needs Debian: " + " ".join(missing))
+    return "are installed"
+
+
 def conda_programs() -> str:
     """What Debian lacks, from conda-forge in .run/conda."""
     if all(map(program, CONDA_PACKAGES)):
@@ -346,7 +364,8 @@ DEPENDENCIES = (
     Dependency("qemu-img, e2fsprogs and restic", "tests of conversions, and the benchmark of backups", disk_tools),
     Dependency("curl, jq and other tools", "tests of the guide and of the packages", tools),
     Dependency("wrk", "the benchmark of reads", wrk),
-    Dependency("RabbitMQ", "tests of notifications", rabbitmq),
+    Dependency("RabbitMQ", "tests of notifications, and make cloud", rabbitmq),
+    Dependency("libvirt, qemu and MariaDB", "make cloud and its tests", hypervisor_and_database),
     Dependency("Chromium", "tests of the console in a browser", chromium),
     Dependency("Toxiproxy", "tests of links with Toxiproxy beside the built-in proxy", toxiproxy),
 )

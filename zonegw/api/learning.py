@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from dataclasses import replace
 from functools import wraps
 from typing import Protocol
 
@@ -12,19 +11,14 @@ from aiohttp.typedefs import Handler
 from zonegw.api import v1_query
 from zonegw.api.context import IS_STALE, identity
 from zonegw.database import learnt
-from zonegw.errors import BadRequest, Degraded, Unavailable
+from zonegw.errors import Unavailable
 from zonegw.images.images import Images, is_uuid
-from zonegw.images.pages import read_page
 from zonegw.images.query import ListQuery, parse_query
 
-# "partial": an administrator's search has only the images that this zone holds.
+# "partial": an administrator's list has only the images that this zone holds.
 CATALOGUE_HEADER = "X-Zonegw-Catalogue"
 _IS_PARTIAL = web.RequestKey("is_partial", bool)
 _NUMBER_DIGITS_MAX = 15
-_NOT_ALL = (
-    "this zone holds the images of some projects only, so it can't search those of all: give a project (--project, "
-    "owner=), ask for public images (--public, visibility=public), name the image by its ID, or use another zone"
-)
 
 Wait = Callable[[web.Request], Awaitable[None]]
 
@@ -128,25 +122,9 @@ class Waiting:
         elif query.owner is not None:
             await self._projects.require_owned(query.owner)
         else:
-            await self._of_all_projects(request, query)
-
-    async def _of_all_projects(self, request: web.Request, query: ListQuery) -> None:
-        """Clients show no headers, so a part would pass for the whole. Only the searches that servers depend on are
-        answered: for an image by its name, and Nova's for the backups of a server."""
-        is_for_server = "instance_uuid" in dict(query.properties)
-        if not is_for_server and query.name is None:
-            raise BadRequest(_NOT_ALL)
-        with suppress(Degraded):
-            await self._own(request)
-        if not is_for_server and not await self._finds_any(request, query):
-            raise BadRequest(_NOT_ALL)
-        request[_IS_PARTIAL] = True
-
-    async def _finds_any(self, request: web.Request, query: ListQuery) -> bool:
-        who = identity(request)
-        async with self._images.turns.listing(who.project):
-            page = await read_page(self._images, who, replace(query, limit=1, marker=None, marker_number=None))
-        return bool(page.images or page.next_marker)
+            with suppress(Unavailable):
+                await self._own(request)
+            request[_IS_PARTIAL] = True
 
     async def _shared(self, request: web.Request) -> None:
         who, member = identity(request), self._images.projects.inward(request.match_info["member"])

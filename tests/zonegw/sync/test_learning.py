@@ -72,9 +72,21 @@ async def test_a_zone_holds_global_images_its_own_and_those_of_the_projects_that
         assert await zone.names("?owner=", user="root") == []
         for missing in ("/v1/images/0", "/v1/images/999999", "/v2/images/AAAAAAAA-0000-0000-0000-000000000000"):
             assert await zone.status("GET", missing, user="root") == 404
-        for path in ("/v2/images", "/v2/images?name=elsewhere", "/v2/images?tag=a", "/v1/images?is_public=none"):
-            async with zone.ask("GET", path, user="root") as answer:
-                assert (answer.status, "some projects only" in await answer.text()) == (400, True)
+        all_here = set(await held(zone))
+        for path, names in {
+            "/v2/images?limit=1000&sort_key=created_at&sort_dir=desc": all_here - {"community"},
+            "/v2/images?visibility=all": all_here,
+            "/v2/images?name=elsewhere": set(),
+            "/v2/images?tag=a": set(),
+            "/v1/images?is_public=none": all_here - {"community"},
+        }.items():
+            for _ in range(2):  # the second page comes from the cache
+                async with zone.ask("GET", path, user="root") as answer:
+                    assert (answer.status, answer.headers["X-Zonegw-Catalogue"]) == (200, "partial")
+                    assert {image["name"] for image in (await answer.json())["images"]} == names, path
+        for path, user in (("", "alice"), ("?owner=v", "root"), ("?visibility=public", "root")):
+            async with zone.ask("GET", f"/v2/images{path}", user=user) as answer:
+                assert (answer.status, answer.headers.get("X-Zonegw-Catalogue")) == (200, None)
         assert await zone.status("GET", "/v1/images", user="root") == 200
         assert await zone.names(f"?name=y&marker={y['uuid']}", user="root") == []
         async with zone.ask("GET", "/v2/images?name=y", user="root") as answer:
@@ -110,7 +122,7 @@ async def test_cut_off_an_unknown_project_boots_and_backs_up_but_gets_no_list(cl
         assert await zone.status("GET", public["self"], user="bob") == 200
         assert await zone.names("?visibility=public", user="bob") == ["public"]
         backup = await zone.create_active(b"bytes", user="bob", name="backup", instance_uuid="server")
-        assert [await zone.status("GET", "/v2/images", user=user) for user in ("bob", "root")] == [503, 400]
+        assert [await zone.status("GET", "/v2/images", user=user) for user in ("bob", "root")] == [503, 200]
         assert await zone.names("?instance_uuid=server", user="root") == ["backup"]
         assert await zone.names("?name=public", user="root") == ["public"]
         recovery.from_survivor(stored_peer.below(cluster.directory / "a")[0], id_floor=None, now_us=1)

@@ -1,9 +1,14 @@
 """Which stored images a backup builds on."""
 
+import asyncio
+import random
+
 import pytest
 
 from tests.harness.gateway import FORMATS, running, until
-from tests.zonegw.blobs.test_dedup import SIZE, STORE, back_up, day, size_of
+from tests.harness.group import group
+from tests.zonegw.blobs.test_dedup import SIZE, STORE, back_up, day, size_of, swept, upgraded
+from zonegw.blobs.dedup import parents, samples, upkeep, writer
 from zonegw.blobs.ledger import manifests
 
 
@@ -43,3 +48,91 @@ async def test_a_sweep_restores_the_series_of_a_server(tmp_path):
         await until(lambda: zone.gateway.upkeep.document()["dedup_images"] == 4, "a sweep")
         await back_up(zone, 0)
         assert size_of(tmp_path) < 1.05 * SIZE
+
+
+def disk_of(server, edition=0):
+    """The system that all servers have, and the server's own data. Each edition replaces their first bytes."""
+    own = random.Random(f"{server} {edition}").randbytes(20_000) + random.Random(server).randbytes(SIZE)
+    return random.Random("system").randbytes(SIZE // 2) + own
+
+
+async def cost_of(zone, directory, data, server, **more):
+    before = size_of(directory)
+    image = await zone.create_active(data, instance_uuid=server, **more)
+    assert await zone.data(image, user="root") == data
+    return size_of(directory) - before
+
+
+@pytest.mark.slow
+async def test_restored_servers_build_on_the_backups_they_came_from(tmp_path, monkeypatch):
+    monkeypatch.setattr(parents, "_RELATIVES_AT_ONCE", 8)
+    servers = [f"server {number}" for number in range(20)]
+    async with running(tmp_path, more=STORE) as zone:
+        for edition in (0, 1):
+            for server in servers:
+                await zone.create_active(disk_of(server, edition), instance_uuid=server)
+    async with running(tmp_path, more=STORE) as zone:
+        for server in servers:
+            assert await cost_of(zone, tmp_path, disk_of(server, 2), f"restored {server}") < SIZE / 5
+        assert await cost_of(zone, tmp_path, disk_of(servers[0]), "of bob", user="bob") > 1.5 * SIZE
+
+
+async def test_a_backup_that_has_gone_to_another_project_is_not_built_on(tmp_path):
+    async with running(tmp_path, more=STORE) as zone:
+        first = await zone.create_active(day(0), instance_uuid="server")
+        assert await zone.patch(first, {"op": "replace", "path": "/owner", "value": "other"}, user="root") == 200
+        assert await cost_of(zone, tmp_path, day(0), "restored") > SIZE
+
+
+async def test_a_rebuilt_server_builds_on_its_new_base(tmp_path):
+    async with running(tmp_path, more=STORE) as zone:
+        other = await zone.create_active(disk_of("other"), instance_uuid="other")
+        await zone.create_active(disk_of("server"), instance_uuid="server")
+        assert await cost_of(zone, tmp_path, disk_of("other", 1), "server", base_image_ref=other["id"]) < SIZE / 5
+
+
+def test_samples_are_few_and_cover_each_large_source_of_a_disk():
+    sampler, chance = samples.Sampler(), random.Random(1)
+    sources = [(bytes([number]) * 24, chunks) for number, chunks in enumerate([100_000, 5_000, 20_000, *[30] * 50])]
+    digests = {pack: [chance.randbytes(32) for _ in range(chunks)] for pack, chunks in sources}
+    for pack, of_source in digests.items():
+        for digest in of_source:
+            sampler.add(pack, digest)
+    taken = sampler.samples()
+    assert len(taken) == 768
+    for pack, chunks in sources[:3]:
+        hits = [number for number, digest in enumerate(digests[pack]) if digest[: samples.SAMPLE_BYTES] in taken]
+        assert hits[0] < 200
+        assert max(after / before for before, after in zip(hits, [*hits[1:], chunks], strict=True)) < 1.13
+
+
+@pytest.mark.slow
+async def test_a_restored_servers_backup_outlives_a_parent_that_is_deleted_during_its_upload(
+    tmp_path, cluster, monkeypatch
+):
+    monkeypatch.setattr(upkeep, "LOOK_S", 0.02)
+    monkeypatch.setattr(upkeep, "_REST", 0)
+    monkeypatch.setattr(writer, "_BATCH_MAX_BYTES", 128 << 10)
+    async with group(tmp_path, registry=cluster, more=STORE) as zone:
+        await upgraded(zone)
+        core, go_on = zone.gateway("a").roles.current.core, asyncio.Event()
+        parent = await back_up(zone["c"], 0)
+        others = [await zone["c"].create_active(b"%d" % number) for number in range(3)]
+        await zone["b"].data(others[-1])
+
+        async def slowly():
+            yield day(0)[: SIZE // 2]
+            await go_on.wait()
+            yield day(0)[SIZE // 2 :]
+
+        upload = asyncio.create_task(zone["b"].create_active(slowly(), instance_uuid="restored"))
+        await until(lambda: len(manifests.pinned(core.store.committed())) == 4, "the further parent")
+        other = await zone["a"].create_active(bytes(range(256)), user="bob")
+        before = core.upkeep.document()["dedup_stored_bytes"]
+        for image in (parent, other):
+            assert await zone["c"].status("DELETE", image["self"], user="root") == 204
+        await until(lambda: core.upkeep.document()["dedup_stored_bytes"] < before, "a sweep")
+        go_on.set()
+        image = await upload
+        assert await swept(core, 4) < 1.1 * SIZE
+        assert [await zone[name].data(image) for name in "abc"] == [day(0)] * 3

@@ -32,10 +32,10 @@ def day(number):
     return NOISE[:at] + b"a change that moves the rest" + NOISE[at:] + bytes(MIB) + b"end"
 
 
-async def cost(ams, fra, data, *, asked=None, user="alice"):
+async def cost(ams, fra, data, *, asked=None, user="alice", server="server"):
     """The bytes in both directions of one copy from fra to ams."""
     traffic = ams.gateway.machine.traffic
-    image = await known_to(ams, fra, data, user=user, instance_uuid="server")
+    image = await known_to(ams, fra, data, user=user, instance_uuid=server)
     await fra.gateway.zones.refresh()
     before = received(ams) + traffic.sent.total()
     assert not (await imported(asked or ams, image, COPY | {"stores": ["ams"]}, user=user))["os_glance_failed_import"]
@@ -52,6 +52,17 @@ async def test_a_further_day_costs_what_changed_but_never_builds_on_another_proj
         assert await cost(ams, fra, day(2), asked=fra) < 0.02 * len(NOISE)
         assert await cost(ams, fra, day(2), user="bob") > len(NOISE)
         assert await cost(ams, fra, b"") == 0
+
+
+async def test_a_restored_server_costs_what_changed_on_the_link_and_in_the_other_zone(zone_of):
+    disks = [random.Random(number).randbytes(MIB) for number in range(5)]
+    async with zone_of("fra", "") as fra, zone_of("ams") as ams:
+        for number, disk in enumerate(disks):
+            await cost(ams, fra, disk, server=f"server {number}")
+        assert await cost(ams, fra, b"changed" + disks[0], server="restored") < MIB / 10
+        await ams.create_active(b"changed" + disks[1], instance_uuid="restored here")
+        assert ams.gateway.status.document()["dedup_stored_bytes"] < 5.2 * MIB
+        assert await cost(ams, fra, disks[0], server="restored", user="bob") > MIB
 
 
 async def test_damaged_chunks_and_missing_routes_only_cost_bytes(zone_of, monkeypatch):

@@ -50,12 +50,14 @@ from zonegw.database.running_clock import RunningClock
 from zonegw.database.store import DamagedRow, Store, Txn
 from zonegw.database.write_queue import WriteQueue
 from zonegw.errors import GatewayError
+from zonegw.identity.copy_owners import CopyOwners
 from zonegw.identity.unified_limits import UnifiedLimits
 from zonegw.images.activity import Activity
 from zonegw.images.images import Images
 from zonegw.images.import_jobs import ImportJobs
 from zonegw.images.metadefs import Metadefs
 from zonegw.images.quotas import Quotas
+from zonegw.images.remapping import Remapping
 from zonegw.imports.imports import Imports
 from zonegw.imports.job_steps import JobSteps
 from zonegw.imports.runner import Runner
@@ -126,10 +128,11 @@ class Core:
 
         # Clients.
         keystone, self.keystone_tokens = config.auth.keystone, machine.keystone_tokens
+        asked = self.keystone_tokens.keystone if self.keystone_tokens else None
         self.unified_limits = UnifiedLimits(
-            config.quotas, self.keystone_tokens.keystone if self.keystone_tokens else None,
-            keystone.service_type if keystone else "", self.store, config.projects,
-        )  # fmt: skip
+            config.quotas, asked, keystone.service_type if keystone else "", self.store, config.projects
+        )
+        self.copy_owners = CopyOwners(self.store, self.catalogue, asked, config.projects, zone)
 
         # Image data: this zone's data stores, those of other zones, and the cache of their data.
         self.own_stores, self.interzone = machine.own_stores, machine.interzone
@@ -215,6 +218,7 @@ class Core:
             disk_formats=config.disk_formats, events=notifier, container_formats=config.container_formats,
             projects=config.projects, list_new_here=config.list_new == "here",
         )  # fmt: skip
+        self.remapping = Remapping(self.images, config.auth.projects)
         self.cache_management = CacheManagement(self.images, self.cache, self.cached, self.prefetch)
         self.metadefs = Metadefs(
             self.store, self.catalogue, uplink, self.feed.reached, self.images.turns, config.policy, limits, notifier
@@ -256,7 +260,7 @@ class Core:
             config, self.store, self.queue, self.ids, self.catalogue, self.feed, uplink, self.sessions,
             self.drainer, self.own_stores, self.cache, machine.authenticator, self.quarantine, self.background,
             self.lost_data, self.unified_limits, machine.holder, self.revocations, self.scrub, self.collector,
-            self.held, self.upkeep, self.replicator,
+            self.held, self.upkeep, self.replicator, self.remapping, self.copy_owners,
             publisher=notifier.publisher if notifier else None,
         )  # fmt: skip
 
@@ -335,6 +339,10 @@ class Core:
             return tasks | {"mounts": self.machine.mounts.watch}
         if self.config.quotas.keystone:
             tasks["unified limits"] = partial(writer, self.unified_limits.run)
+        if self.config.auth.projects:
+            tasks["remapping"] = partial(writer, self.remapping.run)
+        if self.config.auth.keystone is not None and self.config.auth.keystone.check_owners:
+            tasks["check of owners"] = self.copy_owners.run
         tasks["uplink"] = partial(self.uplink.probe, status)  # no writer: a slow disk must not look like a lost link
         writers: dict[str, Run] = {
             "feed": self.feed.run,

@@ -28,7 +28,9 @@ from zonegw.database.store import Store, free_bytes
 from zonegw.database.write_queue import WriteQueue
 from zonegw.errors import BadRequest, GatewayError, Unavailable
 from zonegw.identity.authenticator import Authenticator
+from zonegw.identity.copy_owners import CopyOwners
 from zonegw.identity.unified_limits import UnifiedLimits
+from zonegw.images.remapping import Remapping
 from zonegw.interzone.copy_steps import totals
 from zonegw.notifications.publisher import SWITCHED_OFF, Publisher
 from zonegw.replication.replicator import Replicator
@@ -70,6 +72,8 @@ class Status:
     held: HeldData
     upkeep: Upkeep
     replicator: Replicator
+    remapping: Remapping
+    copy_owners: CopyOwners
     started: float = field(default_factory=time.monotonic)
     publisher: Publisher | None = None
     forecast: RoomForecast = field(init=False)
@@ -173,6 +177,7 @@ class Status:
                     ("uplink", self.uplink.last_error), ("drain", self.drainer.last_error),
                     ("feed", self.feed.last_error), ("ids", self.sessions.grant_error),
                     ("keystone", self.authenticator.problem), ("unified limits", self.unified_limits.problem),
+                    ("project map", self.remapping.problem), ("owners", self.copy_owners.problem),
                     ("tokens file", self.authenticator.tokens_file_problem()),
                     ("certificate", self.holder and self.holder.problem()),
                     ("revocations", self.revocations and self.revocations.problem),

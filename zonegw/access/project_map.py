@@ -26,6 +26,10 @@ class ProjectMap:
         """The local ID for one of the catalogue."""
         return cast("_Id", self._outward.get(project, project))
 
+    def has(self, project: str) -> bool:
+        """Whether a line names this ID of the catalogue."""
+        return project in self._outward
+
     def taken(self, fields: _Owned) -> _Owned:
         """What a client has sent, unchecked, with the catalogue's ID as `owner`."""
         return _with_owner(fields, self._inward)

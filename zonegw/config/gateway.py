@@ -58,6 +58,8 @@ Name = Annotated[
 ]
 # The registry accepts no longer project IDs.
 Project = Annotated[str, Meta(min_length=1, max_length=255, description="a project ID of 1 to 255 characters")]
+_is_keystone_id = re.compile("[0-9a-f]{32}").fullmatch
+_FIND_ID = "`openstack project show NAME -f value -c id` prints it"
 Format = Annotated[str, Meta(pattern=r"\A[!-~]{1,64}\Z", description="the name of a format, without spaces")]
 Endpoint = Annotated[str, Meta(pattern="://", description='a URL, for example "https://HOST:PORT"')]
 _HOST = r"(?:[\w-]{1,63}\.)*[\w-]{1,63}\.?|\[[0-9A-Fa-f:.]+\]"
@@ -141,6 +143,11 @@ class Auth:
         ids = Counter(one for pair in self.projects.items() for one in set(pair))
         twice = sorted(one for one, count in ids.items() if count > 1)
         require((not twice, f"auth.projects names {', '.join(twice[:5])} twice: each ID can be in one line only"))
+        for local, shared in self.projects.items():
+            for wrong in (one for one in (local, shared) if not _is_keystone_id(one)):
+                plain = re.sub(r"[\s-]", "", wrong).lower()
+                advice = f"did you mean {plain}?" if _is_keystone_id(plain) else _FIND_ID
+                warn(f"auth.projects.{local}: {wrong!r} is not an ID as Keystone makes them; {advice}")
 
     @cached_property
     def project_map(self) -> ProjectMap:
@@ -246,6 +253,9 @@ class Config:
         auth, tenants = self.auth, frozenset(self.tenants)
         is_https = any(endpoint.startswith("https:") for endpoint in self.endpoints)
         own_stores = [store.name for store in self.stores if store.zone is None] or ["default"]
+        for project in self.quotas.projects:
+            if (local := self.projects.outward(project)) != project:
+                warn(f"quotas.projects.{project} has no effect: write the project's ID in this zone, {local}")
         require(
             (self.prefetch_store in (None, *own_stores),
              f"cache.prefetch.store must be one of this zone's stores ({', '.join(own_stores)}), "

@@ -64,6 +64,9 @@ class KeystoneAuth:
     """How long a request waits for Keystone."""
     retry_s: Amount = 5
     """Pause after Keystone did not answer. Meanwhile no request waits for it."""
+    check_owners: bool = True
+    """Whether the status reports copies of other zones' images whose owners this Keystone lacks. The user needs the
+    role `reader` for the whole system, or `admin`."""
 
     def __post_init__(self) -> None:
         by_user = bool(self.user or self.password_file or self.project)

@@ -6,7 +6,8 @@ A request needs the gateway's own token, which is renewed when Keystone refuses 
 import asyncio
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from datetime import UTC, datetime
 from typing import Annotated, TypeVar
 
@@ -73,6 +74,14 @@ class _Token(msgspec.Struct):
 
 class _Answer(msgspec.Struct):
     token: _Token
+
+
+class _Project(msgspec.Struct):
+    enabled: bool = True
+
+
+class _Shown(msgspec.Struct):
+    project: _Project
 
 
 # Not found, or a request that Keystone or the web server before it can't read because of the token. 403: the trust or
@@ -180,14 +189,45 @@ class Keystone:
 
     async def as_system(self, *paths: str) -> list[bytes]:
         """The answers to GET requests with a token of the whole system. Raises KeystoneAway."""
+        async with self._patiently():
+            token = await self._system_token()
+            return [await self._got(path, token) for path in paths]
+
+    async def has_projects(self, ids: list[str]) -> list[bool]:
+        """For each ID, whether Keystone has an enabled project. The account's own token will do if it has the role
+        `admin`. Raises KeystoneAway."""
+        async with self._patiently():
+            token = await self._logged_in()
+            with contextlib.suppress(PermissionError):
+                return [await self._has_project(one, token) for one in ids]
+            token = await self._system_token()
+            return [await self._has_project(one, token) for one in ids]
+
+    async def _has_project(self, project: str, token: str) -> bool:
+        if not re.fullmatch(r"[\w-]+", project, re.ASCII):  # an owner can be any text, and must not change the path
+            return False
+        url, headers = f"{self._config.url}/projects/{project}", {"X-Auth-Token": token}
+        async with self._http().get(url, headers=headers, allow_redirects=False) as answer:
+            if answer.status in (401, 403):
+                if answer.status == 401 and self._own == token:
+                    self._own = None
+                raise PermissionError(f"it answered {answer.status} to GET projects/ID")
+            if answer.status not in (200, 404):
+                raise ConnectionError(f"it answered {answer.status} to GET projects/ID")
+            return answer.status == 200 and msgspec.json.decode(await whole_body(answer), type=_Shown).project.enabled
+
+    async def _system_token(self) -> str:
+        login = keystone_login.for_system(self._login())
+        return (await keystone_login.log_in(self._http(), self._config.url, login))[0]
+
+    @contextlib.asynccontextmanager
+    async def _patiently(self) -> AsyncIterator[None]:
         try:
             async with asyncio.timeout(_SYSTEM_WAIT_S):
-                login = keystone_login.for_system(self._login())
-                token, _ = await keystone_login.log_in(self._http(), self._config.url, login)
-                return [await self._got(path, token) for path in paths]
+                yield
         except PermissionError as error:
             raise KeystoneAway(f"{error}, or the user lacks the role `reader` for the whole system") from error
-        except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable) as error:
+        except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable, msgspec.DecodeError) as error:
             raise KeystoneAway(cause_of(error)) from error
 
     async def _got(self, path: str, token: str) -> bytes:

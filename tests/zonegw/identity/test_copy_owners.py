@@ -1,0 +1,84 @@
+"""A zone with a Keystone of its own reports the copies that none of its users could use."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ops.dev.keystone import Keystone, keystone
+from raftreg.client import Client
+from raftreg.settings import literal
+from tests.harness.gateway import Zone, running, until
+from tests.zonegw.identity import test_keystone
+from tests.zonegw.test_replication import BACKUPS, reported
+from tests.zonegw.test_zones_that_end import PROMPT, retire
+from zonegw.identity import copy_owners
+
+pytestmark = test_keystone.pytestmark
+OF_FRA = "0b7e54a1d3c84e6e9a2f61c08d4b93f5"
+
+
+@pytest.fixture
+def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Keystone]:
+    monkeypatch.setattr(copy_owners, "LOOK_S", 0.05)
+    monkeypatch.setattr(copy_owners, "AGAIN_S", 1)
+    with keystone(tmp_path / "server") as server:
+        yield server
+
+
+async def problem(zone: Zone, text: str) -> str:
+    def shown() -> str:
+        return str(zone.gateway.status.document()["errors"].get("owners", ""))
+
+    await until(lambda: text in shown(), text)
+    return shown()
+
+
+async def test_owners_that_keystone_lacks_are_named_until_they_are_mapped(
+    server: Keystone, tmp_path: Path, cluster: Any, client: Client
+) -> None:
+    server.add_user("zonegw", "service", "service")
+    server.add_user("old style", "service", "admin")
+    local, common = server.add_user("alice", "demo", "member"), server.add_user("bob", "other", "member")
+    user, role = server.ask("GET", "users?name=zonegw")["users"][0], server.ask("GET", "roles?name=reader")["roles"][0]
+
+    def ams_with(account: str, more: str = "") -> Any:
+        lines = [
+            "[auth.keystone]", f"url = {literal(server.auth_url)}", f'user = "{account}"', 'project = "service"',
+            f"password_file = {literal(str(server.password_file))}", "wait_max_s = 60", more,
+        ]  # fmt: skip
+        options = {"registry": cluster, "zone": "ams", "methods": ("tokens", "keystone")}
+        return running(tmp_path / "ams", more="\n".join(lines), **options, **PROMPT)
+
+    await client.raise_level()
+    async with ams_with("zonegw") as ams:
+        await ams.drained()
+        await client.set_rule("backups", BACKUPS)
+        await ams.create_active(b"no copy", user="root", owner="deleted")
+        async with running(tmp_path / "fra", registry=cluster, **PROMPT) as fra:
+            await fra.create_active(b"for all", user="root", image_type="backup", visibility="public")
+            await fra.create_active(b"stays in fra", user="root", owner="unreplicated")
+            for owner in (OF_FRA, OF_FRA, common, "../users"):
+                backup = await fra.create_active(b"disk", user="root", owner=owner, image_type="backup")
+            await reported(client, 5)
+        # The role service does not tell.
+        await problem(ams, f"{OF_FRA} (2), ../users (1), {common} (1), which are not in [auth.projects]")
+        await problem(ams, "lacks the role `reader`")
+        server.ask("PUT", f"system/users/{user['id']}/roles/{role['id']}")
+        await problem(ams, f"projects {OF_FRA} (2), ../users (1): its Keystone has no project")
+
+    await retire(cluster, "--force")
+    async with ams_with("old style", f'[auth.projects]\n{"f" * 32} = "{OF_FRA}"') as ams:
+        await ams.seen(backup, home_zone="ams")
+        assert await ams.status("DELETE", backup["self"], user="root") == 204
+        await problem(ams, f"projects {OF_FRA} (2): its Keystone has no project")
+    server.ask("PATCH", f"projects/{common}", {"project": {"enabled": False}})
+    async with ams_with("zonegw", f'[auth.projects]\n{local} = "{OF_FRA}"') as ams:
+        await problem(ams, f"projects {common} (1): its Keystone has no project")
+        server.ask("PATCH", f"projects/{common}", {"project": {"enabled": True}})
+        await until(lambda: "owners" not in ams.gateway.status.document()["errors"], "no error")
+    async with ams_with("zonegw", "check_owners = false") as ams:
+        assert "check of owners" not in ams.gateway.tasks()

@@ -1,0 +1,122 @@
+"""Remapping: a project that is added to `[auth.projects]` keeps what it had under its local ID.
+
+Its users now act under the catalogue's ID, so the zone's leader writes that into the images, as owner and as member.
+Images of other zones keep their owner: a line with its IDs the wrong way round must not take them from their users.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Mapping
+from itertools import islice
+from typing import cast
+
+from zonegw.access.identity import Identity
+from zonegw.access.visibility import MEMBER_STATUSES
+from zonegw.database import listing
+from zonegw.database.store import Txn
+from zonegw.errors import Conflict, GatewayError
+from zonegw.images.images import Changes, Images, Request
+from zonegw.records import Image
+
+logger = logging.getLogger(__name__)
+
+# Images with a local ID can come later too: by an undelete, a share, or a gateway that has not been restarted yet.
+LOOK_S, _RETRY_S = 60.0, 5.0
+_IMAGES_AT_ONCE, _RETRIED_MAX = 32, 1000
+_REQUEST = Request(Identity("zonegw", "", frozenset()))
+
+
+class Remapping:
+    """`projects` are the catalogue's IDs by local ID. `problem` names the images that still have a local one."""
+
+    def __init__(self, images: Images, projects: Mapping[str, str]) -> None:
+        self._images = images
+        self._projects = {local: shared for local, shared in projects.items() if local != shared}
+        self.problem: str | None = None
+
+    async def run(self) -> None:
+        """Never returns. Run it as a `writer`."""
+        while True:
+            left, problem = 0, None
+            for local, shared in self._projects.items():
+                async for uuid, reason in self._remap(local, shared):
+                    left += 1
+                    problem = problem or f"{uuid} has {local}, but {reason}"
+            if problem:
+                problem = f"images with a local ID of [auth.projects] are hidden from its users ({left}): {problem}"
+                if problem != self.problem:
+                    logger.warning("%s", problem)
+            self.problem = problem
+            await asyncio.sleep(_RETRY_S if 0 < left <= _RETRIED_MAX else LOOK_S)
+
+    async def _remap(self, local: str, shared: str) -> AsyncIterator[tuple[str, str]]:
+        """Yields the images that keep the local ID, each with the reason."""
+        zone, is_used_elsewhere = self._images.zone, False
+        async for image in self._in([listing.owner_scope(local)]):
+            if image["home_zone"] != zone:
+                is_used_elsewhere = True
+                reason: str | None = (
+                    f"it belongs to zone {image['home_zone']}. Check that the line has the local ID on the left; then "
+                    f"add it in that zone too, or run `raftreg image update UUID --owner {shared}`"
+                )
+            else:
+                reason = await self._change(image["uuid"], local, shared)
+            if reason:
+                yield image["uuid"], reason
+        async for image in self._in([listing.member_scope(local, status) for status in MEMBER_STATUSES]):
+            if image["home_zone"] != zone and is_used_elsewhere:
+                yield image["uuid"], "other zones use that ID too"
+            elif reason := await self._change(image["uuid"], local, shared):
+                yield image["uuid"], reason
+
+    async def _in(self, scopes: list[bytes]) -> AsyncIterator[Image]:
+        store, catalogue, after = self._images.store, self._images.catalogue, None
+        while True:
+            await asyncio.sleep(0)
+            walk = catalogue.walk(store.read(), listing.of_all_zones(scopes), "id", reverse=False, after=after)
+            if not (found := list(islice(walk, _IMAGES_AT_ONCE))):
+                return
+            for _, uuid in found:
+                if (image := catalogue.get(store.read(), uuid)) is not None:
+                    yield image
+            after = found[-1][0]
+            await store.durable()
+
+    async def _change(self, uuid: str, local: str, shared: str) -> str | None:
+        """Returns why the image can't be changed now."""
+        images = self._images
+        try:
+            with images.store.transaction(grows=True) as txn:
+                if (image := images.catalogue.get(txn, uuid)) is None:
+                    return None
+                if not (changes := _changes(image, local, shared)):
+                    return None
+                self._check(txn, image, changes)
+                position = images.append_update(txn, _REQUEST, image, changes)
+            if image["home_zone"] != images.zone:  # refused while its zone is away; unawaited, it would be parked
+                await images.settle(image, position)
+        except GatewayError as error:
+            return error.message
+        logger.warning("image %s has project %s in place of %s now, by [auth.projects]", uuid, shared, local)
+        return None
+
+    def _check(self, txn: Txn, image: Image, changes: Changes) -> None:
+        images = self._images
+        images.check_changeable(txn, image)
+        if not image.get("parked") and next(images.queue.parked_of(txn, image["uuid"]), None):
+            raise Conflict("the registry has refused a change of it: see `zonegw parked list`")
+        if image.get("imported"):  # a changed image would no longer follow Glance
+            raise Conflict("its import from Glance is not finished: repeat `zonegw glance import`, or finish it")
+        members = {**image["members"], **changes.set_members}
+        if not images.catalogue.shows(cast("Image", {**image, **changes.set, "members": members})):
+            raise Conflict("registry.tenants lacks the project's ID in the catalogue: add it")
+
+
+def _changes(image: Image, local: str, shared: str) -> Changes:
+    changes = Changes({"owner": shared} if image["owner"] == local else {})
+    if (member := image["members"].get(local)) is not None:
+        changes.remove_members.append(local)
+        other = image["members"].get(shared)
+        if other is None or other["status"] == "pending":
+            changes.set_members[shared] = {"status": member["status"], "can_share": member["can_share"]}
+    return changes

@@ -139,6 +139,8 @@ class Ceph:
             "bluestore_block_size": CAPACITY_BYTES, "osd_memory_target": 1 << 30, "osd_op_queue": "wpq",
             "osd_op_num_shards": 2, "osd_client_watch_timeout": 10, "osd_open_classes_on_start": False,
             "osd_heartbeat_interval": 1,
+            # Its read leases last most of this time. If a pause outlasts one, a single OSD may never serve again.
+            "osd_heartbeat_grace": 7200,
             "admin_socket": directory / "osd.sock" if on_disk else "",  # `ceph tell` hangs without one
         }  # fmt: skip
         _write_sections(self.conf, {"global": everywhere, "mon": monitor, "osd": osd})

@@ -246,7 +246,9 @@ async def test_a_full_pool_refuses_uploads_with_507_and_still_reads_and_deletes(
                 assert (status, "store default is full" in text) == (507, True), text
             assert await zone.data(image) == SMALL
             assert await zone.status("DELETE", image["self"]) == 204
-            await soon(lambda: not ceph.objects(pool) and not ceph.rbd("ls", pool))
+            with contextlib.suppress(TimeoutError):
+                await soon(lambda: not ceph.objects(pool) and not ceph.rbd("ls", pool))
+            assert (ceph.objects(pool), ceph.rbd("ls", pool)) == ([], ""), ceph.rbd("trash", "ls", "--long", pool)
         await zone.upload(refused, SMALL)
 
 

@@ -242,7 +242,8 @@ class Core:
         self.glance_copies = GlanceCopies(self.store, self.ingest, ledger)
         self.steps = Steps(
             self.store, zone, self.leases, self.checks, self.scrub, self.held, self.imports, self.remote_uploads,
-            self.image_data, UploadSteps(self.store, self.images, quotas, ledger, self.leases, self.stores),
+            self.image_data,
+            UploadSteps(self.store, self.images, quotas, ledger, self.leases, self.stores, config.inspection),
             CopySteps(self.images, ledger.arrivals), self.glance_copies, learning,
             ManifestSteps(self.store, self.catalogue, zone),
             JobSteps(self.store, self.images, quotas, ledger, jobs, self.stores, config.imports),
@@ -317,6 +318,7 @@ class Core:
         tasks: dict[str, Run] = {"data stores": self.own_stores.watch, "prefetch": partial(writer, self.prefetch.run)}
         tasks |= {
             "lease": self.ingest.run,
+            "absent stores": self.machine.mounts.await_returns,
             "imports": self.runner.run,
             "journals": self.copier.sweep,
             "deduplication": self.upkeep.run,

@@ -9,6 +9,7 @@ GatewayError
  |                                +- DiskDamaged: other gateways of the group have a row that is damaged here
  |                                +- ZoneRetired: this zone has ended
  |                                +- DataUnavailable: a store or another zone can't be reached
+ |                                    +- StoreAway: a store of this zone is missing or silent
  |                                    +- GatewaysAway: other gateways of the group can't be reached
  |                                    +- ZoneDown: no gateway of the zone can be reached
  |                                        +- ZoneAway: the zone does not answer
@@ -184,6 +185,10 @@ class DataUnavailable(Unavailable):
     """The image data are in another zone or in a store that can't be reached."""
 
     code = "data_unavailable"
+
+
+class StoreAway(DataUnavailable):
+    """A data store is missing or does not answer. Unlike a wrong setting, that may pass by itself."""
 
 
 class GatewaysAway(DataUnavailable):

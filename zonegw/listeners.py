@@ -34,6 +34,7 @@ from zonegw.operators.cache import CacheHandlers
 from zonegw.operators.conversion import ConversionHandlers
 from zonegw.operators.data import DataHandlers
 from zonegw.operators.glance import GlanceHandlers
+from zonegw.operators.incomplete import IncompleteHandlers
 from zonegw.operators.parked import ParkedHandlers
 from zonegw.operators.parked_writes import ParkedWrites
 from zonegw.operators.quarantine import QuarantineHandlers
@@ -99,7 +100,7 @@ class Listeners:
             ParkedHandlers(_parked_writes(core)), QuarantineHandlers(core.store, core.quarantine, core.feed, wake),
             QueueHandlers(core.store, core.queue, core.ids, core.retries), _glance_handlers(core),
             SalvageHandlers(core.store, core.catalogue, core.queue, core.own_stores, self._config.limits),
-            ConversionHandlers(core.conversion),
+            ConversionHandlers(core.conversion), IncompleteHandlers(core.store, core.catalogue, core.reader),
             CacheHandlers(core.images, core.cache, core.cached, core.cache_management),
             DataHandlers(core.images, core.orphans, core.trash, core.undelete, core.held, core.scrub),
         ]  # fmt: skip

@@ -44,6 +44,10 @@ USERS = {
 }  # fmt: skip
 
 
+def size_of(data: bytes) -> dict[str, str]:
+    return {"X-OpenStack-Image-Size": str(len(data))}
+
+
 class Reachable(Protocol):
     """A running registry: its API URLs and its certificates."""
 
@@ -109,7 +113,9 @@ class Zone:
             return image
 
     async def upload(self, image: dict[str, Any], data: bytes, **options: Any) -> None:
-        async with self.ask("PUT", f"{image['self']}/file", data=data, headers=OCTETS, **options) as answer:
+        """With the size of the file, as the `openstack` command sends it."""
+        headers = OCTETS | size_of(data) if isinstance(data, bytes) else OCTETS
+        async with self.ask("PUT", f"{image['self']}/file", data=data, headers=headers, **options) as answer:
             assert answer.status == 204, await answer.text()
 
     async def create_active(self, data: bytes, *, user: str = "alice", **attributes: Any) -> dict[str, Any]:

@@ -15,6 +15,7 @@ from raftreg.listeners.shares import Shares
 from raftreg.listeners.turns import Turns
 from zonegw.api.context import IDENTITY, IS_STALE, LEADER_CURSOR, WAIT_S, Links
 from zonegw.api.cors import Cors
+from zonegw.api.data_transfer import exhaust
 from zonegw.api.discovery import CURRENT, SUPPORTED
 from zonegw.api.monitoring import OPERATORS_ROUTES, Monitored, is_from_this_machine
 from zonegw.api.refusals import answer_to
@@ -38,6 +39,8 @@ OPEN_ROUTES = frozenset({
     "/", "/versions", "/v2", "/healthcheck", *PROBE_PATHS, "/zonegw/v1/openapi.json", "/{other}", *page.ROUTES,
 })  # fmt: skip
 _WRITES = frozenset({"POST", "PUT", "PATCH", "DELETE"})
+# After these answers, OpenStack's clients send a request again by themselves.
+_REPEATED = (401, 503)
 
 
 class Status(Monitored, Protocol):
@@ -102,7 +105,10 @@ class ImagesAdmission(Admission):
         except ConnectionResetError:
             raise
         except Exception as error:
-            return answer_to(request, error)
+            refusal = answer_to(request, error)
+        if refusal.status in _REPEATED and route.name in TRANSFERS and request.method in _WRITES:
+            await exhaust(request, self._config.limits)
+        return refusal
 
     def without_room(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
         error = Unavailable("too many answers that were not read (limits.answers_max_bytes)", retry_after_s=1)

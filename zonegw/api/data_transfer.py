@@ -3,16 +3,18 @@
 import binascii
 from base64 import b64decode
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 
 from aiohttp import web
 
 from raftreg.listeners.pace import incoming
-from zonegw.api.context import identity
+from zonegw.api.context import caller, identity
 from zonegw.blobs.data import Data
 from zonegw.config.limits import Limits
 from zonegw.data.data_response import send_data
 from zonegw.data.file_response import SENT_BYTES
+from zonegw.data.upload_steps import Upload
 from zonegw.errors import BadRequest, DataUnavailable
 from zonegw.fair_queue import FairQueue
 from zonegw.notifications.reports import Reports
@@ -23,6 +25,10 @@ from zonegw.stores.disk import DiskHangs
 STORE_HEADER = "X-Image-Meta-Store"
 # Several pieces of each upload are on their way to disks and other gateways, and there are hundreds of uploads.
 PIECE_BYTES = 256 << 10
+# The size of the client's whole file.
+SIZE_HEADER = "X-OpenStack-Image-Size"
+_PROOFS = (SIZE_HEADER, "Content-MD5", "x-image-meta-size", "x-image-meta-checksum")
+_IS_ADMITTED = web.RequestKey("is_admitted", bool)
 _FIRST_PIECE = web.RequestKey("first_piece", bytes)
 
 
@@ -77,6 +83,28 @@ async def received(request: web.Request, limits: Limits) -> AsyncIterator[bytes]
         ) from None
 
 
+def admission_of(request: web.Request) -> Callable[[], None]:
+    """For `ImageData.upload`."""
+    return partial(request.__setitem__, _IS_ADMITTED, True)
+
+
+async def exhaust(request: web.Request, limits: Limits) -> None:
+    """Before a refusal that clients repeat: read the body of an upload that the zone does not remember to its end.
+    Nova's repetition is then empty, which any gateway refuses. After an early answer it could be the rest of the file.
+
+    Not for clients without a token, whose size would expose a rest, or that watch for early answers, as curl does."""
+    headers = request.headers
+    is_exempt = "Expect" in headers or any(headers.get(name, "0") != "0" for name in _PROOFS)
+    if is_exempt or _IS_ADMITTED in request or "X-Auth-Token" not in headers or not request.body_exists:
+        return
+    left = limits.image_max_bytes
+    with suppress(TimeoutError, web.RequestPayloadError):
+        read = partial(_next_piece, request)
+        async for piece in incoming(read, limits.refused_body_max_s, limits.transfer_bytes_per_s_min):
+            if (left := left - len(piece)) < 0:
+                return
+
+
 async def _next_piece(request: web.Request) -> bytes:
     """Empty at the end. A body of known length is taken as the socket gave it, without a copy."""
     if request.content_length is None:
@@ -84,10 +112,17 @@ async def _next_piece(request: web.Request) -> bytes:
     return (await request.content.readchunk())[0]
 
 
+def upload_of(request: web.Request, *, store: str | None = None, is_staged: bool = False) -> Upload:
+    """What a PUT of data in the Images API v2 asks for. Raises BadRequest."""
+    uuid, size, md5 = request.match_info["id"].lower(), announced_size(request), announced_md5(request)
+    is_measured = SIZE_HEADER in request.headers
+    return Upload(caller(request), uuid, size, md5, store, is_staged=is_staged, is_measured=is_measured)
+
+
 def announced_size(request: web.Request) -> int | None:
     """Size of the data according to the client. glanceclient and openstacksdk send it with a chunked body; 0 means that
     it is unknown."""
-    text = request.headers.get("x-openstack-image-size")
+    text = request.headers.get(SIZE_HEADER)
     if text is None:
         return request.content_length
     if not (text.isascii() and text.isdigit()) or len(text) > 18:

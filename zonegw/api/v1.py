@@ -16,7 +16,7 @@ from aiohttp.typedefs import Handler
 from zonegw.api import v1_headers, v1_query
 from zonegw.api.cached_pages import CachedPages, Made
 from zonegw.api.context import OCTETS, caller, content_type, identity, images_text, json_body, json_response
-from zonegw.api.data_transfer import Downloads, has_data, received
+from zonegw.api.data_transfer import Downloads, admission_of, has_data, received
 from zonegw.api.v1_headers import Meta
 from zonegw.blobs.steps import Body, in_steps
 from zonegw.config.limits import Limits
@@ -112,7 +112,7 @@ class ImagesV1:
         else:
             size, new = _announced_size(request, meta), NewImage(attributes, properties)
             upload = Upload(caller(request), str(uuid4()), size, meta.checksum, meta.store, new=new)
-            image = await self._uploaded(upload, body)
+            image = await self._uploaded(upload, body, lambda: None)  # a repetition makes another image
         return self._answer(image, status=201)
 
     @in_steps(Body.DATA_OR_NONE)
@@ -126,12 +126,12 @@ class ImagesV1:
             raise Conflict("Cannot upload to an unqueued image")
         if body is None:
             return self._answer(await self.images.update(caller(request), image["uuid"], changes))
-        size = _announced_size(request, meta)
-        upload = Upload(caller(request), image["uuid"], size, meta.checksum, meta.store, changes)
-        return self._answer(await self._uploaded(upload, body))
+        uuid, size, is_measured = image["uuid"], _announced_size(request, meta), meta.size is not None
+        upload = Upload(caller(request), uuid, size, meta.checksum, meta.store, changes, is_measured=is_measured)
+        return self._answer(await self._uploaded(upload, body, admission_of(request)))
 
-    async def _uploaded(self, upload: Upload, body: AsyncIterator[bytes]) -> Image:
-        if (image := await self.data.upload(upload, body)) is None:
+    async def _uploaded(self, upload: Upload, body: AsyncIterator[bytes], on_admitted: Callable[[], None]) -> Image:
+        if (image := await self.data.upload(upload, body, on_admitted)) is None:
             raise OutcomeUnknown("the image got these data, and was deleted before this answer")
         return image
 

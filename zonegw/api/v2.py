@@ -22,14 +22,19 @@ from zonegw.api.context import (
     json_body,
     json_response,
 )
-from zonegw.api.data_transfer import STORE_HEADER, Downloads, announced_md5, announced_size, received
+from zonegw.api.data_transfer import (
+    STORE_HEADER,
+    Downloads,
+    admission_of,
+    received,
+    upload_of,
+)
 from zonegw.api.schema import present
 from zonegw.api.v2_import import snapshot_in_patch
 from zonegw.api.v2_patch import PATCH_V21, parse_create, parse_patch
 from zonegw.blobs.steps import Body, in_steps
 from zonegw.config.limits import Limits
 from zonegw.data.image_data import ImageData
-from zonegw.data.upload_steps import Upload
 from zonegw.database.decoded import text_of
 from zonegw.errors import UnsupportedMediaType
 from zonegw.images.images import Images
@@ -153,9 +158,8 @@ class ImagesV2:
     async def upload(self, request: web.Request) -> web.Response:
         if content_type(request) != OCTETS:
             raise UnsupportedMediaType(f"send image data as {OCTETS}, not {content_type(request)}")
-        body, store = received(request, self.limits), request.headers.get(STORE_HEADER)
-        uuid, size = request.match_info["id"], announced_size(request)
-        await self.data.upload(Upload(caller(request), uuid.lower(), size, announced_md5(request), store), body)
+        upload = upload_of(request, store=request.headers.get(STORE_HEADER))
+        await self.data.upload(upload, received(request, self.limits), admission_of(request))
         return web.Response(status=204)
 
     async def download(self, request: web.Request) -> web.StreamResponse:

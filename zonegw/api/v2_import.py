@@ -7,13 +7,12 @@ from typing import Any
 from aiohttp import web
 
 from zonegw.api.context import OCTETS, caller, content_type, identity, json_body, json_response
-from zonegw.api.data_transfer import STORE_HEADER, announced_md5, announced_size, received
+from zonegw.api.data_transfer import STORE_HEADER, admission_of, received, upload_of
 from zonegw.blobs.steps import Body, in_steps
 from zonegw.config.imports import GLANCE_DIRECT, LOCATION, WEB_DOWNLOAD
 from zonegw.config.limits import Limits
 from zonegw.data.image_data import ImageData
 from zonegw.data.store_names import StoreNames
-from zonegw.data.upload_steps import Upload
 from zonegw.errors import BadRequest, NotFound, UnsupportedMediaType
 from zonegw.images.images import Images
 from zonegw.imports.imports import Imports, Wanted
@@ -59,9 +58,8 @@ class ImportV2:
             raise NotFound(f"'{GLANCE_DIRECT}' method is not available at this site.")
         if content_type(request) != OCTETS:
             raise UnsupportedMediaType(f"send image data as {OCTETS}, not {content_type(request)}")
-        body, size = received(request, self.limits), announced_size(request)
-        uuid, md5 = request.match_info["id"], announced_md5(request)
-        await self.data.upload(Upload(caller(request), uuid.lower(), size, md5, is_staged=True), body)
+        upload = upload_of(request, is_staged=True)
+        await self.data.upload(upload, received(request, self.limits), admission_of(request))
         return web.Response(status=204)
 
     @in_steps(Body.JSON)

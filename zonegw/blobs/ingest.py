@@ -21,6 +21,7 @@ from zonegw.blobs.dedup import writer
 from zonegw.blobs.dedup.known import Relatives
 from zonegw.blobs.dedup.steps import BeginManifest, FinishManifest, add_parent
 from zonegw.blobs.ledger.arrivals import Ticket, gateway_of
+from zonegw.blobs.ledger.attempts import Attempt
 from zonegw.blobs.steps import Ask, Result, Step
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
@@ -54,6 +55,8 @@ class Grant(msgspec.Struct):
     target: Target
     image: dict[str, Any]
     allowance: Allowance | None = None
+    # An upload that has failed, and whose rest these data may be.
+    earlier: Attempt | None = None
 
 
 class Holder:

@@ -19,6 +19,7 @@ from zonegw.stores.filesystem import FilesystemStore
 logger = logging.getLogger(__name__)
 
 IDENTITY_FILE = "store.id"
+_ABSENT_EVERY_S = 2.0
 
 
 class Mounts:
@@ -50,6 +51,13 @@ class Mounts:
         while True:
             await asyncio.sleep(self._limits.lost_data_retry_s)
             await self.identify()
+
+    async def await_returns(self) -> None:
+        """Look often while a directory is absent, because uploads wait for it; never returns."""
+        while True:
+            await asyncio.sleep(_ABSENT_EVERY_S)
+            if self.unmounted is not None:
+                await self._store.writer(self.identify)
 
     def _note_unmounted(self) -> None:
         before, self.unmounted = self.unmounted, None

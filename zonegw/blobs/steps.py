@@ -29,6 +29,9 @@ class Step(msgspec.Struct, Generic[Result]):
     # Whether a client must be told if the outcome is unknown.
     changes_image: ClassVar[bool] = False
 
+    def patience(self) -> float:
+        return self.patience_s
+
 
 Handlers = Mapping[type[Step[Any]], Callable[[Any], Coroutine[Any, Any, Any]]]
 

@@ -23,7 +23,8 @@ from zonegw.config.gateway import Config
 from zonegw.config.limits import MIB
 from zonegw.config.stores import STAGING, DeduplicableConfig, FilesystemConfig
 from zonegw.database.store import Txn
-from zonegw.errors import BadRequest, DataUnavailable, NotFound
+from zonegw.errors import BadRequest, DataUnavailable, GatewaysAway, NotFound, StoreAway
+from zonegw.patience import patiently
 from zonegw.stores.checks import StoreChecks
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import DEFAULT_STORE, Addressed, Buffering, DataStore, Listing, Stored, is_key
@@ -55,6 +56,7 @@ class OwnStores:
         # Missing copies that this gateway has yet to report to the leader; and the reports that it has got.
         self.shortfalls = self.rechecks = 0
         self.scratch = config.data_dir
+        self._wait_max_s = config.limits.upload_wait_max_s
         self.deduplicating = {one.name for one in entries if isinstance(one, DeduplicableConfig) and one.deduplicate}
         self.shelves = {
             name: Shelf(partial(self.places, name), partial(self.write, store, caller="packs"))
@@ -160,7 +162,24 @@ class OwnStores:
         self, store: DataStore, key: str, body: AsyncIterator[bytes], size: int | None, caller: str
     ) -> Stored:
         """Write one whole object. Parts that it holds count towards the share of `caller`, a
-        project or a zone. Raises what `DataStore.write` does."""
+        project or a zone. A store that is away at the beginning is waited for. Raises what `DataStore.write` does."""
+        has_begun = False
+
+        async def pieces() -> AsyncIterator[bytes]:
+            nonlocal has_begun
+            has_begun = True
+            async for piece in body:
+                yield piece
+
+        return await patiently(
+            lambda: self._write(store, key, pieces(), size, caller),
+            lambda error: isinstance(error, StoreAway | GatewaysAway) and not has_begun,
+            self._wait_max_s,
+        )
+
+    async def _write(
+        self, store: DataStore, key: str, body: AsyncIterator[bytes], size: int | None, caller: str
+    ) -> Stored:
         if keys.is_borrowed(key):
             raise DataUnavailable(f"data {key} belong to another service, and are never written")
         if not isinstance(store, Buffering):

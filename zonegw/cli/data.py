@@ -6,11 +6,12 @@ from typing import Any
 from rich.filesize import decimal
 
 from raftreg.printing import PlainTable
-from zonegw.cli import dedup, verify
+from zonegw.cli import dedup, incomplete, verify
 from zonegw.cli.connection import Commands, add_noun, add_verb, ask, moment, show
 
 _EXAMPLES = """\
   zonegw data verify
+  zonegw data incomplete                                          backups that are active, but empty
   zonegw data scrub
   zonegw data convert default                                     after a change of `deduplicate`
   zonegw data extract --directory /srv/images
@@ -29,6 +30,7 @@ _RISK = "an image that another zone has protected meanwhile comes back without i
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "data", "image data in the stores of this zone", _EXAMPLES)
     verify.add(verbs)
+    incomplete.add(verbs)
     dedup.add(verbs)
     add_verb(verbs, "scrub", "begin the search for damaged data now; they are replaced by good copies", _scrub)
     _add_orphan(verbs)

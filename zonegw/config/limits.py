@@ -261,6 +261,8 @@ class Limits(ListenerLimits):
     """Uploads at once. One project gets at most half of these places, like those of all other shared work."""
     downloads_max: Count = 1024
     """Downloads at once. Further ones wait."""
+    upload_wait_max_s: Amount = 60
+    """How long an upload waits for a data store, a leader or other gateways of its group that are away."""
     upload_idle_max_s: Amount = 900
     """How long an upload may pause."""
     answer_idle_max_s: Amount = 900

@@ -3,7 +3,7 @@
 An image becomes active only after its data are durable in their store (`zonegw.blobs.ingest`).
 """
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, cast
@@ -13,15 +13,16 @@ from zonegw.blobs import keys
 from zonegw.blobs.data import Data
 from zonegw.blobs.ingest import Ingest
 from zonegw.blobs.ledger import owners
+from zonegw.blobs.ledger.attempts import Attempt
 from zonegw.blobs.reader import Reader
 from zonegw.blobs.steps import Handlers
 from zonegw.blobs.stores import OwnStores
 from zonegw.cache.data_cache import DataCache
 from zonegw.config.inspection import InspectionRules
-from zonegw.data import adoption
+from zonegw.data import adoption, completeness
 from zonegw.data.inspection import Inspection
 from zonegw.data.store_names import StoreNames, store_name
-from zonegw.data.upload_steps import BeginUpload, FinishUpload, Upload
+from zonegw.data.upload_steps import BeginUpload, FinishUpload, NoteAttempt, Upload
 from zonegw.errors import BadRequest, DataUnavailable, Forbidden, GatewayError, NotFound
 from zonegw.images.images import Changes, Images, Request
 from zonegw.records import Image, Location
@@ -45,23 +46,41 @@ class ImageData:
         self._stores = stores
         self._cephs = {store.name: store for store in own.remote() if isinstance(store, RbdStore)}
 
-    async def upload(self, upload: Upload, body: AsyncIterator[bytes]) -> Image | None:
+    async def upload(
+        self, upload: Upload, body: AsyncIterator[bytes], on_admitted: Callable[[], None] = lambda: None
+    ) -> Image | None:
         """Write `body` to a store, when a place is free, and make the image active or its data staged. Returns what
-        `FinishUpload` does."""
+        `FinishUpload` does. From `on_admitted` on, the zone remembers this attempt."""
         async with self._ingest.arrival() as arrival:
-            image = (await arrival.begin(BeginUpload(arrival.ticket, upload))).image
+            grant = await arrival.begin(BeginUpload(arrival.ticket, upload, self._images.limits.upload_wait_max_s))
+            image, earlier, key = grant.image, grant.earlier, arrival.ticket.key
+            on_admitted()
+            is_first = upload.may_be_a_rest and (earlier is None or earlier.size == 0)
             async with self._ingest.holder.places.place(image["owner"]):
+                if earlier is not None and earlier.head:
+                    body = completeness.beginning_like(earlier, body)
+                # Nova and Cinder never rewind, so a beginning of theirs that fits later would be chance.
+                elif is_first and upload.size is None and not upload.request.who.is_service:
+                    body = await completeness.noted(body, key, partial(self._note, upload))
                 inspection = None if upload.is_staged else self.inspection(image)
                 body = inspection.of(body) if inspection else body
                 try:
                     placed = await arrival.write(body, f"project {image['owner']}", upload.size, upload.md5)
                 except Exception as error:
+                    if is_first and inspection and inspection.has_refused_header:  # a rest has no header at all
+                        await self._note(upload, Attempt(key, size=0))
                     if self._images.events and not upload.is_staged:
                         self._images.events.upload_failed(upload.uuid, error)
                     raise
+            if earlier is not None and not earlier.head:
+                completeness.check_as_long(earlier, placed["size"])
             virtual_size = inspection.virtual_size(placed["size"]) if inspection else None
             finish = FinishUpload(arrival.ticket, upload, image, placed, virtual_size)
             return cast("Image | None", await arrival.finish(finish))
+
+    async def _note(self, upload: Upload, attempt: Attempt) -> None:
+        with suppress(GatewayError):
+            await self._ingest.ask(NoteAttempt(upload.uuid, attempt))
 
     def handlers(self) -> Handlers:
         return {adoption.Adopt: partial(adoption.take, self._images)}

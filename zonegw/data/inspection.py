@@ -138,6 +138,8 @@ class Inspection:
         self._virtual_size: int | None = None
         # The formats that the data have, once that is decided.
         self.found: set[str] = set()
+        # Whether the data must have the header of their format, and were refused.
+        self.has_refused_header = False
 
     @property
     def decided(self) -> bool:
@@ -165,7 +167,7 @@ class Inspection:
                 if self._open:
                     await run(_worker, self._take, piece)
                 yield piece
-            if self._open and self._first_sector:  # Nova makes an image without data active by an empty upload
+            if self._open and self._first_sector:  # `completeness` decides about empty data
                 await run(_worker, self._end)
         finally:
             if self._inspectors:
@@ -225,6 +227,7 @@ class Inspection:
         self._check()
 
     def _check(self) -> None:
+        self.has_refused_header = self._strict
         if self._problem is not None:
             raise BadRequest(f"{self._problem}. Nothing was kept of them")
         found = {one.NAME: one for one in self._inspectors if _matches(one)}
@@ -238,6 +241,7 @@ class Inspection:
                 _check_safe(inspector, broken=inspector in self._broken)
         if self._bare and self._format in found:
             self._virtual_size = _virtual_size(found[self._format])
+        self.has_refused_header = False
         self._release()
 
     def _release(self) -> None:

@@ -3,19 +3,24 @@
 Rights, status and quotas are checked at the beginning, so that a refusal comes early, and again at the end.
 """
 
+from functools import partial
 from typing import Any, ClassVar, cast
 
 import msgspec
 
 from zonegw.blobs.ingest import Allowance, Grant, check_size, data_attributes
 from zonegw.blobs.leases import Leases
-from zonegw.blobs.ledger import Ledger
+from zonegw.blobs.ledger import Ledger, attempts
 from zonegw.blobs.ledger.arrivals import Ticket
+from zonegw.blobs.ledger.attempts import Attempt
 from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
+from zonegw.config.inspection import InspectionRules
 from zonegw.config.quotas import SIZE, STAGE
+from zonegw.data import completeness
+from zonegw.data.inspection import ANY_DATA
 from zonegw.data.store_names import StoreNames
 from zonegw.database.store import Store, Txn
-from zonegw.errors import BadRequest, Conflict, GatewayError, Unavailable
+from zonegw.errors import BadRequest, BodyTooLarge, Conflict, GatewayError, QuotaExceeded, StorageFull, Unavailable
 from zonegw.images.images import Changes, Images, Request
 from zonegw.images.quotas import Quotas
 from zonegw.records import Image, Location, StoredLocation, UploadRow
@@ -31,7 +36,10 @@ class NewImage(msgspec.Struct):
 
 class Upload(msgspec.Struct):
     """What a client asks for; it has announced `size` and `md5`. The `changes` are made together with the data, and not
-    at all if the upload fails. So is a `new` image. Data that are staged wait for an import."""
+    at all if the upload fails. So is a `new` image. Data that are staged wait for an import.
+
+    `is_measured`: the client has stated the size of its whole file, not only the length of this body. A stated size of
+    0 may also mean that it is unknown."""
 
     request: Request
     uuid: str
@@ -41,11 +49,30 @@ class Upload(msgspec.Struct):
     changes: Changes | None = None
     new: NewImage | None = None
     is_staged: bool = False
+    is_measured: bool = False
+
+    @property
+    def may_be_a_rest(self) -> bool:
+        """Whether a part of the client's file would pass for all of it."""
+        return self.new is None and self.md5 is None and not (self.is_measured and self.size)
 
 
 class BeginUpload(Step[Grant]):
     ticket: Ticket
     upload: Upload
+    wait_s: float = Step.patience_s
+
+    def patience(self) -> float:
+        return self.wait_s
+
+
+class NoteAttempt(Step[None]):
+    """What a gateway has learnt of its attempt. If this is lost, only a client that states its size can try again."""
+
+    patience_s: ClassVar[float] = 0.0
+
+    uuid: str
+    attempt: Attempt
 
 
 class FinishUpload(Step[dict[str, Any] | None]):
@@ -63,21 +90,34 @@ class FinishUpload(Step[dict[str, Any] | None]):
 
 
 class UploadSteps:
-    """Takes the two steps."""
+    """Takes the steps."""
 
     def __init__(
-        self, store: Store, images: Images, quotas: Quotas, ledger: Ledger, leases: Leases, stores: StoreNames
-    ) -> None:
+        self, store: Store, images: Images, quotas: Quotas, ledger: Ledger, leases: Leases, stores: StoreNames,
+        inspection: InspectionRules = InspectionRules(),  # noqa: B008 - it is frozen
+    ) -> None:  # fmt: skip
+        self._checks_raw = "raw" not in inspection.off
         self._store, self._images, self._quotas, self._leases, self._stores = store, images, quotas, leases, stores
         self._arrivals, self._staged = ledger.arrivals, ledger.staged
 
     def handlers(self) -> Handlers:
-        return {BeginUpload: self._begin, FinishUpload: self._finish}
+        return {BeginUpload: self._begin, NoteAttempt: self._note, FinishUpload: self._finish}
 
     async def _begin(self, step: BeginUpload) -> Grant:
         upload = step.upload
         if upload.new is None and self._writable(self._store.read(), upload)["status"] in ("saving", "uploading"):
             await self._leases.contest(upload.uuid, step.ticket)
+        try:
+            return self._grant(step)
+        except (BodyTooLarge, QuotaExceeded, StorageFull, Unavailable):  # the rest of the file might be admitted
+            if upload.may_be_a_rest and self._store.is_writable:
+                with self._store.transaction() as txn:
+                    _note_begin(txn, step)
+                await self._store.durable()
+            raise
+
+    def _grant(self, step: BeginUpload) -> Grant:
+        upload = step.upload
         with self._store.transaction(grows=True) as txn:
             self._arrivals.take_back(txn, step.ticket)
             image = self._uploadable(txn, upload)
@@ -85,11 +125,18 @@ class UploadSteps:
             stores = self._stores
             target = stores.staging if upload.is_staged else stores.target(stores.choose(upload.store))
             allowance = self._allowance(txn, upload, image["owner"])
+            if (earlier := _note_begin(txn, step) if upload.may_be_a_rest else None) and not earlier.head:
+                completeness.check_as_long(earlier, upload.size)
             row = UploadRow(uuid=upload.uuid, project=image["owner"], is_staged=upload.is_staged)
             self._arrivals.begin(txn, step.ticket, target, row)
             if events := self._images.events:
                 events.data_arrive(txn, upload.uuid, None if upload.is_staged else stores.choose(upload.store))
-        return Grant(target, {name: image.get(name) for name in _REMEMBERED}, allowance)
+        return Grant(target, {name: image.get(name) for name in _REMEMBERED}, allowance, earlier)
+
+    async def _note(self, step: NoteAttempt) -> None:
+        with self._store.transaction() as txn:
+            if step.attempt.key in self._arrivals.of_image(txn, step.uuid):
+                attempts.note(txn, step.uuid, step.attempt)
 
     def _writable(self, txn: Txn, upload: Upload) -> Image:
         action = "modify_image" if upload.is_staged else "upload_image"
@@ -141,6 +188,8 @@ class UploadSteps:
             with self._store.transaction(grows=bool(step.upload.changes or step.upload.new)) as txn:
                 self._arrivals.finish(txn, step.ticket)
                 image = self._recipient(txn, step)
+                self._check_complete(txn, image, step)
+                attempts.forget(txn, step.upload.uuid)
                 position = self._stage(txn, image, step) if step.upload.is_staged else self._activate(txn, image, step)
                 return self._images.written(txn, image), position
         except GatewayError:
@@ -162,6 +211,16 @@ class UploadSteps:
         _check_queued(image, upload)  # another zone's upload may have been first
         return image
 
+    def _check_complete(self, txn: Txn, image: Image, step: FinishUpload) -> None:
+        upload, size = step.upload, step.placed["size"] or 0
+        if completeness.is_wrongly_empty(image, size):
+            is_meant = upload.is_measured and not upload.is_staged and image["disk_format"] in ANY_DATA
+            if not is_meant or completeness.is_snapshot(image):
+                raise completeness.incomplete(completeness.EMPTY)
+        is_checked = self._checks_raw and upload.may_be_a_rest and upload.size is None
+        if is_checked and (why := completeness.impossible_disk(image, size, partial(self._images.catalogue.get, txn))):
+            raise completeness.incomplete(why)
+
     def _stage(self, txn: Txn, image: Image, step: FinishUpload) -> int:
         placed = cast("StoredLocation", step.placed)
         self._quotas.check_stage(txn, image["owner"], placed["size"])
@@ -181,6 +240,17 @@ class UploadSteps:
         )
         self._arrivals.note_position(txn, step.ticket, position)
         return position
+
+
+def _note_begin(txn: Txn, step: BeginUpload) -> Attempt | None:
+    """Returns the failed attempt whose rest this one may be. What later ones must show only gets stricter."""
+    uuid, size = step.upload.uuid, step.upload.size
+    if (earlier := attempts.get(txn, uuid)) is None or earlier.key == step.ticket.key:
+        attempts.note(txn, uuid, Attempt(step.ticket.key, size))
+        return None
+    if earlier.size is not None:
+        attempts.note(txn, uuid, Attempt(earlier.key, None if size is None else max(size, earlier.size)))
+    return earlier
 
 
 def _check_queued(image: Image, upload: Upload) -> None:

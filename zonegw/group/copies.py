@@ -84,23 +84,28 @@ class ReplicatedStores(OwnStores):
 
     # Writing.
 
-    async def write(
+    async def _write(
         self, store: DataStore, key: str, body: AsyncIterator[bytes], size: int | None, caller: str
     ) -> Stored:
         """Return when `copies` gateways have synced the data, or all that can, which must be `copies_min`. After a
         failure the caller has the key deleted."""
         if not self._has_copies(store.name, key):
-            return await super().write(store, key, body, size, caller)
-        others = spread(key, await self._enough_linked())
+            return await super()._write(store, key, body, size, caller)
+        others = spread(key, self._enough_linked())
         branches = [_Branch(self, name, store.name, key, size) for name in others[: self.copies - 1]]
         try:
             try:
                 stored = await store.write(key, self._branched(body, branches), size)
             except (StorageFull, DataUnavailable) as error:
-                if not branches or branches[0].has_begun or len(others) < self.copies_needed:
+                if not branches or branches[0].has_begun:
+                    raise
+                able = [name for name in others if await self._has_store(name, store.name)]
+                if len(able) < self.copies_needed:
                     raise
                 logger.warning("an upload goes to other gateways only: %s", error)
-                branches += [_Branch(self, name, store.name, key, size) for name in others[len(branches) :][:1]]
+                more = [name for name in able if name not in others[: len(branches)]]
+                lacking = self.copies - (len(able) - len(more))
+                branches += [_Branch(self, name, store.name, key, size) for name in more[:lacking]]
                 return await self._pass_on(body, branches, store.name, key)
             problems = {branch.name: await branch.problem(stored) for branch in branches}
         finally:
@@ -123,14 +128,18 @@ class ReplicatedStores(OwnStores):
         problems = [await branch.problem(digests.stored(key, store)) for branch in branches if branch.has_ended]
         raise next(filter(None, problems))
 
-    async def _enough_linked(self) -> list[str]:
-        """The gateways that can take a copy. Raises GatewaysAway if too few connect within `leader_wait_s`."""
-        end = now() + self._rules.leader_wait_s
-        while 1 + len(linked := self._peers.linked()) < self.copies_needed:
-            if now() > end:
-                raise _too_few(self.copies_needed, f"only {1 + len(linked)} gateways are connected")
-            await asyncio.sleep(self._limits.retry_delay_min_s)
+    def _enough_linked(self) -> list[str]:
+        """The gateways that can take a copy. Raises GatewaysAway."""
+        if 1 + len(linked := self._peers.linked()) < self.copies_needed:
+            raise _too_few(self.copies_needed, f"only {1 + len(linked)} gateways are connected")
         return linked
+
+    async def _has_store(self, gateway: str, store: str) -> bool:
+        try:
+            await self.sizes_at(gateway, store, [], self._limits.fetch_idle_max_s)
+        except DataUnavailable:
+            return False
+        return True
 
     async def _complete(self, stored: Stored, problems: dict[str, GatewayError | None]) -> None:
         """Send the finished file to further gateways. `problems` has None for those that have it."""
@@ -244,7 +253,8 @@ class ReplicatedStores(OwnStores):
         return msgspec.json.decode(answer.body, type=Sizes)
 
     async def sizes_here(self, store: str, keys: list[str]) -> Sizes:
-        if self.replicated[store].is_absent:
+        """Without keys, it asks whether the store is there."""
+        if self.replicated[store].is_absent or not (keys or await self.replicated[store].reachable()):
             raise DataUnavailable(f"the disk of data store {store} is not mounted")
         return await self.replicated[store].sizes(keys)
 

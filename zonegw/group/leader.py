@@ -68,7 +68,7 @@ async def decide(roles: Roles, step: Step[Any]) -> Verdict:
 
 async def until_decided(step: Step[Result], attempt: Callable[[], Awaitable[Verdict]]) -> Result:
     """Repeat `attempt`, which raises Unavailable or OutcomeUnknown while no leader decides, for the step's patience."""
-    end, may_be_taken = now() + step.patience_s, False
+    end, may_be_taken = now() + step.patience(), False
     while True:
         try:
             verdict = await attempt()

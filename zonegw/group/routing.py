@@ -31,7 +31,7 @@ from zonegw.blobs.steps import Body, declared_body
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
 from zonegw.core import Core
-from zonegw.errors import BadRequest, NotLeader, OutcomeUnknown
+from zonegw.errors import BadRequest, NoQuorum, NotLeader, OutcomeUnknown
 from zonegw.fair_queue import PROJECT, FairQueue
 from zonegw.group.peers import Answer, PeerAway, Peers
 from zonegw.group.replica import Replica
@@ -39,6 +39,7 @@ from zonegw.group.roles import Roles
 from zonegw.group.stale_reads import StaleReads
 from zonegw.interzone.app import CALLER
 from zonegw.listeners import Routes
+from zonegw.patience import patiently
 
 T = TypeVar("T")
 
@@ -187,7 +188,7 @@ class Router:
             return await surface.handle(self._roles.current.core, place, request)
         _WRITE.set(request)
         kind = await self._by_body(kind, request)
-        if kind in (Kind.UPLOAD, Kind.IMPORT) and self._replica.lacks_majority:
+        if kind is Kind.IMPORT and self._replica.lacks_majority:
             await self._replica.caught_up()  # refused as soon as any other write
         if kind in (Kind.UPLOAD, Kind.IMPORT) and self._peers.all_take_steps():
             return await self._run(surface, place, kind, request)
@@ -211,7 +212,8 @@ class Router:
             return kind
         if not await data_transfer.has_data(request, self._limits):
             return Kind.WRITE
-        await self._replica.caught_up()  # the handler reads the image first
+        # The handler reads the image first.
+        await patiently(self._replica.caught_up, lambda e: isinstance(e, NoQuorum), self._limits.upload_wait_max_s)
         return Kind.UPLOAD
 
     async def _read_body(self, request: web.Request) -> None:
@@ -366,4 +368,5 @@ def kind_for_operators(method: str, path: str) -> Kind:
         return Kind.LOCAL if method == "GET" else Kind.CONTROL
     if path.startswith(("/cache", "/data/scrub")):
         return Kind.LOCAL
-    return Kind.READ if path.startswith(("/data/orphans", "/salvage", "/glance/data")) else Kind.WRITE
+    is_read = path.startswith(("/data/orphans", "/data/incomplete", "/salvage", "/glance/data"))
+    return Kind.READ if is_read else Kind.WRITE

@@ -6,7 +6,7 @@ Images and quotas read it: a client sees the progress in the image's status, whi
 from dataclasses import dataclass
 from typing import Final
 
-from zonegw.blobs.ledger import Ledger
+from zonegw.blobs.ledger import Ledger, attempts
 from zonegw.database.store import Store, Txn
 from zonegw.images.import_jobs import ImportJobs, Job
 from zonegw.records import Image
@@ -67,6 +67,7 @@ class Activity:
         """Discard the image's staged data and cancel its import."""
         self.staged.discard(txn, uuid)
         self.jobs.cancel(uuid)
+        attempts.forget(txn, uuid)
 
     def present(self, txn: Txn, image: Image) -> Image:
         """An image of a use case's view, with the status and the attributes that describe its upload or import."""

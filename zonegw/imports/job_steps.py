@@ -18,9 +18,10 @@ from zonegw.blobs.ledger.arrivals import Ticket
 from zonegw.blobs.steps import Handlers, Step
 from zonegw.config.imports import COPY_IMAGE, GLANCE_DIRECT, LOCATION, WEB_DOWNLOAD, ImportRules
 from zonegw.config.quotas import STAGE
+from zonegw.data import completeness
 from zonegw.data.store_names import StoreNames, store_name
 from zonegw.database.store import Store, Txn
-from zonegw.errors import Conflict, GatewayError, LeaseLost, NotFound, Unavailable
+from zonegw.errors import BadRequest, Conflict, GatewayError, LeaseLost, NotFound, Unavailable
 from zonegw.images.images import Changes, Images, Request
 from zonegw.images.import_jobs import ImportJobs, Job
 from zonegw.images.quotas import Quotas
@@ -289,6 +290,8 @@ class JobSteps:
 def _activation(job: Job, image: Image) -> Changes:
     placed = job.placed[0]
     if image["status"] == "importing":
+        if completeness.is_wrongly_empty(image, placed["size"]):
+            raise BadRequest("The imported file is empty: check its source, and import again")
         return Changes(data_attributes(placed, job.virtual_size, (job.disk_format, job.container_format)))
     known = sha512_of(image)
     is_same = known == placed["sha512"] or (known is None and job.method == COPY_IMAGE)

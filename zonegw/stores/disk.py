@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from zonegw.config.limits import Limits
-from zonegw.errors import DataUnavailable, NotFound
+from zonegw.errors import DataUnavailable, NotFound, StoreAway
 
 logger = logging.getLogger(__name__)
 
@@ -31,7 +31,7 @@ _IDLE_S = 2.0
 _WRITE_THREADS, _SYNC_THREADS = 4, 16
 
 
-class DiskHangs(DataUnavailable):
+class DiskHangs(StoreAway):
     """A call to a file system did not return in time."""
 
 

@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from zonegw.patience import patiently
 from zonegw.stores.disk import Call, Disk
 from zonegw.stores.hashing import Digest, digested
 from zonegw.stores.interface import is_container
@@ -19,6 +20,10 @@ logger = logging.getLogger(__name__)
 # Bytes written before they are synced in the background. So the final fsync of a large upload is short, and the syncs
 # of others, which wait for it, are not delayed by seconds.
 SYNC_BYTES = 16 << 20
+
+
+class _DirectoryAway(FileNotFoundError):
+    """The file is complete, but its path leads nowhere now."""
 
 
 class FileWriter:
@@ -68,7 +73,8 @@ class FileWriter:
 
     def _write(self, batch: list[bytes]) -> None:
         write_sparse(self._handle, batch)
-        self._after_write()
+        with suppress(FileNotFoundError):  # the directory is away, and `finish` waits for it
+            self._after_write()
 
     def _sync_early(self) -> None:
         sync_and_uncache(self._handle)
@@ -78,21 +84,33 @@ class FileWriter:
         disk = self._disk
         await self._ended(self._last)
         await self._ended(self._syncing)
-        self._last = disk.start(self._publish, lane=disk.syncs, max_s=disk.limits.file_sync_max_s)
-        await self._ended(self._last)
+
+        async def publish() -> None:
+            self._last = disk.start(self._publish, lane=disk.syncs, max_s=disk.limits.file_sync_max_s)
+            await self._ended(self._last)
+
+        await patiently(publish, lambda error: isinstance(error, _DirectoryAway), disk.limits.upload_wait_max_s)
         while self._digesting:
             await digested(*self._digesting.popleft())
 
     def _publish(self) -> None:
-        os.fsync(self._handle)
-        self._close()
-        self._target.parent.mkdir(exist_ok=True)
-        self._path.rename(self._target)
-        # A pack may have replaced an equivalent one, on which images depend.
-        self._made = None if is_container(self._target.name) else self._target
-        fsync_directory(self._target.parent)
-        # Always, because the upload that made the directory may not have synced it; syncing a clean one is cheap.
-        fsync_directory(self._target.parent.parent)
+        """After _DirectoryAway it can be called again."""
+        if self._handle >= 0:
+            os.fsync(self._handle)
+            self._close()
+        try:
+            if self._made == self._path:
+                self._target.parent.mkdir(exist_ok=True)
+                self._path.rename(self._target)
+                # A pack may have replaced an equivalent one, on which images depend.
+                self._made = None if is_container(self._target.name) else self._target
+            fsync_directory(self._target.parent)
+            # Always, because the upload that made the directory may not have synced it; syncing a clean one is cheap.
+            fsync_directory(self._target.parent.parent)
+        except FileNotFoundError as error:
+            if self._made == self._path and not self._path.exists() and self._path.parent.is_dir():
+                raise  # the file was deleted
+            raise _DirectoryAway(error.errno, error.strerror, error.filename) from None
 
     def discard(self, then: Callable[[], None]) -> Call[None]:
         """Delete the file after the calls that are running, and call `then` in that thread."""

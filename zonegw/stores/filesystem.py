@@ -23,7 +23,7 @@ from typing import Any
 
 from zonegw.config.limits import Limits
 from zonegw.database.store import free_bytes
-from zonegw.errors import DataUnavailable, StorageFull
+from zonegw.errors import DataUnavailable, StorageFull, StoreAway
 from zonegw.stores.disk import Disk, DiskHangs, File
 from zonegw.stores.file_writer import FileWriter, fsync_directory
 from zonegw.stores.interface import (
@@ -49,6 +49,8 @@ _PENDING_MAX_BYTES = 32 << 20
 _MEASURING_SHARE = 0.002
 # No row names the temporary file of a pack. Removing one that is in use only fails its write.
 _DRAFT, _DRAFT_MAX_S = ".draft", 86_400
+# How a directory fails that is not mounted, or whose server restarts.
+_AWAY = (errno.ENOENT, errno.ENOTDIR, errno.ESTALE, errno.ENOTCONN, errno.EHOSTDOWN, errno.ETIMEDOUT)
 _is_name = re.compile(NAME_PATTERN).fullmatch
 
 
@@ -241,7 +243,7 @@ class FilesystemStore:
         """Store `body` under `key`; a failure leaves nothing behind. Raises StorageFull, DataUnavailable."""
         await self._check_room(size or 0, measure=True)
         if key in self._discarding:
-            raise DataUnavailable(f"data store {self.name} has yet to remove an earlier attempt to write these data")
+            raise StoreAway(f"data store {self.name} has yet to remove an earlier attempt to write these data")
         if key in self._writing:  # in a group: a new leader repeats a copy that the old one has begun
             raise DataUnavailable(f"data store {self.name} is still busy with an earlier attempt to write these data")
         self._writing.add(key)
@@ -292,6 +294,8 @@ class FilesystemStore:
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
                 raise StorageFull("the data store's disk is full; nothing was kept of this upload") from error
+            if error.errno in _AWAY:
+                raise StoreAway(f"data store {self.name} can't be used now", cause=error) from error
             logger.error("the disk of data store %s failed during an upload: %s", self.name, error)
             message = f"the disk of data store {self.name} failed, nothing was kept of this upload; see the log"
             raise DataUnavailable(message, cause=error) from error
@@ -299,7 +303,7 @@ class FilesystemStore:
     async def _check_room(self, size: int, *, measure: bool = False) -> None:
         """Without `measure`, the disk is asked only if it had no room after the last write."""
         if self.is_absent:
-            raise DataUnavailable(f"data store {self.name} can't be used now", cause=f"{self.directory} is not mounted")
+            raise StoreAway(f"data store {self.name} can't be used now", cause=f"{self.directory} is not mounted")
         wanted = size + self._disk_reserve_bytes
         if measure or self.free_bytes < wanted:
             with self._translated():
@@ -386,7 +390,7 @@ class FilesystemStore:
     async def reachable(self) -> bool:
         try:
             async with asyncio.timeout(self._limits.store_probe_max_s):
-                return await self.disk.call(self.directory.is_dir, lane=self._probes)
+                return await self.disk.call(self._incoming.is_dir, lane=self._probes)
         except (OSError, DiskHangs):  # TimeoutError is one
             return False
 

@@ -92,6 +92,7 @@ async def test_the_line_has_the_cause_of_a_store_error_which_the_client_does_not
     store = tmp_path / "data" / "data"
     store.rename(tmp_path / "away")
     store.touch()
+    zone.gateway.own_stores._wait_max_s = 0.1
     async with zone.ask("PUT", (await zone.create(**FORMATS))["file"], data=b"data", headers=OCTETS) as answer:
         assert (answer.status, str(store) in await answer.text()) == (503, False)
     assert str(store) in (await log.one(request_id=answer.headers["X-Openstack-Request-Id"]))["reason"]

@@ -157,11 +157,6 @@ async def test_an_iso_with_a_partition_table_is_an_iso() -> None:
     assert await inspected("iso", bytes(data)) == 2_048_000
 
 
-async def test_an_empty_upload_matches_any_format() -> None:
-    assert await inspected("qcow2", b"") is None
-    assert await inspected("raw", b"") == 0
-
-
 async def test_inspection_can_be_turned_off_for_a_format() -> None:
     rules = read(InspectionRules, {"off": ["qcow2"]}, Path(), "inspection")
     assert await inspected("qcow2", b"anything", rules=rules) is None

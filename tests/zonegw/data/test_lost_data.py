@@ -104,7 +104,7 @@ async def test_a_file_system_that_is_not_mounted_loses_no_image(
         other = await fra.create_active(BLOB, name="other", **FORMATS)
         await fra.drained()
     directory.rename(tmp_path / "unmounted")
-    async with running(tmp_path / "fra", registry=cluster, **PROMPT) as fra:
+    async with running(tmp_path / "fra", registry=cluster, upload_wait_max_s=0.1, **PROMPT) as fra:
         await fra.drained()
         await fra.gateway.lost_data.check()
         assert "mount its file system" in (await fra.get("/zonegw/v1/status"))["errors"]["data"]

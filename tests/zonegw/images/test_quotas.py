@@ -10,7 +10,7 @@ import pytest
 
 from raftreg.client.client import Client
 from raftreg.settings import read
-from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
+from tests.harness.gateway import FORMATS, OCTETS, Zone, running, size_of, until
 from tests.harness.registry import Registry
 from tests.harness.web_source import web_source
 from tests.zonegw.imports.test_imports import files, imported, last_message, method, no_bytes, stage, staged, start
@@ -92,7 +92,8 @@ async def test_an_upload_too_large_is_refused_with_or_without_its_size_and_a_sma
         await until(lambda: len(files(zone)) == 1, "the refused bytes to go")
         assert zone.gateway.store.read().count("uploads") == 0
         assert (await zone.get(image["self"]))["status"] == "queued"
-        assert await put(zone, image, chunked(bytes(MIB))) == 204
+        assert await put(zone, image, chunked(bytes(MIB))) == 409  # it may be the rest of the refused one
+        await zone.upload(image, bytes(MIB))
         assert (await usage_shown(zone))["image_size_total"] == (3, 3)
 
 
@@ -129,7 +130,8 @@ async def test_staged_and_fetched_data_have_a_quota_of_their_own(tmp_path: Path)
     async with web_source(bytes(MIB + 1)) as source, running(tmp_path, more=source.allowed() + quotas) as zone:
         first, second = [await zone.create(name="n", **FORMATS) for _ in range(2)]
         assert await stage(zone, first, chunked(bytes(MIB + 1))) == 413
-        assert await stage(zone, first, bytes(MIB)) == 204
+        smaller = {"data": bytes(MIB), "headers": OCTETS | size_of(bytes(MIB))}
+        assert await zone.status("PUT", f"{first['self']}/stage", **smaller) == 204
         assert (await usage_shown(zone))["image_stage_total"] == (1, 1)
         assert await stage(zone, second, b"x") == 413
         assert await zone.status("DELETE", first["self"]) == 204

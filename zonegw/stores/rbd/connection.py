@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from zonegw.config.limits import Limits
 from zonegw.config.stores import RbdConfig
-from zonegw.errors import ConfigError, DataUnavailable, GatewayError, NotFound, StorageFull
+from zonegw.errors import ConfigError, DataUnavailable, GatewayError, NotFound, StorageFull, StoreAway
 from zonegw.stores.disk import Call, Disk, Lane
 from zonegw.stores.rbd.image import Image
 from zonegw.stores.rbd.library import Users, library
@@ -107,7 +107,7 @@ class Connection:
         if error.filename == "rados_conf_read_file":
             cause = f"{config.ceph_conf} can't be read as Ceph's configuration: {error.strerror}"
         elif isinstance(error, TimeoutError):
-            what = "can't be reached"
+            return StoreAway(f"store {config.name} can't be reached", cause=cause)
         elif isinstance(error, PermissionError):
             what = "denies access to this gateway"
             cause += f"; check the keyring of client.{config.user}, and its right `profile rbd pool={config.pool}`"

@@ -1,0 +1,333 @@
+"""An upload that is repeated without rewinding makes no image active, and a short trouble fails none."""
+
+import asyncio
+import contextlib
+import json
+import random
+import struct
+from functools import partial
+from uuid import uuid4
+
+import aiohttp
+import pytest
+
+from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, running, seed_block, until
+from tests.harness.group import group
+from tests.harness.seeds import SEED
+from tests.harness.uploads import HeldUpload
+from zonegw.blobs.ledger import attempts
+from zonegw.cli import main as cli
+from zonegw.data import completeness
+from zonegw.data.completeness import HEAD_BYTES
+from zonegw.identity.static_tokens import create_token
+
+MIB, GIB = 1 << 20, 1 << 30
+DATA = random.Random(1).randbytes(700 * 512)
+SIZE = "X-OpenStack-Image-Size"
+DEDUPLICATING = '[[stores]]\nname = "default"\ntype = "filesystem"\ndirectory = "data/data"\ndeduplicate = true\n'
+QCOW2 = (b"QFI\xfb" + struct.pack(">IQIIQ", 3, 0, 0, 16, GIB)).ljust(512, b"\0")
+
+
+async def stream(data):
+    for start in range(0, len(data), 50_000):
+        yield data[start : start + 50_000]
+
+
+async def send(zone, image, data, *, chunked=True, verb="file", headers=None):
+    """Status and text. Nova sends chunks; `requests` sends the length of what is left of a file."""
+    options = {"data": stream(data) if chunked else data, "headers": OCTETS | (headers or {})}
+    async with zone.ask("PUT", f"{image['self']}/{verb}", **options) as answer:
+        return answer.status, await answer.text()
+
+
+@contextlib.asynccontextmanager
+async def connection(zone, image, framing="Transfer-Encoding: chunked", *, verb="file", token=None, more=""):
+    reader, writer = await asyncio.open_connection(*zone.gateway.address)
+    writer.write(
+        f"PUT {image['self']}/{verb} HTTP/1.1\r\nHost: h\r\nX-Auth-Token: {token or zone.tokens['alice']}\r\n"
+        f"Content-Type: application/octet-stream\r\n{framing}\r\n{more}\r\n".encode()
+    )
+    try:
+        yield reader, writer
+    finally:
+        writer.close()
+
+
+def chunk(data):
+    return b"%x\r\n%s\r\n" % (len(data), data) if data else b""
+
+
+async def becomes(zone, image, *statuses):
+    async with asyncio.timeout(WAIT_S):
+        while (await zone.get(image["self"]))["status"] not in statuses:  # noqa: ASYNC110
+            await asyncio.sleep(0.005)
+
+
+@contextlib.contextmanager
+def away(*directories):
+    for directory in directories:
+        directory.rename(directory.with_name("away"))
+    try:
+        yield
+    finally:
+        for directory in directories:
+            directory.with_name("away").rename(directory)
+
+
+def a_disk(rng):
+    """Disks have runs of zeros, and blocks that repeat."""
+    block = rng.randbytes(rng.choice([512, 4096, HEAD_BYTES]))
+    return rng.choice([
+        DATA, bytes(len(DATA)), bytes(2 * HEAD_BYTES) + DATA + bytes(HEAD_BYTES), QCOW2 + DATA + QCOW2 + DATA[::-1],
+        block * (6 * HEAD_BYTES // len(block)),
+    ])  # fmt: skip
+
+
+@pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.slow) for part in (1, 2))])
+async def test_after_any_failure_and_from_any_offset_the_image_is_whole_or_not_active(tmp_path, part):
+    rng, cases, whole = random.Random(f"{SEED} {part}"), [], 0
+    nova = create_token(tmp_path / "tokens.json", user="nova", project="demo", roles=["member", "service"])
+    async with running(tmp_path, upload_wait_max_s=0.001, image_max_bytes=len(DATA) - 1) as zone:
+        store = tmp_path / "data" / "data"
+        for reason in ["connection", "connection", "store", "limit"] * 8:
+            data, chunked, verb = a_disk(rng), rng.random() < 0.7, rng.choice(["file", "file", "stage"])
+            disk_format = "qcow2" if data.startswith(QCOW2) else "raw"
+            image = await zone.create(**FORMATS | {"disk_format": disk_format})
+            service = {"X-Auth-Token": nova} if rng.random() < 0.3 else {}
+            if reason == "connection":
+                at = rng.choice([0, 1, 512, rng.randrange(len(data)), len(data)])
+                async with connection(zone, image, verb=verb, token=service and nova) as (_, writer):
+                    writer.write(chunk(data[: min(at, len(DATA) - 1)]))
+                    await becomes(zone, image, "saving", "uploading")
+                await becomes(zone, image, "queued")
+            else:
+                with away(store) if reason == "store" else contextlib.nullcontext():
+                    status, text = await send(zone, image, data, chunked=chunked, verb=verb, headers=service)
+                assert status in (413, 503), text
+            cases.append((image, data, chunked, verb, service))
+    async with running(tmp_path) as zone:  # and the gateway restarts
+        for image, data, chunked, verb, service in cases:
+            # The manual names the one rest that passes: the last copy of the file's first bytes, from a user.
+            head_bytes = attempt(zone, image).head_bytes
+            assert not (service and head_bytes)
+            last_copy = data.rfind(data[:head_bytes]) if head_bytes else 0
+            steps = [rng.randrange(1, len(data) // step) * step for step in (1, 512, HEAD_BYTES)]
+            offsets = sorted({*steps, data.rfind(QCOW2), len(data)} - {-1, 0, last_copy})
+            for offset in offsets:
+                status, text = await send(zone, image, data[offset:], chunked=chunked, verb=verb, headers=service)
+                assert status in (400, 409), (SEED, offset, len(data), text)
+            assert (await zone.get(image["self"]))["status"] == "queued"
+            status, text = await send(zone, image, data, chunked=chunked, verb=verb, headers=service)
+            whole += status == 204
+            if status != 204:
+                assert (status, SIZE in text) == (409, True)
+                assert (await send(zone, image, data, verb=verb, headers={SIZE: str(len(data))}))[0] == 204
+            assert (await zone.get(image["self"]))["size"] == len(data)
+            assert verb == "stage" or await zone.data(image) == data
+        assert whole
+        assert not list(zone.gateway.store.committed().scan("meta", b"attempt.", b"attempt/"))
+
+
+@pytest.mark.parametrize("chunked", [True, False])
+async def test_a_client_that_rewinds_needs_no_header_and_another_file_needs_its_size(tmp_path, chunked):
+    async with running(tmp_path) as zone:
+        same, other, deleted = [await zone.create(**FORMATS) for _ in range(3)]
+        for image in (same, other, deleted):
+            if chunked:
+                held = await HeldUpload.begun(zone, DATA, image=image)
+                await until(lambda: attempt(zone, image).head, "its beginning")  # noqa: B023
+                held.sending.cancel()
+            else:
+                async with connection(zone, image, f"Content-Length: {len(DATA)}"):
+                    await becomes(zone, image, "saving")
+            await becomes(zone, image, "queued")
+        assert (await send(zone, same, DATA, chunked=chunked))[0] == 204
+        status, text = await send(zone, other, DATA[5:], chunked=chunked)
+        assert (status, SIZE in text, "create a new image" in text) == (409, True, True)
+        assert (await send(zone, other, DATA[5:], headers={SIZE: str(len(DATA))}))[0] == 400  # as the SDK repeats
+        assert (await send(zone, other, DATA[5:], headers={SIZE: str(len(DATA) - 5)}))[0] == 204
+        assert [await zone.data(same), await zone.data(other)] == [DATA, DATA[5:]]
+        assert await zone.status("DELETE", deleted["self"]) == 204
+        assert not any(attempt(zone, image) for image in (same, other, deleted))
+
+
+@pytest.mark.parametrize("chunked", [True, False])
+async def test_a_second_file_that_fails_is_remembered_too(tmp_path, chunked):
+    async with running(tmp_path, upload_wait_max_s=0.001) as zone:
+        for first in (b"", b"small"):
+            image = await zone.create(**FORMATS)
+            with away(tmp_path / "data" / "data"):
+                assert (await send(zone, image, first, chunked=False))[0] == 503
+                assert (await send(zone, image, DATA, chunked=chunked))[0] == 503
+            assert (await send(zone, image, DATA[512:], chunked=chunked))[0] == 409
+
+
+def attempt(zone, image):
+    return attempts.get(zone.gateway.store.committed(), image["id"])
+
+
+async def test_the_images_api_v1_refuses_a_rest_too(tmp_path):
+    seed_block(tmp_path, 1, 10)
+    async with running(tmp_path, upload_wait_max_s=0.001) as zone:
+        await zone.create(**FORMATS)
+        put = partial(zone.status, "PUT", "/v1/images/1", headers=OCTETS)
+        with away(tmp_path / "data" / "data"):
+            assert await put(data=stream(DATA)) == 503
+        assert await put(data=stream(DATA[512:])) == 409
+        assert await put(data=stream(DATA[512:]), headers=OCTETS | {"x-image-meta-size": str(len(DATA) - 512)}) == 200
+
+
+@pytest.mark.parametrize("disk_format", ["raw", "qcow2", "iso", "vmdk"])
+async def test_only_the_snapshot_of_a_volume_backed_server_is_empty_by_chance(tmp_path, disk_format):
+    formats = FORMATS | {"disk_format": disk_format}
+    async with running(tmp_path) as zone:
+        for chunked in (True, False):
+            for verb in ("file", "stage"):
+                status, text = await send(zone, await zone.create(**formats), b"", chunked=chunked, verb=verb)
+                assert (status, "it has no data" in text) == (400, True)
+        backup, meant = await zone.create(**formats, image_type="backup"), await zone.create(**formats)
+        assert (await send(zone, backup, b"", headers={SIZE: "0"}))[0] == 400
+        assert (await send(zone, meant, b"", headers={SIZE: "0"}))[0] == (204 if disk_format == "raw" else 400)
+        volumes = await zone.create(**formats, image_type="snapshot", block_device_mapping='[{"boot_index": 0}]')
+        assert (await send(zone, volumes, b"", chunked=False))[0] == 204
+
+
+async def test_a_raw_snapshot_has_the_size_of_a_disk(tmp_path):
+    async with running(tmp_path) as zone:
+        base = await zone.create_active(DATA)
+        for data, attributes, expected in [
+            (DATA[1:], {}, 400), (DATA, {}, 204), (DATA, {"min_disk": 1}, 400),
+            (DATA, {"min_disk": 1, "base_image_ref": "none"}, 400),
+            (DATA, {"min_disk": 1, "base_image_ref": base["id"]}, 204),  # a flavor without a disk size
+            (DATA[512:], {"min_disk": 1, "base_image_ref": base["id"]}, 400),
+        ]:  # fmt: skip
+            image = await zone.create(**FORMATS, image_type="backup", **attributes)
+            assert (await send(zone, image, data))[0] == expected, attributes
+        assert (await send(zone, image, DATA[1:], headers={SIZE: str(len(DATA) - 1)}))[0] == 204
+    shown = FORMATS | {"properties": {"image_type": "snapshot"}, "min_disk": 10}
+    problems = [
+        completeness.impossible_disk(shown, size, {}.get) for size in (10 * GIB, 40 * GIB, 9 * GIB, 11 * GIB - MIB)
+    ]
+    assert [problem is None for problem in problems] == [True, True, False, False]
+
+
+async def test_a_refusal_that_leaves_no_trace_comes_after_the_last_byte(tmp_path):
+    """keystoneauth sends the rest with a new token. A proxy ends the connection after an early answer."""
+    async with running(tmp_path) as zone:
+        image = await zone.create(**FORMATS)
+        async with connection(zone, image, token="expired") as (reader, writer):
+            writer.write(chunk(DATA))
+            async with connection(zone, image, token="expired", more=f"{SIZE}: 9\r\n") as (early, _):
+                assert b" 401 " in await early.readline()
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(reader.readline(), 0.2)
+            writer.write(b"0\r\n\r\n")
+            assert b" 401 " in await reader.readline()
+        assert (await send(zone, image, DATA))[0] == 204
+
+
+@pytest.mark.parametrize("more", ["", DEDUPLICATING], ids=["whole", "deduplicated"])
+async def test_uploads_wait_for_a_store_that_is_away_at_their_beginning_or_end(tmp_path, more):
+    async with running(tmp_path, more=more) as zone:
+        earlier = await HeldUpload.begun(zone, DATA * 12)
+        await until(lambda: more or any((tmp_path / "data/data/incoming").iterdir()), "its file")
+        with away(tmp_path / "data" / "data"):
+            later = await HeldUpload.begun(zone, DATA)
+            ending = asyncio.gather(earlier.finish(), later.finish())
+            await asyncio.sleep(0.3)
+            assert not earlier.sending.done()
+            assert not later.sending.done()
+        assert await ending == [204, 204]
+        assert [await zone.data(one.image) for one in (earlier, later)] == [DATA * 12, DATA]
+
+
+@pytest.mark.slow
+async def test_an_upload_waits_for_a_store_that_was_found_unmounted(tmp_path):
+    async with running(tmp_path) as zone:
+        with away(tmp_path / "data" / "data"):
+            await zone.gateway.machine.mounts.identify()
+            held = await HeldUpload.begun(zone, DATA)
+        assert await held.finish() == 204
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("more", ["", DEDUPLICATING], ids=["whole", "deduplicated"])
+async def test_in_a_group_an_upload_waits_for_stores_a_second_gateway_and_a_leader(tmp_path, more):
+    async with group(tmp_path, "abC", more=more, rules="leader_wait_s = 0.1") as zone:
+        images = [await zone["b"].create(**FORMATS) for _ in range(4)]
+
+        async def waiting(image):
+            sending = asyncio.ensure_future(send(zone["b"], image, DATA))
+            await asyncio.sleep(1)
+            assert not sending.done(), sending.result()
+            return sending
+
+        for image, names in zip(images, ("ab", "a"), strict=False):
+            with away(*(tmp_path / name / "data" / "data" for name in names)):
+                sending = await waiting(image)
+            assert (await sending)[0] == 204
+        await zone.away("a")
+        await zone.elect("b")
+        sending = await waiting(images[2])
+        await zone.stop("C")
+        leaderless = await waiting(images[3])
+        for name in "Ca":
+            await zone.start(name)
+        await zone.elect("a")
+        assert [(await one)[0] for one in (sending, leaderless)] == [204, 204]
+        assert [await zone["a"].data(image) for image in images] == [DATA] * 4
+
+
+@pytest.mark.slow
+async def test_the_whole_group_remembers_a_failed_attempt_also_under_a_new_leader(tmp_path):
+    rules = "leader_wait_s = 0.5\ndrain_max_s = 0.1"
+    async with group(tmp_path, "abc", upload_wait_max_s=0.5, shutdown_grace_s=0.1, rules=rules) as zone:
+        held = await HeldUpload.begun(zone["a"], DATA)
+        rows = zone.gateway("c").replica.rows
+        await until(lambda: getattr(attempts.get(rows, held.image["id"]), "head", ""), "its beginning")
+        await zone.crash("a")
+        with contextlib.suppress(aiohttp.ClientError):
+            await held.finish()
+        await zone.elect("b")
+        status, text = await send(zone["c"], held.image, DATA[len(DATA) // 2 :])
+        assert (status, SIZE in text) == (409, True)
+        assert (await send(zone["c"], held.image, DATA))[0] == 204
+
+        image = await zone["b"].create(**FORMATS)
+        await zone.crash("b")
+        async with connection(zone["c"], image) as (reader, writer):  # without a majority, nothing is remembered
+            writer.write(chunk(DATA))
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(reader.readline(), 3)
+            writer.write(b"0\r\n\r\n")
+            assert b" 503 " in await reader.readline()
+
+
+async def test_operators_find_what_earlier_releases_have_accepted(tmp_path, monkeypatch, capsys):
+    async def run(*more):
+        status = await asyncio.to_thread(
+            cli.main, ["data", "incomplete", "--config", str(tmp_path / "zonegw.toml"), *more]
+        )
+        return status, capsys.readouterr().out
+
+    monkeypatch.setattr("zonegw.operators.incomplete._PAGE_IMAGES", 3)
+    backup = {"image_type": "backup", "instance_uuid": str(uuid4())}
+    async with running(tmp_path, more="[inspection]\nallow_mismatch = true\n") as zone:
+        await zone.create_active(QCOW2, disk_format="qcow2", **backup)
+        await zone.create_active(DATA, **backup)
+        await zone.create_active(b"", block_device_mapping="[]", image_type="snapshot")
+        await zone.create(**backup)
+        assert await run() == (0, "backups and snapshots checked: 3; incomplete images: 0\n")
+        with monkeypatch.context() as earlier:
+            earlier.setattr(completeness, "is_wrongly_empty", lambda *_: False)
+            await zone.create_active(b"", name="empty", disk_format="qcow2", **backup)
+            await zone.create_active(b"", name="of [red]Cinder\n")
+        await zone.create_active(DATA, name="db-shelved", disk_format="qcow2", image_type="snapshot")
+        await zone.create_active(DATA, name="short", min_disk=1, **backup)
+        status, text = await run()
+        assert (status, backup["instance_uuid"] in text, "'of [red]Cinder\\n'" in text) == (1, True, True)
+        found = {row["name"]: row["why"] for row in json.loads((await run("--json"))[1])["incomplete"]}
+        assert found.keys() == {"empty", "of [red]Cinder\n", "db-shelved", "short"}
+        assert "don't begin as qcow2" in found["db-shelved"]
+        with away(tmp_path / "data" / "data"):
+            assert "not checked: 2 whose data can't be read now" in (await run())[1]

@@ -1,0 +1,128 @@
+"""Whether an upload has all of its client's file.
+
+Nova, Cinder and keystoneauth repeat a failed upload without rewinding the file, so the repetition has only the rest.
+A size or checksum of the whole file exposes that, but Nova and Cinder send neither. Two rules remain: an attempt after
+a failed one must show that it begins at the beginning, and the data must have a size that such an image can have.
+"""
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from hashlib import sha256
+from uuid import UUID
+
+from zonegw.blobs.ledger.attempts import Attempt
+from zonegw.config.limits import GIB
+from zonegw.data.inspection import SECTOR_BYTES
+from zonegw.errors import BadRequest, Conflict
+from zonegw.records import Image
+
+# The part of a first attempt that later ones are compared with. An upload holds so much for its inspection anyway.
+HEAD_BYTES = 64 << 10
+EMPTY = "it has no data"
+_SEND_SIZE = "with the file's size in the header X-OpenStack-Image-Size, as `glance image-upload --file` does"
+
+
+def _maybe_a_rest() -> Conflict:
+    """Clients don't repeat a request that gets 409."""
+    return Conflict(
+        "An earlier upload to this image failed, and these data may be only the rest of its file; nothing was kept of "
+        f"them. Send the whole file, or another one, {_SEND_SIZE}; or create a new image"
+    )
+
+
+def is_snapshot(image: Image) -> bool:
+    """Whether Nova has made it of a server. The image of a shelved server is a `snapshot` too."""
+    return image["properties"].get("image_type") in ("backup", "snapshot")
+
+
+def is_wrongly_empty(image: Image, size: int | None) -> bool:
+    """The snapshot of a volume-backed server is empty: it names snapshots in Cinder."""
+    return size == 0 and "block_device_mapping" not in image["properties"]
+
+
+def impossible_disk(image: Image, size: int, find: Callable[[str], Image | None]) -> str | None:
+    """Why a raw snapshot can't have this size. `find` gives the image with a UUID.
+
+    Nova raises `min_disk` to the flavor's disk, which has whole GiB. With a flavor whose disk is 0, the server's disk
+    is as large as its base image."""
+    if not size or not is_snapshot(image) or (image["disk_format"], image["container_format"]) != ("raw", "bare"):
+        return None
+    if size % SECTOR_BYTES:
+        return f"{size} bytes are not whole sectors"
+    if not (least := image["min_disk"]) or (size % GIB == 0 and size >= least * GIB):
+        return None
+    with suppress(ValueError):
+        base = find(str(UUID(image["properties"].get("base_image_ref", ""))))
+        if base is not None and 0 <= size - (base["virtual_size"] or base["size"] or 0) < SECTOR_BYTES:
+            return None
+    return f"it has {size} bytes, but its server's disk has whole GiB, and at least {least}"
+
+
+def incomplete(why: str) -> BadRequest:
+    return BadRequest(
+        f"The image can't be complete: {why}. A client may have repeated a failed upload without rewinding its file; "
+        f"nothing was kept. Send the whole file, {_SEND_SIZE}"
+    )
+
+
+def check_as_long(earlier: Attempt, size: int | None) -> None:
+    """Raises Conflict: the rest of a body is shorter than the body. `size` is None while it is not known."""
+    if earlier.size is None or (size is not None and size < earlier.size):
+        raise _maybe_a_rest()
+
+
+@dataclass(slots=True)
+class _Head:
+    """The first pieces of a body; `has_ended` if they are all of it."""
+
+    data: bytes = b""
+    has_ended: bool = False
+
+    async def read(self, pieces: AsyncIterator[bytes], size: int) -> None:
+        while len(self.data) < size and not self.has_ended:
+            piece = await anext(pieces, None)
+            self.data, self.has_ended = self.data + (piece or b""), piece is None
+
+    async def with_rest(self, pieces: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+        if self.data:
+            yield self.data
+        self.data = b""
+        async for piece in pieces:
+            yield piece
+
+
+async def noted(
+    body: AsyncIterator[bytes], key: str, note: Callable[[Attempt], Awaitable[None]]
+) -> AsyncIterator[bytes]:
+    """Read the beginning of a first attempt, and `note` it, also if the body breaks. Returns the body."""
+    pieces, head = aiter(body), _Head()
+    try:
+        await head.read(pieces, HEAD_BYTES)
+    finally:
+        first = head.data[:HEAD_BYTES]
+        if head.has_ended:
+            await note(Attempt(key, size=len(head.data)))
+        elif len(first) >= SECTOR_BYTES and first.find(first[: len(first) // 2], 1) < 0:  # not zeros, for example
+            await note(Attempt(key, head_bytes=len(first), head=sha256(first).hexdigest()))
+    return head.with_rest(pieces)
+
+
+async def beginning_like(earlier: Attempt, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    """The body. Raises Conflict unless it begins as `earlier` did. It must not have those bytes a second time either:
+    the rest of a file whose blocks repeat can begin like the file."""
+    pieces, head = aiter(body), _Head()
+    await head.read(pieces, earlier.head_bytes)
+    first = head.data[: earlier.head_bytes]
+    if sha256(first).hexdigest() != earlier.head:
+        raise _maybe_a_rest()
+    window, start = bytearray(), 1
+    async for piece in head.with_rest(pieces):
+        window += piece
+        if len(window) >= 4 * HEAD_BYTES:
+            if window.find(first, start) >= 0:
+                raise _maybe_a_rest()
+            window, start = window[1 - len(first) :], 0
+        yield piece
+    if window.find(first, start) >= 0:
+        raise _maybe_a_rest()

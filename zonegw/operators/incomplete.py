@@ -1,0 +1,85 @@
+"""Operator socket: active images that can't be what their clients meant to send. It changes nothing."""
+
+import heapq
+import time
+from contextlib import aclosing
+from functools import partial
+from itertools import groupby, islice
+from typing import Any
+
+from aiohttp import web
+
+from zonegw.blobs.reader import Reader
+from zonegw.data import completeness
+from zonegw.database.catalogue import Catalogue, key_of
+from zonegw.database.store import Store, uuid_text
+from zonegw.errors import BadRequest, DataUnavailable, GatewayError
+from zonegw.operators.app import json_response
+from zonegw.records import Image
+
+_PAGE_IMAGES, _PAGE_S = 256, 5.0
+# Where the formats of Nova's snapshots, other than raw, name themselves.
+_MAGIC = {"qcow2": (0, b"QFI\xfb"), "vmdk": (0, b"KDMV"), "vhdx": (0, b"vhdxfile"), "vdi": (64, b"\x7f\x10\xda\xbe")}
+
+
+class IncompleteHandlers:
+    """Handler of /data/incomplete."""
+
+    def __init__(self, store: Store, catalogue: Catalogue, reader: Reader) -> None:
+        self._store, self._catalogue, self._reader = store, catalogue, reader
+
+    def routes(self) -> list[web.RouteDef]:
+        return [web.get("/data/incomplete", self.page)]
+
+    async def page(self, request: web.Request) -> web.Response:
+        """{"incomplete", "unreadable": lists of images; "checked", "elsewhere": counts of snapshots; "next": the
+        `after` of the next page, or null}. Query: after=UUID."""
+        try:
+            start = key_of(request.query["after"]) + b"\0" if "after" in request.query else b""
+        except ValueError:
+            raise BadRequest(f"after must be the UUID of an image, not {request.query['after']!r:.60}") from None
+        read, end = self._store.committed(), time.monotonic() + _PAGE_S
+        keys = heapq.merge(*((key for key, _ in read.scan(table, start)) for table in ("catalogue", "overlay")))
+        page: dict[str, Any] = {"incomplete": [], "unreadable": [], "checked": 0, "elsewhere": 0, "next": None}
+        for uuid in [uuid_text(key) for key, _ in islice(groupby(keys), _PAGE_IMAGES)]:
+            page["next"] = uuid
+            image = self._catalogue.get(self._store.committed(), uuid)
+            if image is not None and image["status"] in ("active", "deactivated"):
+                await self._check(image, page)
+            if time.monotonic() > end:
+                break
+        return json_response(page)
+
+    async def _check(self, image: Image, page: dict[str, Any]) -> None:
+        size, is_snapshot = image["size"], completeness.is_snapshot(image)
+        find = partial(self._catalogue.get, self._store.committed())
+        is_empty = completeness.is_wrongly_empty(image, size)
+        why = completeness.EMPTY if is_empty else completeness.impossible_disk(image, size or 0, find)
+        if size and is_snapshot and image["container_format"] == "bare" and image["disk_format"] in _MAGIC:
+            if not self._reader.in_this_zone(image):
+                page["elsewhere"] += 1
+                return
+            try:
+                why = await self._other_format(image)
+            except GatewayError as error:
+                page["unreadable"].append(_row(image, str(error)))
+                return
+        page["checked"] += is_snapshot
+        page["incomplete"] += [_row(image, why)] if why else []
+
+    async def _other_format(self, image: Image) -> str | None:
+        at, magic = _MAGIC[str(image["disk_format"])]
+        if (data := await self._reader.without_link(image)) is None:
+            raise DataUnavailable("its data can't be read now")
+        async with aclosing(data.read(0, min(data.size, at + len(magic)), at + len(magic))) as pieces:
+            head = b"".join([piece async for piece in pieces])
+        return None if head[at:] == magic else f"its data don't begin as {image['disk_format']} does"
+
+
+def _row(image: Image, why: str) -> dict[str, Any]:
+    properties = image["properties"]
+    return {
+        "image": image["uuid"], "name": image["name"], "owner": image["owner"], "size": image["size"],
+        "created_us": image["created_at"], "zone": image["home_zone"], "type": properties.get("image_type"),
+        "server": properties.get("instance_uuid"), "why": why,
+    }  # fmt: skip

@@ -1,0 +1,24 @@
+"""Waiting for a part of this zone that is away for a moment. A failed upload costs its client the whole transfer."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from raftreg.backoff import Backoff
+
+T = TypeVar("T")
+
+_FIRST_PAUSE_S, _PAUSE_MAX_S = 0.05, 1.0
+
+
+async def patiently(attempt: Callable[[], Awaitable[T]], may_pass: Callable[[Exception], bool], max_s: float) -> T:
+    """The result of `attempt`, which is begun again for `max_s` while its error `may_pass`. Raises its last error."""
+    clock, pauses = asyncio.get_running_loop().time, Backoff(_FIRST_PAUSE_S, _PAUSE_MAX_S)
+    end = clock() + max_s
+    while True:
+        try:
+            return await attempt()
+        except Exception as error:
+            if clock() >= end or not may_pass(error):
+                raise
+        await asyncio.sleep(pauses.next_s())

@@ -26,11 +26,12 @@ _AHEAD_BYTES = 2 << 30
 _REMEMBERED_MAX = 256
 # Relatives that one image tries to make its parents. Each costs the reading of its indexes.
 _ADOPTIONS_MAX = 8
+_NUMBER_BYTES = 2
 _RECORD = struct.Struct("<32s24sH")
 _SCHEMA = (
     "CREATE TABLE chunks (digest BLOB PRIMARY KEY, address BLOB) WITHOUT ROWID; "
-    "CREATE TABLE relatives (number INTEGER PRIMARY KEY, entry TEXT); "
-    "CREATE TABLE samples (sample BLOB PRIMARY KEY, number INTEGER) WITHOUT ROWID"
+    "CREATE TABLE relatives (number BLOB PRIMARY KEY, entry TEXT) WITHOUT ROWID; "
+    "CREATE TABLE samples (sample BLOB PRIMARY KEY, number BLOB) WITHOUT ROWID"
 )
 # Records go in and out as one string, because each row would wait for the interpreter's lock.
 _EACH = "WITH RECURSIVE each(at) AS (SELECT 1 UNION ALL SELECT at + ?2 FROM each WHERE at + ?2 <= length(?1)) "
@@ -39,7 +40,7 @@ _FIND = (
     _EACH + "SELECT group_concat(hex(digest) || hex(address), '') FROM each CROSS JOIN chunks"
     " ON digest = substr(?1, at, 32)"
 )
-_ADD_SAMPLES = _EACH + "INSERT OR IGNORE INTO samples SELECT substr(?1, at, ?2), last_insert_rowid() FROM each"
+_ADD_SAMPLES = _EACH + "INSERT OR IGNORE INTO samples SELECT substr(?1, at, ?3), substr(?1, at + ?3, ?2 - ?3) FROM each"
 _CLOSEST = (
     _EACH + "SELECT number, entry FROM each CROSS JOIN samples ON sample = substr(?1, at, ?2)"
     " CROSS JOIN relatives USING (number) GROUP BY number ORDER BY count(*) DESC, number LIMIT 1"
@@ -62,7 +63,7 @@ class Known:
         self._next_pages: dict[Manifest, int] = {}
         # The position at which each became a parent.
         self._since: dict[Manifest, int] = {}
-        self.adoptions_left = 0
+        self._relatives_count = self.adoptions_left = 0
         self._listed: dict[bytes, Slots] = {}
         self._position = 0
 
@@ -79,11 +80,16 @@ class Known:
             await on_disk(self._note_samples, entries)
 
     def _note_samples(self, entries: list[tuple[str, bytes]]) -> None:
+        """Of images with the same sample, the first keeps it. Sorted records touch each page of the table once."""
+        records = []
         for entry, samples in entries:
-            if samples:
-                self._tables.run("INSERT INTO relatives VALUES (NULL, ?)", entry)
-                self._tables.run(_ADD_SAMPLES, samples, SAMPLE_BYTES)
-                self.adoptions_left = _ADOPTIONS_MAX
+            self._relatives_count += 1
+            number = self._relatives_count.to_bytes(_NUMBER_BYTES)
+            self._tables.run("INSERT INTO relatives VALUES (?, ?)", number, entry)
+            records += [samples[at : at + SAMPLE_BYTES] + number for at in range(0, len(samples), SAMPLE_BYTES)]
+        if records:
+            self._tables.run(_ADD_SAMPLES, b"".join(sorted(records)), SAMPLE_BYTES + _NUMBER_BYTES, SAMPLE_BYTES)
+            self.adoptions_left = _ADOPTIONS_MAX
 
     async def with_relatives(self, digests: list[bytes], found: dict[bytes, Address]) -> dict[bytes, Address]:
         """`found`, which is the result of `find`, after the relatives with samples among the other digests have become

@@ -5,10 +5,15 @@ Both send a service token beside the user's, so that work that lasts longer than
 
 from __future__ import annotations
 
+import contextlib
+import json
+import os
 import uuid
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from urllib.request import Request, urlopen
 
 import pytest
 
@@ -39,8 +44,8 @@ region_name = {region}
 send_service_user_token = true
 {account}
 """
-# Nova has no such options.
-OF_CINDER = "glance_catalog_info = image:glance:publicURL\nglance_num_retries = 0"
+# Nova has no such option.
+OF_CINDER = "glance_catalog_info = image:glance:publicURL"
 
 
 class Services:
@@ -184,6 +189,37 @@ def test_cinder_makes_a_volume_from_an_image_and_an_image_from_a_volume(cinder: 
     cinder.delete(image)
     with pytest.raises(Refused, match="ImageNotFound"):
         cinder.show(image)
+
+
+@pytest.mark.parametrize("service", ["nova", "cinder"])
+def test_the_retry_of_a_service_after_a_restart_of_the_gateway_is_refused(cloud, services, service, tmp_path):
+    """Both go on where they were in the file. A pipe holds them in the middle of it."""
+    library, gateway = services(service), f"{REGION}-1"
+    image = library.create({"name": fresh("broken"), "properties": {}, **RAW})["id"]
+    os.mkfifo(disk := tmp_path / "disk")
+    with ThreadPoolExecutor() as threads:
+        uploading = threads.submit(library.update, image, {}, disk)
+        with contextlib.suppress(BrokenPipeError), disk.open("wb") as pipe:
+            pipe.write(os.urandom(3 << 20))
+            soon(lambda: status_of(cloud, image) == "saving", "the upload has begun")
+            cloud.cluster.kill(gateway)
+            cloud.cluster.start_and_wait(gateway)
+            pipe.write(os.urandom(5 << 20))
+        with pytest.raises(Refused, match="only the rest of its file"):
+            uploading.result()
+    assert status_of(cloud, image) == "queued"
+
+
+def status_of(cloud, image):
+    token = request(cloud, "alice", "demo")["auth_token"]
+    with urlopen(Request(f"{cloud.url}/v2/images/{image}", headers={"X-Auth-Token": token}), timeout=30) as answer:
+        return json.load(answer)["status"]
+
+
+def test_nova_makes_the_empty_snapshot_of_a_volume_backed_server(nova):
+    properties = {"image_type": "snapshot", "block_device_mapping": [{"boot_index": 0}], "bdm_v2": True}
+    made = nova.create({"name": fresh("volumes"), "size": 0, "min_disk": 1, "properties": properties})
+    assert (made["status"], made["size"]) == ("active", 0)
 
 
 @pytest.mark.release

@@ -1,7 +1,7 @@
 """`first-hour`: from fresh Debian machines to an image that is uploaded in one zone and downloaded in the other.
 
 It builds the Debian package and types the commands of install.md and first-cluster.md on machines with a real systemd
-(`ops.soak.machines`; needs root). Only a Keystone is given. No command and no start of a service may fail. Then the
+(`ops.soak.machines`; needs root). Only the Keystones are given. No command and no start of a service may fail. Then the
 units and the package must do what install.md says, and the pages on upgrades and backups are followed too.
 """
 
@@ -28,10 +28,11 @@ from ops.soak.machines import Machines
 from ops.soak.outcome import Outcome
 
 DIRECTORY = RUN_DIR / "soak" / "first-hour"
-FIRST, SPARE, KEYSTONE, AMS, FRA = "10.0.0.1", "10.0.0.4", "10.0.0.9", "10.0.1.1", "10.0.2.1"
+FIRST, SPARE, AMS, FRA = "10.0.0.1", "10.0.0.4", "10.0.1.1", "10.0.2.1"
+KEYSTONES = {"ams": "10.0.1.2", "fra": "10.0.2.2"}
 BACKUP_SERVER = "10.0.0.8"
 # The words that a reader replaces with something from the output.
-_CARRIED = {"TOKEN": r"--join (\S+)", "ORIGIN": r"--after (\S+)"}
+_CARRIED = {"TOKEN": r"--join (\S+)", "ORIGIN": r"--after (\S+)", "DEMO_ID": r"(?m)^([0-9a-f]{32})$"}
 # A reader types these some seconds after the command before: a leader is elected by then, and a change has spread.
 _PATIENT = re.compile(r"raftreg (status|level|verify|image list)|zonegw status|openstack .* image save")
 _INSTALL = "apt install -y ./raftreg_*.deb"
@@ -40,8 +41,8 @@ _INSTALL = "apt install -y ./raftreg_*.deb"
 class _Reader:
     """Types the commands of the guide's pages. `repeated` has those that succeeded only when they were typed again."""
 
-    def __init__(self, site: Machines, values: dict[str, str]) -> None:
-        self._site, self._values = site, values
+    def __init__(self, site: Machines, values: dict[str, str], keystones: dict[str, keystone.Keystone]) -> None:
+        self._site, self._values, self._keystones = site, values, keystones
         self._output, self._machines = "", [FIRST]
         self.repeated: list[str] = []
 
@@ -61,6 +62,9 @@ class _Reader:
         copied = {word: found[-1] for word, form in _CARRIED.items() if (found := re.findall(form, self._output))}
         for word, value in (self._values | copied).items():
             command = command.replace(word, value)
+        if machine in self._keystones:
+            self._keystones[machine].manage(*command.partition("keystone-manage ")[2].split())
+            return
         try:
             self._output += self._site.sh(machine, command)
         except ProcessError:
@@ -83,10 +87,15 @@ def _run() -> Outcome:
     package = deb.build(release.build_wheel(ROOT, DIRECTORY), DIRECTORY)
     setup.prepare(setup.OPENSTACK)
     outcome = Outcome("first-hour", {"transcript": str((DIRECTORY / "transcript").relative_to(ROOT))})
-    with contextlib.closing(Machines(DIRECTORY, [package])) as site, _keystone(site.connect(KEYSTONE)) as url:
+    with contextlib.closing(Machines(DIRECTORY, [package])) as site, contextlib.ExitStack() as ending:
         login = f"OS_USERNAME={keystone.USER} OS_PASSWORD={keystone.PASSWORD} OS_PROJECT_NAME={keystone.PROJECT}"
-        site.sh(FIRST, f"export OS_AUTH_URL={url} {login} OS_USER_DOMAIN_ID=default OS_PROJECT_DOMAIN_ID=default")
-        reader = _Reader(site, {"https://keystone.example:5000/v3": url, "PASSWORD": "pa55word"})
+        login += " OS_USER_DOMAIN_ID=default OS_PROJECT_DOMAIN_ID=default"
+        values, keystones = {"PASSWORD": "pa55word"}, {}
+        for zone, address in KEYSTONES.items():
+            server = keystones[address] = ending.enter_context(_keystone(site.connect(address), zone))
+            values[f"https://keystone.{zone}.example:5000/v3"] = server.auth_url
+            site.sh(FIRST, f"echo export OS_AUTH_URL={server.auth_url} OS_REGION_NAME={zone} {login} >{zone}-openrc")
+        reader = _Reader(site, values, keystones)
         try:
             began, commands = time.monotonic(), reader.follow("first-cluster.md")
             failed = _failed_starts(site)
@@ -113,14 +122,14 @@ def _run() -> Outcome:
 
 
 @contextlib.contextmanager
-def _keystone(network: str) -> Iterator[str]:
-    """Run a Keystone in this network namespace, and yield its URL. A namespace is entered by one thread."""
+def _keystone(network: str, zone: str) -> Iterator[keystone.Keystone]:
+    """Run the zone's Keystone in this network namespace. A namespace is entered by one thread."""
 
-    def start() -> str:
+    def start() -> keystone.Keystone:
         with Path("/run/netns", network).open("rb") as namespace:
             if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0) != 0:
                 raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), network)
-        return ending.enter_context(keystone.keystone(DIRECTORY, region="central", host=KEYSTONE)).auth_url
+        return ending.enter_context(keystone.keystone(DIRECTORY / zone, region=zone, host=KEYSTONES[zone]))
 
     with contextlib.ExitStack() as ending, ThreadPoolExecutor(1) as thread:
         yield thread.submit(start).result()
@@ -143,9 +152,8 @@ def _group_with_witness(site: Machines) -> None:
     site.sh(SPARE, f"""{{ echo 'data_dir = "/var/lib/zonegw"'; {table}; }} >{config}""")
     site.sh(SPARE, f"zonegw join --witness {token}; systemctl enable --now zonegw-witness")
     site.until(FRA, "zonegw status --json | grep '\"voters_connected\": 2'")
-    client = "openstack --os-cacert trusted.crt --os-region-name"
-    site.sh(FIRST, f"{client} fra image create --file first.raw second")
-    site.until(FIRST, f"{client} ams image save --file copy.raw second && cmp first.raw copy.raw")
+    site.sh(FIRST, ". ./fra-openrc; openstack $ALICE image create --file first.raw second; . ./ams-openrc")
+    site.until(FIRST, "openstack $ALICE image save --file copy.raw second && cmp first.raw copy.raw")
 
 
 def _observer(site: Machines) -> None:
@@ -189,5 +197,5 @@ def _upgrade_and_purge(site: Machines) -> None:
         site.sh(machine, f"[ ! -e /usr/lib/raftreg -a -s {data}/data.mdb ]")
         site.sh(machine, _INSTALL)
         site.sh(machine, f"systemctl enable --now {unit}")
-    download = "openstack --os-cacert trusted.crt --os-region-name ams image save --file again.raw first"
+    download = ". ./ams-openrc && openstack $ALICE image save --file again.raw first"
     site.until(FIRST, f"{download} && cmp first.raw again.raw")

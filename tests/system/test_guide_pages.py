@@ -49,7 +49,7 @@ def test_users_image_data_and_the_life_of_a_zone(tmp_path: Path) -> None:
         guide.values["UUID"] = copied = upload(guide, AMS, "copied")
         guide.until(f"{CURL} http://{FRA}:9292/v2/images/{copied}/file >/dev/null", on=FRA)
         guide.run("image-data.md", "Have an image in another zone", "Find lost and unused data")
-        guide.run("image-data.md", "Find and repair damage", "Make room in a cut-off zone")
+        guide.run("image-data.md", "Find incomplete images", "Find and repair damage", "Make room in a cut-off zone")
         guide.until(f"{CURL} http://{AMS}:9292/v2/images/{copied} | jq -e '.stores | contains(\"fra\")'", on=AMS)
 
         assert "1 more image is listed in all zones" in guide.run("regions.md")

@@ -123,7 +123,7 @@ async def test_an_upload_without_room_is_refused_and_leaves_nothing(tmp_path, mo
         await until(lambda: objects(tmp_path) == before, "its packs to go")
         with monkeypatch.context() as full:
             full.setattr(writer, "free_bytes", lambda _directory: 0)
-            assert await zone.status("PUT", f"{image['self']}/file", data=b"x", headers=OCTETS) == 507
+            assert await zone.status("PUT", f"{image['self']}/file", data=day(10), headers=OCTETS) == 507
         await zone.upload(image, day(1))
         assert (await zone.data(kept), await zone.data(image)) == (day(0), day(1))
 

@@ -57,7 +57,7 @@ async def test_downloads_at_a_gateway_without_the_data_keep_their_connections_to
 
 @pytest.mark.parametrize(("rules", "status"), [("", 503), ("copies_min = 1", 204)])
 async def test_an_upload_is_acknowledged_only_with_enough_copies(tmp_path: Path, rules: str, status: int) -> None:
-    async with group(tmp_path, "abW", rules=rules) as zone:
+    async with group(tmp_path, "abW", rules=rules, upload_wait_max_s=1) as zone:
         await zone.away("b")
         image = await zone["a"].create(**FORMATS)
         assert await zone["a"].status("PUT", f"{image['self']}/file", data=DATA, headers=OCTETS) == status
@@ -222,7 +222,7 @@ async def test_the_status_counts_missing_copies_while_they_are_made(tmp_path: Pa
 
 async def test_an_import_waits_for_the_restart_of_the_gateway_that_must_take_its_copy(tmp_path: Path) -> None:
     more = '[[stores]]\nname = "fast"\ntype = "filesystem"\ndirectory = "fast"\n'
-    async with group(tmp_path, "abW", more=more) as zone:
+    async with group(tmp_path, "abW", more=more, upload_wait_max_s=3) as zone:
         image = await zone["a"].create(**FORMATS)
         assert await zone["a"].status("PUT", f"{image['self']}/stage", data=b"staged", headers=OCTETS) == 204
         await zone.away("b")

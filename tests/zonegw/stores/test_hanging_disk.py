@@ -26,7 +26,7 @@ from zonegw.stores.filesystem import FilesystemStore
 
 BLOB = os.urandom(100_000)
 STORES = entry("default") + entry("other")
-LIMITS: dict[str, Any] = {"file_threads_max": 4, "far_garbage_retry_s": 0.1}
+LIMITS: dict[str, Any] = {"file_threads_max": 4, "far_garbage_retry_s": 0.1, "upload_wait_max_s": 0.1}
 CALLS = ("stat", "fstat", "statvfs", "open", "close", "pread", "sendfile", "writev", "fsync", "rename", "unlink")
 
 

@@ -27,6 +27,7 @@ POOLS = ("images", "vms", "volumes")
 _RIGHTS = {
     "mon.": ("allow *", ""),
     "osd.0": ("allow profile osd", "allow *"),
+    "mgr.a": ("allow profile mgr", "allow *"),
     "client.admin": ("allow *", "allow *"),
     "client.glance": ("profile rbd", "profile rbd pool=images"),
     "client.nova": ("profile rbd", "profile rbd"),
@@ -55,9 +56,9 @@ class Ceph:
     def __init__(self, directory: Path) -> None:
         self.directory, self.conf, self.keyring = directory, directory / "ceph.conf", directory / "keyring"
         self.fsid = str(uuid4())
-        self.monitor, self.osd = (
+        self.monitor, self.osd, self.manager = (
             Process(program, [program, "-d", "-c", str(self.conf), "-i", name], log=directory / f"{program}.log")
-            for program, name in (("ceph-mon", "a"), ("ceph-osd", "0"))
+            for program, name in (("ceph-mon", "a"), ("ceph-osd", "0"), ("ceph-mgr", "a"))
         )
         self._admin = ctypes.c_void_p()
 
@@ -143,7 +144,9 @@ class Ceph:
             "osd_heartbeat_grace": 7200,
             "admin_socket": directory / "osd.sock" if on_disk else "",  # `ceph tell` hangs without one
         }  # fmt: skip
-        _write_sections(self.conf, {"global": everywhere, "mon": monitor, "osd": osd})
+        # The manager gets no modules: they would take seconds to load.
+        manager = {"public_addr": HOST, "mgr_data": directory, "mgr_module_path": directory / "modules"}
+        _write_sections(self.conf, {"global": everywhere, "mon": monitor, "osd": osd, "mgr": manager})
         users = {
             name: {"key": _new_key(), "caps mon": f'"{at_monitor}"', "caps osd": f'"{at_osd}"'}
             for name, (at_monitor, at_osd) in _RIGHTS.items()
@@ -170,6 +173,17 @@ class Ceph:
         if not (is_up and self.osd.running):
             raise ProcessError(self.osd.ending())
         self.objects(POOLS[-1])
+
+    def start_manager(self, stack: ExitStack) -> None:
+        """Without it, `ceph df` lists no pools, and Nova offers no disk. It ends with `stack`."""
+
+        def reports_room() -> bool:
+            return any(pool["stats"]["max_avail"] for pool in self.command("df")["pools"])
+
+        (self.directory / "modules").mkdir()
+        stack.callback(self.manager.kill)
+        self.manager.start()
+        self.manager.wait_for(reports_room, WAIT_MAX_S)
 
     def _connect(self, stack: ExitStack) -> None:
         lib = library()

@@ -181,6 +181,11 @@ class Cluster:
         self.processes[name].start(extra_env)
         self.save()
 
+    def adopt(self, others: Iterable[Process]) -> None:
+        """Name other processes in the state file, and stop them with the cluster."""
+        self.processes |= {process.name: process for process in others}
+        self.save()
+
     def start_processes(self, names: Iterable[str]) -> None:
         for name in names:
             self.start_process(name)

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from chaos.checkout import ROOT
-from chaos.cluster import environment
+from chaos.cluster import environment, ports
 
 # After SIGTERM a process transfers leadership, syncs and closes; then it is killed.
 STOP_GRACE_S = 15.0
@@ -220,6 +220,15 @@ class Process:
     def exit_status(self) -> int | None:
         """The exit status, or the negative number of the signal; None before the end."""
         return self._popen.poll() if self._popen else None
+
+    def wait_for(self, is_ready: Callable[[], bool], timeout_s: float, period_s: float = 0.1) -> None:
+        """Wait until the program is ready. Raises ProcessError after the timeout, or when it has ended."""
+        if not (wait_until(lambda: not self.running or is_ready(), timeout_s, period_s) and self.running):
+            raise ProcessError(f"{self.name} did not get ready. {self.ending()}")
+
+    def wait_listening(self, address: str, timeout_s: float) -> None:
+        """As `wait_for`, until it accepts connections at HOST:PORT."""
+        self.wait_for(lambda: ports.listens(address), timeout_s)
 
     def send(self, number: signal.Signals) -> None:
         """Send a signal. Raises ProcessError if the process has ended."""

@@ -46,11 +46,11 @@ def up(proxied: bool) -> int:
 
 
 def down() -> int:
-    """Stop the cluster, and the cluster of an interrupted story."""
+    """Stop the cluster, and what a killed `make run` or `make cloud` has left."""
     stopped = stop_remaining(STATE_FILE) if STATE_FILE.exists() else []
-    story = RUN_DIR / "story" / "cluster.json"
-    with contextlib.suppress(ClusterError), cluster_lock(RUN_DIR / "story.lock"):
-        stopped += stop_remaining(story) if story.exists() else []
+    for name in ("story", "cloud"):
+        with contextlib.suppress(ClusterError), cluster_lock(RUN_DIR / f"{name}.lock"):
+            stopped += stop_remaining(RUN_DIR / name / "cluster.json")
     print(f"Stopped: {', '.join(stopped)}" if stopped else "No development cluster is running.")
     return 0
 

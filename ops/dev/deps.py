@@ -36,6 +36,7 @@ CLOUD_PACKAGES = {
     "libvirt-daemon-driver-qemu": "usr/lib/*/libvirt/connection-driver/libvirt_driver_qemu.so",
     "mariadb-client-core": "usr/bin/mariadb",
     "mariadb-server-core": "usr/sbin/mariadbd",
+    "procps": "usr/bin/uptime",
     "python3-libvirt": "usr/lib/python3/dist-packages/libvirt.py",
     "qemu-block-extra": "usr/lib/*/qemu/block-rbd.so",
     "qemu-system-x86": "usr/bin/qemu-system-x86_64",
@@ -283,9 +284,9 @@ def web_servers() -> str:
 
 def ceph() -> str:
     """Ceph's servers, tools and Python binding. Without a configuration, none of them listens."""
-    if all(map(program, ("ceph-mon", "ceph-osd", "radosgw", "rbd"))):
+    if all(map(program, ("ceph-mgr", "ceph-mon", "ceph-osd", "radosgw", "rbd"))):
         return "is installed"
-    packages = ("ceph-mon", "ceph-osd", "ceph-common")
+    packages = ("ceph-mgr", "ceph-mon", "ceph-osd", "ceph-common")
     _install_package(*packages, "radosgw", or_else=f"dnf install {' '.join(packages)} ceph-radosgw")
     return "installed"
 
@@ -333,10 +334,15 @@ def rabbitmq() -> str:
     return f"unpacked into {RABBITMQ_DIR}"
 
 
+def missing_cloud_packages() -> list[str]:
+    """Those of CLOUD_PACKAGES that are not installed."""
+    return [package for package, file in CLOUD_PACKAGES.items() if not any(Path("/").glob(file))]
+
+
 def hypervisor_and_database() -> str:
     """What a running Nova needs. These packages have programs only: those with the services are left out."""
-    if missing := [package for package, file in CLOUD_PACKAGES.items() if not any(Path("/").glob(file))]:
-        _install_package(*missing, or_else="these are Debian's names, and make cloud needs Debian: " + " ".join(missing))
+    if missing := missing_cloud_packages():
+        _install_package(*missing, or_else="nothing else will do, as make cloud needs Debian")
     return "are installed"
 
 

@@ -18,8 +18,9 @@ from typing import Any
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
-from chaos.cluster import environment, processes
+from chaos.cluster import environment
 from chaos.cluster.ports import HOST, Reservation
+from chaos.cluster.processes import Process, ProcessError
 from ops.dev import setup
 from raftreg.settings import literal
 
@@ -50,12 +51,13 @@ backend = dogpile.cache.memory
 """
 # One process makes the database, if there is none, and serves it: the imports take seconds.
 _SERVE = """
-import gc, os, sys
+import gc, os, sys, threading
 gc.disable()
 from keystone.cmd import bootstrap, manage
 from keystone.server import wsgi
 from paste import httpserver
-conf, database, host, port, url, region, user, password, project = sys.argv[1:]
+conf, database, host, port, url, user, password, project = sys.argv[1:]
+region = os.environ["REGION"]
 sys.argv[1:] = ["--config-file", conf]
 if is_new := not os.path.exists(database):
     if not (child := os.fork()):
@@ -71,7 +73,11 @@ if is_new:
     first.bootstrap()
 gc.freeze()
 gc.enable()
-httpserver.serve(application, host=host, port=int(port), use_threadpool=True)
+alone = threading.Lock()
+def in_turn(environ, respond):  # with SQLite, logins at the same time get 500
+    with alone:
+        return list(application(environ, respond))
+httpserver.serve(in_turn, host=host, port=int(port), use_threadpool=True)
 """
 
 
@@ -81,9 +87,20 @@ class Keystone:
     def __init__(self, directory: Path, token_life_s: int, host: str = HOST) -> None:
         self.directory, self._host, self._region = directory, host, REGION
         self._port = Reservation()
-        self.auth_url = f"http://{host}:{self._port.port}/v3"
+        self.address = f"{host}:{self._port.port}"
+        self.auth_url = f"http://{self.address}/v3"
         self.password_file = directory / "password"
-        self._process: subprocess.Popen[bytes] | None = None
+        command: list[object] = [
+            setup.OPENSTACK.python,
+            "-I",
+            "-c",
+            _SERVE,
+            self._conf,
+            directory / "keystone.db",
+            host,
+        ]
+        command += [self._port.port, self.auth_url, USER, PASSWORD, PROJECT]
+        self.process = Process(f"keystone-{self._port.port}", list(map(str, command)), log=directory / "log")
         # Of the user in the project, once it runs.
         self.token = self.project_id = ""
         for name in ("fernet", "receipts"):
@@ -110,13 +127,8 @@ class Keystone:
 
     def serve(self) -> None:
         """Start the process, also again after `stop`, and wait until it answers."""
-        with (self.directory / "log").open("ab") as log:
-            self._process = subprocess.Popen(
-                [setup.OPENSTACK.python, "-I", "-c", _SERVE, self._conf, self.directory / "keystone.db", self._host,
-                 str(self._port.port), self.auth_url, self._region, USER, PASSWORD, PROJECT],
-                env=environment.clean(os.environ), stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-            )  # fmt: skip
-        assert processes.wait_until(self._answers, START_S), self.log()
+        self.process.start({"REGION": self._region})
+        self.process.wait_for(self._answers, START_S)
 
     def restart(self, token_life_s: int = TOKEN_LIFE_S) -> None:
         """Restart the process; the tokens that it issues from now on are valid for so long."""
@@ -125,17 +137,23 @@ class Keystone:
         self.serve()
 
     def _answers(self) -> bool:
-        assert self._process is not None
-        assert self._process.poll() is None, self.log()
         try:
             with urlopen(self.auth_url, timeout=ASK_S):
                 return True
         except OSError:
             return False
 
+    def manage(self, *arguments: str) -> None:
+        """Run `keystone-manage`. Raises ProcessError."""
+        command = [str(setup.OPENSTACK.command("keystone-manage")), "--config-file", str(self._conf), *arguments]
+        env = environment.clean(os.environ)
+        done = subprocess.run(command, env=env, input="", capture_output=True, text=True, timeout=START_S)
+        if done.returncode != 0:
+            raise ProcessError(f"{' '.join(command)} failed: {done.stderr[-2000:]}")
+
     def offer(self, kind: str, name: str, *, public: str, internal: str, region: str = REGION) -> None:
         """Add the endpoints of a service in a region to the catalogue."""
-        if region != REGION:
+        if region not in [one["id"] for one in self.ask("GET", "regions")["regions"]]:
             self.ask("POST", "regions", {"region": {"id": region}})
         # Clients look at the first service of a type only.
         found = self.ask("GET", f"services?type={kind}")["services"]
@@ -183,13 +201,13 @@ class Keystone:
         project_id: str = made[0]["id"]
         return project_id
 
-    def accepted_by(self, config: Path, *more: str) -> None:
+    def accepted_by(self, config: Path, *more: str, url: str | None = None) -> None:
         """Change a zonegw.toml so that the gateway accepts this Keystone's tokens as well as static ones.
 
-        The user `zonegw` must exist; `more` are further lines of [auth.keystone]."""
+        The user `zonegw` must exist; `more` are further lines of [auth.keystone]. `url` is another way to it."""
         text = config.read_text().replace('methods = ["tokens"]', 'methods = ["tokens", "keystone"]')
         lines = [
-            "[auth.keystone]", f"url = {literal(self.auth_url)}", 'user = "zonegw"', 'project = "service"',
+            "[auth.keystone]", f"url = {literal(url or self.auth_url)}", 'user = "zonegw"', 'project = "service"',
             f"password_file = {literal(str(self.password_file))}", f"wait_max_s = {ASK_S}", *more, "",
         ]  # fmt: skip
         config.write_text("\n".join([text, *lines]))
@@ -210,14 +228,7 @@ class Keystone:
         return (self.directory / "log").read_text()[-4000:]
 
     def stop(self) -> None:
-        if self._process is None:
-            return
-        self._process.terminate()
-        try:
-            self._process.wait(STOP_S)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait()
+        self.process.stop(grace_s=STOP_S)
 
     def release(self) -> None:
         """Give up the port, after which it can't be started again."""

@@ -24,8 +24,8 @@ from ops.dev import setup
 # Stopping takes seconds. One that takes longer hangs.
 DOWN_TIMEOUT_S = 120
 
-# State files, below .run, of the development cluster and of an interrupted `make run`.
-STATE_FILES = ("cluster.json", "story/cluster.json")
+# State files, below .run, of the development cluster and of an interrupted `make run` or `make cloud`.
+STATE_FILES = ("cluster.json", "story/cluster.json", "cloud/cluster.json")
 CACHES = (".mypy_cache", ".ruff_cache", ".pytest_cache", ".hypothesis", ".import_linter_cache", "build", "dist")
 
 
@@ -43,6 +43,7 @@ WITH_CLIENTS = (setup.DEVELOPMENT, setup.CLIENTS)
 
 TARGETS = {
     "run": Target("ops.story.__main__", environments=WITH_CLIENTS),
+    "cloud": Target("ops.cloud", environments=(*WITH_CLIENTS, setup.OPENSTACK)),
     "up": Target("ops.dev.cluster", ("up",)),
     "down": Target("ops.dev.cluster", ("down",), many_files=False),
     "test": Target("ops.dev.test", environments=WITH_CLIENTS),
@@ -103,11 +104,14 @@ def _versions(arguments: Sequence[str]) -> int:
 
 
 def _clean(arguments: Sequence[str]) -> int:
-    """Stop the clusters, then remove all generated files. Refused while `make run` is running."""
+    """Stop the clusters, then remove all generated files. Refused while `make run` or `make cloud` runs."""
     if arguments:
         raise setup.SetupError(f"make clean takes no arguments, but got: {' '.join(arguments)}")
-    if _is_held(setup.RUN_DIR / "story.lock"):
-        raise setup.SetupError("make run is running in this checkout; end it with Ctrl-C, then run make clean again.")
+    for name, lock in (("run", "story.lock"), ("cloud", "cloud.lock")):
+        if _is_held(setup.RUN_DIR / lock):
+            raise setup.SetupError(
+                f"make {name} is running in this checkout; end it with Ctrl-C, then run make clean again."
+            )
     if running := [state for state in STATE_FILES if (setup.RUN_DIR / state).exists()]:
         _stop_clusters(running)
     for name in (".run", ".venv", *CACHES):

@@ -31,8 +31,9 @@ BASE += [] if sys.platform == "linux" else ["ps"]
 # A need is the name of a program, or is in these tables. Any one of the names between `|` will do.
 PROGRAMS = {
     "cc": ("cc", "as", "ld"),
-    "ceph": ("ceph", "ceph-mon", "ceph-osd", "rados", "radosgw", "radosgw-admin", "rbd"),
+    "ceph": ("ceph", "ceph-mgr", "ceph-mon", "ceph-osd", "rados", "radosgw", "radosgw-admin", "rbd"),
     "chromium": ("chromium|chromium-browser",),
+    "nova": ("as", "libvirtd", "mariadb", "mariadbd", "objcopy", "qemu-img", "qemu-system-x86_64", "unshare", "uptime"),
     "prometheus": ("prometheus", "promtool"),
     "rabbitmq": ("epmd", "erl"),
     "small disks": ("mkfs.ext4", "mount", "umount"),
@@ -51,7 +52,7 @@ FILES = {
 }
 # A link of such a name to an empty file hides the library from a child.
 LIBRARIES = {"ceph": LIBRBD}
-AS_ROOT = {"root", "small disks"}
+AS_ROOT = {"nova", "root", "small disks"}
 NO_ROOT = "root on Linux is needed"
 
 _NAME = re.compile(r"\w[\w .+-]*")

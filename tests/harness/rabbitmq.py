@@ -1,16 +1,14 @@
-"""A real RabbitMQ with its own epmd on loopback, and a listener of oslo.messaging."""
+"""A real RabbitMQ with TLS, and a listener of oslo.messaging."""
 
 import contextlib
 import json
-import os
-import socket
 
 from chaos.cluster.ports import Reservation
-from chaos.cluster.processes import Process, wait_until
-from ops.dev import deps, setup
+from chaos.cluster.processes import Process
+from ops.dev import rabbitmq as broker
+from ops.dev import setup
 from tests.harness.private_ca import certified
 
-START_S = 170
 LOGIN, VHOST = "images:p%40ss%2C%25", "%2Fcloud"
 _LISTENER = """
 import json, sys
@@ -37,52 +35,24 @@ server.wait()
 
 class RabbitMq:
     def __init__(self, directory, stack):
-        self._ports = [Reservation() for _ in range(4)]
-        for port in self._ports:
-            stack.callback(port.release)
-        self.port, self.tls_port, epmd_port, peer_port = (one.port for one in self._ports)
+        stack.callback((tls := Reservation()).release)
         _, self.ca_file = certified(directory)
         self._heard = directory / "heard"
         self._heard.touch()
-        # It would ask the name server about the machine's addresses.
-        (directory / "inetrc").write_text(
-            f'{{lookup, [file]}}.\n{{host, {{127,0,0,1}}, ["localhost", "{socket.gethostname()}"]}}.\n'
-        )
-        (directory / "plugins").write_text("[].")
-        (directory / "rabbitmq.config").write_text(f"""[{{rabbit, [
-            {{tcp_listeners, [{{"127.0.0.1", {self.port}}}]}}, {{ssl_listeners, [{{"127.0.0.1", {self.tls_port}}}]}},
+        settings = f"""{{ssl_listeners, [{{"127.0.0.1", {tls.port}}}]}},
             {{ssl_options, [{{certfile, "server.pem"}}, {{keyfile, "server.key"}}]}},
-            {{default_user, <<"images">>}}, {{default_pass, <<"p@ss,%">>}}, {{default_vhost, <<"/cloud">>}}
-        ]}}].""")
-        own = {
-            "CONFIG_FILE": directory / "rabbitmq.config", "CONF_ENV_FILE": directory / "none", "LOGS": "-",
-            "MNESIA_BASE": directory, "LOG_BASE": directory, "ENABLED_PLUGINS_FILE": directory / "plugins",
-            "NODENAME": "rabbit@localhost", "DIST_PORT": peer_port,
-            "SERVER_ERL_ARGS": "+S 1 +sbwt none +sbwtdcpu none +sbwtdio none",
-        }  # fmt: skip
-        env = {f"RABBITMQ_{name}": str(value) for name, value in own.items()} | {
-            "PATH": os.environ["PATH"], "HOME": str(directory), "LANG": "C.UTF-8", "ERL_EPMD_PORT": str(epmd_port),
-            "ERL_EPMD_ADDRESS": "127.0.0.1",
-            "ERL_FLAGS": "-start_epmd false -kernel inet_dist_use_interface {127,0,0,1}",
-            "ERL_INETRC": str(directory / "inetrc"),
-            "RUNNING_UNDER_SYSTEMD": "true",  # the script becomes the server, and keeps its process ID
-        }  # fmt: skip
-        commands = {
-            "epmd": ["epmd"], "rabbitmq": [deps.rabbitmq_server()],
-            "listener": [setup.GLANCE.command("python"), "-c", _LISTENER, self.url(), self._heard],
-        }  # fmt: skip
-        self.epmd, self.server, self.listener = processes = [
-            Process(name, command, log=directory / f"{name}.log", env=env, cwd=directory)
-            for name, command in commands.items()
-        ]
-        for process in processes:
-            stack.callback(process.kill)
-        _start(self.epmd, epmd_port)
+            {{default_user, <<"images">>}}, {{default_pass, <<"p@ss,%">>}}, {{default_vhost, <<"/cloud">>}}"""
+        self._broker = broker.RabbitMq(directory, stack, settings)
+        self.server, self.port, self.tls_port = self._broker.server, self._broker.port, tls.port
+        command = [setup.GLANCE.command("python"), "-c", _LISTENER, self.url(), self._heard]
+        self.listener = Process("listener", command, log=directory / "listener.log", cwd=directory)
+        stack.callback(self.listener.kill)
         self.start()
 
     def start(self):
         """Start the server and the listener."""
-        _start(self.server, self.port, self.tls_port)
+        self._broker.start()
+        self.server.wait_listening(f"127.0.0.1:{self.tls_port}", broker.START_S)
         self.listener.start()
 
     def kill(self):
@@ -97,16 +67,6 @@ class RabbitMq:
         return [
             one for one in map(json.loads, self._heard.read_text().split("\n")[:-1]) if one["publisher"] == publisher
         ]
-
-
-def _start(process, *ports):
-    def listens(port):
-        assert process.running, process.ending()
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", port)) == 0
-
-    process.start()
-    assert wait_until(lambda: all(map(listens, ports)), START_S, 0.1), process.ending()
 
 
 @contextlib.contextmanager

@@ -13,7 +13,7 @@ from xdist.scheduler import LoadScopeScheduling
 # The modules of each of these folders share servers that take long to start.
 SHARING = ("tests/cloud/", "tests/clients/", "tests/zonegw/stores/")
 # The longest tests come first, so that all processes end at about the same time.
-FIRST = (*SHARING, "chaos/", "tests/contract/", "tests/system/", "tests/ops/", "tests/zonegw/group/")
+FIRST = ("tests/nova/", *SHARING, "chaos/", "tests/contract/", "tests/system/", "tests/ops/", "tests/zonegw/group/")
 GRACE_MAX_S = 60
 # A reason to skip that begins so names nothing that could be installed. Only slow tests may depend on more than Linux.
 NO_LINUX = "only Linux "

@@ -1,0 +1,12 @@
+"""`make cloud`: two zones on this machine, each with Keystone, Placement, Nova, libvirt and qemu.
+
+__main__   the command: checks the machine, plays the story, or leaves the cloud to the user
+prompt     the commands of a user who tries the cloud
+story      what an operator and a tenant do, and what must come of it
+user       a tenant or an administrator with the `openstack` command
+opening    starts a cloud, with a flavor, an image and a replication rule
+cloud      has all parts; cuts, heals and burns zones
+identity   the Keystones, their users and catalogues
+nova       Placement and Nova of one zone; `serve` runs them in the environment of OpenStack
+libvirt, mariadb, neutron, guest, machine      what Nova needs
+"""

@@ -1,0 +1,94 @@
+"""`make cloud`. Exit status 0: all was as the story says; 1: it was not; 3: something is missing."""
+
+from __future__ import annotations
+
+import argparse
+import shutil
+import signal
+import sys
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from chaos.checkout import RUN_DIR
+from chaos.cluster import environment
+from chaos.cluster.links import LinkError
+from chaos.cluster.processes import ProcessError
+from chaos.cluster.state_file import ClusterError, cluster_lock, stop_remaining
+from ops.cloud import machine, opening, prompt
+from ops.cloud.cloud import HOME, OTHER, Plan
+from ops.cloud.identity import Way
+from ops.cloud.story import Story
+from ops.cloud.user import CloudError
+
+BASE = RUN_DIR / "cloud"
+ENDING_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+def parser() -> argparse.ArgumentParser:
+    made = argparse.ArgumentParser(
+        prog="make cloud ARGS=",
+        description="Starts two zones with Keystone, Placement, Nova, libvirt and qemu. A server is backed up through "
+        "outages, its zone burns, and its guest runs in the other zone with its data.",
+    )
+    made.add_argument("--stay", action="store_true", help="after the first backup, leave the cloud running to try it")
+    made.add_argument(
+        "--keystones",
+        type=Way,
+        choices=list(Way),
+        default=Way.COMMON,
+        help="common (default): one in each zone, with the same project IDs; separate: with IDs that the gateways map; "
+        f"central: only one, in {OTHER}, which shows what {HOME} then loses in a cut",
+    )
+    made.add_argument("--directory", type=Path, help="a new directory for data and logs (default: .run/cloud, emptied)")
+    return made
+
+
+def play(base: Path, plan: Plan, stay: bool) -> None:
+    began = time.monotonic()
+
+    def say(line: str) -> None:
+        print(f"{time.monotonic() - began:4.0f} s  {line}", flush=True)
+
+    say(f"The zones {HOME} and {OTHER} start, each with Placement, Nova and libvirt. Keystones: {plan.keystones}.")
+    with opening.running(base, plan, say) as cloud:
+        story = Story(cloud, say)
+        if stay:
+            story.boot_and_back_up()
+            prompt.serve(cloud)
+        else:
+            story.tell()
+            say("The server has outlived its zone. To try such a cloud yourself: make cloud ARGS=--stay")
+
+
+def _end(number: int, _frame: object) -> None:
+    """A second signal must not interrupt the clean-up."""
+    for one in ENDING_SIGNALS:
+        signal.signal(one, lambda *_: None)
+    raise SystemExit(128 + number)
+
+
+def main(arguments: Sequence[str]) -> int:
+    options = parser().parse_args(arguments)
+    base = (options.directory or BASE).resolve()
+    environment.clean_own()
+    if options.directory and base.exists():
+        parser().error(f"{base} exists: name a new directory")
+    if lack := machine.why_not():
+        print(lack, file=sys.stderr)
+        return 3
+    for number in ENDING_SIGNALS:
+        signal.signal(number, _end)
+    try:
+        with cluster_lock(base.with_name(f"{base.name}.lock")):
+            stop_remaining(base / "cluster.json")
+            shutil.rmtree(base, ignore_errors=True)
+            play(base, Plan(options.keystones), options.stay)
+    except (CloudError, ClusterError, LinkError, ProcessError, OSError) as error:
+        print(f"The story ends here: {error}\nLogs of the processes: {base / 'logs'}", file=sys.stderr)
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

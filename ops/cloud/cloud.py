@@ -1,0 +1,187 @@
+"""The whole cloud: a registry and two zones, and what can happen to a zone."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import shutil
+import tempfile
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from chaos.cluster import ceph
+from chaos.cluster.cluster import Cluster
+from chaos.cluster.links import Mode
+from chaos.cluster.ports import HOST
+from chaos.cluster.processes import Process, wait_until
+from chaos.cluster.state_file import ClusterError
+from ops.cloud import guest, neutron
+from ops.cloud.identity import Identity, Way
+from ops.cloud.machine import LOOK_EVERY_S, WAIT_MAX_S
+from ops.cloud.mariadb import MariaDb
+from ops.cloud.nova import USER, Nova, Settings, Site
+from ops.dev.keystone import PASSWORD, TOKEN_LIFE_S
+from ops.dev.rabbitmq import RabbitMq
+from raftreg.settings import to_toml
+
+ZONES = HOME, OTHER = "fra", "ams"
+HOME_GATEWAYS = 3
+STORE = {"name": "default", "type": "filesystem", "directory": "data/data", "deduplicate": True}
+
+
+@dataclass(frozen=True)
+class Plan:
+    """The choices of a cloud. With `ceph`, images and guests of HOME are in Ceph. `nova` is added to each nova.conf."""
+
+    keystones: Way = Way.COMMON
+    token_life_s: int = TOKEN_LIFE_S
+    ceph: bool = False
+    nova: Settings = field(default_factory=dict)
+
+
+class Cloud:
+    """One cloud in `base`, whose processes end with `stack`. Methods block, and raise ClusterError or ProcessError.
+
+    HOME has a group of gateways behind a balancer, OTHER a single gateway. The zones share MariaDB and RabbitMQ, each
+    with its own databases and virtual host. Clients reach a zone's Images API through the link `images_link(zone)`.
+    """
+
+    def __init__(self, base: Path, plan: Plan, stack: contextlib.ExitStack) -> None:
+        base.mkdir(0o700, parents=True)
+        self.base, self.logs, self.clouds_yaml = base, base / "logs", base / "clouds.yaml"
+        sockets = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cloud-", dir="/tmp")))
+        self.ceph = stack.enter_context(ceph.running(base / "ceph")) if plan.ceph else None
+        if self.ceph:
+            self.ceph.start_manager(stack)
+        self.cluster = Cluster(base, proxied=True, peers=("a",), groups={HOME: HOME_GATEWAYS})
+        stack.callback(self.cluster.stop)
+        self.cluster.prepare()
+        self._network_url = stack.enter_context(neutron.serving())
+        self._database = MariaDb(base / "mariadb", sockets / "mariadb", self.logs / "mariadb.log")
+        stack.callback(self._database.process.kill)
+        self._rabbit = _broker(base / "rabbitmq", stack)
+        directories = {zone: base / zone / "keystone" for zone in ZONES}
+        self.identity = Identity(plan.keystones, directories, plan.token_life_s, self.cluster.links, stack)
+        self.novas: dict[str, Nova] = {}
+        self.image_urls: dict[str, str] = {}
+        for zone in ZONES:
+            transport = f"rabbit://{USER}:{PASSWORD}@{HOST}:{self._rabbit.port}/{zone}"
+            site = Site(
+                zone, base / zone / "nova", sockets, self.logs, self._database, transport, self.identity.urls[zone]
+            )
+            self.novas[zone] = Nova(site, stack, self._ceph_of(zone), self.identity.nova_settings(zone), plan.nova)
+            gateways = self.cluster.zones[zone].url.removeprefix("http://")
+            self.image_urls[zone] = f"http://{self.cluster.links.create(self.images_link(zone), gateways)}"
+
+    def start(self) -> None:
+        """Start all processes. Nova goes on starting after this returns."""
+        guest.build(self.base)
+        self._database.start()
+        keystones = [partial(keystone.start, region=zone) for zone, keystone in self.identity.own.items()]
+        self._together(self._rabbit.start, *keystones, *(nova.prepare for nova in self.novas.values()))
+        self.identity.add_users()
+        self.identity.write_clouds_yaml(self.clouds_yaml)
+        for zone, nova in self.novas.items():
+            services = {"compute": nova.url, "placement": nova.placement_url, "network": self._network_url}
+            self.identity.offer(zone, image=self.image_urls[zone], **services)
+            self._configure_gateways(zone)
+            nova.process.start()
+        self.cluster.start_and_wait(*self.cluster.peers, timeout_s=WAIT_MAX_S)
+        self.cluster.start_gateways(WAIT_MAX_S)
+
+    def _together(self, *steps: Callable[[], None]) -> None:
+        """Run the steps at once. Then the cluster's state file has all processes, for `make down`."""
+        with ThreadPoolExecutor(len(steps)) as pool:
+            list(pool.map(lambda step: step(), steps))
+        others: list[Process] = [self._database.process, self._rabbit.epmd, self._rabbit.server]
+        others += [keystone.process for keystone in self.identity.own.values()]
+        others += [process for nova in self.novas.values() for process in nova.processes]
+        others += [self.ceph.monitor, self.ceph.osd, self.ceph.manager] if self.ceph else []
+        self.cluster.adopt(others)
+
+    def _ceph_of(self, zone: str) -> ceph.Ceph | None:
+        return self.ceph if zone == HOME else None
+
+    def _configure_gateways(self, zone: str) -> None:
+        own = self._ceph_of(zone)
+        for gateway in self.gateways(zone):
+            config = self.cluster.wiring.gateway_dir(gateway) / "zonegw.toml"
+            self.identity.configure_gateway(zone, config)
+            with config.open("a") as file:
+                file.write(f"\n[[stores]]\n{to_toml(own.store() if own else STORE)}")
+
+    def gateways(self, zone: str) -> list[str]:
+        """The names of the zone's gateway processes."""
+        return self.cluster.wiring.processes_of(f"{zone}-1")
+
+    @staticmethod
+    def images_link(zone: str) -> str:
+        return f"clients-{zone}"
+
+    def status(self, zone: str) -> dict[str, Any]:
+        """What `zonegw status` shows; empty without an answer."""
+        return self.cluster.gateway_status(f"{zone}-1") or {}
+
+    def wait_state(self, zone: str, state: str) -> None:
+        """Wait until the zone is `online`, or has noticed a cut and is `degraded`."""
+        if not wait_until(lambda: self.status(zone).get("state") == state, WAIT_MAX_S, LOOK_EVERY_S):
+            raise ClusterError(f"{zone} is not {state} after {WAIT_MAX_S:.0f} s: {self.status(zone)}")
+
+    def raftreg(self, line: str) -> str:
+        """Run a command of the registry's operator, and return its output."""
+        return self.cluster.raftreg(*line.split(), "--config", self.cluster.wiring.registry, timeout_s=WAIT_MAX_S)
+
+    def cut(self, zone: str, mode: Mode = "blackhole") -> None:
+        """Cut the links between the zone and the rest of the cloud."""
+        self.cluster.isolate(zone, mode)
+        if zone not in self.identity.own:
+            self.identity.cut()
+
+    def heal(self) -> None:
+        """Undo every cut."""
+        for zone in ZONES:
+            self.cluster.reconnect(zone)
+        self.identity.heal()
+
+    @contextlib.contextmanager
+    def store_away(self, zone: str) -> Iterator[None]:
+        """The directory of the zone's data store is missing at all its gateways."""
+        with contextlib.ExitStack() as stack:
+            for gateway in self.gateways(zone):
+                directory = self.cluster.wiring.gateway_dir(gateway) / str(STORE["directory"])
+                stack.callback(directory.rename(directory.with_name("away")).rename, directory)
+            yield
+
+    def burn(self, zone: str) -> None:
+        """Kill the zone's guests, Nova, gateways, Ceph and Keystone, and erase their data, unless that is done."""
+        if not (self.base / zone).exists():
+            return
+        self.cluster.kill(*self.gateways(zone))
+        self.novas[zone].destroy()
+        if own := self._ceph_of(zone):
+            own.osd.kill()  # its data are in memory
+        if zone in self.identity.own:
+            self.identity.own[zone].process.kill()
+        for directory in (
+            self.base / zone,
+            *(self.cluster.wiring.gateway_dir(one) / "data" for one in self.gateways(zone)),
+        ):
+            shutil.rmtree(directory)
+
+
+def _broker(directory: Path, stack: contextlib.ExitStack) -> RabbitMq:
+    """A RabbitMQ with a virtual host for each zone."""
+    directory.mkdir()
+    rights = {"user": USER, "configure": ".*", "write": ".*", "read": ".*"}
+    definitions = {
+        "users": [{"name": USER, "password": PASSWORD, "tags": []}],
+        "vhosts": [{"name": zone} for zone in ZONES],
+        "permissions": [rights | {"vhost": zone} for zone in ZONES],
+    }
+    (directory / "definitions.json").write_text(json.dumps(definitions))
+    waits = f"{{heartbeat, 0}}, {{handshake_timeout, {1000 * WAIT_MAX_S:.0f}}}"
+    return RabbitMq(directory, stack, f'{waits}, {{load_definitions, "definitions.json"}}')

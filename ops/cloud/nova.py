@@ -1,0 +1,165 @@
+"""Placement and Nova of one zone, with one compute host."""
+
+from __future__ import annotations
+
+import configparser
+import shlex
+import shutil
+from collections.abc import Mapping
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+from chaos.cluster import ceph as cephs
+from chaos.cluster.ports import HOST, Reservation
+from chaos.cluster.processes import ProcessError
+from ops.cloud.libvirt import Libvirt
+from ops.cloud.machine import DEBIAN_MODULES, WAIT_MAX_S, Machine
+from ops.cloud.mariadb import MariaDb
+from ops.dev import setup
+from ops.dev.keystone import PASSWORD
+
+Settings = Mapping[str, Mapping[str, object]]
+"""Options by section, as in nova.conf."""
+
+USER = "nova"
+_SERVE = (str(setup.OPENSTACK.python), "-P", str(Path(__file__).with_name("serve.py")))
+_DATABASES = ("placement", "api", "nova", "nova_cell0")
+# Where it differs from Nova's defaults for no reason but this small and busy machine. [glance] has the defaults.
+_SMALL: Settings = {
+    "DEFAULT": {
+        "my_ip": HOST,
+        "rpc_response_timeout": int(WAIT_MAX_S),
+        "service_down_time": 3600,
+        "report_interval": 60,
+        "periodic_fuzzy_delay": 0,
+        # The guest ignores the power button.
+        "shutdown_timeout": 1,
+        # A guest uses a hundredth of its flavor's disk.
+        "initial_disk_allocation_ratio": 100,
+    },
+    "conductor": {"workers": 1},
+    "scheduler": {"workers": 1, "discover_hosts_in_cells_interval": 3},
+    "libvirt": {"virt_type": "qemu", "cpu_mode": "none"},
+    "vnc": {"enabled": False},
+    "oslo_messaging_rabbit": {"heartbeat_timeout_threshold": 0},
+    "oslo_messaging_notifications": {"driver": "noop"},
+}
+
+
+@dataclass(frozen=True)
+class Site:
+    """What the Nova of a zone uses. `sockets` is a private directory with a short path."""
+
+    zone: str
+    directory: Path
+    sockets: Path
+    logs: Path
+    database: MariaDb
+    transport_url: str
+    auth_url: str
+
+
+class Nova:
+    """The processes end with `stack`. With `ceph`, the guests' disks are there, as docs/guide/ceph.md describes."""
+
+    def __init__(self, site: Site, stack: ExitStack, ceph: cephs.Ceph | None, *settings: Settings) -> None:
+        self._site, zone = site, site.zone
+        self._api, self._placement = Reservation(), Reservation()
+        stack.callback(self._api.release)
+        stack.callback(self._placement.release)
+        self.url, self.placement_url = f"http://{self._api.address}/v2.1", f"http://{self._placement.address}"
+        self.instances = site.directory / "instances"
+        self.instances.mkdir(parents=True)
+        self._compute_log = site.logs / f"{zone}-nova-compute.log"
+        self._libvirt = Libvirt(f"{zone}-libvirt", site.sockets / zone, site.logs)
+        self._configure(_SMALL, self._on_ceph(ceph) if ceph else {}, *settings)
+        env = {"PYTHONPATH": str(self._bindings()), "OS_NOVA_DISABLE_EVENTLET_PATCHING": "true"}
+        arguments = {"placement": [self._placement.address], "nova": [self._api.address, f"{site.logs}/{zone}-nova"]}
+        self._placement_process, self.process = (
+            Machine(
+                f"{zone}-{name}", [*_SERVE, name, site.directory, *more], log=site.logs / f"{zone}-{name}.log", env=env
+            )
+            for name, more in arguments.items()
+        )
+        self.processes = (self._libvirt.process, self._placement_process, self.process)
+        for process in self.processes:
+            stack.callback(process.kill)
+
+    def prepare(self) -> None:
+        """Start libvirt and Placement, which need only the database. Raises ProcessError."""
+        self._site.database.execute(*(f"CREATE DATABASE {self._site.zone}_{name}" for name in _DATABASES))
+        self._placement_process.start()
+        self._libvirt.start()
+        self._placement_process.wait_listening(self._placement.address, WAIT_MAX_S)
+
+    def repeated_uploads(self) -> int:
+        """How often the compute service has repeated the upload of an image."""
+        return self._compute_log.read_text(errors="replace").count("for 'upload', retrying")
+
+    def check_host(self) -> None:
+        """Raises ProcessError if the compute service can't report its host. It would try for ever."""
+        if self._compute_log.exists() and b"Error updating resources" in self._compute_log.read_bytes():
+            raise ProcessError(f"Nova can't report its host; see {self._compute_log}")
+
+    def destroy(self) -> None:
+        """Kill the services and the guests, and erase their disks and databases."""
+        for process in reversed(self.processes):
+            process.kill()
+        shutil.rmtree(self._site.directory)
+        self._site.database.execute(*(f"DROP DATABASE {self._site.zone}_{name}" for name in _DATABASES))
+
+    def _bindings(self) -> Path:
+        """A directory with Debian's modules for libvirt and Ceph. Its other modules would hide those of the lock."""
+        linked = cephs.bindings(self._site.directory)
+        for module in DEBIAN_MODULES.glob("libvirt*"):
+            (linked / module.name).symlink_to(module)
+        return linked
+
+    def _on_ceph(self, ceph: cephs.Ceph) -> Settings:
+        self._libvirt.add_secret(ceph, USER)
+        options = {
+            "images_type": "rbd", "images_rbd_pool": "vms", "images_rbd_ceph_conf": ceph.conf, "rbd_user": USER,
+            "rbd_secret_uuid": ceph.fsid, "images_rbd_glance_store_name": f"{self._site.zone}.{ceph.store()['name']}",
+        }  # fmt: skip
+        return {"libvirt": options}
+
+    def _configure(self, *settings: Settings) -> None:
+        site, file = self._site, self._site.directory / "nova.conf"
+        placement, api, main, _ = (site.database.url(f"{site.zone}_{name}") for name in _DATABASES)
+        account = {
+            "auth_type": "password", "auth_url": site.auth_url, "region_name": site.zone, "username": USER,
+            "password": PASSWORD, "project_name": "service",
+            "user_domain_id": "default", "project_domain_id": "default",
+        }  # fmt: skip
+        tokens = {"keystone_authtoken": account | {"interface": "public", "service_token_roles_required": "true"}}
+        database = {"placement_database": {"connection": placement, "sync_on_startup": True}}
+        _write(site.directory / "placement.conf", tokens, database)
+        own: Settings = {
+            "DEFAULT": {
+                "host": f"{site.zone}-host",
+                "state_path": site.directory,
+                "transport_url": site.transport_url,
+                "compute_driver": "libvirt.LibvirtDriver",
+            },
+            "api_database": {"connection": api},
+            "database": {"connection": main},
+            "placement": account,
+            "neutron": account,
+            "service_user": account | {"send_service_user_token": "true"},
+            "libvirt": {"connection_uri": self._libvirt.uri},
+            "oslo_concurrency": {"lock_path": site.directory / "locks"},
+            # The default begins with sudo.
+            "nova_sys_admin": {"helper_command": shlex.join(["env", *_SERVE, "privsep", f"--config-file={file}"])},
+        }
+        _write(file, tokens, own, *settings)
+        shutil.copy(setup.OPENSTACK.path / "etc" / "nova" / "api-paste.ini", site.directory)
+
+
+def _write(file: Path, *layers: Settings) -> None:
+    """Write an INI file. A later layer overrides an earlier one."""
+    parser = configparser.ConfigParser(interpolation=None)
+    for layer in ({"DEFAULT": {"use_stderr": True}}, *layers):
+        parser.read_dict(layer)
+    with file.open("w") as written:
+        parser.write(written)

@@ -1,0 +1,62 @@
+"""Leaves the cloud to the user: shows what to try, and takes commands that cut, heal and burn."""
+
+from __future__ import annotations
+
+import shlex
+import signal
+import sys
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from ops.cloud.cloud import HOME, OTHER, Cloud
+from ops.cloud.story import SERVER
+from ops.cloud.user import FLAVOR
+from ops.dev import setup
+
+_TO_TRY = """
+The cloud keeps running. In another terminal, as root:
+
+  export OS_CLIENT_CONFIG_FILE={clouds_yaml} PATH={clients}:$PATH
+  openstack --os-cloud {home}-alice console log show --lines 3 {server}
+  openstack --os-cloud {home}-alice server backup create --type daily --rotate 2 --name tuesday {server}
+  openstack --os-cloud {other}-alice image list
+  openstack --os-cloud {other}-alice server create --flavor {flavor} --no-network --image tuesday {server}
+  {raftreg} rule list --config {registry}
+
+The administrators are {home}-admin and {other}-admin. Logs are in {logs}.
+"""
+_COMMANDS = f"""Type here:
+
+  cut     cuts {HOME} off from the registry and from {OTHER}
+  heal    undoes that
+  burn    destroys {HOME} for good
+  stop    stops the cloud, as Ctrl-C does
+"""
+
+
+def serve(cloud: Cloud) -> None:
+    """Returns after `stop`. Without input, only a signal ends it."""
+    paths = {
+        "clouds_yaml": cloud.clouds_yaml, "clients": setup.CLIENTS.python.parent, "logs": cloud.logs,
+        "raftreg": Path(sys.executable).with_name("raftreg"), "registry": cloud.cluster.wiring.registry,
+    }  # fmt: skip
+    quoted = {name: shlex.quote(str(path)) for name, path in paths.items()}
+    print(
+        _TO_TRY.format(home=HOME, other=OTHER, server=SERVER, flavor=FLAVOR, **quoted), _COMMANDS, sep="\n", flush=True
+    )
+    actions: dict[str, tuple[Callable[[], None], str]] = {
+        "cut": (partial(cloud.cut, HOME), f"{HOME} is cut off."),
+        "heal": (cloud.heal, "The links are healed."),
+        "burn": (partial(cloud.burn, HOME), f"{HOME} is destroyed."),
+    }
+    for word in map(str.strip, sys.stdin):
+        if word == "stop":
+            return
+        if word in actions:
+            act, done = actions[word]
+            act()
+            print(done, flush=True)
+        else:
+            print(_COMMANDS, flush=True)
+    signal.pause()

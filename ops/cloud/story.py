@@ -1,0 +1,132 @@
+"""A server's life through outages to the loss of its zone. Each chapter raises CloudError unless all is as it says."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable, Iterator
+
+from ops.cloud.cloud import HOME, OTHER, Cloud
+from ops.cloud.guest import Report
+from ops.cloud.opening import IMAGE
+from ops.cloud.user import User, check, until
+
+SERVER = "web"
+# Longer than Nova's three repetitions of an upload, a second apart.
+STORE_AWAY_S = 5
+
+
+class Story:
+    """The chapters are told in the order of `tell`."""
+
+    def __init__(self, cloud: Cloud, say: Callable[[str], None]) -> None:
+        self._cloud, self._say = cloud, say
+        self._home, self._other = (User(cloud, zone, say=say) for zone in (HOME, OTHER))
+
+    def tell(self) -> None:
+        self.boot_and_back_up()
+        self._back_up_without_store()
+        self._shelve_without_store()
+        self._cut()
+        if self._cloud.identity.is_central:
+            self._fail_to_log_in()
+            self._heal()
+            saved = self._back_up_and_build()
+        else:
+            saved = self._back_up_and_build()
+            check(not self._other.image("wednesday"), f"{OTHER} knows a backup that was made during the cut")
+            self._heal()
+        self._wait_for_copy("wednesday")
+        self._burn(saved)
+
+    def boot_and_back_up(self) -> None:
+        self._say(f"Alice boots a server in {HOME}. Every second its guest writes a record to its disk.")
+        report = self._boot(self._home, SERVER, IMAGE)
+        check(report.booted_at == 0, f"a new disk is not empty: {report}")
+        self._say("She backs it up.")
+        self._home.back_up(SERVER, "monday")
+        self._wait_for_copy("monday")
+
+    def _back_up_without_store(self) -> None:
+        self._say(f"The data store of {HOME} is away when the next backup begins.")
+        with self._store_away("tuesday"):
+            self._home.begin_backup(SERVER, "tuesday")
+        self._home.finish_backup(SERVER, "tuesday")
+        self._check_upload("tuesday")
+        self._check_backups("monday", "tuesday")
+
+    def _shelve_without_store(self) -> None:
+        self._say("It is away again when she shelves the server, whose disk Nova then deletes.")
+        before, image = self._home.report(SERVER), f"{SERVER}-shelved"
+        with self._store_away(image):
+            self._home.openstack(f"server shelve {SERVER}")
+        self._home.settled(SERVER, "SHELVED_OFFLOADED")
+        self._check_upload(image)
+        self._home.openstack(f"server unshelve {SERVER}")
+        self._check_data(self._home.report(SERVER), before)
+
+    def _cut(self) -> None:
+        self._say(f"{HOME} is cut off from the registry and from {OTHER}.")
+        self._cloud.cut(HOME)
+        self._cloud.wait_state(HOME, "degraded")
+
+    def _back_up_and_build(self) -> Report:
+        """Returns what the guest has reported before the backup."""
+        self._say("Alice logs in, takes a backup, and builds a second server from it.")
+        saved = self._home.report(SERVER)
+        self._home.back_up(SERVER, "wednesday")
+        self._check_backups("tuesday", "wednesday")
+        self._check_data(self._boot(self._home, "clone", "wednesday"), saved)
+        return saved
+
+    def _fail_to_log_in(self) -> None:
+        self._say(f"The only Keystone is in {OTHER}, so Alice can't log in, build or back up.")
+        refusal = self._home.refusal(f"server backup create --name wednesday {SERVER}")
+        check(self._cloud.identity.urls[HOME] in refusal, f"the command has failed for another reason: {refusal}")
+        self._say(f"  It fails: there is no connection to {self._cloud.identity.urls[HOME]}.")
+
+    def _heal(self) -> None:
+        self._say("The links are healed.")
+        self._cloud.heal()
+
+    def _burn(self, before: Report) -> None:
+        self._say(f"{HOME} burns: its guests, Nova, Keystone and gateways are killed, and their disks are erased.")
+        self._cloud.burn(HOME)
+        self._say(f"Alice boots the last backup in {OTHER}.")
+        self._check_data(self._boot(self._other, SERVER, "wednesday"), before)
+
+    def _boot(self, user: User, server: str, image: str) -> Report:
+        report = user.boot(server, image)
+        self._say(f"  The console of {server} says: {report}")
+        return report
+
+    @contextlib.contextmanager
+    def _store_away(self, image: str) -> Iterator[None]:
+        """The store is away during the block, and for STORE_AWAY_S after the upload of the image has arrived."""
+
+        def has_arrived() -> bool:
+            check(not self._home.nova.repeated_uploads(), f"the upload of {image} was refused")
+            return self._home.image(image).get("status") == "saving"
+
+        with self._cloud.store_away(HOME):
+            yield
+            until(f"the upload of {image} to arrive", has_arrived)
+            self._say(f"  Nova's upload waits. The store returns in {STORE_AWAY_S} s.")
+            time.sleep(STORE_AWAY_S)
+
+    def _check_upload(self, name: str) -> None:
+        check(not self._home.nova.repeated_uploads(), f"Nova had to repeat the upload of {name}")
+        self._say(f"  {name} is whole, with {self._home.check_whole(name)} bytes, at Nova's first attempt.")
+
+    def _check_backups(self, *names: str) -> None:
+        found = self._home.backups(SERVER)
+        check(found == list(names), f"the backups of {SERVER} are {found}, not {list(names)}")
+        self._say(f"  The rotation has kept {' and '.join(names)}.")
+
+    def _check_data(self, now: Report, before: Report) -> None:
+        check(now.continues(before), f"the guest has other data. Before: {before}. Now: {now}.")
+        self._say(f"  Its data are there: it had written record {before.wrote}, and has booted at {now.booted_at}.")
+
+    def _wait_for_copy(self, name: str) -> None:
+        self._other.wait_for_copy(name)
+        self._say(f"  {OTHER} has a copy of {name}.")

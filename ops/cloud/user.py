@@ -1,0 +1,156 @@
+"""A user of one zone. It acts with the unmodified `openstack` command, and looks with plain HTTP, which costs less."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Callable
+from typing import Any, TypeVar
+from urllib.error import HTTPError
+from urllib.request import Request, urlopen
+
+from chaos.cluster.processes import ProcessError, wait_until
+from ops.cloud import guest, machine
+from ops.cloud.cloud import Cloud
+from ops.cloud.identity import PROJECTS
+from ops.dev import setup
+from ops.dev.keystone import PASSWORD
+
+FLAVOR = "tiny"
+TASK = "OS-EXT-STS:task_state"
+Document = dict[str, Any]
+T = TypeVar("T")
+
+
+class CloudError(Exception):
+    """The cloud did not do what it should. The message has the observation."""
+
+
+def check(holds: object, otherwise: str) -> None:
+    """Raise CloudError with the message `otherwise`, unless `holds`."""
+    if not holds:
+        raise CloudError(otherwise)
+
+
+def until(what: str, look: Callable[[], T | None]) -> T:
+    """The first result of `look` that is true. Raises CloudError, which says that it has waited for `what`."""
+    found: list[T] = []
+
+    def is_found() -> bool:
+        found.extend(filter(None, [look()]))
+        return bool(found)
+
+    if not wait_until(is_found, machine.WAIT_MAX_S, machine.LOOK_EVERY_S):
+        raise CloudError(f"waited {machine.WAIT_MAX_S:.0f} s for {what}")
+    return found[0]
+
+
+class User:
+    """`say` gets each command. Servers and images are given by their names."""
+
+    def __init__(self, cloud: Cloud, zone: str, name: str = "alice", say: Callable[[str], None] = print) -> None:
+        self.cloud, self.zone, self.name, self._say = cloud, zone, name, say
+        self.nova = cloud.novas[zone]
+        self._images, self._token = f"{cloud.cluster.zones[zone].url}/v2/images", ""
+
+    def openstack(self, line: str) -> str:
+        """Run a command, which logs in anew, and return its output. Raises ProcessError."""
+        words = ["--os-cloud", f"{self.zone}-{self.name}", *shlex.split(line)]
+        self._say(f"  $ openstack {shlex.join(words)}")
+        env = {"OS_CLIENT_CONFIG_FILE": str(self.cloud.clouds_yaml), "XDG_CACHE_HOME": str(self.cloud.base / "cache")}
+        return machine.run(setup.CLIENTS.command("openstack"), *words, env=env)
+
+    def refusal(self, line: str) -> str:
+        """Run a command that must fail, and return its message. Raises CloudError."""
+        try:
+            self.openstack(line)
+        except ProcessError as error:
+            return str(error)
+        raise CloudError(f"`openstack {line}` has succeeded")
+
+    def log_in(self) -> None:
+        """Get a new token for `ask`. A cut does not prevent that."""
+        self._token, _ = self.cloud.identity.keystones[self.zone].log_in(self.name, PASSWORD, PROJECTS[self.name])
+
+    def ask(self, url: str, body: Document | None = None) -> Any:
+        """GET, or POST with a body. A token that has ended is renewed. Raises OSError."""
+        if self._token:
+            try:
+                return self._send(url, body)
+            except HTTPError as error:
+                if error.code != 401:
+                    raise
+        self.log_in()
+        return self._send(url, body)
+
+    def _send(self, url: str, body: Document | None) -> Any:
+        versions = "compute 2.96, placement 1.39"
+        headers = {"X-Auth-Token": self._token, "Content-Type": "application/json", "OpenStack-API-Version": versions}
+        request = Request(url, None if body is None else json.dumps(body).encode(), headers)
+        with urlopen(request, timeout=machine.WAIT_MAX_S) as answer:
+            return json.loads(answer.read() or "null")
+
+    def image(self, name: str) -> Document:
+        """The newest image of this name; empty if there is none."""
+        found = self.ask(f"{self._images}?name={name}")["images"]
+        return found[0] if found else {}
+
+    def wait_for_copy(self, name: str) -> None:
+        """Wait until a store of this zone has the image's data."""
+        until(f"a copy of {name} in {self.zone}", lambda: self.zone in self.image(name).get("stores", ""))
+
+    def check_whole(self, name: str) -> int:
+        """Download a guest's qcow2 image, and return its size. Raises CloudError or ProcessError if it is damaged."""
+        file, url = self.cloud.base / "downloaded", f"{self._images}/{self.image(name)['id']}/file"
+        with urlopen(Request(url, headers={"X-Auth-Token": self._token}), timeout=machine.WAIT_MAX_S) as answer:
+            size = file.write_bytes(answer.read())
+        machine.run("qemu-img", "check", "-f", "qcow2", file)
+        check(guest.has_filling(file), f"the image {name} lacks data of the guest's disk")
+        return size
+
+    def server(self, name: str) -> Document:
+        servers: list[Document] = self.ask(f"{self.nova.url}/servers/detail?name=%5E{name}$")["servers"]
+        return servers[0]
+
+    def settled(self, name: str, status: str = "ACTIVE") -> Document:
+        """Wait until Nova has no task for the server; it rotates after a backup is active. Raises CloudError."""
+
+        def look() -> Document | None:
+            server = self.server(name)
+            # Between its steps, a build or a shelve has no task.
+            return None if server[TASK] or server["status"] in ("BUILD", "SHELVED") else server
+
+        server = until(f"Nova to finish with {name}", look)
+        fault = server.get("fault", {}).get("message", "")
+        check(server["status"] == status, f"{name} is {server['status']}, not {status}. {fault}")
+        return server
+
+    def report(self, name: str, status: str = "ACTIVE") -> guest.Report:
+        """The last line on the guest's console, once Nova has finished with the server."""
+        url = f"{self.nova.url}/servers/{self.settled(name, status)['id']}/action"
+        request = {"os-getConsoleOutput": {"length": 3}}
+        return until(f"a line on the console of {name}", lambda: guest.last_report(self.ask(url, request)["output"]))
+
+    def boot(self, name: str, image: str) -> guest.Report:
+        """Create a server, and wait until its guest runs."""
+        self.openstack(f"server create --flavor {FLAVOR} --no-network --image {image} {name}")
+        return self.report(name)
+
+    def begin_backup(self, server: str, name: str, rotate: int = 2) -> None:
+        self.openstack(f"server backup create --type daily --rotate {rotate} --name {name} {server}")
+
+    def finish_backup(self, server: str, name: str) -> Document:
+        """Wait for the end of a backup, and return its image. Raises CloudError unless that is active."""
+        self.settled(server)
+        image = self.image(name)
+        check(image.get("status") == "active", f"the backup {name} is {image.get('status', 'missing')}")
+        return image
+
+    def back_up(self, server: str, name: str, rotate: int = 2) -> Document:
+        self.begin_backup(server, name, rotate)
+        return self.finish_backup(server, name)
+
+    def backups(self, server: str) -> list[str]:
+        """The names of the server's backups, the oldest first."""
+        query = f"image_type=backup&instance_uuid={self.server(server)['id']}&sort=created_at:asc"
+        return [one["name"] for one in self.ask(f"{self._images}?{query}")["images"]]

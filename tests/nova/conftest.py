@@ -1,0 +1,30 @@
+"""Clouds with a running Nova. One takes a minute of processor time to start, so the tests of a module share it."""
+
+import pytest
+
+from ops.cloud import opening
+from ops.cloud.cloud import HOME, Plan
+from ops.cloud.user import User
+
+NEEDS = pytest.mark.needs("haproxy", "nova", "openstack", "rabbitmq", "toxiproxy")
+# Beside other tests, a cloud gets a fifth of the machine.
+TIMEOUT_S = 1200
+MARKS = [NEEDS, pytest.mark.timeout(TIMEOUT_S)]
+
+
+@pytest.fixture(scope="module")
+def plan():
+    return Plan()
+
+
+@pytest.fixture(scope="module")
+def cloud(plan, tmp_path_factory):
+    with opening.running(tmp_path_factory.mktemp("nova") / "cloud", plan) as cloud:
+        yield cloud
+
+
+@pytest.fixture
+def alice(cloud):
+    """A tenant in the zone with the group of gateways. What a test has cut is healed after it."""
+    yield User(cloud, HOME)
+    cloud.heal()

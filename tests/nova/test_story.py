@@ -1,0 +1,18 @@
+"""`make cloud` as the user runs it. The story checks each of its steps, and ends at the first that is wrong."""
+
+import re
+
+from tests.nova.command import make_cloud
+from tests.nova.conftest import MARKS
+
+pytestmark = MARKS
+
+
+def test_a_guest_outlives_outages_and_its_zone_with_its_data(tmp_path):
+    with make_cloud(tmp_path / "cloud") as command:
+        assert command.end() == 0
+    assert command.output.count("at Nova's first attempt") == 2
+    first, last = re.findall(r"console of web says: disk (\d+): booted at record (\d+)", command.output)
+    assert first[0] == last[0]
+    assert 0 == int(first[1]) < int(last[1])
+    assert not command.survivors()

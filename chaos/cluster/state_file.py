@@ -64,14 +64,14 @@ def _identity(entry: Mapping[str, Any]) -> Identity:
     return Identity(int(entry["pid"]), str(entry["started"]))
 
 
-def stop_remaining(state_file: Path) -> list[str]:
+def stop_remaining(state_file: Path, grace_s: float = processes.STOP_GRACE_S) -> list[str]:
     """Stop the processes that a state file names, and remove the file. Returns their names in the order of stopping.
 
     Processes stop in the reverse order of their start: gateways before peers, and the proxy last.
     """
     running = running_processes(read_state(state_file) or {})[::-1]
     for entry in running:
-        processes.stop(_identity(entry))
+        processes.stop(_identity(entry), grace_s=grace_s)
     state_file.unlink(missing_ok=True)
     return [entry["name"] for entry in running]
 

@@ -81,7 +81,7 @@ def main(arguments: Sequence[str]) -> int:
         signal.signal(number, _end)
     try:
         with cluster_lock(base.with_name(f"{base.name}.lock")):
-            stop_remaining(base / "cluster.json")
+            stop_remaining(base / "cluster.json", grace_s=0)
             shutil.rmtree(base, ignore_errors=True)
             play(base, Plan(options.keystones), options.stay)
     except (CloudError, ClusterError, LinkError, ProcessError, OSError) as error:

@@ -7,7 +7,7 @@ import json
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -89,19 +89,23 @@ class Cloud:
             services = {"compute": nova.url, "placement": nova.placement_url, "network": self._network_url}
             self.identity.offer(zone, image=self.image_urls[zone], **services)
             self._configure_gateways(zone)
-            nova.process.start()
+            self.cluster.start_process(nova.process.name)
         self.cluster.start_and_wait(*self.cluster.peers, timeout_s=WAIT_MAX_S)
         self.cluster.start_gateways(WAIT_MAX_S)
 
     def _together(self, *steps: Callable[[], None]) -> None:
-        """Run the steps at once. Then the cluster's state file has all processes, for `make down`."""
-        with ThreadPoolExecutor(len(steps)) as pool:
-            list(pool.map(lambda step: step(), steps))
+        """Run the steps at once. Meanwhile the state file gets their processes, for `make down`."""
         others: list[Process] = [self._database.process, self._rabbit.epmd, self._rabbit.server]
         others += [keystone.process for keystone in self.identity.own.values()]
         others += [process for nova in self.novas.values() for process in nova.processes]
         others += [self.ceph.monitor, self.ceph.osd, self.ceph.manager] if self.ceph else []
         self.cluster.adopt(others)
+        with ThreadPoolExecutor(len(steps)) as pool:
+            futures = [pool.submit(step) for step in steps]
+            while wait(futures, LOOK_EVERY_S).not_done:
+                self.cluster.save()
+        for future in futures:
+            future.result()
 
     def _ceph_of(self, zone: str) -> ceph.Ceph | None:
         return self.ceph if zone == HOME else None

@@ -50,7 +50,8 @@ def down() -> int:
     stopped = stop_remaining(STATE_FILE) if STATE_FILE.exists() else []
     for name in ("story", "cloud"):
         with contextlib.suppress(ClusterError), cluster_lock(RUN_DIR / f"{name}.lock"):
-            stopped += stop_remaining(RUN_DIR / name / "cluster.json")
+            # Their data are not used again.
+            stopped += stop_remaining(RUN_DIR / name / "cluster.json", grace_s=0)
     print(f"Stopped: {', '.join(stopped)}" if stopped else "No development cluster is running.")
     return 0
 

@@ -51,7 +51,7 @@ backend = dogpile.cache.memory
 """
 # One process makes the database, if there is none, and serves it: the imports take seconds.
 _SERVE = """
-import gc, os, sys, threading
+import gc, io, os, sys, threading
 gc.disable()
 from keystone.cmd import bootstrap, manage
 from keystone.server import wsgi
@@ -75,6 +75,7 @@ gc.freeze()
 gc.enable()
 alone = threading.Lock()
 def in_turn(environ, respond):  # with SQLite, logins at the same time get 500
+    environ["wsgi.input"] = io.BytesIO(environ["wsgi.input"].read())  # a slow client holds up no other
     with alone:
         return list(application(environ, respond))
 httpserver.serve(in_turn, host=host, port=int(port), use_threadpool=True)

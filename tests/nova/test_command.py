@@ -51,7 +51,7 @@ def test_make_down_stops_what_a_killed_command_has_left(tmp_path):
     with make_cloud(tmp_path / "cloud") as command:
         command.read_until("The console of web says")
         command.process.kill()
-    stop_remaining(tmp_path / "cloud" / "cluster.json")
+    stop_remaining(tmp_path / "cloud" / "cluster.json", grace_s=0)
     assert processes.wait_until(lambda: not command.survivors(), processes.KILL_WAIT_S), command.survivors()
 
 

@@ -55,15 +55,17 @@ def test_a_rebuild_from_data_that_are_cut_off_erases_the_disk_as_the_guide_warns
     assert "503" in alice.refusal("image save --file /dev/null far")
     assert disk.exists()
     alice.openstack("server rebuild --image far db")
-    assert "503" in str(alice.settled("db", "ERROR")["fault"])
+    assert f"zone {OTHER} can't send the data" in alice.settled("db", "ERROR")["fault"]["message"]
     assert not disk.exists()
 
     alice.openstack("server rebuild --image before-rebuild db")
     assert alice.report("db").continues(before)
 
 
-def cut_connection(cloud):
-    cloud.cluster.links.cut(cloud.images_link(HOME))
+def kill_balancer(cloud):
+    balancer = cloud.cluster.groups[HOME].balancer.process
+    balancer.kill()
+    cloud.cluster.start_process(balancer.name)
 
 
 def kill_gateways(cloud):
@@ -71,7 +73,7 @@ def kill_gateways(cloud):
     cloud.cluster.start_and_wait(*cloud.gateways(HOME))
 
 
-@pytest.mark.parametrize("fault", [cut_connection, kill_gateways])
+@pytest.mark.parametrize("fault", [kill_balancer, kill_gateways])
 def test_an_upload_that_breaks_costs_neither_the_earlier_backup_nor_the_disk(cloud, alice, fault):
     name, link = fault.__name__, cloud.images_link(HOME)
     alice.boot(name, IMAGE)
@@ -86,10 +88,12 @@ def test_an_upload_that_breaks_costs_neither_the_earlier_backup_nor_the_disk(clo
         cloud.cluster.links.heal(link)
         # Nova does not rewind its file, so no repetition can make a whole image.
         alice.settled(name)
-        assert alice.nova.repeated_uploads() > repetitions or fault is kill_gateways
+        cloud.cluster.groups[HOME].wait_whole()
+        assert alice.nova.repeated_uploads() > repetitions
         assert alice.image(image).get("status") != "active"
 
     break_upload(f"server backup create --type daily --rotate 1 --name {name}-broken {name}", f"{name}-broken")
+    assert alice.image(f"{name}-good")["status"] == "active"
     alice.check_whole(f"{name}-good")
 
     before = alice.report(name)

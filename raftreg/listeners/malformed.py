@@ -55,6 +55,8 @@ class MalformedRequests(logging.Filter):
         error = record.exc_info[1] if record.exc_info else None
         if isinstance(error, ConnectionError):  # normal; what we end ourselves is logged there
             return False
+        if isinstance(error, RuntimeError) and error.args == ("Connection closed.",):  # before a refused body was read
+            return False
         if not isinstance(error, HttpProcessingError):
             return True
         self._count += 1

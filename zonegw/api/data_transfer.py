@@ -27,6 +27,8 @@ STORE_HEADER = "X-Image-Meta-Store"
 PIECE_BYTES = 256 << 10
 # The size of the client's whole file.
 SIZE_HEADER = "X-OpenStack-Image-Size"
+# From a balancer that has seen an earlier attempt. A client can harm only itself with it.
+REPEATED_HEADER = "X-Zonegw-Repeated"
 _PROOFS = (SIZE_HEADER, "Content-MD5", "x-image-meta-size", "x-image-meta-checksum")
 _IS_ADMITTED = web.RequestKey("is_admitted", bool)
 _FIRST_PIECE = web.RequestKey("first_piece", bytes)
@@ -115,8 +117,9 @@ async def _next_piece(request: web.Request) -> bytes:
 def upload_of(request: web.Request, *, store: str | None = None, is_staged: bool = False) -> Upload:
     """What a PUT of data in the Images API v2 asks for. Raises BadRequest."""
     uuid, size, md5 = request.match_info["id"].lower(), announced_size(request), announced_md5(request)
-    is_measured = SIZE_HEADER in request.headers
-    return Upload(caller(request), uuid, size, md5, store, is_staged=is_staged, is_measured=is_measured)
+    upload = Upload(caller(request), uuid, size, md5, store, is_staged=is_staged)
+    upload.is_measured, upload.is_repeated = SIZE_HEADER in request.headers, REPEATED_HEADER in request.headers
+    return upload
 
 
 def announced_size(request: web.Request) -> int | None:

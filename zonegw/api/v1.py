@@ -16,7 +16,7 @@ from aiohttp.typedefs import Handler
 from zonegw.api import v1_headers, v1_query
 from zonegw.api.cached_pages import CachedPages, Made
 from zonegw.api.context import OCTETS, caller, content_type, identity, images_text, json_body, json_response
-from zonegw.api.data_transfer import Downloads, admission_of, has_data, received
+from zonegw.api.data_transfer import REPEATED_HEADER, Downloads, admission_of, has_data, received
 from zonegw.api.v1_headers import Meta
 from zonegw.blobs.steps import Body, in_steps
 from zonegw.config.limits import Limits
@@ -126,8 +126,9 @@ class ImagesV1:
             raise Conflict("Cannot upload to an unqueued image")
         if body is None:
             return self._answer(await self.images.update(caller(request), image["uuid"], changes))
-        uuid, size, is_measured = image["uuid"], _announced_size(request, meta), meta.size is not None
-        upload = Upload(caller(request), uuid, size, meta.checksum, meta.store, changes, is_measured=is_measured)
+        size = _announced_size(request, meta)
+        upload = Upload(caller(request), image["uuid"], size, meta.checksum, meta.store, changes)
+        upload.is_measured, upload.is_repeated = meta.size is not None, REPEATED_HEADER in request.headers
         return self._answer(await self._uploaded(upload, body, admission_of(request)))
 
     async def _uploaded(self, upload: Upload, body: AsyncIterator[bytes], on_admitted: Callable[[], None]) -> Image:

@@ -33,7 +33,7 @@ from raftreg.settings import (
 from raftreg.typed_files import check_value, plain
 from zonegw import aliases
 from zonegw.access.policy import Policy
-from zonegw.access.project_map import ProjectMap
+from zonegw.access.project_map import ProjectMap, keystone_form
 from zonegw.access.property_protection import PropertyProtections
 from zonegw.config.cache import CacheRules
 from zonegw.config.cors import CorsRules
@@ -58,7 +58,6 @@ Name = Annotated[
 ]
 # The registry accepts no longer project IDs.
 Project = Annotated[str, Meta(min_length=1, max_length=255, description="a project ID of 1 to 255 characters")]
-_is_keystone_id = re.compile("[0-9a-f]{32}").fullmatch
 _FIND_ID = "`openstack project show NAME -f value -c id` prints it"
 Format = Annotated[str, Meta(pattern=r"\A[!-~]{1,64}\Z", description="the name of a format, without spaces")]
 Endpoint = Annotated[str, Meta(pattern="://", description='a URL, for example "https://HOST:PORT"')]
@@ -144,9 +143,8 @@ class Auth:
         twice = sorted(one for one, count in ids.items() if count > 1)
         require((not twice, f"auth.projects names {', '.join(twice[:5])} twice: each ID can be in one line only"))
         for local, shared in self.projects.items():
-            for wrong in (one for one in (local, shared) if not _is_keystone_id(one)):
-                plain = re.sub(r"[\s-]", "", wrong).lower()
-                advice = f"did you mean {plain}?" if _is_keystone_id(plain) else _FIND_ID
+            for wrong in (one for one in (local, shared) if keystone_form(one) != one):
+                advice = f"did you mean {plain}?" if (plain := keystone_form(wrong)) else _FIND_ID
                 warn(f"auth.projects.{local}: {wrong!r} is not an ID as Keystone makes them; {advice}")
 
     @cached_property

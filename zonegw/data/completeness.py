@@ -20,15 +20,17 @@ from zonegw.records import Image
 # The part of a first attempt that later ones are compared with. An upload holds so much for its inspection anyway.
 HEAD_BYTES = 64 << 10
 EMPTY = "it has no data"
-_SEND_SIZE = "with the file's size in the header X-OpenStack-Image-Size, as `glance image-upload --file` does"
+_SEND_SIZE = "with the file's size in the header X-OpenStack-Image-Size, as `glance` does from version 4.10 on"
 
 
-def _maybe_a_rest() -> Conflict:
+class MaybeARest(Conflict):
     """Clients don't repeat a request that gets 409."""
-    return Conflict(
-        "An earlier upload to this image failed, and these data may be only the rest of its file; nothing was kept of "
-        f"them. Send the whole file, or another one, {_SEND_SIZE}; or create a new image"
-    )
+
+    def __init__(self) -> None:
+        super().__init__(
+            "An earlier upload to this image failed, and these data may be only the rest of its file; nothing was kept "
+            f"of them. Create a new image; or send the whole file, or another one, {_SEND_SIZE}"
+        )
 
 
 def is_snapshot(image: Image) -> bool:
@@ -69,7 +71,7 @@ def incomplete(why: str) -> BadRequest:
 def check_as_long(earlier: Attempt, size: int | None) -> None:
     """Raises Conflict: the rest of a body is shorter than the body. `size` is None while it is not known."""
     if earlier.size is None or (size is not None and size < earlier.size):
-        raise _maybe_a_rest()
+        raise MaybeARest
 
 
 @dataclass(slots=True)
@@ -115,14 +117,14 @@ async def beginning_like(earlier: Attempt, body: AsyncIterator[bytes]) -> AsyncI
     await head.read(pieces, earlier.head_bytes)
     first = head.data[: earlier.head_bytes]
     if sha256(first).hexdigest() != earlier.head:
-        raise _maybe_a_rest()
+        raise MaybeARest
     window, start = bytearray(), 1
     async for piece in head.with_rest(pieces):
         window += piece
         if len(window) >= 4 * HEAD_BYTES:
             if window.find(first, start) >= 0:
-                raise _maybe_a_rest()
+                raise MaybeARest
             window, start = window[1 - len(first) :], 0
         yield piece
     if window.find(first, start) >= 0:
-        raise _maybe_a_rest()
+        raise MaybeARest

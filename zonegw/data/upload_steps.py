@@ -17,6 +17,7 @@ from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
 from zonegw.config.inspection import InspectionRules
 from zonegw.config.quotas import SIZE, STAGE
 from zonegw.data import completeness
+from zonegw.data.completeness import MaybeARest
 from zonegw.data.inspection import ANY_DATA
 from zonegw.data.store_names import StoreNames
 from zonegw.database.store import Store, Txn
@@ -39,7 +40,7 @@ class Upload(msgspec.Struct):
     at all if the upload fails. So is a `new` image. Data that are staged wait for an import.
 
     `is_measured`: the client has stated the size of its whole file, not only the length of this body. A stated size of
-    0 may also mean that it is unknown."""
+    0 may also mean that it is unknown. `is_repeated`: the balancer has seen an attempt that no gateway answered."""
 
     request: Request
     uuid: str
@@ -50,6 +51,7 @@ class Upload(msgspec.Struct):
     new: NewImage | None = None
     is_staged: bool = False
     is_measured: bool = False
+    is_repeated: bool = False
 
     @property
     def may_be_a_rest(self) -> bool:
@@ -109,7 +111,7 @@ class UploadSteps:
             await self._leases.contest(upload.uuid, step.ticket)
         try:
             return self._grant(step)
-        except (BodyTooLarge, QuotaExceeded, StorageFull, Unavailable):  # the rest of the file might be admitted
+        except (BodyTooLarge, MaybeARest, QuotaExceeded, StorageFull, Unavailable):  # a rest might be admitted
             if upload.may_be_a_rest and self._store.is_writable:
                 with self._store.transaction() as txn:
                     _note_begin(txn, step)
@@ -245,7 +247,9 @@ class UploadSteps:
 def _note_begin(txn: Txn, step: BeginUpload) -> Attempt | None:
     """Returns the failed attempt whose rest this one may be. What later ones must show only gets stricter."""
     uuid, size = step.upload.uuid, step.upload.size
-    if (earlier := attempts.get(txn, uuid)) is None or earlier.key == step.ticket.key:
+    if (earlier := attempts.get(txn, uuid)) is None and step.upload.is_repeated and size != 0:
+        attempts.note(txn, uuid, earlier := Attempt(""))
+    if earlier is None or earlier.key == step.ticket.key:
         attempts.note(txn, uuid, Attempt(step.ticket.key, size))
         return None
     if earlier.size is not None:

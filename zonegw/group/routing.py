@@ -31,7 +31,8 @@ from zonegw.blobs.steps import Body, declared_body
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
 from zonegw.core import Core
-from zonegw.errors import BadRequest, NoQuorum, NotLeader, OutcomeUnknown
+from zonegw.data.completeness import is_snapshot
+from zonegw.errors import BadRequest, Forbidden, NoQuorum, NotFound, NotLeader, OutcomeUnknown
 from zonegw.fair_queue import PROJECT, FairQueue
 from zonegw.group.peers import Answer, PeerAway, Peers
 from zonegw.group.replica import Replica
@@ -182,6 +183,8 @@ class Router:
     # At the gateway that a request reaches first.
 
     async def _serve(self, surface: Surface, place: int, kind: Kind, request: web.Request) -> web.StreamResponse:
+        if self._replica.lacks_majority and kind in (Kind.READ, Kind.WRITE) and self._prepares_backup(request):
+            await self._await_majority()
         if kind is Kind.READ:
             return await self._reads.serve(request, lambda core: surface.handle(core, place, request))
         if kind is Kind.LOCAL:
@@ -212,9 +215,22 @@ class Router:
             return kind
         if not await data_transfer.has_data(request, self._limits):
             return Kind.WRITE
-        # The handler reads the image first.
-        await patiently(self._replica.caught_up, lambda e: isinstance(e, NoQuorum), self._limits.upload_wait_max_s)
+        await self._await_majority()  # the handler reads the image first
         return Kind.UPLOAD
+
+    async def _await_majority(self) -> None:
+        await patiently(self._replica.caught_up, lambda e: isinstance(e, NoQuorum), self._limits.upload_wait_max_s)
+
+    def _prepares_backup(self, request: web.Request) -> bool:
+        """Nova reads and updates a snapshot's image before it sends the data, and gives up after a few seconds."""
+        resource = request.match_info.route.resource
+        if request.method == "DELETE" or resource is None or resource.canonical != "/v2/images/{id}":
+            return False
+        try:
+            image = self._roles.current.core.images.show(request[IDENTITY], request.match_info["id"])
+        except (NotFound, Forbidden):
+            return False
+        return image["status"] == "queued" and is_snapshot(image)
 
     async def _read_body(self, request: web.Request) -> None:
         if request.body_exists:

@@ -11,6 +11,7 @@ from itertools import islice
 from typing import cast
 
 from zonegw.access.identity import Identity
+from zonegw.access.project_map import keystone_form
 from zonegw.access.visibility import MEMBER_STATUSES
 from zonegw.database import listing
 from zonegw.database.store import Txn
@@ -85,6 +86,8 @@ class Remapping:
     async def _change(self, uuid: str, local: str, shared: str) -> str | None:
         """Returns why the image can't be changed now."""
         images = self._images
+        if (meant := keystone_form(shared)) not in (None, shared):  # a correction would not give the images back
+            return f"the line has {shared!r}, which looks like a slip: write {meant}"
         try:
             with images.store.transaction(grows=True) as txn:
                 if (image := images.catalogue.get(txn, uuid)) is None:

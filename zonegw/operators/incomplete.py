@@ -32,15 +32,16 @@ class IncompleteHandlers:
         return [web.get("/data/incomplete", self.page)]
 
     async def page(self, request: web.Request) -> web.Response:
-        """{"incomplete", "unreadable": lists of images; "checked", "elsewhere": counts of snapshots; "next": the
-        `after` of the next page, or null}. Query: after=UUID."""
+        """{"incomplete", "suspect", "unreadable": lists of images; "checked", "elsewhere": counts; "next": the `after`
+        of the next page, or null}. Query: after=UUID."""
         try:
             start = key_of(request.query["after"]) + b"\0" if "after" in request.query else b""
         except ValueError:
             raise BadRequest(f"after must be the UUID of an image, not {request.query['after']!r:.60}") from None
         read, end = self._store.committed(), time.monotonic() + _PAGE_S
         keys = heapq.merge(*((key for key, _ in read.scan(table, start)) for table in ("catalogue", "overlay")))
-        page: dict[str, Any] = {"incomplete": [], "unreadable": [], "checked": 0, "elsewhere": 0, "next": None}
+        page: dict[str, Any] = {"incomplete": [], "suspect": [], "unreadable": [], "checked": 0, "elsewhere": 0}
+        page["next"] = None
         for uuid in [uuid_text(key) for key, _ in islice(groupby(keys), _PAGE_IMAGES)]:
             page["next"] = uuid
             image = self._catalogue.get(self._store.committed(), uuid)
@@ -64,8 +65,9 @@ class IncompleteHandlers:
             except GatewayError as error:
                 page["unreadable"].append(_row(image, str(error)))
                 return
-        page["checked"] += is_snapshot
-        page["incomplete"] += [_row(image, why)] if why else []
+        page["checked"] += 1
+        if why:
+            page["suspect" if size and image["disk_format"] == "raw" else "incomplete"].append(_row(image, why))
 
     async def _other_format(self, image: Image) -> str | None:
         at, magic = _MAGIC[str(image["disk_format"])]

@@ -11,15 +11,20 @@ from uuid import uuid4
 import aiohttp
 import pytest
 
+from chaos.cluster.groups.balancer import Balancer
+from chaos.cluster.ports import listens
+from chaos.cluster.wiring import Wiring
 from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, running, seed_block, until
 from tests.harness.group import group
 from tests.harness.seeds import SEED
 from tests.harness.uploads import HeldUpload
 from zonegw.blobs.ledger import attempts
 from zonegw.cli import main as cli
+from zonegw.config import gateway as config
 from zonegw.data import completeness
 from zonegw.data.completeness import HEAD_BYTES
 from zonegw.identity.static_tokens import create_token
+from zonegw.main import Gateway
 
 MIB, GIB = 1 << 20, 1 << 30
 DATA = random.Random(1).randbytes(700 * 512)
@@ -143,7 +148,7 @@ async def test_a_client_that_rewinds_needs_no_header_and_another_file_needs_its_
             await becomes(zone, image, "queued")
         assert (await send(zone, same, DATA, chunked=chunked))[0] == 204
         status, text = await send(zone, other, DATA[5:], chunked=chunked)
-        assert (status, SIZE in text, "create a new image" in text) == (409, True, True)
+        assert (status, SIZE in text, "Create a new image" in text) == (409, True, True)
         assert (await send(zone, other, DATA[5:], headers={SIZE: str(len(DATA))}))[0] == 400  # as the SDK repeats
         assert (await send(zone, other, DATA[5:], headers={SIZE: str(len(DATA) - 5)}))[0] == 204
         assert [await zone.data(same), await zone.data(other)] == [DATA, DATA[5:]]
@@ -254,7 +259,7 @@ async def test_an_upload_waits_for_a_store_that_was_found_unmounted(tmp_path):
 @pytest.mark.parametrize("more", ["", DEDUPLICATING], ids=["whole", "deduplicated"])
 async def test_in_a_group_an_upload_waits_for_stores_a_second_gateway_and_a_leader(tmp_path, more):
     async with group(tmp_path, "abC", more=more, rules="leader_wait_s = 0.1") as zone:
-        images = [await zone["b"].create(**FORMATS) for _ in range(4)]
+        images = [await zone["b"].create(**FORMATS, image_type="backup") for _ in range(4)]
 
         async def waiting(image):
             sending = asyncio.ensure_future(send(zone["b"], image, DATA))
@@ -276,6 +281,52 @@ async def test_in_a_group_an_upload_waits_for_stores_a_second_gateway_and_a_lead
         await zone.elect("a")
         assert [(await one)[0] for one in (sending, leaderless)] == [204, 204]
         assert [await zone["a"].data(image) for image in images] == [DATA] * 4
+
+
+@pytest.mark.slow
+async def test_without_a_majority_the_requests_before_the_upload_of_a_backup_wait_too(tmp_path):
+    async with group(tmp_path, "ab", rules="leader_wait_s = 0.1", images="stale_reads = true") as zone:
+        backup, other = await zone["b"].create(image_type="backup"), await zone["b"].create()
+        await zone["b"].get(other["self"])
+        await zone.crash("a")
+        await until(lambda: zone.gateway("b").replica.lacks_majority, "the loss to be noticed")
+        preparing = asyncio.gather(zone["b"].status("GET", backup["self"]), zone["b"].rename(backup, "new"))
+        refused = [zone["b"].rename(other, "new"), zone["b"].rename(backup, "new", user="bob")]
+        assert await asyncio.gather(*refused) == [503, 503]
+        await asyncio.sleep(1)
+        assert not preparing.done()
+        await zone.start("a")
+        await zone.elect("a")
+        assert await preparing == [200, 200]
+
+
+@pytest.mark.needs("haproxy")
+async def test_haproxy_tells_of_an_attempt_that_no_gateway_has_seen(tmp_path):
+    async with running(tmp_path) as zone:
+        images = [await zone.create(**FORMATS) for _ in range(2)]
+        volumes, untouched = await zone.create(**FORMATS, block_device_mapping="[]"), await zone.create(**FORMATS)
+    wiring = Wiring(tmp_path, groups={"fra": 1})
+    balancer, file = Balancer(wiring, "fra-1"), tmp_path / "zonegw.toml"
+    file.write_text(file.read_text().replace("127.0.0.1:0", wiring.listen(f"images-{wiring.group_peers[0]}")))
+    zone.url = f"http://{wiring.listen('images-fra-1')}"
+    balancer.process.start()
+    try:
+        await until(lambda: listens(wiring.listen("images-fra-1")), "HAProxy")
+        async with aiohttp.ClientSession() as zone.http:
+            sent = [(images[0], DATA[:9999], True), (images[1], DATA[:9999], False), (volumes, b"", False)]
+            answers = await asyncio.gather(*(send(zone, one, data, chunked=how) for one, data, how in sent))
+            assert [status for status, _ in answers] == [503] * 3
+            async with Gateway(config.load(file)):
+                await until(balancer.serving, "the gateway to be used")
+                for image, data, chunked in sent[:2]:
+                    assert [(await send(zone, image, data[at:], chunked=chunked))[0] for at in (9, 99)] == [409] * 2
+                    await zone.upload(image, DATA)
+                assert (await send(zone, volumes, b"", chunked=False))[0] == 204
+                assert (await send(zone, untouched, DATA, headers={"X-Auth-Token": "expired"}))[0] == 401
+                assert (await send(zone, untouched, DATA))[0] == 204
+    finally:
+        balancer.process.stop()
+        wiring.release()
 
 
 @pytest.mark.slow
@@ -317,7 +368,7 @@ async def test_operators_find_what_earlier_releases_have_accepted(tmp_path, monk
         await zone.create_active(DATA, **backup)
         await zone.create_active(b"", block_device_mapping="[]", image_type="snapshot")
         await zone.create(**backup)
-        assert await run() == (0, "backups and snapshots checked: 3; incomplete images: 0\n")
+        assert await run() == (0, "images checked: 3; incomplete: 0, suspect: 0, unreadable: 0\n")
         with monkeypatch.context() as earlier:
             earlier.setattr(completeness, "is_wrongly_empty", lambda *_: False)
             await zone.create_active(b"", name="empty", disk_format="qcow2", **backup)
@@ -326,8 +377,10 @@ async def test_operators_find_what_earlier_releases_have_accepted(tmp_path, monk
         await zone.create_active(DATA, name="short", min_disk=1, **backup)
         status, text = await run()
         assert (status, backup["instance_uuid"] in text, "'of [red]Cinder\\n'" in text) == (1, True, True)
-        found = {row["name"]: row["why"] for row in json.loads((await run("--json"))[1])["incomplete"]}
-        assert found.keys() == {"empty", "of [red]Cinder\n", "db-shelved", "short"}
+        document = json.loads((await run("--json"))[1])
+        found = {row["name"]: row["why"] for row in document["incomplete"]}
+        assert found.keys() == {"empty", "of [red]Cinder\n", "db-shelved"}
+        assert [row["name"] for row in document["suspect"]] == ["short"]
         assert "don't begin as qcow2" in found["db-shelved"]
         with away(tmp_path / "data" / "data"):
-            assert "not checked: 2 whose data can't be read now" in (await run())[1]
+            assert "unreadable: 2" in (await run())[1]

@@ -120,6 +120,14 @@ async def test_a_change_that_the_registry_refuses_is_parked_once_and_reported(
         assert [row["write"]["uuid"] for row in zone.parked()] == [image["id"]]
 
 
+async def test_a_mistyped_id_is_not_written_into_images(tmp_path):
+    async with running(tmp_path) as zone:
+        image = await zone.create(name="own")
+    async with running(tmp_path, more=f'[auth.projects]\ndemo = "{SHARED.upper()}"') as zone:
+        await problem(zone, f"write {SHARED}")
+        assert zone.known(image)["owner"] == "demo"
+
+
 async def test_a_fixed_list_of_tenants_without_the_new_id_is_reported(tmp_path: Path) -> None:
     async with running(tmp_path, tenants=["demo"]) as zone:
         image = await zone.create(name="own")

@@ -13,7 +13,7 @@ GO = @RAFTREG_SETUP_PYTHON='$(PYTHON)' /bin/sh ops/dev/start.sh
 
 help:
 	@echo 'make run       demonstration: a registry and two zones, with failures and recovery (one minute)'
-	@echo 'make cloud     two zones with Keystone, Nova and qemu: a server is backed up, and outlives its zone (as root, after make deps; three minutes); ARGS=--stay: to try it yourself; ARGS=--help'
+	@echo 'make cloud     two zones with Keystone, Nova and qemu: a server is backed up, and outlives its zone (as root, after make deps; two minutes); ARGS=--stay: to try it yourself; ARGS=--help'
 	@echo 'make up        start the development cluster (3 registry peers, 2 zones)'
 	@echo 'make down      stop it'
 	@echo 'make test      the quick tests, which need nothing but Python and make (three to five minutes)'

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
+import os
 import shutil
 import signal
 import sys
@@ -65,6 +67,8 @@ def _end(number: int, _frame: object) -> None:
     """A second signal must not interrupt the clean-up."""
     for one in ENDING_SIGNALS:
         signal.signal(one, lambda *_: None)
+    with contextlib.suppress(OSError):  # after SIGHUP there is no terminal
+        os.write(sys.stderr.fileno(), b"The cloud stops; that takes some seconds.\n")
     raise SystemExit(128 + number)
 
 

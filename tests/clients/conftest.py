@@ -32,7 +32,8 @@ SOON_S = 45.0
 GATEWAY = "fra-1"
 # How long a zone waits for data from a zone that does not answer.
 FETCH_IDLE_S = 2
-DATA = os.urandom(300_000)
+# Whole sectors, as a disk has.
+DATA = os.urandom(586 * 512)
 
 
 @dataclass(frozen=True)

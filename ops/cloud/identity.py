@@ -17,6 +17,8 @@ from raftreg.settings import to_toml
 TENANTS = {"alice": "demo"}
 PROJECTS = {USER: PROJECT, **TENANTS}
 LINK = "central-keystone"
+# With this role, a gateway can ask whether the owners of its copies exist.
+_SYSTEM_READER = (("users", "zonegw"), ("roles", "reader"))
 
 
 class Way(StrEnum):
@@ -58,6 +60,8 @@ class Identity:
         """Create the accounts of services and tenants in the running Keystones."""
         for zone, keystone in self.own.items():
             keystone.add_user("zonegw", "service", "service")
+            user, role = (keystone.ask("GET", f"{kind}?name={name}")[kind][0]["id"] for kind, name in _SYSTEM_READER)
+            keystone.ask("PUT", f"system/users/{user}/roles/{role}")
             keystone.add_user(nova.USER, "service", "admin", "service")
             if self.way is Way.COMMON:
                 for project, common_id in self._first_ids.items():

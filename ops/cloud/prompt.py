@@ -50,7 +50,7 @@ def serve(cloud: Cloud) -> None:
         "heal": (cloud.heal, "The links are healed."),
         "burn": (partial(cloud.burn, HOME), f"{HOME} is destroyed."),
     }
-    for word in map(str.strip, sys.stdin):
+    for word in (line.strip().lower() for line in sys.stdin):
         if word == "stop":
             return
         if word in actions:

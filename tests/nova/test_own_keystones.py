@@ -48,3 +48,4 @@ def test_a_login_a_server_and_a_backup_follow_a_long_cut_and_the_backup_boots_in
     assert (far.image("monday")["owner"] == backup["owner"]) == (plan.keystones is Way.COMMON)
     cloud.burn(HOME)
     assert far.boot("web", "monday").continues(before)
+    assert "owners" not in cloud.status(OTHER)["errors"]

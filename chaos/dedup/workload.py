@@ -98,6 +98,8 @@ def _block(chance: random.Random) -> bytes:
 
 
 async def _back_up(zone: ZoneClient, one: str, server: str, data: bytes) -> bool:
+    data += bytes(-len(data) % 512)  # a raw disk has whole sectors
+
     async def slowly() -> AsyncIterator[bytes]:
         step = -(-len(data) // _PIECES)
         for start in range(0, len(data), step):

@@ -35,8 +35,6 @@ COPIES_PATH = "/copies"
 SIZE_HEADER = "X-Zonegw-Size"
 # Pieces of an upload that wait for another gateway. Each is what one read of the socket brought.
 _PIECES_AHEAD_MAX = 2
-# How long a complete upload waits for gateways to take its copies: links break when one of them stands still.
-_COPIES_WAIT_S = 60.0
 _LATE_ANSWER_MAX_S = 2.0
 
 Sizes = list[int | None]
@@ -144,7 +142,8 @@ class ReplicatedStores(OwnStores):
     async def _complete(self, stored: Stored, problems: dict[str, GatewayError | None]) -> None:
         """Send the finished file to further gateways. `problems` has None for those that have it."""
         have = 1 + sum(problem is None for problem in problems.values())
-        backoff, end = Backoff(self._limits.retry_delay_min_s, self._limits.retry_delay_max_s), now() + _COPIES_WAIT_S
+        backoff = Backoff(self._limits.retry_delay_min_s, self._limits.retry_delay_max_s)
+        end = now() + self._limits.upload_wait_max_s  # links break when a gateway stands still
         while True:
             # The gateways that were not tried come first; then the others again, since a link may have broken briefly.
             for name in sorted(spread(stored.key, self._peers.linked()), key=problems.__contains__):

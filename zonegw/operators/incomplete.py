@@ -13,7 +13,7 @@ from zonegw.blobs.reader import Reader
 from zonegw.data import completeness
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.store import Store, uuid_text
-from zonegw.errors import BadRequest, DataUnavailable, GatewayError
+from zonegw.errors import BadRequest, DataUnavailable, GatewayError, Unavailable
 from zonegw.operators.app import json_response
 from zonegw.records import Image
 
@@ -39,6 +39,8 @@ class IncompleteHandlers:
         except ValueError:
             raise BadRequest(f"after must be the UUID of an image, not {request.query['after']!r:.60}") from None
         read, end = self._store.committed(), time.monotonic() + _PAGE_S
+        if self._catalogue.position(read) is None:
+            raise Unavailable("this gateway has not copied the catalogue yet; try again when `zonegw status` is online")
         keys = heapq.merge(*((key for key, _ in read.scan(table, start)) for table in ("catalogue", "overlay")))
         page: dict[str, Any] = {"incomplete": [], "suspect": [], "unreadable": [], "checked": 0, "elsewhere": 0}
         page["next"] = None
@@ -56,6 +58,9 @@ class IncompleteHandlers:
         find = partial(self._catalogue.get, self._store.committed())
         is_empty = completeness.is_wrongly_empty(image, size)
         why = completeness.EMPTY if is_empty else completeness.impossible_disk(image, size or 0, find)
+        if size != 0 and is_snapshot and not any(at["status"] == "active" for at in image["locations"]):
+            page["unreadable"].append(_row(image, "no zone has its data; see `raftreg image lost`"))
+            return
         if size and is_snapshot and image["container_format"] == "bare" and image["disk_format"] in _MAGIC:
             if not self._reader.in_this_zone(image):
                 page["elsewhere"] += 1

@@ -17,13 +17,14 @@ from chaos.cluster.wiring import Wiring
 from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, running, seed_block, until
 from tests.harness.group import group
 from tests.harness.seeds import SEED
-from tests.harness.uploads import HeldUpload
+from tests.harness.uploads import ALICE, HeldUpload
 from zonegw.blobs.ledger import attempts
 from zonegw.cli import main as cli
 from zonegw.config import gateway as config
 from zonegw.data import completeness
 from zonegw.data.completeness import HEAD_BYTES
 from zonegw.identity.static_tokens import create_token
+from zonegw.images.images import Changes
 from zonegw.main import Gateway
 
 MIB, GIB = 1 << 20, 1 << 30
@@ -384,3 +385,21 @@ async def test_operators_find_what_earlier_releases_have_accepted(tmp_path, monk
         assert "don't begin as qcow2" in found["db-shelved"]
         with away(tmp_path / "data" / "data"):
             assert "unreadable: 2" in (await run())[1]
+
+
+async def test_the_search_for_incomplete_images_is_not_content_with_what_it_can_not_know(tmp_path, capsys):
+    def run(name):
+        return asyncio.to_thread(cli.main, ["data", "incomplete", "--config", str(tmp_path / name / "zonegw.toml")])
+
+    async with running(tmp_path / "new", endpoint="http://127.0.0.1:2"):
+        assert await run("new") == 1
+        assert "has not copied the catalogue" in capsys.readouterr().err
+    async with running(tmp_path / "lost") as zone:
+        images = zone.gateway.images
+        for data, disk_format in ((DATA, "raw"), (QCOW2, "qcow2")):
+            image = zone.known(await zone.create_active(data, disk_format=disk_format, image_type="backup"))
+            with images.store.transaction() as txn:
+                images.append_update(txn, ALICE, image, Changes(), remove_locations=[image["locations"][0]["key"]])
+        await images.store.durable()
+        assert await run("lost") == 1
+        assert capsys.readouterr().out.count("no zone has its data") == 2

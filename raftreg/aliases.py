@@ -6,7 +6,7 @@ Every import of the package loads this module, so it imports very little.
 from collections.abc import Mapping
 from typing import Any
 
-from raftreg.mistakes import warn
+from raftreg.service.mistakes import warn
 
 _MOVED_AFTER_32406E3 = {
     "api": "api.app", "api_changes": "api.changes", "api_context": "api.context", "api_deletions": "api.deletions",
@@ -43,8 +43,13 @@ _MOVED_AFTER_32406E3 = {
     "voter_recovery": "raft.recovery", "voter_set": "raft.voter_set", "wire": "protocol.wire",
 }  # fmt: skip
 
+_NOW_IN_SERVICE = """age_clock backoff capacity capacity.defaults capacity.forecast causes listener_limits log_output
+logs mapped_file mistakes printing process_end property_schemas service_manager settings settings_text typed_files"""
+
 MOVED = {
     **_MOVED_AFTER_32406E3,
+    **{name: f"service.{name}" for name in _NOW_IN_SERVICE.split()},
+    **{name: f"credentials.{name}" for name in ("certificates", "handshake", "lineage")},
     "peer.voter_changes:Peer": "peer.host:Host",
 }
 """Modules and Python names; `raftreg.moved` has the forms of an entry."""

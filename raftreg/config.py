@@ -1,7 +1,7 @@
 """The configuration of a registry peer: `raftreg.toml`, read once into frozen objects.
 
-Every limit of the package is declared here with its unit and its reason. `raftreg.settings` says how the declarations
-are read.
+Every limit of the package is declared here with its unit and its reason. `raftreg.service.settings` says how the
+declarations are read.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from typing import Annotated, Any
 from msgspec import Meta
 
 from raftreg import aliases
-from raftreg.capacity.defaults import DiskKeys
-from raftreg.listener_limits import ListenerLimits
-from raftreg.logs import LogRules
-from raftreg.settings import (
+from raftreg.service.capacity.defaults import DiskKeys
+from raftreg.service.listener_limits import ListenerLimits
+from raftreg.service.logs import LogRules
+from raftreg.service.settings import (
     NO_KEY,
     Amount,
     Count,
@@ -34,10 +34,10 @@ from raftreg.settings import (
     require,
     to_table,
 )
-from raftreg.settings import ConfigError as ConfigError
-from raftreg.settings import is_loopback as is_loopback
-from raftreg.settings import split_address as split_address
-from raftreg.settings_text import commented
+from raftreg.service.settings import ConfigError as ConfigError
+from raftreg.service.settings import is_loopback as is_loopback
+from raftreg.service.settings import split_address as split_address
+from raftreg.service.settings_text import commented
 
 FILE_NAME = "raftreg.toml"
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30

@@ -18,9 +18,9 @@ from urllib.parse import urlsplit
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from raftreg import certificates, lineage
-from raftreg.causes import cause_of
-from raftreg.settings import ConfigError, keys_of
+from raftreg.credentials import certificates, lineage
+from raftreg.service.causes import cause_of
+from raftreg.service.settings import ConfigError, keys_of
 
 
 def certificate_problems(tls: certificates.PemFiles, name: str, role: str, zone: str | None = None) -> list[str]:

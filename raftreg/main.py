@@ -16,7 +16,6 @@ from urllib.parse import urlsplit
 import uvloop
 from prometheus_client.metrics_core import Metric
 
-from raftreg import service_manager
 from raftreg.api import app as api
 from raftreg.api.changefeed import Feed
 from raftreg.api.drain import drain
@@ -32,7 +31,6 @@ from raftreg.listeners.connections import raise_open_files_limit
 from raftreg.listeners.event_loop import Loop
 from raftreg.listeners.metrics import ConnectionMetrics
 from raftreg.listeners.monitoring import serve_monitoring
-from raftreg.logs import STATE_CHANGE
 from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.peer.archiver import Archiver, GuardedVoterChanges
 from raftreg.peer.census import Census, count_lost, count_zones
@@ -48,7 +46,9 @@ from raftreg.peer.readiness import readiness
 from raftreg.peer.revocations import RevocationWatch
 from raftreg.peer.rule_pass import RulePass
 from raftreg.peer.state_checks import STATE_CHECKS
-from raftreg.settings import split_address
+from raftreg.service import service_manager
+from raftreg.service.logs import STATE_CHANGE
+from raftreg.service.settings import split_address
 from raftreg.state import machine, queries, replication
 from raftreg.storage.errors import StoreError
 from raftreg.upgraded_store import UpgradedStore

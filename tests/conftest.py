@@ -18,7 +18,7 @@ from oslo_policy import _parser as policy_parser
 
 from chaos.cluster import environment, processes
 from chaos.power_loss import recorder
-from raftreg.log_output import TextLines
+from raftreg.service.log_output import TextLines
 from tests.harness import ceph, commands, costs, needs, network, workers
 from tests.harness.seeds import SEED
 from tests.harness.state_life import Gateway, Life, a_state

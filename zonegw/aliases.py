@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from raftreg.aliases import NO_EFFECT, Settings
-from raftreg.mistakes import warn
+from raftreg.service.mistakes import warn
 
 _MOVED_AFTER_32406E3 = {
     "auth": "identity.authenticator identity.static_tokens", "bandwidth": "cache.bandwidth",
@@ -46,8 +46,28 @@ _MOVED_AFTER_32406E3 = {
     "web_download": "imports.web_download", "write_queue": "database.write_queue", "zones": "sync.zones",
 }  # fmt: skip
 
+_MOVED_AFTER_0_2_0 = {
+    **{f"interzone.{name}": f"blobs.remote.{name}" for name in ("client", "pull", "frames", "ranges", "journal")},
+    **{f"interzone.{name}": f"blobs.remote.{name}" for name in ("delta", "chunk_lists", "traffic", "tls")},
+    **{f"interzone.{name}": f"copies.{name}" for name in ("copier", "orders", "remote_uploads")},
+    **{f"cache.{name}": f"blobs.cache.{name}" for name in ("data_cache", "cached_images", "incoming", "passing")},
+    **{f"data.{name}": f"copies.{name}" for name in ("lost_data", "conversion", "lifecycle")},
+    "cache": "blobs.cache", "cache.bandwidth": "blobs.remote.bandwidth", "cache.expected": "blobs.remote.expected",
+    "cache.fetch": "blobs.cache.fetch errors", "cache.prefetch": "copies.prefetch", "replication": "copies",
+    "cache.management": "copies.cache_management", "replication.replicator": "copies.replicator",
+    "interzone.app": "api.interzone", "interzone.copy_steps": "copies.steps", "data.file_response": "api.file_response",
+    "data.data_response": "api.data_response", "core": "gateway.role", "outside": "http_client.outside",
+    "machine": "gateway.process", "status": "gateway.status", "room": "gateway.status",
+    "listeners": "gateway.listeners", "remote_answers": "http_client.answers",
+    "keystone_login": "http_client.keystone_login", "blobs.ingest:Holder": "blobs.ingest:RunningTransfers",
+    "blobs.dedup.shelf": "blobs.dedup.pack_store", "blobs.dedup.shelf:Shelf": "blobs.dedup.pack_store:PackStore",
+    "blobs.held": "blobs.unconfirmed_deletes", "blobs.held:HeldData": "blobs.unconfirmed_deletes:UnconfirmedDeletes",
+    "imports.workspace:Workshop": "imports.workspace:ImportEnvironment",
+}  # fmt: skip
+
 MOVED = {
     **_MOVED_AFTER_32406E3,
+    **_MOVED_AFTER_0_2_0,
     "cache.fetch:Incoming": "cache.incoming:Fetch",
     "group.copies:CACHED_PATH": "group.peer_caches:CACHED_PATH",
     "group.copies:PeerCaches": "group.peer_caches:PeerCaches",

@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from raftreg.backoff import Backoff
+from raftreg.service.backoff import Backoff
 from zonegw.config.limits import Limits
 from zonegw.database.quarantine import is_fatal
 

@@ -20,8 +20,8 @@ RegistryAway, AnswerUnreadable, RegistryRefused, FeedGone: raised by the uplink,
 consumer.
 """
 
-from raftreg.causes import cause_of
-from raftreg.settings import ConfigError as ConfigError
+from raftreg.service.causes import cause_of
+from raftreg.service.settings import ConfigError as ConfigError
 
 
 def _described(cause: BaseException) -> str:

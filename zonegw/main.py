@@ -1,4 +1,4 @@
-"""A running gateway: the parts of `zonegw.core` with their listeners and background tasks."""
+"""A running gateway: the parts of `zonegw.gateway.role` with their listeners and background tasks."""
 
 import asyncio
 import logging
@@ -7,17 +7,17 @@ import signal
 from collections.abc import Callable
 from typing import Any
 
-from raftreg import logs, mistakes, service_manager
 from raftreg.credentials.metrics import CertificateMetrics
 from raftreg.listeners import garbage
 from raftreg.listeners.connections import Connections, raise_open_files_limit
+from raftreg.service import logs, mistakes, service_manager
 from zonegw.config.gateway import Config, WitnessConfig
-from zonegw.core import Core
 from zonegw.errors import ConfigError
+from zonegw.gateway.listeners import READS, Address, Listeners, as_writers
+from zonegw.gateway.process import Machine, open_store
+from zonegw.gateway.role import Core
 from zonegw.group.directory import PeerDirectory
 from zonegw.group.gateway import GroupGateway, Witness
-from zonegw.listeners import READS, Address, Listeners, as_writers
-from zonegw.machine import Machine, open_store
 from zonegw.sync.uplink import Uplink
 
 logger = logging.getLogger(__name__)

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from raftreg.backoff import Backoff
+from raftreg.service.backoff import Backoff
 
 T = TypeVar("T")
 

@@ -28,8 +28,8 @@ from chaos.cluster.processes import Process, ProcessError, python_command, run_m
 from chaos.cluster.readout import gateway_status, get_json
 from chaos.cluster.state_file import PROXY, ClusterError, describe, write_private
 from chaos.cluster.wiring import GATEWAYS, PEERS, Wiring, WiringError
-from raftreg import certificates
 from raftreg.client.client import Client
+from raftreg.credentials import certificates
 
 # Python starts, LMDB opens, a leader is elected, sessions and blocks are granted; on two busy cores it takes seconds.
 READY_TIMEOUT_S = 90.0

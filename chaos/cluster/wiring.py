@@ -30,7 +30,7 @@ from chaos.cluster.ports import HOST, Reservation
 from chaos.cluster.processes import ProcessError, run_module
 from chaos.cluster.state_file import write_private
 from raftreg import config as registry_config
-from raftreg.settings import to_toml
+from raftreg.service.settings import to_toml
 from zonegw.config import gateway as gateway_config
 from zonegw.identity import static_tokens as auth
 

@@ -14,7 +14,7 @@ from chaos.cluster.ports import listens, split
 from chaos.cluster.processes import Process, wait_until
 from chaos.cluster.state_file import ClusterError
 from chaos.cluster.under_test import ClusterUnderTest, Shape
-from raftreg.settings import literal
+from raftreg.service.settings import literal
 from zonegw.config.stores import S3Config
 
 ON_FILES, ON_S3 = "fra", "ams"

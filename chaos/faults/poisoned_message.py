@@ -14,9 +14,10 @@ import msgpack
 
 from chaos.cluster.under_test import ClusterUnderTest
 from chaos.faults.fault import Aim, Fault
-from raftreg import certificates, errors
-from raftreg.certificates import Subject
+from raftreg import errors
 from raftreg.client.client import Client
+from raftreg.credentials import certificates
+from raftreg.credentials.certificates import Subject
 from raftreg.state.commands import LOCATIONS_MAX
 from raftreg.state.tables import NUMBER_MAX, hash16
 

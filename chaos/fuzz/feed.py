@@ -20,9 +20,9 @@ from raftreg.state.tables import read_head
 from zonegw.api.schema import present
 from zonegw.config.gateway import Auth, Config
 from zonegw.config.limits import Limits
-from zonegw.core import Core
 from zonegw.database.catalogue import key_of
-from zonegw.machine import Machine, open_store
+from zonegw.gateway.process import Machine, open_store
+from zonegw.gateway.role import Core
 from zonegw.sync.uplink import Uplink
 
 _ENDPOINT = "http://registry:1"

@@ -15,7 +15,7 @@ from chaos.cluster.ports import HOST, split
 from chaos.cluster.processes import wait_until
 from chaos.cluster.state_file import ClusterError
 from chaos.cluster.under_test import ClusterUnderTest, Shape
-from raftreg.settings import literal
+from raftreg.service.settings import literal
 
 ZONE, GATEWAY, REMOTE_GATEWAY = "fra", "fra-1", "ams-1"
 SHAPE = Shape(observers=0, zones=("ams", ZONE), groups=(ZONE,))

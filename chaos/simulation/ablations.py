@@ -13,7 +13,6 @@ from typing import Any
 
 from chaos.simulation import checker, rpc
 from chaos.simulation.patches import Patches, replaced
-from raftreg.age_clock import AgeClock
 from raftreg.offline import recovery, voter_change
 from raftreg.offline.recovery import begin_epoch_entry
 from raftreg.peer import leadership
@@ -25,6 +24,7 @@ from raftreg.raft.pace import Pace
 from raftreg.raft.read_rounds import ReadRounds
 from raftreg.raft.snapshots import Snapshots
 from raftreg.raft.transport import RaftTransport
+from raftreg.service.age_clock import AgeClock
 from raftreg.state import idempotency, machine, sessions
 from raftreg.state.context import Context, outcome
 from raftreg.state.queries import get_image

@@ -1,4 +1,4 @@
-"""A simulated zone gateway: the product's own parts (`zonegw.core`), of which uplink and drainer run.
+"""A simulated zone gateway: the product's own parts (`zonegw.gateway.role`), of which uplink and drainer run.
 
 There is no HTTP: the client of the registry sends its requests through the simulated links.
 """
@@ -23,11 +23,11 @@ from raftreg.state.tables import View
 from zonegw.access.identity import Identity
 from zonegw.config.gateway import Auth, Config
 from zonegw.config.limits import Limits
-from zonegw.core import Core
 from zonegw.errors import GatewayError
+from zonegw.gateway.process import Machine, open_store
+from zonegw.gateway.role import Core
 from zonegw.identity.static_tokens import with_implied
 from zonegw.images.images import Changes, Request
-from zonegw.machine import Machine, open_store
 from zonegw.sync.uplink import Uplink
 
 if TYPE_CHECKING:

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol
 
 from chaos.simulation.checker import Violation
 from chaos.simulation.loop import SimulatedLoop
-from raftreg.age_clock import AgeClock
 from raftreg.config import Limits, PeerConfig, Timing, TlsFiles
 from raftreg.peer.compaction import ChangeCompactor
 from raftreg.peer.host import Runtime
@@ -24,6 +23,7 @@ from raftreg.peer.state_checks import STATE_CHECKS
 from raftreg.peer.voter_changes import VoterChanges
 from raftreg.raft.clock import now
 from raftreg.raft.node import RaftNode
+from raftreg.service.age_clock import AgeClock
 from raftreg.state import machine, queries
 from raftreg.state.tables import View
 from raftreg.storage.errors import StoreError

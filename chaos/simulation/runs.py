@@ -22,9 +22,9 @@ from chaos.simulation.network import Connections
 from chaos.simulation.patches import replaced
 from chaos.simulation.processes import Templates
 from chaos.simulation.schedule import Outcome, Schedule
-from raftreg import certificates
-from raftreg.certificates import Subject
 from raftreg.config import TlsFiles
+from raftreg.credentials import certificates
+from raftreg.credentials.certificates import Subject
 from raftreg.credentials.holder import Holder
 from raftreg.peer import peer
 from raftreg.storage import durable

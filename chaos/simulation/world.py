@@ -20,10 +20,10 @@ from chaos.simulation.network import Connection, Network, Stream
 from chaos.simulation.patches import Patches, replaced
 from chaos.simulation.processes import Process, RegistryProcess, Shape, Templates
 from chaos.simulation.rpc import Call
-from raftreg import age_clock
 from raftreg.config import TlsFiles
 from raftreg.offline import recovery
 from raftreg.raft import clock
+from raftreg.service import age_clock
 
 START_S = 1000.0
 START_US = 1_700_000_000_000_000

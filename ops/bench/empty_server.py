@@ -14,7 +14,7 @@ from ops.bench import load, programs
 from ops.bench.load import Reads, System, Work
 from ops.measure import bare_server
 from ops.measure.connections import Http, connect, expect, http_request
-from raftreg import certificates
+from raftreg.credentials import certificates
 
 NAME = "empty aiohttp"
 _REQUEST = http_request("GET", f"/images/{load.BLANK_UUID}", {})

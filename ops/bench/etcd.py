@@ -19,8 +19,8 @@ from chaos.cluster.processes import Process, until
 from ops.bench import load, programs
 from ops.bench.load import BATCH, STORED, Numbers, System, new_uuid
 from ops.measure.connections import Grpc, WrongAnswer, connect, expect
-from raftreg import certificates
 from raftreg.config import TlsFiles
+from raftreg.credentials import certificates
 
 NAME = "etcd"
 MEMBERS = ("a", "b", "c")

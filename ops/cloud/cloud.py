@@ -26,7 +26,7 @@ from ops.cloud.mariadb import MariaDb
 from ops.cloud.nova import USER, Nova, Settings, Site
 from ops.dev.keystone import PASSWORD, TOKEN_LIFE_S
 from ops.dev.rabbitmq import RabbitMq
-from raftreg.settings import to_toml
+from raftreg.service.settings import to_toml
 
 ZONES = HOME, OTHER = "fra", "ams"
 HOME_GATEWAYS = 3

@@ -11,7 +11,7 @@ from pathlib import Path
 from chaos.cluster.links import Links
 from ops.cloud import nova
 from ops.dev.keystone import PASSWORD, PROJECT, USER, Keystone
-from raftreg.settings import to_toml
+from raftreg.service.settings import to_toml
 
 # The project of each tenant.
 TENANTS = {"alice": "demo"}

@@ -7,7 +7,7 @@ from fnmatch import fnmatchcase
 
 from chaos.checkout import ROOT
 from raftreg.cli import keys as peer_keys
-from raftreg.settings_text import Entry, Section
+from raftreg.service.settings_text import Entry, Section
 from zonegw.cli import keys as gateway_keys
 
 PAGE = ROOT / "docs" / "configuration.md"

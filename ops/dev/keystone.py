@@ -22,7 +22,7 @@ from chaos.cluster import environment
 from chaos.cluster.ports import HOST, Reservation
 from chaos.cluster.processes import Process, ProcessError
 from ops.dev import setup
-from raftreg.settings import literal
+from raftreg.service.settings import literal
 
 USER, PROJECT, PASSWORD, REGION = "admin", "admin", "s3cr3t", "fra"
 TOKEN_LIFE_S = 3600

@@ -35,7 +35,7 @@ MEMORY_MAX_BYTES = 4 << 30
 AHEAD_DAYS = 400
 # Stored examples, certificates, tokens, and what is kept for a time. Other tests make all their data anew.
 AHEAD = (
-    "tests/formats", "tests/raftreg/backup", "tests/raftreg/credentials", "tests/raftreg/test_certificates.py",
+    "tests/formats", "tests/raftreg/backup", "tests/raftreg/credentials",
     "tests/zonegw/database", "tests/zonegw/identity", "tests/zonegw/images", "tests/zonegw/test_with_registry.py",
 )  # fmt: skip
 # These make all their data anew too, and take long.

@@ -19,7 +19,7 @@ TESTS = (
     "tests/system/test_zones.py::test_an_isolated_zone_accepts_backups_and_sends_them_later",
     "tests/formats/test_cuts.py",
     "tests/raftreg/listeners/test_event_loop.py",
-    "tests/raftreg/test_certificates.py",
+    "tests/raftreg/credentials/test_certificates.py",
     "tests/zonegw/access/test_policy.py",
     "tests/zonegw/data/test_inspection.py",
     "tests/zonegw/imports/test_whole_downloads.py",

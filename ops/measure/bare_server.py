@@ -12,8 +12,8 @@ import uvloop
 from aiohttp import web
 
 from chaos.cluster.ports import HOST
-from raftreg import certificates
 from raftreg.config import TlsFiles
+from raftreg.credentials import certificates
 
 ANSWER = b"x" * 600  # about as long as an image
 FILE = "bare.data"

@@ -16,8 +16,9 @@ from typing import Any
 from chaos.checkout import RUN_DIR
 from chaos.cluster.cluster import Cluster
 from ops.measure.driver import drive
-from raftreg import certificates, errors
+from raftreg import errors
 from raftreg.client.client import Client
+from raftreg.credentials import certificates
 
 # A request is about one log entry. Two in progress and one in transit keep the leader busy.
 BATCH, BATCHES_AT_ONCE = 500, 3

@@ -13,7 +13,7 @@ from pathlib import Path
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.processes import Process
 from ops.measure.driver import meanwhile
-from raftreg import certificates
+from raftreg.credentials import certificates
 from raftreg.storage.identity import store_path
 
 _SAMPLE_PERIOD_S = 0.25

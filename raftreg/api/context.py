@@ -15,14 +15,15 @@ from typing import Any, Literal, Protocol, TypeVar
 
 from aiohttp import web
 
-from raftreg import certificates, errors
+from raftreg import errors
 from raftreg.api import bodies, rights
 from raftreg.api.changefeed import Feed
 from raftreg.api.metrics import PeerMetrics
-from raftreg.certificates import Subject
 from raftreg.config import Limits, PeerConfig
+from raftreg.credentials import certificates
+from raftreg.credentials.certificates import Subject
+from raftreg.credentials.handshake import Checked
 from raftreg.credentials.holder import Holder
-from raftreg.handshake import Checked
 from raftreg.links.addresses import Addresses
 from raftreg.listeners import transports
 from raftreg.listeners.decoding import Decoding, arrived

@@ -18,10 +18,10 @@ from aiohttp.connector import Connection
 from raftreg import errors
 from raftreg.api import rights
 from raftreg.api.context import Context, format_subject
-from raftreg.causes import cause_of
 from raftreg.listeners.request_log import note, request_id
 from raftreg.protocol import cloud_size, wire
 from raftreg.protocol.http_once import send_once
+from raftreg.service.causes import cause_of
 
 # In a large cloud, all followers pass on the queued writes of gateways at the same moments, so that they share commits.
 _GATHERED, _GATHER_S = ("/operations", "/deletions"), 0.1

@@ -11,8 +11,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Literal
 
 from raftreg import errors
-from raftreg.certificates import Subject
 from raftreg.console import page
+from raftreg.credentials.certificates import Subject
 from raftreg.protocol import wire
 
 Scope = Literal["yes", "own", "metadata"]

@@ -9,8 +9,7 @@ import shlex
 import sys
 from pathlib import Path
 
-from raftreg import certificates, errors
-from raftreg.causes import cause_of
+from raftreg import errors
 from raftreg.cli.connection import (
     DONE,
     Commands,
@@ -27,10 +26,12 @@ from raftreg.cli.connection import (
 )
 from raftreg.cli.voters import authority_of
 from raftreg.client.client import Client
+from raftreg.credentials import certificates
 from raftreg.credentials.holder import Holder
 from raftreg.credentials.revocations import Revocation
 from raftreg.offline import init
 from raftreg.offline.init import InitError
+from raftreg.service.causes import cause_of
 from raftreg.state.commands import REVOCABLE
 from raftreg.storage.durable import replace_file
 

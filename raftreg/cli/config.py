@@ -6,11 +6,12 @@ import argparse
 
 import lmdb
 
-from raftreg import config, config_check, mistakes, stored_peer
+from raftreg import config, config_check, stored_peer
 from raftreg.cli import keys
 from raftreg.cli.connection import DONE, Commands, add_command, add_noun, add_peer_config, config_path
 from raftreg.config import ConfigError, PeerConfig, split_address
-from raftreg.settings import in_toml
+from raftreg.service import mistakes
+from raftreg.service.settings import in_toml
 from raftreg.storage.errors import StoreError
 
 _EXAMPLES = """\

@@ -17,12 +17,12 @@ from typing import Any, TypeVar
 from rich.table import Table
 
 from raftreg import config, stored_peer
-from raftreg.certificates import api_client_context
 from raftreg.client.client import Client
 from raftreg.config import ConfigError, TlsFiles
+from raftreg.credentials.certificates import api_client_context
 from raftreg.offline import init
-from raftreg.printing import HelpFormatter, plain, print_table
 from raftreg.protocol import wire
+from raftreg.service.printing import HelpFormatter, plain, print_table
 
 Answer = TypeVar("Answer")
 CONFIG_VARIABLE = "RAFTREG_CONFIG"

@@ -10,7 +10,7 @@ from rich.table import Table
 
 from raftreg import errors
 from raftreg.cli.connection import DONE, FAILED, Commands, add_command, ask, print_json
-from raftreg.printing import print_table
+from raftreg.service.printing import print_table
 
 _EXAMPLES = """\
   raftreg digest

@@ -5,11 +5,11 @@ from __future__ import annotations
 import argparse
 import sys
 
-from raftreg import certificates
-from raftreg.certificates import Subject
 from raftreg.cli.connection import DONE, Commands, add_command, add_noun, ask, print_json
 from raftreg.cli.voters import authority_of
 from raftreg.client.client import Client
+from raftreg.credentials import certificates
+from raftreg.credentials.certificates import Subject
 from raftreg.offline import joining
 from raftreg.offline.init import InitError
 from raftreg.offline.joining import GatewayInvitation, Token

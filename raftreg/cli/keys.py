@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from raftreg.cli.connection import DONE, Commands, WrongUsage, add_command
 from raftreg.config import PeerConfig
-from raftreg.settings_text import Section, reference, sections_of
+from raftreg.service.settings_text import Section, reference, sections_of
 
 _EXAMPLES = """\
   raftreg config keys

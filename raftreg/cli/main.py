@@ -13,7 +13,6 @@ from collections.abc import Sequence
 import lmdb
 
 from raftreg import errors
-from raftreg.causes import cause_of
 from raftreg.cli.connection import (
     CURSOR_GONE,
     DONE,
@@ -26,7 +25,8 @@ from raftreg.cli.connection import (
 )
 from raftreg.config import ConfigError
 from raftreg.offline.init import InitError
-from raftreg.printing import grouped_help
+from raftreg.service.causes import cause_of
+from raftreg.service.printing import grouped_help
 from raftreg.storage.errors import StoreError
 
 _EXAMPLES = """\

@@ -6,7 +6,6 @@ import argparse
 from pathlib import Path
 from typing import Any
 
-from raftreg import mistakes, property_schemas, typed_files
 from raftreg.cli.connection import (
     DONE,
     Commands,
@@ -19,6 +18,7 @@ from raftreg.cli.connection import (
     print_rows,
 )
 from raftreg.client.client import Client
+from raftreg.service import mistakes, property_schemas, typed_files
 from raftreg.state.definitions import check_definition, check_name
 from raftreg.state.values import Invalid
 

@@ -6,10 +6,11 @@ import argparse
 import asyncio
 from pathlib import Path
 
-from raftreg import certificates, config, errors, stored_peer
+from raftreg import config, errors, stored_peer
 from raftreg.cli.connection import DONE, LEARNT, Commands, add_command, add_noun
 from raftreg.client.client import Client
 from raftreg.config import PeerConfig
+from raftreg.credentials import certificates
 from raftreg.offline import init
 from raftreg.offline.init import ClusterIdentity, InitError, PlannedObserver
 from raftreg.storage.directories import filled, is_vacant

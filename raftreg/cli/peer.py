@@ -28,7 +28,7 @@ from raftreg.cli.status import ask_members, no_vote_yet, role_of
 from raftreg.offline import init, voter_change
 from raftreg.offline.init import InitError
 from raftreg.offline.voter_change import Change, Origin
-from raftreg.printing import print_table
+from raftreg.service.printing import print_table
 from raftreg.stored_peer import StoredPeer
 
 _REWRITE = """\

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import argparse
 
-from raftreg import config, logs, mistakes
+from raftreg import config
 from raftreg.cli.connection import Commands, WrongUsage, add_command, add_peer_config, config_path
 from raftreg.config import ConfigError
+from raftreg.service import logs, mistakes
 
 _EXAMPLES = """\
   raftreg serve /srv/registry/a

@@ -9,11 +9,11 @@ from typing import Any
 from rich.table import Table
 
 from raftreg import config, errors
-from raftreg.capacity import forecast
 from raftreg.cli import level
 from raftreg.cli.connection import DONE, FAILED, Commands, add_command, ask, moment, print_json
 from raftreg.client.client import Client
-from raftreg.printing import print_table
+from raftreg.service.capacity import forecast
+from raftreg.service.printing import print_table
 
 _EXAMPLES = """\
   raftreg status

@@ -19,7 +19,7 @@ from raftreg import config, errors
 from raftreg.cli.connection import DONE, FAILED, Commands, add_command, ask, print_json
 from raftreg.cli.progress import bar, bars
 from raftreg.client.client import Client
-from raftreg.printing import print_table
+from raftreg.service.printing import print_table
 
 _EXAMPLES = """\
   raftreg verify

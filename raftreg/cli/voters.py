@@ -9,12 +9,13 @@ import time
 from collections.abc import Awaitable
 from typing import Any, TypeVar
 
-from raftreg import certificates, errors
-from raftreg.certificates import Subject
+from raftreg import errors
 from raftreg.cli.connection import DONE, Commands, add_command, ask, config_path, print_json
 from raftreg.cli.progress import bar
 from raftreg.client.client import Client
 from raftreg.config import ConfigError, split_address
+from raftreg.credentials import certificates
+from raftreg.credentials.certificates import Subject
 from raftreg.offline import joining
 from raftreg.offline.init import InitError
 from raftreg.offline.joining import Invitation, Token

@@ -26,12 +26,13 @@ from urllib.parse import quote
 
 import msgspec
 
-from raftreg import aliases, certificates, errors
+from raftreg import aliases, errors
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.feed import FeedRequests
 from raftreg.client.relays import Directory, directory_of, relayed
 from raftreg.client.requests import Attempt, Document, new_key, query_of
 from raftreg.config import TlsFiles
+from raftreg.credentials import certificates
 from raftreg.credentials.revocations import Revocation
 from raftreg.moved import deprecated
 from raftreg.protocol import wire

@@ -12,12 +12,12 @@ import aiohttp
 import msgpack
 
 from raftreg import errors
-from raftreg.backoff import Backoff
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.requests import RETRY_MAX_S, RETRY_MIN_S, Document, Requests, error_of, query_of
 from raftreg.protocol import cloud_size, wire
 from raftreg.protocol.feed_filter import ALL, FeedFilter
 from raftreg.protocol.feed_messages import FeedMessage
+from raftreg.service.backoff import Backoff
 from raftreg.state.schema import Image
 
 FEED_SILENCE_S = 3.0

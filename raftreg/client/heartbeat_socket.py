@@ -15,7 +15,7 @@ from typing import Any
 import aiohttp
 import msgspec
 
-from raftreg.causes import cause_of
+from raftreg.service.causes import cause_of
 
 logger = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
-from raftreg.causes import cause_of
+from raftreg.service.causes import cause_of
 from raftreg.storage.durable import replace_file
 
 logger = logging.getLogger(__name__)

@@ -25,13 +25,13 @@ from typing import Any, Self
 import aiohttp
 
 from raftreg import errors
-from raftreg.backoff import Backoff
-from raftreg.causes import cause_of
 from raftreg.client.endpoints import MEASURED_S, Endpoint, Endpoints
 from raftreg.client.heartbeat_socket import HeartbeatSocket
 from raftreg.client.known_endpoints import KnownEndpoints
 from raftreg.protocol import wire
 from raftreg.protocol.http_once import send_once
+from raftreg.service.backoff import Backoff
+from raftreg.service.causes import cause_of
 
 Document = dict[str, Any]
 

@@ -1,1 +1,1 @@
-"""The certificate of a running process: its files, its renewal, and the certificates that it refuses as revoked."""
+"""Certificates: the authority, the checks of a TLS handshake, and the renewal and revocation in a running process."""

@@ -20,16 +20,15 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from raftreg import certificates, lineage
-from raftreg.backoff import Backoff
-from raftreg.causes import cause_of
-from raftreg.certificates import Authority, PemFiles
 from raftreg.config import ConfigError
-from raftreg.credentials import renewal
+from raftreg.credentials import certificates, lineage, renewal
+from raftreg.credentials.certificates import Authority, PemFiles
+from raftreg.credentials.handshake import Checked
 from raftreg.credentials.revocations import Revocation
 from raftreg.errors import RegistryError
-from raftreg.handshake import Checked
-from raftreg.logs import STATE_CHANGE
+from raftreg.service.backoff import Backoff
+from raftreg.service.causes import cause_of
+from raftreg.service.logs import STATE_CHANGE
 from raftreg.storage.durable import replace_file
 
 logger = logging.getLogger(__name__)

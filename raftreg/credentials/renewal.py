@@ -1,4 +1,4 @@
-"""Renewal: the same subject and key with a later end, signed by a voter (`raftreg.lineage`).
+"""Renewal: the same subject and key with a later end, signed by a voter (`raftreg.credentials.lineage`).
 
 The key stays, so nothing secret travels, and one rename of cert.pem completes a renewal.
 """
@@ -14,9 +14,9 @@ from collections.abc import Iterable, Sequence
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 
-from raftreg import certificates, lineage
-from raftreg.causes import cause_of
-from raftreg.certificates import Authority, PemFiles
+from raftreg.credentials import certificates, lineage
+from raftreg.credentials.certificates import Authority, PemFiles
+from raftreg.service.causes import cause_of
 
 # A process asks when a third of the life has passed. So a zone can be cut off for the other two thirds.
 _REMAINING_WHEN_DUE = 2 / 3

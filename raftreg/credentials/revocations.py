@@ -16,7 +16,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from raftreg.certificates import Authority
+from raftreg.credentials.certificates import Authority
 
 _ALGORITHM = ec.ECDSA(hashes.SHA256())
 

@@ -10,12 +10,12 @@ from typing import Literal, NotRequired, TypedDict
 
 import msgpack
 
-from raftreg.causes import cause_of
-from raftreg.certificates import subject_of
+from raftreg.credentials.certificates import subject_of
 from raftreg.listeners import transports
 from raftreg.raft.clock import now
 from raftreg.raft.messages import LENGTH, Message, encode_frame
 from raftreg.raft.node import RaftNode
+from raftreg.service.causes import cause_of
 from raftreg.storage.records import Position
 
 logger = logging.getLogger(__name__)

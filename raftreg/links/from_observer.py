@@ -12,7 +12,6 @@ import logging
 import ssl
 from collections.abc import Callable
 
-from raftreg.causes import cause_of
 from raftreg.config import Limits, Timing, split_address
 from raftreg.links.addresses import Addresses
 from raftreg.links.frames import PING, FeatureLevels, FrameProtocol, hello_of
@@ -21,6 +20,7 @@ from raftreg.links.patience import timeout_s
 from raftreg.raft.clock import now
 from raftreg.raft.messages import Message
 from raftreg.raft.node import RaftNode
+from raftreg.service.causes import cause_of
 
 logger = logging.getLogger(__name__)
 

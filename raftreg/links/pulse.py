@@ -15,10 +15,10 @@ import ssl
 import threading
 from collections.abc import Callable
 
-from raftreg.causes import cause_of
 from raftreg.config import split_address
 from raftreg.links.frames import HELLO_BYTES_MAX, FrameProtocol
 from raftreg.raft.messages import Busy
+from raftreg.service.causes import cause_of
 
 logger = logging.getLogger(__name__)
 

@@ -20,7 +20,6 @@ import ssl
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from raftreg.causes import cause_of
 from raftreg.config import Limits, Timing, split_address
 from raftreg.links.addresses import Addresses
 from raftreg.links.frames import (
@@ -44,6 +43,7 @@ from raftreg.raft.messages import NUMBER_MAX, Message, encode_frame
 from raftreg.raft.node import RaftNode
 from raftreg.raft.positions import Hello, has_forgotten
 from raftreg.raft.voter_set import objection
+from raftreg.service.causes import cause_of
 from raftreg.storage.records import Position
 
 logger = logging.getLogger(__name__)

@@ -10,12 +10,12 @@ from aiohttp.helpers import rfc822_formatted_time
 from aiohttp.http import SERVER_SOFTWARE
 from aiohttp.http_writer import _serialize_headers
 
-from raftreg.listener_limits import ListenerLimits
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.pace import outgoing
 from raftreg.listeners.precedence import give_way
 from raftreg.listeners.request_log import broken
 from raftreg.listeners.shares import Shares
+from raftreg.service.listener_limits import ListenerLimits
 
 # The system takes megabytes at once, and other requests wait for that.
 _PIECE_BYTES = 1 << 17

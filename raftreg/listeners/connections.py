@@ -24,12 +24,12 @@ from random import random
 
 from aiohttp import web
 
-from raftreg.certificates import subject_of
-from raftreg.listener_limits import ListenerLimits
+from raftreg.credentials.certificates import subject_of
 from raftreg.listeners import malformed, transports
 from raftreg.listeners.intake import Intake, Parsing
 from raftreg.listeners.precedence import MUST_PAUSE, Precedence
 from raftreg.listeners.turns import Turns, spare_turns
+from raftreg.service.listener_limits import ListenerLimits
 
 logger = logging.getLogger(__name__)
 

@@ -17,7 +17,7 @@ from typing import Any
 
 from aiohttp import web
 
-from raftreg import logs
+from raftreg.service import logs
 
 HEADER = "X-Openstack-Request-Id"
 CURRENT_ID: ContextVar[str | None] = ContextVar("request_id", default=None)

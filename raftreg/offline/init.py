@@ -16,10 +16,11 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from raftreg import certificates, config, errors
-from raftreg.certificates import Authority, Subject
+from raftreg import config, errors
 from raftreg.client.client import Client
 from raftreg.config import FILE_NAME, PeerConfig, TlsFiles
+from raftreg.credentials import certificates
+from raftreg.credentials.certificates import Authority, Subject
 from raftreg.storage.directories import is_vacant, move_into_place
 from raftreg.storage.durable import built, sync_directory
 from raftreg.storage.errors import StoreError

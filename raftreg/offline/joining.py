@@ -28,10 +28,11 @@ from cryptography.fernet import Fernet, InvalidToken
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from raftreg import certificates, config, errors
-from raftreg.certificates import Authority, Subject
+from raftreg import config, errors
 from raftreg.client.client import Client
 from raftreg.config import PeerConfig, TlsFiles
+from raftreg.credentials import certificates
+from raftreg.credentials.certificates import Authority, Subject
 from raftreg.credentials.invitations import HEADER_CLAIM, claim_of
 from raftreg.offline.init import InitError
 from raftreg.storage.directories import filled, is_vacant

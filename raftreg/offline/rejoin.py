@@ -12,9 +12,10 @@ from typing import Any
 
 import lmdb
 
-from raftreg import certificates, errors, stored_peer
+from raftreg import errors, stored_peer
 from raftreg.client.client import Client
 from raftreg.config import PeerConfig
+from raftreg.credentials import certificates
 from raftreg.offline.init import InitError
 from raftreg.storage.directories import move_aside
 from raftreg.storage.errors import StoreError

@@ -12,8 +12,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from raftreg import certificates, config, stored_peer
+from raftreg import config, stored_peer
 from raftreg.config import PeerConfig
+from raftreg.credentials import certificates
 from raftreg.offline import init as cluster_init
 from raftreg.offline.init import InitError, Plan, PlannedPeer
 from raftreg.raft.journal import Journal

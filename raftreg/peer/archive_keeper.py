@@ -18,11 +18,11 @@ from typing import Any, TypeVar
 from raftreg import errors
 from raftreg.archive.directory import Directory, matches
 from raftreg.archive.file import Damaged
-from raftreg.backoff import Backoff
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.requests import Attempt, Requests
 from raftreg.peer.peer import Peer
 from raftreg.protocol import wire
+from raftreg.service.backoff import Backoff
 from raftreg.state import archived
 from raftreg.state.archived import File, Totals
 from raftreg.state.archiving import Record

@@ -13,10 +13,10 @@ from typing import cast
 
 from raftreg import errors
 from raftreg.archive.file import Writer, digest_of
-from raftreg.backoff import Backoff
 from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.peer.peer import Peer
 from raftreg.peer.voter_changes import VoterChanges
+from raftreg.service.backoff import Backoff
 from raftreg.state import archived, archiving, queries
 from raftreg.state.archived import File
 from raftreg.state.commands import CONFIRMATIONS_MAX

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from raftreg.capacity.forecast import RoomForecast
 from raftreg.config import PeerConfig
 from raftreg.credentials.holder import Holder
 from raftreg.links.frames import FeatureLevels
@@ -16,11 +15,12 @@ from raftreg.listeners.connections import Connections
 from raftreg.peer.host import Endpoint, Host, Runtime, StateMachine
 from raftreg.peer.proposer import Proposer
 from raftreg.peer.registry_time import RegistryTime
-from raftreg.process_end import end_process
 from raftreg.raft.clock import now
 from raftreg.raft.digests import StateChecks
 from raftreg.raft.node import Apply
 from raftreg.raft.snapshots import Fatal
+from raftreg.service.capacity.forecast import RoomForecast
+from raftreg.service.process_end import end_process
 from raftreg.state import tables
 from raftreg.state.schema import Command
 from raftreg.state.tables import View

@@ -8,8 +8,9 @@ from __future__ import annotations
 import asyncio
 from typing import TypedDict
 
-from raftreg import certificates, errors
+from raftreg import errors
 from raftreg.config import split_address
+from raftreg.credentials import certificates
 from raftreg.links.voters import PeerLinks
 from raftreg.peer.host import Host
 from raftreg.raft.membership import Member, Membership

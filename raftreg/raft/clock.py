@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from raftreg.age_clock import age_now as _machine_age
+from raftreg.service.age_clock import age_now as _machine_age
 
 
 def _machine_clock() -> float:
@@ -21,7 +21,7 @@ def now() -> float:
 
 
 def age_now() -> float:
-    """Seconds since another arbitrary moment, for the age of the state; see `raftreg.age_clock`."""
+    """Seconds since another arbitrary moment, for the age of the state; see `raftreg.service.age_clock`."""
     return _machine_age() if _clock is _machine_clock else _clock()
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import lmdb
 import msgpack
 
-from raftreg import mapped_file
+from raftreg.service import mapped_file
 from raftreg.storage.durable import built, sync_directory
 from raftreg.storage.errors import DAMAGE, StoreError, damaged
 from raftreg.storage.program import REGISTRY, Program

@@ -23,7 +23,7 @@ from typing import Any, cast
 import lmdb
 import msgpack
 
-from raftreg import mapped_file
+from raftreg.service import mapped_file
 from raftreg.storage.errors import DAMAGE, NeverStarted, StoreError, damaged
 from raftreg.storage.identity import (
     DATA,

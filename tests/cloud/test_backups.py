@@ -8,9 +8,9 @@ import pytest
 from tests.cloud import test_clones
 from tests.cloud.test_clones import boot, zone_with
 from tests.harness.gateway import FORMATS
+from tests.zonegw.copies.test_replication import BACKUPS, reported
 from tests.zonegw.stores.s3_servers import seaweed
 from tests.zonegw.stores.swift_server import ACCOUNT, USER
-from tests.zonegw.test_replication import BACKUPS, reported
 
 pytestmark = [pytest.mark.needs("ceph", "openstack", "weed"), pytest.mark.timeout(300)]
 cluster, service = test_clones.cluster, test_clones.service

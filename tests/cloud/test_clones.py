@@ -13,7 +13,7 @@ import pytest
 from chaos.cluster.ceph import bindings
 from ops.dev import setup
 from ops.dev.keystone import PASSWORD
-from raftreg.settings import to_toml
+from raftreg.service.settings import to_toml
 from tests.clients.driving import Driver, Library
 from tests.cloud.test_nova_and_cinder import ACCOUNT
 from tests.harness.first_cluster import GATEWAYS, small_cluster

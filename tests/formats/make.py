@@ -21,9 +21,9 @@ import msgpack
 
 from raftreg.backup import create as backup
 from raftreg.backup.file import Backup
-from raftreg.certificates import load_authority
 from raftreg.client.client import Client
 from raftreg.config import Limits
+from raftreg.credentials.certificates import load_authority
 from raftreg.credentials.revocations import Revocation
 from raftreg.offline import recovery
 from raftreg.peer.archive_keeper import ArchiveKeeper

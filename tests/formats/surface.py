@@ -58,7 +58,7 @@ def routes():
 def keys():
     """The keys of both configuration files."""
     from raftreg.config import PeerConfig
-    from raftreg.settings import keys_of
+    from raftreg.service.settings import keys_of
     from zonegw.access.policy import DEFAULTS
     from zonegw.config import stores
     from zonegw.config.gateway import Config

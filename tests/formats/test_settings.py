@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from raftreg import config, mistakes
+from raftreg import config
 from raftreg.cli.main import main
+from raftreg.service import mistakes
 from tests.formats.freeze import FIRST, unpack
 from zonegw import aliases
 from zonegw.access.identity import Identity

@@ -7,7 +7,8 @@ from contextlib import closing, suppress
 import lmdb
 import pytest
 
-from raftreg import certificates, config
+from raftreg import config
+from raftreg.credentials import certificates
 from tests.formats.freeze import FIRST, HERE, unpack
 from tests.formats.site import data_of
 from tests.harness.gateway import running, until

@@ -9,7 +9,7 @@ from importlib import import_module
 import pytest
 
 from raftreg import aliases as of_raftreg
-from raftreg import mistakes
+from raftreg.service import mistakes
 from tests.formats import freeze, surface
 from tests.harness.gateway import running
 from tests.harness.group import group

@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.cluster.ceph import running
-from raftreg.settings import literal
+from raftreg.service.settings import literal
 
 
 def entry(ceph, name="ceph", pool="images"):

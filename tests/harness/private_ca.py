@@ -4,7 +4,7 @@ import ssl
 import subprocess
 from pathlib import Path
 
-from raftreg import certificates
+from raftreg.credentials import certificates
 
 NAMES = "subjectAltName=IP:127.0.0.1,DNS:localhost"
 KINDS = ("authority", "self-signed", "intermediate")

@@ -18,9 +18,9 @@ import aiohttp
 
 from chaos.cluster.ports import Reservation
 from raftreg import config, main
-from raftreg.certificates import api_client_context
 from raftreg.client.client import Client
 from raftreg.config import Limits, PeerConfig, Timing, TlsFiles
+from raftreg.credentials.certificates import api_client_context
 from raftreg.offline import init as cluster_init
 from raftreg.offline.init import Plan, PlannedPeer
 from raftreg.peer.peer import Peer

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from raftreg.log_output import JsonLines
-from raftreg.logs import REQUESTS
+from raftreg.service.log_output import JsonLines
+from raftreg.service.logs import REQUESTS
 from tests.harness.gateway import until
 
 Line = dict[str, Any]

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from raftreg import errors, stored_peer
-from raftreg.certificates import api_client_context
 from raftreg.client.client import Client
+from raftreg.credentials.certificates import api_client_context
 from raftreg.offline.init import operator_files
 from raftreg.state.tables import FEATURE_LEVEL
 

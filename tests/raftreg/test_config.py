@@ -41,7 +41,7 @@ def load(directory: Path, text: str) -> PeerConfig:
 @pytest.fixture(autouse=True)
 def small_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     """On it, all limits have their declared defaults."""
-    monkeypatch.setattr("raftreg.capacity.defaults.disk_bytes", lambda _directory: config.GIB)
+    monkeypatch.setattr("raftreg.service.capacity.defaults.disk_bytes", lambda _directory: config.GIB)
 
 
 def test_a_file_is_read_with_paths_relative_to_itself(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 
 from chaos.cluster.cluster import Cluster
-from raftreg.certificates import api_client_context
+from raftreg.credentials.certificates import api_client_context
 from tests.harness.registry import Http
 from tests.harness.seeds import SEED
 

@@ -21,10 +21,10 @@ from chaos.cluster.cluster import READY_TIMEOUT_S, Cluster, started
 from chaos.cluster.disturbances import Disturbances
 from chaos.cluster.processes import python_command, wait_until
 from chaos.workloads.images_api import OCTETS, ImagesApi
-from raftreg import certificates
 from raftreg.config import TlsFiles
+from raftreg.credentials import certificates
 from raftreg.protocol import wire
-from zonegw.interzone.app import READY_PATH
+from zonegw.api.interzone import READY_PATH
 
 DAY_S, LIFE_DAYS = 86_400, 3 * 365
 

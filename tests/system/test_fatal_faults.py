@@ -17,7 +17,7 @@ from chaos.cluster.cluster import Cluster
 from chaos.cluster.processes import Process, wait_until
 from raftreg import errors
 from raftreg.client.client import Client
-from raftreg.process_end import EXIT_FATAL
+from raftreg.service.process_end import EXIT_FATAL
 from tests.system.conftest import MakeCluster
 from tests.system.peer_with_fault import UNLUCKY
 

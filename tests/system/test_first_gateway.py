@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from raftreg.certificates import create_authority
 from raftreg.cli.main import main as raftreg
+from raftreg.credentials.certificates import create_authority
 from raftreg.offline.joining import Token
 from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.registry import free_ports

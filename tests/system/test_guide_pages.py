@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftreg.settings import to_toml
+from raftreg.service.settings import to_toml
 from tests.harness.first_cluster import small_cluster
 from tests.harness.guide import Guide, blocks_of
 

@@ -13,8 +13,8 @@ import pytest
 
 from chaos.cluster import links
 from chaos.cluster.cluster import Cluster
-from raftreg.certificates import api_client_context
 from raftreg.client.client import Client
+from raftreg.credentials.certificates import api_client_context
 from raftreg.protocol import wire
 from raftreg.protocol.zone_report import ZoneReport
 from raftreg.state.tables import FEATURE_LEVEL

@@ -46,7 +46,9 @@ def test_the_version_is_an_option_too(capsys: pytest.CaptureFixture[str]) -> Non
 def test_the_command_imports_neither_the_server_nor_the_client_of_the_registry() -> None:
     code = "import sys; from zonegw.cli.main import parser; parser(); print(*sys.modules)"
     imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
-    assert {"zonegw.cli.group", "zonegw.core", "raftreg.client", "aiohttp"} & {*imported} == {"zonegw.cli.group"}
+    assert {"zonegw.cli.group", "zonegw.gateway.role", "raftreg.client", "aiohttp"} & {*imported} == {
+        "zonegw.cli.group"
+    }
 
 
 @pytest.mark.parametrize("arguments", [["--limit", "0"], ["--after", "-5"], ["--after", "9" * 23], ["--limit", "x"]])

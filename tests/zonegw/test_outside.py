@@ -8,8 +8,8 @@ from yarl import URL
 from tests.harness.closing_server import closing_server
 from tests.harness.private_ca import KINDS, by_openssl
 from zonegw.config.keystone import KeystoneAuth
+from zonegw.http_client.outside import proxy_for, trusting
 from zonegw.identity.keystone import Keystone, KeystoneAway
-from zonegw.outside import proxy_for, trusting
 
 
 @pytest.mark.parametrize(

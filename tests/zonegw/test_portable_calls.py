@@ -8,7 +8,7 @@ import stat
 import lmdb
 import pytest
 
-from raftreg import mapped_file
+from raftreg.service import mapped_file
 from raftreg.storage import snapshot_file
 from tests.harness.restoring import restorable, zone_of
 from zonegw.operators import socket as control

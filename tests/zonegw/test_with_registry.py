@@ -9,8 +9,8 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from raftreg.certificates import client_context
 from raftreg.client.client import Client
+from raftreg.credentials.certificates import client_context
 from tests.harness.gateway import Zone, running, until
 from tests.harness.registry import Registry
 from zonegw.config.gateway import Tls

@@ -23,9 +23,9 @@ from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.gateway import FORMATS, Zone, running, until
 from tests.harness.parked import taken
 from tests.harness.registry import Registry
+from zonegw.api.interzone import READY_PATH
 from zonegw.cli import main as zonegw_command
 from zonegw.database import zone_end
-from zonegw.interzone.app import READY_PATH
 from zonegw.stores.filesystem import FilesystemStore
 
 BLOB = os.urandom(70_000)

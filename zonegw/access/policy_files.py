@@ -12,9 +12,9 @@ from typing import Any
 
 from oslo_policy import policy as oslo
 
-from raftreg import typed_files
-from raftreg.causes import cause_of
-from raftreg.mistakes import ConfigError, advice, at, warn
+from raftreg.service import typed_files
+from raftreg.service.causes import cause_of
+from raftreg.service.mistakes import ConfigError, advice, at, warn
 from zonegw.access.policy_defaults import DEFAULTS, ONLY_IN_GLANCE
 
 WORD = "<word>"

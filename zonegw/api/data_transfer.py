@@ -10,10 +10,10 @@ from aiohttp import web
 
 from raftreg.listeners.pace import incoming
 from zonegw.api.context import caller, identity
+from zonegw.api.data_response import send_data
+from zonegw.api.file_response import SENT_BYTES
 from zonegw.blobs.data import Data
 from zonegw.config.limits import Limits
-from zonegw.data.data_response import send_data
-from zonegw.data.file_response import SENT_BYTES
 from zonegw.data.upload_steps import Upload
 from zonegw.errors import BadRequest, DataUnavailable
 from zonegw.fair_queue import FairQueue

@@ -59,7 +59,7 @@ class Grant(msgspec.Struct):
     earlier: Attempt | None = None
 
 
-class Holder:
+class RunningTransfers:
     """What one process is writing. It lasts through all roles of its gateway; a single gateway has no name."""
 
     def __init__(self, gateway: str, own: OwnStores, others: OtherZones, limits: Limits) -> None:
@@ -91,9 +91,9 @@ class Holder:
 class Arrival:
     """One piece of data on its way in."""
 
-    def __init__(self, key: str, holder: Holder, ask: Ask) -> None:
-        self.ticket = Ticket(key, holder.name)
-        self._holder, self._ask = holder, ask
+    def __init__(self, key: str, transfers: RunningTransfers, ask: Ask) -> None:
+        self.ticket = Ticket(key, transfers.name)
+        self._transfers, self._ask = transfers, ask
         self.grant: Grant | None = None
         self.is_lost = self.may_be_owned = False
 
@@ -107,26 +107,28 @@ class Arrival:
         """Make `body` durable. `size` and `md5` are what the client announced. Buffers count towards the share of
         `caller`. Raises BadRequest, BodyTooLarge, QuotaExceeded, LeaseLost, and errors of the store and of `body`."""
         assert self.grant is not None
-        holder, key, (zone, store) = self._holder, self.ticket.key, self.grant.target
-        check_size(size or 0, holder.limits)
+        transfers, key, (zone, store) = self._transfers, self.ticket.key, self.grant.target
+        check_size(size or 0, transfers.limits)
         body = self._admitted(body, self.grant.allowance)
-        if zone == holder.own.zone:
-            stored = await self._write_here(store or holder.own.default, body, size, caller)
+        if zone == transfers.own.zone:
+            stored = await self._write_here(store or transfers.own.default, body, size, caller)
         else:
-            pieces = gather(body, holder.limits.data_chunk_bytes)
-            stored = await holder.others.write(zone, key, self.grant.image["uuid"], pieces, store)
+            pieces = gather(body, transfers.limits.data_chunk_bytes)
+            stored = await transfers.others.write(zone, key, self.grant.image["uuid"], pieces, store)
         _check_announced(stored, size, md5)
         return location(zone, stored)
 
     async def _write_here(self, store: str, body: AsyncIterator[bytes], size: int | None, caller: str) -> Stored:
-        own, key = self._holder.own, self.ticket.key
+        own, key = self._transfers.own, self.ticket.key
         plan = await self._ask(BeginManifest(self.ticket, store)) if own.deduplicates(store) else None
         if plan is None:
             return await own.write(own.get(store), key, body, size, caller)
-        shelf, reserve_bytes = own.shelves[store], self._holder.limits.disk_reserve_bytes
+        pack_store, reserve_bytes = own.pack_stores[store], self._transfers.limits.disk_reserve_bytes
         entries = own.relatives(store, plan.description.owner, plan.description.server)
         relatives = Relatives(entries, partial(add_parent, self._ask, self.ticket, store))
-        written = await writer.write(shelf, own.scratch, plan.description, plan.parents, body, reserve_bytes, relatives)
+        written = await writer.write(
+            pack_store, own.scratch, plan.description, plan.parents, body, reserve_bytes, relatives
+        )
         await self._ask(FinishManifest(self.ticket, store, written.size, written.stored_bytes, written.samples))
         return Stored(key, written.size, written.md5, written.sha512, store)
 
@@ -134,7 +136,7 @@ class Arrival:
         total = 0
         async for piece in body:
             total += len(piece)
-            check_size(total, self._holder.limits)
+            check_size(total, self._transfers.limits)
             if allowance is not None and total > allowance.size:
                 raise QuotaExceeded(allowance.refusal)
             if self.is_lost:
@@ -153,50 +155,54 @@ class Arrival:
 class Ingest:
     """`holders()` are the processes that hold something, as far as this gateway has seen."""
 
-    def __init__(self, holder: Holder, ask: Ask, holders: Callable[[], set[str]]) -> None:
-        self.holder, self.ask, self._holders = holder, ask, holders
+    def __init__(self, transfers: RunningTransfers, ask: Ask, holders: Callable[[], set[str]]) -> None:
+        self.transfers, self.ask, self._holders = transfers, ask, holders
 
     @asynccontextmanager
     async def arrival(self, key: str | None = None) -> AsyncIterator[Arrival]:
         """Data under a new key, or under one that another zone has chosen. Raises Conflict if that is being written."""
-        holder, key = self.holder, key or mint_key()
-        if key in holder.arrivals or key in holder.abandoned:
+        transfers, key = self.transfers, key or mint_key()
+        if key in transfers.arrivals or key in transfers.abandoned:
             raise Conflict("there are data under this key already")
-        arrival = holder.arrivals[key] = Arrival(key, holder, self.ask)
+        arrival = transfers.arrivals[key] = Arrival(key, transfers, self.ask)
         try:
             yield arrival
         except BaseException as error:
             if arrival.grant is not None:
-                holder.abandoned[key] = None if arrival.may_be_owned else arrival.grant.target
+                transfers.abandoned[key] = None if arrival.may_be_owned else arrival.grant.target
                 if isinstance(error, Exception):  # the image is queued again when its client learns of the failure
                     await self.renew()
             raise
         finally:
-            del holder.arrivals[key]
+            del transfers.arrivals[key]
 
     async def run(self) -> None:
         """Renew the lease while this gateway holds something, or did before a restart; never returns."""
-        holder = self.holder
+        transfers = self.transfers
         while True:
             await asyncio.sleep(leases.RENEW_S)
-            if holder.arrivals or holder.abandoned or gateway_of(holder.name) in map(gateway_of, self._holders()):
+            if (
+                transfers.arrivals
+                or transfers.abandoned
+                or gateway_of(transfers.name) in map(gateway_of, self._holders())
+            ):
                 await self.renew()
 
     async def renew(self) -> None:
         """Compare with the leader what this process holds, if there is a leader."""
-        holder = self.holder
-        begun = [arrival for arrival in holder.arrivals.values() if arrival.grant is not None]
-        step = leases.Renew(holder.name, dict(holder.abandoned))
+        transfers = self.transfers
+        begun = [arrival for arrival in transfers.arrivals.values() if arrival.grant is not None]
+        step = leases.Renew(transfers.name, dict(transfers.abandoned))
         with suppress(GatewayError):
             answer: list[str] = await self.ask(step)
             held = dict.fromkeys(answer)
             for key in step.abandoned:
-                holder.abandoned.pop(key, None)
+                transfers.abandoned.pop(key, None)
             for arrival in begun:
                 arrival.is_lost |= arrival.ticket.key not in held
             for key in held:
-                if key not in holder.arrivals:  # the answer to its begin was lost
-                    holder.abandoned.setdefault(key, None)
+                if key not in transfers.arrivals:  # the answer to its begin was lost
+                    transfers.abandoned.setdefault(key, None)
 
 
 def location(zone: str, stored: Stored) -> StoredLocation:

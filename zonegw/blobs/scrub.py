@@ -2,7 +2,7 @@
 
 Each gateway reads its own disks and its cache, and the leader also the stores that all share. A pass goes on where it
 was after a restart. A gateway replaces its damaged files from the others of its group. If none has the data, they are
-lost to the zone, and `zonegw.data.lost_data` fetches them from another store or zone.
+lost to the zone, and `zonegw.copies.lost_data` fetches them from another store or zone.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from typing import Any, TypedDict
 from zonegw.blobs import keys
 from zonegw.blobs.checks import CACHE, Checks, Copy, verified
 from zonegw.blobs.data import Data
-from zonegw.blobs.dedup import layout, shelf
+from zonegw.blobs.dedup import layout, pack_store
 from zonegw.blobs.ledger import manifests, owners
 from zonegw.blobs.steps import Ask, Handlers, Step
 from zonegw.blobs.stores import OwnStores
@@ -164,7 +164,7 @@ class Scrub:
 
     async def _check_containers(self, store: str, over: _Pass, position: _Position) -> None:
         """Each pack once, however many images use it. Lists are ordered by the first two characters at least."""
-        found, findings, saved_us = self._own.shelves[store], self._checks.findings, self._now_us()
+        found, findings, saved_us = self._own.pack_stores[store], self._checks.findings, self._now_us()
         here = found.places()[0]
         async with aclosing(here.names()) as objects:
             async for name, size, _ in objects:
@@ -173,7 +173,7 @@ class Scrub:
                     continue
                 await findings.pace(max(size, _LOOK_BYTES))
                 with _attempt(f"the check of {name}"), suppress(NotFound):
-                    if not await shelf.Copy(here, name, size).is_intact():
+                    if not await pack_store.Copy(here, name, size).is_intact():
                         found.suspect(layout.id_of(name))
                     findings.checked_bytes += size
                 if abs(self._now_us() - saved_us) > _SAVE_US:

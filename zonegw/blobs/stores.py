@@ -16,8 +16,8 @@ from zonegw.blobs import keys
 from zonegw.blobs.data import Data
 from zonegw.blobs.dedup.known import Known, Relatives, known_from
 from zonegw.blobs.dedup.manifest import Manifest
+from zonegw.blobs.dedup.pack_store import KINDS, PackStore, Place
 from zonegw.blobs.dedup.parents import may_build_on, parents_of, relatives_of
-from zonegw.blobs.dedup.shelf import KINDS, Place, Shelf
 from zonegw.blobs.ledger import manifests
 from zonegw.config.gateway import Config
 from zonegw.config.limits import MIB
@@ -58,8 +58,8 @@ class OwnStores:
         self.scratch = config.data_dir
         self._wait_max_s = config.limits.upload_wait_max_s
         self.deduplicating = {one.name for one in entries if isinstance(one, DeduplicableConfig) and one.deduplicate}
-        self.shelves = {
-            name: Shelf(partial(self.places, name), partial(self.write, store, caller="packs"))
+        self.pack_stores = {
+            name: PackStore(partial(self.places, name), partial(self.write, store, caller="packs"))
             for name, store in self._stores.items()
             if store.kind in KINDS and name != STAGING
         }
@@ -130,13 +130,13 @@ class OwnStores:
     def may_have_manifests(self, name: str) -> bool:
         if name in self.deduplicating:
             return True
-        return self._rows is not None and name in self.shelves and name in manifests.usage(self._rows())
+        return self._rows is not None and name in self.pack_stores and name in manifests.usage(self._rows())
 
     def _is_chunked(self, name: str, key: str) -> bool:
         return self._rows is not None and is_key(key) and manifests.is_written(self._rows(), name, key)
 
     def places(self, name: str) -> list[Place]:
-        """Where the packs and manifests of one of the `shelves` are."""
+        """Where the packs and manifests of one of the `pack_stores` are."""
         return [cast("Place", self._stores[name])]
 
     @asynccontextmanager
@@ -151,7 +151,7 @@ class OwnStores:
             return may_build_on(rows(), self.zone, name, image["owner"], uuid, key)
 
         relatives = Relatives(self.relatives(name, image["owner"], image["properties"].get("instance_uuid")), admit)
-        async with known_from(self.shelves[name], self.scratch, parents, relatives) as known:
+        async with known_from(self.pack_stores[name], self.scratch, parents, relatives) as known:
             yield known
 
     def relatives(self, name: str, owner: str | None, server: str | None) -> Iterable[list[tuple[str, bytes]]]:
@@ -231,7 +231,7 @@ class OwnStores:
             return None
         if self._rows is not None and (row := manifests.get(self._rows(), key)) is not None and row.is_deleted:
             return None
-        manifest = await Manifest.open(self.shelves[name], key)
+        manifest = await Manifest.open(self.pack_stores[name], key)
         return None if manifest is None or size not in (None, manifest.size) else Data.in_chunks(manifest)
 
     async def _find_whole(self, name: str, key: str, size: int | None) -> Data | None:
@@ -319,15 +319,15 @@ class Origins:
                 yield piece
 
 
-# All reads of a store share the bounds of one shelf.
-_shelf_of: Callable[[Any], Shelf | None] = lru_cache(64)(Shelf.of)
+# All reads of a store share the bounds of one pack store.
+_pack_store_of: Callable[[Any], PackStore | None] = lru_cache(64)(PackStore.of)
 
 
 async def _rest(store: DataStore, key: str, offset: int) -> AsyncGenerator[bytes]:
     """The data from `offset` to their end, which the store is asked for; nothing if it has none."""
     if (size := await store.size(key)) is not None:
         data = Data.in_store(store, key, size)
-    elif is_key(key) and (shelf := _shelf_of(store)) and (manifest := await Manifest.open(shelf, key)):
+    elif is_key(key) and (pack_store := _pack_store_of(store)) and (manifest := await Manifest.open(pack_store, key)):
         data = Data.in_chunks(manifest)
     else:
         return

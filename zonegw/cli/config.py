@@ -6,9 +6,10 @@ import socket
 import ssl
 from pathlib import Path
 
-from raftreg import config_check, mistakes
-from raftreg.causes import cause_of
-from raftreg.settings import in_toml
+from raftreg import config_check
+from raftreg.service import mistakes
+from raftreg.service.causes import cause_of
+from raftreg.service.settings import in_toml
 from zonegw.cli import keys
 from zonegw.cli.connection import Commands, add_noun, add_verb, add_witness, config_file, configured_peer, show
 from zonegw.config.gateway import Config, WitnessConfig, load

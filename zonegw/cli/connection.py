@@ -15,9 +15,9 @@ from urllib.parse import quote
 
 from rich.table import Table
 
-from raftreg.causes import cause_of
-from raftreg.printing import HelpFormatter, print_table
-from raftreg.settings import read_toml
+from raftreg.service.causes import cause_of
+from raftreg.service.printing import HelpFormatter, print_table
+from raftreg.service.settings import read_toml
 from zonegw.config import gateway as config
 from zonegw.errors import ConfigError
 from zonegw.operators.socket import SOCKET, address_of

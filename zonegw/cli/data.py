@@ -5,7 +5,7 @@ from typing import Any
 
 from rich.filesize import decimal
 
-from raftreg.printing import PlainTable
+from raftreg.service.printing import PlainTable
 from zonegw.cli import dedup, incomplete, verify
 from zonegw.cli.connection import Commands, add_noun, add_verb, ask, moment, show
 

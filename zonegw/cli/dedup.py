@@ -13,11 +13,11 @@ from typing import Any
 from rich.filesize import decimal
 from rich.progress import BarColumn, DownloadColumn, Progress, TimeRemainingColumn, TransferSpeedColumn
 
-from raftreg.causes import cause_of
-from raftreg.printing import PlainTable, progress_console
+from raftreg.service.causes import cause_of
+from raftreg.service.printing import PlainTable, progress_console
 from zonegw.blobs.dedup import offline
 from zonegw.blobs.dedup.manifest import Manifest
-from zonegw.blobs.dedup.shelf import Shelf
+from zonegw.blobs.dedup.pack_store import PackStore
 from zonegw.cli.connection import Commands, add_verb, ask, config_file, moment, show
 from zonegw.config.limits import Limits
 from zonegw.config.stores import FilesystemConfig, stores_in
@@ -90,32 +90,36 @@ def _extract(arguments: argparse.Namespace) -> int:
 
 
 @asynccontextmanager
-async def _shelf(arguments: argparse.Namespace) -> AsyncIterator[Shelf]:
+async def _pack_store(arguments: argparse.Namespace) -> AsyncIterator[PackStore]:
     if arguments.directory:
-        yield Shelf.at(*map(offline.Directory, arguments.directory))
+        yield PackStore.at(*map(offline.Directory, arguments.directory))
         return
     file = config_file(arguments)
     entries = {f"{entry.zone}.{entry.name}" if entry.zone else entry.name: entry for entry in stores_in(file)}
     if (entry := entries.get(arguments.store)) is None:
         raise RuntimeError(f"{file} has no store {arguments.store!r}; it has: {', '.join(entries) or 'none'}")
     if isinstance(entry, FilesystemConfig):
-        yield Shelf.at(offline.Directory(entry.directory))
+        yield PackStore.at(offline.Directory(entry.directory))
         return
     from zonegw.stores.opening import opened
 
     store = opened(entry, Limits())
     try:
-        if (shelf := Shelf.of(store)) is None:
+        if (pack_store := PackStore.of(store)) is None:
             raise RuntimeError(f"the images of store {arguments.store} are whole: use the tools of that service")
-        yield shelf
+        yield pack_store
     finally:
         await store.close()
 
 
 async def _from_store(arguments: argparse.Namespace) -> int:
-    async with _shelf(arguments) as shelf:
+    async with _pack_store(arguments) as pack_store:
         wanted = (arguments.image or "").lower()
-        found = {wanted: await Manifest.open(shelf, wanted)} if is_key(wanted) else await offline.manifests_in(shelf)
+        found = (
+            {wanted: await Manifest.open(pack_store, wanted)}
+            if is_key(wanted)
+            else await offline.manifests_in(pack_store)
+        )
         if arguments.image is None:
             return _list(arguments, found)
         chosen = [one for key, one in found.items() if one and wanted in (key, one.description.image)]

@@ -13,7 +13,7 @@ from contextlib import closing, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 
-from raftreg.printing import plain, progress_console
+from raftreg.service.printing import plain, progress_console
 from zonegw.cli.connection import Commands, add_noun, add_verb, configured, exchange
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ import argparse
 import sys
 from typing import Any
 
-from raftreg.printing import PlainTable
+from raftreg.service.printing import PlainTable
 from zonegw.cli.connection import Commands, add_noun, add_verb, add_witness, ask, configured, configured_peer, show
 from zonegw.errors import ConfigError
 

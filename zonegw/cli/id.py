@@ -3,7 +3,7 @@
 import argparse
 from typing import Any
 
-from raftreg.printing import PlainTable
+from raftreg.service.printing import PlainTable
 from zonegw.cli.connection import Commands, add_noun, add_verb, ask, show
 
 _EXAMPLES = """\

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from raftreg.config_check import bind_error
-from raftreg.settings import find, is_loopback, read_toml, split_address, to_toml
-from raftreg.settings_text import commented
+from raftreg.service.settings import find, is_loopback, read_toml, split_address, to_toml
+from raftreg.service.settings_text import commented
 from zonegw.cli import config as check
 from zonegw.cli.connection import PACKAGED_CONFIG, Commands, add_verb, show
 from zonegw.cli.from_glance.carried import Carried

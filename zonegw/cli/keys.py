@@ -2,8 +2,8 @@
 
 import argparse
 
-from raftreg.settings import literal
-from raftreg.settings_text import Section, reference, sections_of
+from raftreg.service.settings import literal
+from raftreg.service.settings_text import Section, reference, sections_of
 from zonegw.cli.connection import Commands
 from zonegw.config.gateway import Config
 from zonegw.config.quotas import ProjectQuotas

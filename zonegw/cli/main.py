@@ -20,10 +20,10 @@ from typing import Any
 
 import lmdb
 
-from raftreg import logs, mistakes
-from raftreg.capacity import forecast
-from raftreg.causes import cause_of
-from raftreg.printing import PlainTable, grouped_help
+from raftreg.service import logs, mistakes
+from raftreg.service.capacity import forecast
+from raftreg.service.causes import cause_of
+from raftreg.service.printing import PlainTable, grouped_help
 from zonegw.cli import cache, data, glance, group, id, init, parked, quarantine, queue, token
 from zonegw.cli import config as config_command
 from zonegw.cli.connection import (

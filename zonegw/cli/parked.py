@@ -8,8 +8,8 @@ from typing import Any
 
 import lmdb
 
-from raftreg import mapped_file
-from raftreg.printing import PlainTable
+from raftreg.service import mapped_file
+from raftreg.service.printing import PlainTable
 from zonegw.cli.connection import Commands, add_noun, add_verb, ask, configured, moment, show
 from zonegw.cli.queue import add_page
 from zonegw.database.local_store import refuse_empty

@@ -4,7 +4,7 @@ import argparse
 from typing import Any
 from uuid import UUID
 
-from raftreg.printing import PlainTable
+from raftreg.service.printing import PlainTable
 from zonegw.cli.connection import Commands, add_noun, add_verb, ask, moment, show
 
 _RETRY = (

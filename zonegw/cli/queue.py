@@ -5,7 +5,7 @@ import json
 from collections.abc import Callable
 from typing import Any
 
-from raftreg.printing import PlainTable
+from raftreg.service.printing import PlainTable
 from zonegw.cli import export
 from zonegw.cli.connection import Commands, add_noun, add_verb, ask, moment, show
 

@@ -4,7 +4,7 @@ import argparse
 import time
 from pathlib import Path
 
-from raftreg.printing import PlainTable
+from raftreg.service.printing import PlainTable
 from zonegw.cli.connection import Commands, add_noun, add_verb, configured, moment, show
 from zonegw.errors import ConfigError
 from zonegw.identity import static_tokens as auth

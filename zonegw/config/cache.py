@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Literal
 
-from raftreg.settings import CountOrZero, require
+from raftreg.service.settings import CountOrZero, require
 
 # A piece of 1 MiB must pass within the time for which the sending zone waits for progress.
 BANDWIDTH_MIN = 64 << 10

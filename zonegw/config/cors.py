@@ -8,7 +8,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from raftreg.mistakes import warn
+from raftreg.service.mistakes import warn
 
 Origin = Annotated[
     str,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from raftreg.settings import AmountOrZero
+from raftreg.service.settings import AmountOrZero
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""The configuration of a gateway: `zonegw.toml`. `raftreg.settings` says how the declarations are read."""
+"""The configuration of a gateway: `zonegw.toml`. `raftreg.service.settings` says how the declarations are read."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta
 
-from raftreg.logs import LogRules
-from raftreg.mistakes import ConfigError, warn
-from raftreg.settings import (
+from raftreg.service.logs import LogRules
+from raftreg.service.mistakes import ConfigError, warn
+from raftreg.service.settings import (
     ExistingFile,
     File,
     Key,
@@ -30,7 +30,7 @@ from raftreg.settings import (
     require,
     to_toml,
 )
-from raftreg.typed_files import check_value, plain
+from raftreg.service.typed_files import check_value, plain
 from zonegw import aliases
 from zonegw.access.policy import Policy
 from zonegw.access.project_map import ProjectMap, keystone_form

@@ -14,7 +14,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from raftreg.config import MIB, Timing
-from raftreg.settings import Amount, AmountOrZero, Count, File, parsed_text, require, split_address
+from raftreg.service.settings import Amount, AmountOrZero, Count, File, parsed_text, require, split_address
 
 Address = Annotated[
     tuple[str, int], parsed_text(split_address), Meta(description='"HOST:PORT", for example "127.0.0.1:9292"')

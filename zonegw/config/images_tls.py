@@ -4,8 +4,8 @@ import ssl
 from pathlib import Path
 from typing import Any
 
-from raftreg.causes import cause_of
-from raftreg.mistakes import ConfigError
+from raftreg.service.causes import cause_of
+from raftreg.service.mistakes import ConfigError
 
 
 def server_context(cert: Path, key: Path | None) -> ssl.SSLContext:

@@ -10,8 +10,8 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta
 
-from raftreg.mistakes import warn
-from raftreg.settings import Amount, Count, Key, OptionalFile, Parsed, parsed_text, require
+from raftreg.service.mistakes import warn
+from raftreg.service.settings import Amount, Count, Key, OptionalFile, Parsed, parsed_text, require
 from zonegw.records import Attributes
 
 Method = Literal["glance-direct", "web-download", "copy-image"]

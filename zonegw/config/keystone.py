@@ -17,7 +17,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from raftreg.settings import Amount, AmountOrZero, ExistingFile, Text, require
+from raftreg.service.settings import Amount, AmountOrZero, ExistingFile, Text, require
 from zonegw.config.stores import Url
 
 CACHE_MAX_S = 300

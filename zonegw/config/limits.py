@@ -7,9 +7,9 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from raftreg.capacity.defaults import DiskKeys
-from raftreg.listener_limits import ListenerLimits
-from raftreg.settings import Amount, Count
+from raftreg.service.capacity.defaults import DiskKeys
+from raftreg.service.listener_limits import ListenerLimits
+from raftreg.service.settings import Amount, Count
 
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
 DISK_KEYS = DiskKeys("store_soft_limit_bytes", "store_map_size_bytes")

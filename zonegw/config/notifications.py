@@ -8,8 +8,8 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from raftreg.mistakes import warn
-from raftreg.settings import ExistingFile, Text, require
+from raftreg.service.mistakes import warn
+from raftreg.service.settings import ExistingFile, Text, require
 
 Name = Annotated[
     str, Meta(pattern=r"\A[A-Za-z0-9_.:@#/-]{1,120}\Z", description="1 to 120 letters, digits or one of _.:@#/-")

@@ -7,8 +7,8 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from raftreg.mistakes import warn
-from raftreg.settings import Amount
+from raftreg.service.mistakes import warn
+from raftreg.service.settings import Amount
 
 SIZE, STAGE, COUNT, UPLOADING = "image_size_total", "image_stage_total", "image_count_total", "image_count_uploading"
 NAMES = (SIZE, STAGE, COUNT, UPLOADING)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from raftreg.settings import Amount, Count
+from raftreg.service.settings import Amount, Count
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,7 +29,18 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta
 
-from raftreg.settings import ConfigError, Count, ExistingFile, File, Parsed, Text, parsed_text, read, read_toml, require
+from raftreg.service.settings import (
+    ConfigError,
+    Count,
+    ExistingFile,
+    File,
+    Parsed,
+    Text,
+    parsed_text,
+    read,
+    read_toml,
+    require,
+)
 
 # Staged data are in a store of this name where the store `default` has no files.
 STAGING = "staging"

@@ -10,6 +10,7 @@ from typing import Any, cast
 
 from zonegw.access.identity import Identity
 from zonegw.blobs import keys
+from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.blobs.data import Data
 from zonegw.blobs.ingest import Ingest
 from zonegw.blobs.ledger import owners
@@ -17,7 +18,6 @@ from zonegw.blobs.ledger.attempts import Attempt
 from zonegw.blobs.reader import Reader
 from zonegw.blobs.steps import Handlers
 from zonegw.blobs.stores import OwnStores
-from zonegw.cache.data_cache import DataCache
 from zonegw.config.inspection import InspectionRules
 from zonegw.data import adoption, completeness
 from zonegw.data.inspection import Inspection
@@ -56,7 +56,7 @@ class ImageData:
             image, earlier, key = grant.image, grant.earlier, arrival.ticket.key
             on_admitted()
             is_first = upload.may_be_a_rest and (earlier is None or earlier.size == 0)
-            async with self._ingest.holder.places.place(image["owner"]):
+            async with self._ingest.transfers.places.place(image["owner"]):
                 if earlier is not None and earlier.head:
                     body = completeness.beginning_like(earlier, body)
                 # Nova and Cinder never rewind, so a beginning of theirs that fits later would be chance.

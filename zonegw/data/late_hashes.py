@@ -8,7 +8,7 @@ import asyncio
 import logging
 from contextlib import aclosing
 
-from raftreg.backoff import Backoff
+from raftreg.service.backoff import Backoff
 from zonegw.blobs import hashes, keys
 from zonegw.blobs.checks import Findings
 from zonegw.blobs.ledger import owners

@@ -22,8 +22,8 @@ from typing import Any
 
 import lmdb
 
-from raftreg import mapped_file
-from raftreg.process_end import end_process
+from raftreg.service import mapped_file
+from raftreg.service.process_end import end_process
 from zonegw.config.limits import Limits
 from zonegw.database import adoption, store_identity
 from zonegw.database.ballast import Ballast

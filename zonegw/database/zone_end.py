@@ -6,7 +6,7 @@ They are read from the store on each use. Who has the rows knows what they say, 
 import logging
 from typing import TypedDict
 
-from raftreg.logs import STATE_CHANGE
+from raftreg.service.logs import STATE_CHANGE
 from zonegw.database.store import Txn
 from zonegw.records import EarlierSession
 

@@ -13,7 +13,7 @@ import orjson
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from raftreg.certificates import subject_of
+from raftreg.credentials.certificates import subject_of
 from raftreg.credentials.invitations import HEADER_CLAIM
 from raftreg.listeners import transports
 from raftreg.listeners.admission import Admission
@@ -21,10 +21,10 @@ from raftreg.listeners.answers import Answers
 from raftreg.listeners.pace import incoming
 from raftreg.listeners.request_log import given_id, note
 from zonegw.api.admission import REVISION
+from zonegw.api.data_response import send_data
 from zonegw.api.data_transfer import PIECE_BYTES
 from zonegw.blobs.checks import Copy
 from zonegw.config.limits import Limits
-from zonegw.data.data_response import send_data
 from zonegw.errors import Conflict, DataUnavailable, Forbidden, GatewayError, NotFound
 from zonegw.group import tokens
 from zonegw.group.control import JOINS_PATH

@@ -10,9 +10,9 @@ from contextlib import contextmanager
 import msgspec
 from aiohttp import web
 
-from raftreg import certificates
 from raftreg import errors as engine_errors
-from raftreg.certificates import Subject
+from raftreg.credentials import certificates
+from raftreg.credentials.certificates import Subject
 from raftreg.credentials.invitations import KEPT_MAX, Invitations
 from raftreg.offline.joining import Token
 from zonegw.errors import BadRequest, Conflict, NotFound, NotLeader

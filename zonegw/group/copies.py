@@ -13,11 +13,11 @@ from hashlib import blake2b
 
 import msgspec
 
-from raftreg.backoff import Backoff
 from raftreg.raft.clock import now
+from raftreg.service.backoff import Backoff
 from zonegw.api.data_transfer import PIECE_BYTES
 from zonegw.blobs.data import Data
-from zonegw.blobs.dedup.shelf import Place
+from zonegw.blobs.dedup.pack_store import Place
 from zonegw.blobs.keys import name_of
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.gateway import Config

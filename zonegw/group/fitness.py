@@ -16,8 +16,8 @@ from pathlib import Path
 import msgspec
 from aiohttp import web
 
-from raftreg.logs import STATE_CHANGE
 from raftreg.raft.clock import now
+from raftreg.service.logs import STATE_CHANGE
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
 from zonegw.errors import GatewayError, RegistryAway, RegistryRefused

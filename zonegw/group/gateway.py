@@ -13,13 +13,17 @@ from raftreg.listeners.connections import Connections
 from raftreg.listeners.metrics import ConnectionMetrics
 from raftreg.listeners.monitoring import probe_routes, serve_monitoring
 from zonegw.api.app import build_forwarded_images_app
+from zonegw.api.interzone import build_forwarded_interzone_app
 from zonegw.api.monitoring import metrics_response
 from zonegw.background import Background, Run
 from zonegw.blobs.steps import Result, Step
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.config.group import GroupRules
-from zonegw.core import Core
 from zonegw.errors import ConfigError, GatewayError, Unavailable
+from zonegw.gateway.listeners import Address, Listeners
+from zonegw.gateway.process import Machine, open_store
+from zonegw.gateway.role import Core
+from zonegw.gateway.status import DEGRADED
 from zonegw.group import routing, tokens
 from zonegw.group.app import TOKENS_PATH, PeerHandlers, build_group_app
 from zonegw.group.control import GroupHandlers
@@ -35,12 +39,8 @@ from zonegw.group.replica import Replica, engine_limits
 from zonegw.group.roles import Roles
 from zonegw.group.routing import Router, Surface
 from zonegw.group.status import GroupStatus, LeaderReports, checks_of_peer, gauges_of_witness
-from zonegw.interzone.app import build_forwarded_interzone_app
-from zonegw.listeners import Address, Listeners
-from zonegw.machine import Machine, open_store
 from zonegw.metrics import PeerMetrics
 from zonegw.operators.app import build_operators_app
-from zonegw.status import DEGRADED
 from zonegw.sync.uplink import Uplink
 
 logger = logging.getLogger(__name__)

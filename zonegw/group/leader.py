@@ -11,8 +11,8 @@ from aiohttp import web
 from raftreg.raft.clock import now
 from zonegw import errors
 from zonegw.blobs.steps import Result, Step
-from zonegw.core import Core
 from zonegw.errors import BadRequest, GatewayError, LeaseLost, OutcomeUnknown, Unavailable, UnknownStep
+from zonegw.gateway.role import Core
 from zonegw.group.roles import Roles
 from zonegw.group.routing import Router, misdirected
 from zonegw.group.store import leadership_lost

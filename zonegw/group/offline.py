@@ -15,9 +15,8 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from raftreg import certificates
-from raftreg.causes import cause_of
-from raftreg.certificates import Subject
+from raftreg.credentials import certificates
+from raftreg.credentials.certificates import Subject
 from raftreg.credentials.invitations import HEADER_CLAIM, claim_of
 from raftreg.offline.init import InitError, answering
 from raftreg.offline.joining import Token
@@ -25,7 +24,8 @@ from raftreg.raft import membership
 from raftreg.raft.engine import payload_of, regular_entry
 from raftreg.raft.journal import Journal
 from raftreg.raft.membership import Member, Members, Membership
-from raftreg.settings import split_address
+from raftreg.service.causes import cause_of
+from raftreg.service.settings import split_address
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import has_store, new_store
 from raftreg.storage.records import LogEntry
@@ -37,11 +37,11 @@ from zonegw.database.id_pool import POOL_ROW
 from zonegw.database.local_store import InUse, LocalStore
 from zonegw.database.store import TABLES, Txn
 from zonegw.errors import ConfigError
+from zonegw.gateway.process import GROUP_ROW, open_store
 from zonegw.group import state
 from zonegw.group.control import JOINS_PATH, Invitation
 from zonegw.group.directory import AUTHORITY_KEY, PeerDirectory, PeerRecord, replica_directory
 from zonegw.group.replica import PROGRAM, engine_limits
-from zonegw.machine import GROUP_ROW, open_store
 
 _FOUNDING_ROW = b"group.founding"
 # A log begins at index 1. The founder's begins later, so that a new peer gets the first rows as a snapshot.

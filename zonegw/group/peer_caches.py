@@ -17,12 +17,12 @@ import msgspec
 from aiohttp import web
 
 from raftreg.listeners.request_log import note
-from zonegw.cache.data_cache import DataCache
-from zonegw.cache.expected import Expected, is_plain_key
-from zonegw.cache.fetch import FETCHES_MAX, Progress, Stream
-from zonegw.cache.incoming import Fetch
+from zonegw.api.file_response import send_file, send_stream
+from zonegw.blobs.cache.data_cache import DataCache
+from zonegw.blobs.cache.fetch import FETCHES_MAX, Progress, Stream
+from zonegw.blobs.cache.incoming import Fetch
+from zonegw.blobs.remote.expected import Expected, is_plain_key
 from zonegw.config.limits import Limits
-from zonegw.data.file_response import send_file, send_stream
 from zonegw.errors import BadRequest, NotFound
 from zonegw.fair_queue import PROJECT, FairQueue
 from zonegw.group.peers import PeerAway, Peers

@@ -20,15 +20,15 @@ from aiohttp.connector import Connection
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
-from raftreg.causes import cause_of
 from raftreg.listeners import request_log
 from raftreg.protocol.http_once import send_once
 from raftreg.raft.clock import now
+from raftreg.service.causes import cause_of
+from zonegw.api.file_response import PIECE_BYTES
 from zonegw.config.limits import Limits
-from zonegw.data.file_response import PIECE_BYTES
 from zonegw.errors import GatewaysAway, NotFound
 from zonegw.group.replica import Replica
-from zonegw.remote_answers import whole_body
+from zonegw.http_client.answers import whole_body
 
 SETTINGS_PATH = "/settings"
 # Among the settings of a release that keeps uploads where they arrive (`zonegw.group.leader`).

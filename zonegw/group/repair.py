@@ -12,15 +12,15 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from itertools import islice, product
 
-from raftreg.backoff import Backoff
 from raftreg.raft.clock import now
+from raftreg.service.backoff import Backoff
 from zonegw.blobs.checks import verified
 from zonegw.blobs.dedup.layout import id_of
 from zonegw.blobs.dedup.manifest import Manifest
-from zonegw.blobs.dedup.shelf import Copy, Shelf
+from zonegw.blobs.dedup.pack_store import Copy, PackStore
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.ledger.garbage import COPIES_TABLE, Garbage, copy_of
-from zonegw.cache.bandwidth import Bandwidth
+from zonegw.blobs.remote.bandwidth import Bandwidth
 from zonegw.config.group import GroupRules
 from zonegw.database import adoption
 from zonegw.database.catalogue import Catalogue
@@ -175,7 +175,7 @@ class Repair:
                         problems[:] = [str(error)]
                 for place, (key, sha512) in enumerate(wanted.items()):
                     file = _File(name, key, sha512, {gateway: found[place] for gateway, found in sizes.items()})
-                    # One that no gateway has is in another store, or lost (`zonegw.data.lost_data`).
+                    # One that no gateway has is in another store, or lost (`zonegw.copies.lost_data`).
                     there = sum(size is not None for size in file.sizes.values())
                     if there and len(file.holders) < max(there, self._stores.copies) and not _is_gone(store, key):
                         yield file
@@ -185,14 +185,14 @@ class Repair:
         away. Raises DataUnavailable."""
         others = [name for name in (self._peers.name, *self._peers.linked()) if name != gateway]
         chunked = filter(self._stores.may_have_manifests, self._stores.replicated) if others else ()
-        shelves = [Shelf.at(*self._stores.places(name, without=gateway)) for name in chunked]
+        pack_stores = [PackStore.at(*self._stores.places(name, without=gateway)) for name in chunked]
         async for wanted in self._wanted(store):
             elsewhere: set[str] = set()
             for name, other in product(self._stores.replicated, others):
                 sizes = await self._stores.sizes_at(other, name, list(wanted))
                 elsewhere.update(key for key, size in zip(wanted, sizes, strict=True) if size is not None)
             for key in wanted.keys() - elsewhere:
-                if self._is_in_files(store, key) and not await _is_on(shelves, key):
+                if self._is_in_files(store, key) and not await _is_on(pack_stores, key):
                     return True
         return False
 
@@ -267,7 +267,7 @@ class Repair:
 
     async def _check_container(self, source: str, file: _File) -> None:
         if not await Copy(AtGateway(self._stores, self._peers, source, file.store), file.key, file.size).is_intact():
-            self._stores.shelves[file.store].suspect(id_of(file.key))
+            self._stores.pack_stores[file.store].suspect(id_of(file.key))
             raise DataUnavailable(f"the copy of {file.key} at {source} is damaged")
 
     async def _checked(self, source: str, file: _File) -> AsyncIterator[bytes]:
@@ -294,9 +294,9 @@ class Repair:
                     after = gateway.encode() + b"\x01"  # its other copies wait too
 
 
-async def _is_on(shelves: list[Shelf], key: str) -> bool:
+async def _is_on(pack_stores: list[PackStore], key: str) -> bool:
     """Whether one of them has a manifest of the data, and its packs."""
-    found = [await Manifest.open(shelf, key) for shelf in shelves]
+    found = [await Manifest.open(pack_store, key) for pack_store in pack_stores]
     return any([await manifest.has_packs() for manifest in found if manifest is not None])
 
 

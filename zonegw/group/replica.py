@@ -19,12 +19,12 @@ from raftreg.credentials.holder import Holder
 from raftreg.links.frames import FeatureLevels
 from raftreg.links.voters import PeerLinks
 from raftreg.listeners.connections import Connections
-from raftreg.logs import STATE_CHANGE
 from raftreg.peer.host import Endpoint, Host, Runtime, StateMachine
 from raftreg.peer.voter_changes import VoterChanges
-from raftreg.process_end import end_process
 from raftreg.raft.clock import now
 from raftreg.raft.snapshots import Fatal
+from raftreg.service.logs import STATE_CHANGE
+from raftreg.service.process_end import end_process
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import has_store
 from raftreg.storage.program import Program

@@ -15,18 +15,18 @@ from typing import TypeVar
 from uuid import UUID, uuid4
 
 from raftreg import errors as engine_errors
-from raftreg.logs import STATE_CHANGE
+from raftreg.service.logs import STATE_CHANGE
 from zonegw.background import Run
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
-from zonegw.core import Core
 from zonegw.database import store_identity
 from zonegw.database.store import TABLES
 from zonegw.errors import BadRequest, Conflict, GatewayError, NotLeader, OutcomeUnknown
+from zonegw.gateway.process import Machine, wall_clock_us
+from zonegw.gateway.role import Core
 from zonegw.group import state
 from zonegw.group.replica import Replica, translated
 from zonegw.group.store import ReplicatedStore, leadership_lost
-from zonegw.machine import Machine, wall_clock_us
 from zonegw.sync.uplink import Uplink
 
 logger = logging.getLogger(__name__)

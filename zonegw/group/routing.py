@@ -26,20 +26,20 @@ from zonegw.api import data_transfer
 from zonegw.api.admission import REVISION
 from zonegw.api.context import BASE_URL, IDENTITY, LEADER_CURSOR, WAIT_S, Links, whole_body
 from zonegw.api.data_transfer import received
+from zonegw.api.interzone import CALLER
 from zonegw.api.refusals import message_in
 from zonegw.blobs.steps import Body, declared_body
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
-from zonegw.core import Core
 from zonegw.data.completeness import is_snapshot
 from zonegw.errors import BadRequest, Forbidden, NoQuorum, NotFound, NotLeader, OutcomeUnknown
 from zonegw.fair_queue import PROJECT, FairQueue
+from zonegw.gateway.listeners import Routes
+from zonegw.gateway.role import Core
 from zonegw.group.peers import Answer, PeerAway, Peers
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
 from zonegw.group.stale_reads import StaleReads
-from zonegw.interzone.app import CALLER
-from zonegw.listeners import Routes
 from zonegw.patience import patiently
 
 T = TypeVar("T")

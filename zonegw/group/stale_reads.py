@@ -11,8 +11,8 @@ from aiohttp import web
 
 from zonegw.api.context import IS_STALE, identity
 from zonegw.config.gateway import Config
-from zonegw.core import Core
 from zonegw.errors import Forbidden, NoQuorum, NotFound
+from zonegw.gateway.role import Core
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
 

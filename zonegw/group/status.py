@@ -7,17 +7,17 @@ from typing import Any
 
 import orjson
 
-from raftreg.age_clock import age_now
 from raftreg.listeners.monitoring import Check, failing_if
 from raftreg.peer.readiness import votes
+from raftreg.service.age_clock import age_now
 from zonegw.config.gateway import Config
 from zonegw.database.zone_end import RETIRED
 from zonegw.errors import Unavailable
+from zonegw.gateway.status import DEGRADED, readiness, refused_by
 from zonegw.group.peers import PeerAway, Peers
 from zonegw.group.repair import Repair
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
-from zonegw.status import DEGRADED, readiness, refused_by
 
 STATUS_PATH = "/status"
 _ASK_EVERY_S = 0.5

@@ -14,16 +14,16 @@ from typing import Annotated, TypeVar
 import aiohttp
 import msgspec
 
-from raftreg.backoff import Backoff
-from raftreg.causes import cause_of
-from zonegw import keystone_login
+from raftreg.service.backoff import Backoff
+from raftreg.service.causes import cause_of
 from zonegw.config.keystone import KeystoneAuth
 from zonegw.errors import DataUnavailable, Forbidden, Unavailable
 from zonegw.fair_queue import FairQueue
+from zonegw.http_client import keystone_login
+from zonegw.http_client.answers import TooLong, whole_body
+from zonegw.http_client.outside import refused_certificate, trusting
 from zonegw.identity.static_tokens import NAME_CHARS_MAX, ROLES_MAX
-from zonegw.outside import refused_certificate, trusting
 from zonegw.records import AccessRule, SeenToken
-from zonegw.remote_answers import TooLong, whole_body
 from zonegw.stores.secret import secret
 
 logger = logging.getLogger(__name__)

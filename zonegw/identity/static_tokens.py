@@ -19,9 +19,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from raftreg import mistakes, typed_files
-from raftreg.causes import cause_of
-from raftreg.mistakes import warn
+from raftreg.service import mistakes, typed_files
+from raftreg.service.causes import cause_of
+from raftreg.service.mistakes import warn
 from zonegw.access.identity import Identity, Scope
 from zonegw.errors import ConfigError
 

@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from raftreg.mistakes import advice
+from raftreg.service.mistakes import advice
 from zonegw.access.project_map import UNMAPPED, ProjectMap
 from zonegw.config.quotas import NAMES, UNBOUNDED, QuotaRules
 from zonegw.database.store import Store

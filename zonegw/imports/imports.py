@@ -91,7 +91,7 @@ class Imports:
     async def start(self, request: Request, uuid: str, wanted: Wanted, *, within_write: bool = False) -> None:
         """Acknowledge an import, which then runs in the background; `within_write`: as part of a write at the leader.
         Raises Glance's errors, and DataUnavailable if none of the stores can be reached now."""
-        step = StartImport(str(uuid4()), self._ingest.holder.name, request, uuid.lower(), wanted)
+        step = StartImport(str(uuid4()), self._ingest.transfers.name, request, uuid.lower(), wanted)
         await (self._start(step) if within_write else self._ingest.ask(step))
 
     async def _start(self, step: StartImport) -> None:

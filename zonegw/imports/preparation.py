@@ -19,7 +19,7 @@ from zonegw.data.inspection import PACKED, SECTOR_BYTES, Inspection, check_unpac
 from zonegw.errors import BadRequest, BodyTooLarge, DataUnavailable, Unavailable
 from zonegw.imports.meter import Meter
 from zonegw.imports.worker import UNPACKERS
-from zonegw.imports.workspace import Ended, Workshop, Workspace
+from zonegw.imports.workspace import Ended, ImportEnvironment, Workspace
 
 # The disk formats that are converted, with QEMU's names. An ISO is no disk, and ploop has no inspector.
 DRIVERS = {"raw": "raw", "qcow2": "qcow2", "vmdk": "vmdk", "vdi": "vdi", "vhd": "vpc", "vhdx": "vhdx"}
@@ -41,7 +41,9 @@ class Prepared:
 class Preparation:
     """The steps of one import. `quota` is what its project may still store. Changed data last until `close`."""
 
-    def __init__(self, shop: Workshop, quota: Allowance | None, meter: Meter, sha512: str, staged: Data) -> None:
+    def __init__(
+        self, shop: ImportEnvironment, quota: Allowance | None, meter: Meter, sha512: str, staged: Data
+    ) -> None:
         self._shop, self._rules, self._meter = shop, shop.rules, meter
         self._space = Workspace(shop, _largest(shop, quota), meter)
         self._staged = self._data = staged
@@ -158,7 +160,7 @@ class Preparation:
         return BadRequest(f"The data {what}: {complaint.rstrip('.')}. Try `{command}` on the file; nothing was kept")
 
 
-def _largest(shop: Workshop, quota: Allowance | None) -> Allowance:
+def _largest(shop: ImportEnvironment, quota: Allowance | None) -> Allowance:
     size, key = min(
         (shop.rules.result_max_bytes, "import.result_max_bytes"),
         (shop.limits.image_max_bytes, "limits.image_max_bytes"),

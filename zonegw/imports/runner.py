@@ -12,15 +12,18 @@ from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from typing import cast
 
-from raftreg.backoff import Backoff
 from raftreg.listeners.request_log import CURRENT_ID
-from raftreg.logs import Outcome, request_ended
+from raftreg.service.backoff import Backoff
+from raftreg.service.logs import Outcome, request_ended
 from zonegw.blobs.data import Data
 from zonegw.blobs.ingest import Ingest
 from zonegw.blobs.reader import Reader
+from zonegw.blobs.remote.client import OrderFailed
 from zonegw.config.imports import COPY_IMAGE, WEB_DOWNLOAD
 from zonegw.config.limits import Limits
 from zonegw.config.quotas import SIZE
+from zonegw.copies.copier import Copier
+from zonegw.copies.steps import check_copy
 from zonegw.data.image_data import ImageData
 from zonegw.data.store_names import named, store_name
 from zonegw.database.store import Store
@@ -40,10 +43,7 @@ from zonegw.imports import job_steps as steps
 from zonegw.imports.meter import Meter
 from zonegw.imports.preparation import Preparation
 from zonegw.imports.web_download import WebDownload
-from zonegw.imports.workspace import Workshop
-from zonegw.interzone.client import OrderFailed
-from zonegw.interzone.copier import Copier
-from zonegw.interzone.copy_steps import check_copy
+from zonegw.imports.workspace import ImportEnvironment
 from zonegw.records import Image
 
 logger = logging.getLogger(__name__)
@@ -65,16 +65,18 @@ class Runner:
     web: WebDownload
     limits: Limits
     copier: Copier
-    workshop: Workshop
+    environment: ImportEnvironment
 
     async def run(self) -> None:
         """Start each job that is given to this process; never returns. The jobs outlive this task."""
-        holder = self.ingest.holder
+        transfers = self.ingest.transfers
         while True:
             self.jobs.changed.clear()
             for job in self.jobs.committed():
-                if job.holder == holder.name and not (job.done or job.id in holder.imports or holder.is_stopping):
-                    holder.imports[job.id] = asyncio.create_task(self.store.writer(self._run, job))
+                if job.holder == transfers.name and not (
+                    job.done or job.id in transfers.imports or transfers.is_stopping
+                ):
+                    transfers.imports[job.id] = asyncio.create_task(self.store.writer(self._run, job))
             with suppress(TimeoutError):
                 async with asyncio.timeout(self.limits.retry_delay_max_s):
                     await self.jobs.changed.wait()
@@ -85,7 +87,7 @@ class Runner:
         except Exception:
             logger.exception("import %s of image %s was interrupted, and begins again", job.id, job.uuid)
         finally:
-            del self.ingest.holder.imports[job.id]
+            del self.ingest.transfers.imports[job.id]
 
 
 class Import:
@@ -112,7 +114,7 @@ class Import:
 
     def _turn(self) -> steps.Turn:
         self._number = max(self._number, self.job.steps) + 1
-        return steps.Turn(self.job.id, self._ingest.holder.name, self._number)
+        return steps.Turn(self.job.id, self._ingest.transfers.name, self._number)
 
     async def _report(self, step: steps.JobStep) -> None:
         self._progress = await self._ingest.ask(step)
@@ -120,8 +122,8 @@ class Import:
     async def run(self) -> None:
         """Carry the job out and record its result, unless it passes to another gateway."""
         CURRENT_ID.set(self.job.request_id)
-        holder = self._ingest.holder
-        places = holder.copy_places if self.job.method == COPY_IMAGE else holder.import_places
+        transfers = self._ingest.transfers
+        places = transfers.copy_places if self.job.method == COPY_IMAGE else transfers.import_places
         try:
             async with places.place(self.job.project):
                 with suppress(LeaseLost, ZoneRetired):
@@ -161,7 +163,7 @@ class Import:
             await asyncio.sleep(PROGRESS_S)
             if (progress := str(self._meter)) != shown:
                 with suppress(GatewayError):
-                    await self._ingest.ask(steps.ImportAdvances(self.job.id, self._ingest.holder.name, progress))
+                    await self._ingest.ask(steps.ImportAdvances(self.job.id, self._ingest.transfers.name, progress))
                     shown = progress
 
     async def _finish(self, problem: str) -> None:
@@ -250,7 +252,7 @@ class Import:
         quota = runner.images.quotas.allowance(runner.store.committed(), self._image["owner"], SIZE)
         if self._preparation is not None:
             self._preparation.close()
-        self._preparation = Preparation(runner.workshop, quota, self._meter, staged["sha512"], data)
+        self._preparation = Preparation(runner.environment, quota, self._meter, staged["sha512"], data)
         formats = self._image["disk_format"], self._image["container_format"]
         prepared = await self._preparation.run(formats, may_change=job.method in steps.WITH_STEPS)
         await self._report(steps.ImportInspected(self._turn(), prepared.formats, prepared.virtual_size))
@@ -259,7 +261,7 @@ class Import:
     async def _place(self, store: str) -> None:
         """Write the data to one store."""
         staged = self._progress.staged
-        is_final = staged and self._changed is None and not self._ingest.holder.own.deduplicates(staged["store"])
+        is_final = staged and self._changed is None and not self._ingest.transfers.own.deduplicates(staged["store"])
         if staged is not None and is_final and store == store_name(staged):
             await self._report(steps.ImportPlaced(self._turn(), store, staged))
             return
@@ -291,7 +293,7 @@ class Import:
     async def _copy(self, store: str) -> bool:
         """Leave a store of this zone to the copier. False if the image must get it together with other stores or not at
         all, or if the leader has an earlier release."""
-        runner, job, own = self._runner, self.job, self._ingest.holder.own
+        runner, job, own = self._runner, self.job, self._ingest.transfers.own
         name = next((name for name in own.offered if named(own.zone, name) == store), None)
         if name is None or (job.must_succeed and len(job.stores) + len(job.placed) > 1):
             return False

@@ -31,7 +31,7 @@ from raftreg.listeners.pace import incoming
 from zonegw.config.imports import WebRules
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, BodyTooLarge, DataUnavailable
-from zonegw.outside import proxy_for, trusting
+from zonegw.http_client.outside import proxy_for, trusting
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 DEFAULT_PORTS = {"http": 80, "https": 443}

@@ -36,7 +36,7 @@ _NO_ROOM = "the gateway has no room to unpack or convert the data (import.work_d
 
 
 @dataclass(frozen=True, slots=True)
-class Workshop:
+class ImportEnvironment:
     """What the steps of all imports share. `make_room(directory, size)` frees space on that disk, if it can."""
 
     rules: ImportRules
@@ -62,7 +62,7 @@ class Ended:
 class Workspace:
     """No file grows beyond `largest`. Files go by the paths under which a child opens them. Methods raise OSError."""
 
-    def __init__(self, shop: Workshop, largest: Allowance, meter: Meter) -> None:
+    def __init__(self, shop: ImportEnvironment, largest: Allowance, meter: Meter) -> None:
         self._shop, self.largest, self.meter = shop, largest, meter
         self._files: dict[str, IO[bytes]] = {}
 

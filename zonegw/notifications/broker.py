@@ -16,13 +16,13 @@ from uuid import UUID, uuid5
 import orjson
 from yarl import URL
 
-from raftreg.causes import cause_of
-from raftreg.settings import split_address
-from raftreg.typed_files import decoded
+from raftreg.service.causes import cause_of
+from raftreg.service.settings import split_address
+from raftreg.service.typed_files import decoded
 from zonegw.config.notifications import NotificationRules
 from zonegw.errors import ConfigError
+from zonegw.http_client.outside import trusting
 from zonegw.notifications.outbox import Event
-from zonegw.outside import trusting
 
 if TYPE_CHECKING:
     from aiormq.abc import AbstractChannel, AbstractConnection

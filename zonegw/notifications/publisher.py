@@ -6,7 +6,7 @@ from contextlib import suppress
 from itertools import count, islice
 from typing import Any
 
-from raftreg.backoff import Backoff
+from raftreg.service.backoff import Backoff
 from zonegw.config.notifications import NotificationRules
 from zonegw.database.quarantine import is_fatal
 from zonegw.database.store import Store

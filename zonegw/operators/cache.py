@@ -5,9 +5,9 @@ from uuid import UUID
 
 from aiohttp import web
 
-from zonegw.cache.cached_images import OPERATOR, CachedImages
-from zonegw.cache.data_cache import DataCache
-from zonegw.cache.management import CacheManagement
+from zonegw.blobs.cache.cached_images import OPERATOR, CachedImages
+from zonegw.blobs.cache.data_cache import DataCache
+from zonegw.copies.cache_management import CacheManagement
 from zonegw.errors import NotFound
 from zonegw.images.images import Images
 from zonegw.operators.app import json_response

@@ -4,7 +4,7 @@ from dataclasses import asdict
 
 from aiohttp import web
 
-from zonegw.data.conversion import Conversion
+from zonegw.copies.conversion import Conversion
 from zonegw.errors import NotFound
 from zonegw.operators.app import json_object, json_response
 

@@ -5,9 +5,9 @@ from typing import Any
 from aiohttp import web
 
 from zonegw.blobs.audit import Audit, Orphan
-from zonegw.blobs.held import Held, HeldData
 from zonegw.blobs.ledger.trash import Trash
 from zonegw.blobs.scrub import Scrub
+from zonegw.blobs.unconfirmed_deletes import Held, UnconfirmedDeletes
 from zonegw.data.undelete import Undelete
 from zonegw.errors import BadRequest, NotFound
 from zonegw.images.images import Images
@@ -19,7 +19,7 @@ class DataHandlers:
     """Handlers of /data."""
 
     def __init__(
-        self, images: Images, orphans: Audit, trash: Trash, undelete: Undelete, held: HeldData, scrub: Scrub
+        self, images: Images, orphans: Audit, trash: Trash, undelete: Undelete, held: UnconfirmedDeletes, scrub: Scrub
     ) -> None:
         self._images = images
         self._orphans = orphans

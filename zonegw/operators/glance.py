@@ -9,6 +9,7 @@ from uuid import UUID
 import msgspec
 from aiohttp import web
 
+from zonegw.api.data_response import send_data
 from zonegw.api.schema import present, timestamp
 from zonegw.blobs import keys
 from zonegw.blobs.ledger import owners
@@ -16,7 +17,6 @@ from zonegw.blobs.reader import Reader
 from zonegw.blobs.steps import Body, in_steps
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.gateway import Config
-from zonegw.data.data_response import send_data
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store
 from zonegw.database.write_queue import WriteQueue

@@ -7,11 +7,11 @@ from uuid import UUID
 
 from aiohttp import web
 
+from zonegw.api.data_response import send_data
 from zonegw.blobs.keys import is_valid
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
-from zonegw.data.data_response import send_data
 from zonegw.database import zone_end
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.store import Store, Txn

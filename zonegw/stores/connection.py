@@ -16,8 +16,8 @@ from yarl import URL
 
 from zonegw.config.limits import Limits
 from zonegw.errors import DataUnavailable, GatewayError, NotFound, StorageFull
-from zonegw.outside import refused_certificate
-from zonegw.remote_answers import TooLong, whole_body
+from zonegw.http_client.answers import TooLong, whole_body
+from zonegw.http_client.outside import refused_certificate
 from zonegw.stores.resuming import resumed
 from zonegw.stores.retries import TRANSIENT, Retries, Temporary, Unanswered
 from zonegw.stores.sending import Body

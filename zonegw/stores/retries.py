@@ -6,7 +6,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from raftreg.backoff import Backoff
+from raftreg.service.backoff import Backoff
 from zonegw.config.limits import Limits
 from zonegw.errors import DataUnavailable
 

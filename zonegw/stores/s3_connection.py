@@ -17,7 +17,7 @@ from yarl import URL
 
 from zonegw.config.limits import Limits
 from zonegw.config.stores import S3Config
-from zonegw.outside import proxy_for, trusting
+from zonegw.http_client.outside import proxy_for, trusting
 from zonegw.stores.connection import Connection, Request
 from zonegw.stores.secret import secret
 

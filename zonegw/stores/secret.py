@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from raftreg.typed_files import decoded
+from raftreg.service.typed_files import decoded
 from zonegw.errors import ConfigError, DataUnavailable
 
 

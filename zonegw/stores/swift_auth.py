@@ -10,9 +10,9 @@ from typing import Any, Protocol
 
 import aiohttp
 
-from zonegw import keystone_login
 from zonegw.config.stores import SwiftConfig
 from zonegw.errors import DataUnavailable
+from zonegw.http_client import keystone_login
 from zonegw.stores.retries import TRANSIENT, Temporary
 from zonegw.stores.secret import secret
 

@@ -13,7 +13,7 @@ from yarl import URL
 
 from zonegw.config.limits import Limits
 from zonegw.config.stores import SwiftConfig
-from zonegw.outside import trusting
+from zonegw.http_client.outside import trusting
 from zonegw.stores.connection import FINE, FULL, Connection, Request
 from zonegw.stores.retries import TRANSIENT
 from zonegw.stores.sending import Body

@@ -14,8 +14,8 @@ from contextlib import nullcontext, suppress
 from itertools import takewhile, zip_longest
 from typing import NoReturn, Protocol, cast
 
-from raftreg.backoff import Backoff
-from raftreg.logs import request_ended
+from raftreg.service.backoff import Backoff
+from raftreg.service.logs import request_ended
 from zonegw import errors
 from zonegw.config.limits import Limits
 from zonegw.database import overlay

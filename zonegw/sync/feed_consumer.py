@@ -14,8 +14,8 @@ from functools import partial
 from itertools import count
 from typing import Protocol
 
-from raftreg.age_clock import age_now
-from raftreg.backoff import Backoff
+from raftreg.service.age_clock import age_now
+from raftreg.service.backoff import Backoff
 from zonegw.config.limits import Limits
 from zonegw.config.tenants import Tenants
 from zonegw.database import metadefs

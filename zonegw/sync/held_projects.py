@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
 
-from raftreg.backoff import Backoff
+from raftreg.service.backoff import Backoff
 from raftreg.state.commands import MEMBER_CHARS_MAX
 from zonegw.blobs.steps import Ask, Result, Step
 from zonegw.database import learnt

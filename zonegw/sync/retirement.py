@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Protocol
 
-from raftreg.logs import STATE_CHANGE
+from raftreg.service.logs import STATE_CHANGE
 from zonegw.background import Run
 from zonegw.config.limits import Limits
 from zonegw.database import zone_end

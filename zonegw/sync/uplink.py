@@ -16,14 +16,14 @@ from typing import Any, cast
 import msgspec
 
 from raftreg import errors
-from raftreg.age_clock import age_now
 from raftreg.client.client import Client, FeedFilter
 from raftreg.client.relays import Directory
 from raftreg.credentials.holder import Holder
 from raftreg.credentials.revocations import Revocation
-from raftreg.logs import STATE_CHANGE
 from raftreg.protocol import cloud_size, wire
 from raftreg.protocol.zone_report import BYTES_MAX, ERRORS_CHARS_MAX, FIGURE_MAX, ZoneReport
+from raftreg.service.age_clock import age_now
+from raftreg.service.logs import STATE_CHANGE
 from zonegw.config.gateway import Config
 from zonegw.errors import AnswerUnreadable, FeedGone, RegistryAway, RegistryFull, RegistryRefused
 from zonegw.records import (

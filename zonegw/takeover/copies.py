@@ -58,7 +58,7 @@ class GlanceCopies:
         return placed
 
     async def _begin(self, step: BeginGlanceCopy) -> Grant:
-        own, arrivals = self._ingest.holder.own, self._ledger.arrivals
+        own, arrivals = self._ingest.transfers.own, self._ledger.arrivals
         with self._store.transaction(grows=True) as txn:
             arrivals.take_back(txn, step.ticket)
             arrivals.begin(txn, step.ticket, (own.zone, own.default), {"uuid": step.uuid})

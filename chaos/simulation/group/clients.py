@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 from chaos.simulation.gateways import REQUEST, new_uuid
 from chaos.simulation.group.history import History, Kind, Known, Shown, Write
 from chaos.simulation.group.peers import GroupPeer
-from zonegw.core import Core
 from zonegw.errors import GatewayError, NoQuorum, NotFound, Unavailable
+from zonegw.gateway.role import Core
 from zonegw.images.images import Changes
 
 if TYPE_CHECKING:

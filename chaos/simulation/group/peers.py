@@ -39,14 +39,14 @@ from zonegw.blobs.steps import Result, Step
 from zonegw.config.gateway import Auth, Config
 from zonegw.config.group import GroupRules, GroupTiming
 from zonegw.config.inspection import InspectionRules
-from zonegw.core import Core
 from zonegw.database import store
 from zonegw.errors import ConfigError, NotLeader, OutcomeUnknown
+from zonegw.gateway.process import Machine, open_store
+from zonegw.gateway.role import Core
 from zonegw.group import leader, offline, state
 from zonegw.group.directory import PeerDirectory, PeerRecord, replica_directory
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
-from zonegw.machine import Machine, open_store
 from zonegw.sync import sessions, uplink
 from zonegw.sync.uplink import Uplink
 

@@ -32,7 +32,7 @@ from raftreg.raft import engine
 from raftreg.state import commands, machine, queries
 from raftreg.state.tables import FEATURE_LEVEL
 from raftreg.storage.view import View
-from zonegw.core import Core
+from zonegw.gateway.role import Core
 from zonegw.group import state
 
 # The peers of a group; W is a witness. One more machine is spare.
@@ -406,7 +406,7 @@ class GroupSchedule:
             return False
         rows = core.store.committed()
         if rows.count("uploads") or any(
-            peer.roles.current.core.ingest.holder.arrivals for peer in members if peer.roles
+            peer.roles.current.core.ingest.transfers.arrivals for peer in members if peer.roles
         ):
             return False
         is_sent = core.queue.depth(rows) == core.queue.depth(core.store.read()) == 0

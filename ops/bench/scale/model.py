@@ -6,8 +6,8 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from raftreg.capacity.defaults import DISK_PARTS
 from raftreg.config import Limits, Timing
+from raftreg.service.capacity.defaults import DISK_PARTS
 from zonegw.config.limits import Limits as GatewayLimits
 
 RATE = 12.0

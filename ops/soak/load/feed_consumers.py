@@ -21,8 +21,8 @@ from urllib.parse import urlsplit
 import uvloop
 
 from ops.measure.latencies import quantiles_ms
-from raftreg import certificates
 from raftreg.config import TlsFiles
+from raftreg.credentials import certificates
 from raftreg.protocol import wire
 
 _CONNECT_AT_ONCE = 16

@@ -18,7 +18,7 @@ import aiohttp
 from chaos.cluster.cluster import Cluster
 from ops.measure.connections import expect
 from ops.measure.driver import Answers, drive, progress
-from raftreg import certificates
+from raftreg.credentials import certificates
 from raftreg.protocol import wire
 from raftreg.protocol.http_once import send_once
 

@@ -24,9 +24,9 @@ from typing import Any, TypeVar
 import uvloop
 
 from ops.soak.images import image
-from raftreg import certificates
-from raftreg.backoff import Backoff
+from raftreg.credentials import certificates
 from raftreg.protocol import wire
+from raftreg.service.backoff import Backoff
 from zonegw.config import gateway as config
 from zonegw.errors import RegistryAway
 from zonegw.records import Handshake, Position, SessionOperation

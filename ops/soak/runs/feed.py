@@ -25,9 +25,9 @@ from ops.soak import peers
 from ops.soak.images import ZONES, client, load
 from ops.soak.load.steady_writes import Writes
 from ops.soak.outcome import Outcome
-from raftreg import certificates
 from raftreg.client.client import Client
 from raftreg.config import Limits
+from raftreg.credentials import certificates
 from raftreg.protocol import wire
 from raftreg.protocol.http_once import send_once
 

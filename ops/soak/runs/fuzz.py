@@ -30,9 +30,9 @@ from chaos.fuzz.openapi_requests import Requests
 from chaos.workloads.images_api import ImagesApi
 from ops.soak.outcome import Outcome
 from ops.soak.peers import running
-from raftreg.certificates import Subject, api_client_context, client_context, issue, load_authority
 from raftreg.client.client import Client
 from raftreg.config import TlsFiles
+from raftreg.credentials.certificates import Subject, api_client_context, client_context, issue, load_authority
 from raftreg.links.frames import PROTOCOL
 from raftreg.storage.identity import read_identity
 from zonegw.identity import static_tokens as auth

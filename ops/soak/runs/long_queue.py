@@ -25,10 +25,10 @@ from ops.soak.watch import memory_of
 from zonegw.access.identity import Identity
 from zonegw.config.gateway import Auth, Config
 from zonegw.config.limits import Limits
-from zonegw.core import Core
+from zonegw.gateway.process import Machine, open_store
+from zonegw.gateway.role import Core
 from zonegw.identity.static_tokens import with_implied
 from zonegw.images.images import Images, Request
-from zonegw.machine import Machine, open_store
 from zonegw.records import Attributes
 from zonegw.sync.uplink import Uplink
 

@@ -17,7 +17,7 @@ from chaos.cluster.cluster import Cluster
 from ops.measure.latencies import spread_ms
 from ops.soak import peers
 from ops.soak.outcome import Outcome
-from raftreg import certificates
+from raftreg.credentials import certificates
 from raftreg.protocol import wire
 
 ROUNDS = 8

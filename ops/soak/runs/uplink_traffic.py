@@ -23,7 +23,7 @@ from chaos.workloads.images_api import OCTETS, ImagesApi
 from ops.measure.driver import drive
 from ops.soak import peers
 from ops.soak.outcome import Outcome
-from raftreg import certificates
+from raftreg.credentials import certificates
 
 READS = 10_000
 CLIENTS = 8

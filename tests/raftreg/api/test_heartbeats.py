@@ -13,10 +13,11 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from raftreg import certificates, errors
+from raftreg import errors
 from raftreg.api.heartbeats import MESSAGE_BYTES_MAX, Heartbeats
 from raftreg.client.client import Client
 from raftreg.config import Limits
+from raftreg.credentials import certificates
 from raftreg.credentials.revocations import Revocation
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.protocol import wire

@@ -36,8 +36,8 @@ from raftreg.api import (
     voters,
     zones,
 )
-from raftreg.certificates import load_authority
 from raftreg.console import page
+from raftreg.credentials.certificates import load_authority
 from raftreg.credentials.revocations import Revocation
 from raftreg.protocol import feed_filter, wire
 from raftreg.state import commands, definitions, image_rules, listing, tables

@@ -12,13 +12,14 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from raftreg import certificates, errors
+from raftreg import errors
 from raftreg.api import console, relay
 from raftreg.api.heartbeats import Heartbeats
 from raftreg.api.zones import Zones
 from raftreg.client import relays
 from raftreg.client.client import Client
 from raftreg.client.endpoints import Endpoints
+from raftreg.credentials import certificates
 from raftreg.credentials.revocations import Revocation
 from raftreg.peer.zone_table import ZoneTable
 from raftreg.protocol.feed_filter import FeedFilter

@@ -14,10 +14,11 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from raftreg import certificates, errors
-from raftreg.certificates import Subject
+from raftreg import errors
 from raftreg.cli.main import main
 from raftreg.client.client import Client
+from raftreg.credentials import certificates
+from raftreg.credentials.certificates import Subject
 from raftreg.credentials.revocations import Revocation
 from raftreg.offline import init
 from raftreg.protocol import wire

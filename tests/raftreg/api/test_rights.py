@@ -11,11 +11,12 @@ from typing import Any
 import aiohttp
 import pytest
 
-from raftreg import certificates, errors
+from raftreg import errors
 from raftreg.api import openapi, rights
-from raftreg.certificates import Subject
 from raftreg.client.client import Client
 from raftreg.config import Limits
+from raftreg.credentials import certificates
+from raftreg.credentials.certificates import Subject
 from raftreg.protocol import wire
 from raftreg.state.commands import OPS
 from tests.harness.registry import Http, Registry, registry, until

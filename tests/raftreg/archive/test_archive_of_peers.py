@@ -8,10 +8,11 @@ import time
 
 import pytest
 
-from raftreg import certificates, config, errors
+from raftreg import config, errors
 from raftreg.archive.directory import Directory
 from raftreg.backup import create as backup
 from raftreg.config import Limits
+from raftreg.credentials import certificates
 from raftreg.offline import init, recovery
 from raftreg.offline.check import check
 from raftreg.peer import archive_keeper, archiver

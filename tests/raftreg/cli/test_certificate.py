@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from raftreg import certificates, config
-from raftreg.certificates import Subject, certificate_pem
+from raftreg import config
 from raftreg.client.client import Client
 from raftreg.config import TlsFiles
+from raftreg.credentials import certificates
+from raftreg.credentials.certificates import Subject, certificate_pem
 from tests.harness.serving_peers import wait_until_ready
 from tests.raftreg.cli.test_main import peer_arguments, raftreg, serving
 from tests.raftreg.cli.test_observer import certificate

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from raftreg import mistakes
 from raftreg.cli.metadef import _read
+from raftreg.service import mistakes
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from raftreg import config
-from raftreg.certificates import Subject, subject_of
+from raftreg.credentials.certificates import Subject, subject_of
 from raftreg.storage.identity import read_identity
 from tests.harness.registry import free_ports
 from tests.harness.serving_peers import READY_S, wait_until_ready

@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from chaos.cluster.processes import wait_until
-from raftreg import certificates, config
+from raftreg import config
+from raftreg.credentials import certificates
 from raftreg.offline import joining
 from raftreg.offline.init import InitError
 from raftreg.offline.joining import Token

@@ -18,15 +18,15 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from raftreg import certificates, errors, lineage
-from raftreg.certificates import Authority, Subject
+from raftreg import errors
 from raftreg.config import TlsFiles
+from raftreg.credentials import certificates, lineage, renewal
 from raftreg.credentials import holder as holder_module
-from raftreg.credentials import renewal
+from raftreg.credentials.certificates import Authority, Subject
 from raftreg.credentials.holder import Holder, Loaded
 from raftreg.credentials.revocations import Revocation
 from tests.harness.gateway import until
-from tests.raftreg.test_certificates import greet, issue
+from tests.raftreg.credentials.test_certificates import greet, issue
 
 VOTER, GATEWAY = Subject("a", "peer"), Subject("fra-1", "gateway", "fra")
 ENDED = (ssl.SSLError, ConnectionError, asyncio.IncompleteReadError)

@@ -12,8 +12,9 @@ from typing import Any
 import msgpack
 import pytest
 
-from raftreg import certificates, errors
+from raftreg import errors
 from raftreg.config import Limits, TlsFiles
+from raftreg.credentials import certificates
 from raftreg.peer.peer import Peer
 from raftreg.raft.messages import encode_frame
 from raftreg.storage.errors import StoreError

@@ -12,9 +12,10 @@ from typing import Any
 import msgpack
 import pytest
 
-from raftreg import certificates, errors
-from raftreg.certificates import Authority, Subject
+from raftreg import errors
 from raftreg.config import Limits, PeerConfig, TlsFiles
+from raftreg.credentials import certificates
+from raftreg.credentials.certificates import Authority, Subject
 from raftreg.links.frames import PROTOCOL
 from raftreg.peer.peer import Peer
 from raftreg.raft.messages import encode_frame

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from raftreg import certificates
-from raftreg.certificates import Subject
+from raftreg.credentials import certificates
+from raftreg.credentials.certificates import Subject
 from raftreg.raft.membership import Member, Membership, encode
 from tests.raftreg.links.test_peers_over_tls import group, hello, say
 

@@ -8,11 +8,11 @@ from uuid import UUID
 from aiohttp import web
 from aiohttp.test_utils import TestServer as Server
 
-from raftreg.listener_limits import ListenerLimits
 from raftreg.listeners.admission import Admission
 from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.request_log import request_id
+from raftreg.service.listener_limits import ListenerLimits
 
 KINDS = {
     "plain": lambda response: None,

@@ -9,9 +9,9 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from raftreg.listener_limits import ListenerLimits
 from raftreg.listeners.answers import Answers, LongResponse
 from raftreg.listeners.connections import Connections
+from raftreg.service.listener_limits import ListenerLimits
 
 PIECE = 1 << 17
 

@@ -13,12 +13,12 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from raftreg import certificates
-from raftreg.certificates import Subject
 from raftreg.config import TlsFiles
-from raftreg.listener_limits import ListenerLimits
+from raftreg.credentials import certificates
+from raftreg.credentials.certificates import Subject
 from raftreg.listeners.connections import Connections, Listener
 from raftreg.listeners.turns import Turns
+from raftreg.service.listener_limits import ListenerLimits
 
 WAIT_S = 20.0
 HOST = "127.0.0.1"

@@ -9,12 +9,12 @@ import aiohttp
 import pytest
 import uvloop
 
-from raftreg.listener_limits import ListenerLimits
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.event_loop import Loop
+from raftreg.service.listener_limits import ListenerLimits
 from tests.harness.closing_server import FRAMINGS, closing_server, end_tls, framed
 from tests.harness.private_ca import certified
-from zonegw.outside import trusting
+from zonegw.http_client.outside import trusting
 
 DATA = random.Random(1).randbytes(1 << 20)
 

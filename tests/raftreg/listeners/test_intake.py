@@ -12,8 +12,8 @@ import pytest
 import uvloop
 from aiohttp import web
 
-from raftreg.listener_limits import ListenerLimits
 from raftreg.listeners.connections import Connections, Site
+from raftreg.service.listener_limits import ListenerLimits
 
 SMALLEST_CHUNKS = b"1\r\nx\r\n" * 40_000 + b"0\r\n\r\n"
 GET = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"

@@ -13,10 +13,10 @@ import pytest
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
-from raftreg.listener_limits import ListenerLimits
 from raftreg.listeners import malformed
 from raftreg.listeners.connections import Connections, Site
 from raftreg.listeners.intake import Intake, Parsing
+from raftreg.service.listener_limits import ListenerLimits
 from tests.harness.registry import free_ports
 
 LINES = (

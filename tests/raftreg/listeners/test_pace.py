@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftreg import certificates
+from raftreg.credentials import certificates
 from raftreg.listeners.pace import incoming, outgoing
 
 IDLE_S, RATE = 60.0, 1000

@@ -7,11 +7,11 @@ import socket
 import pytest
 from aiohttp import web
 
-from raftreg.listener_limits import ListenerLimits
 from raftreg.listeners import precedence
 from raftreg.listeners.connections import Connections, Site
 from raftreg.listeners.precedence import Precedence, give_way
 from raftreg.listeners.turns import Turns
+from raftreg.service.listener_limits import ListenerLimits
 from tests.harness.gateway import until
 
 

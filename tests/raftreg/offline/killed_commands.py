@@ -16,7 +16,7 @@ from typing import Any
 
 from raftreg.cli import main
 from raftreg.config import PeerConfig
-from raftreg.settings_text import sections_of
+from raftreg.service.settings_text import sections_of
 
 SHIM = ctypes.CDLL(None)
 

@@ -6,7 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from raftreg import certificates, errors
+from raftreg import errors
+from raftreg.credentials import certificates
 from raftreg.credentials.invitations import Invitations
 from raftreg.offline import joining
 from raftreg.offline.init import InitError

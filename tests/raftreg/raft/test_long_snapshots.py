@@ -12,7 +12,7 @@ from raftreg.config import Limits
 from raftreg.raft import snapshot_spool, transport
 from raftreg.raft.append_window import AppendWindow
 from raftreg.raft.snapshots import Snapshots
-from raftreg.settings import ConfigError
+from raftreg.service.settings import ConfigError
 from raftreg.storage.store import Store
 from tests.raftreg.raft.conftest import MakeCluster, with_and_without
 from tests.raftreg.raft.harness import (

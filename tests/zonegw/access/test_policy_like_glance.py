@@ -11,7 +11,7 @@ from oslo_config import cfg
 from oslo_context.context import RequestContext
 from oslo_policy import policy as oslo
 
-from raftreg import mistakes
+from raftreg.service import mistakes
 from tests.harness.gateway import running
 from tests.zonegw.identity.test_keystone_answers import EXPIRES, Keystone, serving, status
 from zonegw.access.identity import Identity, Scope, Service

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.harness.gateway import Zone, until
-from tests.zonegw.cache.test_cache import cached
+from tests.zonegw.blobs.test_cache import cached
 
 PUBLIC: dict[str, Any] = {"user": "root", "visibility": "public"}
 

@@ -10,7 +10,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from raftreg import logs
+from raftreg.service import logs
 from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, Zone, plain_tokens, running, until
 from tests.harness.group import group
 from tests.harness.registry import Registry

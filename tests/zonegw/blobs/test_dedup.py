@@ -227,7 +227,7 @@ async def test_a_backup_outlives_the_parent_that_the_leader_deletes_during_its_u
             yield day(2)[-10:]
 
         upload = asyncio.create_task(zone["b"].create_active(slowly(), instance_uuid="server"))
-        await until(lambda: zone.gateway("b").stores.shelves["default"].writers, "the upload")
+        await until(lambda: zone.gateway("b").stores.pack_stores["default"].writers, "the upload")
         before = core.upkeep.document()["dedup_stored_bytes"]
         for image in (parent, other):
             assert await zone["c"].status("DELETE", image["self"], user="root") == 204

@@ -15,7 +15,7 @@ from tests.harness.seeds import SEED
 from zonegw.blobs.dedup import chunks, layout, writer
 from zonegw.blobs.dedup.census import Census
 from zonegw.blobs.dedup.manifest import Manifest
-from zonegw.blobs.dedup.shelf import Shelf
+from zonegw.blobs.dedup.pack_store import PackStore
 from zonegw.blobs.dedup.sweep import Sweep
 from zonegw.blobs.ledger import manifests, owners
 from zonegw.config.limits import Limits
@@ -126,8 +126,8 @@ async def pieces(data, size=30_000, pause=0):
         yield data[at : at + size]
 
 
-async def read(shelf, key, start=0, end=None):
-    manifest = await Manifest.open(shelf, key)
+async def read(pack_store, key, start=0, end=None):
+    manifest = await Manifest.open(pack_store, key)
     if manifest is None:
         raise DataUnavailable("no manifest")
     return b"".join([piece async for piece in manifest.read(start, manifest.size if end is None else end, 50_000)])
@@ -141,10 +141,10 @@ class World:
         self.disks = [Disk(rng) for _ in range(rng.choice([1, 3]))]
         self.images, self.deleted, self.tasks, self.backup = {}, [], [], {}
         self.term, self.sweeping = Term(database), None
-        self.gateways = [self.shelf() for _ in range(2)]
+        self.gateways = [self.pack_store() for _ in range(2)]
         self.set_rows({})
 
-    def shelf(self, disks=None):
+    def pack_store(self, disks=None):
         async def write(name, body, size):
             data = b"".join([piece async for piece in body])
             for disk in self.rng.sample(self.disks, min(2, len(self.disks))):
@@ -153,7 +153,7 @@ class World:
                 await disk.change(name, data)
 
         order = disks or self.rng.sample(self.disks, len(self.disks))
-        return Shelf(lambda: order, write)
+        return PackStore(lambda: order, write)
 
     def start(self, work):
         self.tasks.append(asyncio.create_task(work))
@@ -263,7 +263,7 @@ class World:
         for disk in self.disks:
             for undo in disk.unsynced:
                 disk.set(*undo)
-        self.gateways = [self.shelf() for _ in range(2)]
+        self.gateways = [self.pack_store() for _ in range(2)]
         if self.rng.random() < 0.6:
             self.set_rows(self.rng.choice([{}, self.backup]))
             with self.database.transaction() as txn:
@@ -284,7 +284,7 @@ class World:
         """Also without any one of three disks."""
         disks = self.rng.sample(self.disks, min(2, len(self.disks)))
         for key, data in self.images.items():
-            assert await read(self.shelf(disks), key) == data
+            assert await read(self.pack_store(disks), key) == data
         assert not owners.damaged(self.database.read())
 
 
@@ -325,7 +325,7 @@ async def test_acknowledged_images_survive_kills_power_loss_old_leaders_and_lost
 
 async def stored(directory, data):
     disk = Disk(random.Random(SEED))
-    await writer.write(Shelf.at(disk), directory, layout.Description(KEY, "fra", "s"), [], pieces(data))
+    await writer.write(PackStore.at(disk), directory, layout.Description(KEY, "fra", "s"), [], pieces(data))
     return disk
 
 
@@ -353,7 +353,7 @@ async def test_a_reader_written_from_the_design_page_gets_the_image(tmp_path, da
     image = b""
     for pack, first, count, size in struct.iter_unpack("<24sHHI", b"".join(slots(f"{KEY}.manifest"))):
         image += b"".join(slots(f"{pack.hex()}.0.pack")[first : first + count]) if any(pack) else bytes(size)
-    assert image == data == await read(Shelf.at(disk), KEY)
+    assert image == data == await read(PackStore.at(disk), KEY)
 
 
 async def test_no_change_of_an_object_gives_wrong_bytes_or_passes_a_check(tmp_path):
@@ -367,8 +367,8 @@ async def test_no_change_of_an_object_gives_wrong_bytes_or_passes_a_check(tmp_pa
         flipped = blob[:at] + bytes([blob[at] ^ 1 << rng.randrange(8)]) + blob[at + 1 :]
         disk.objects = good | {name: rng.choice([flipped, flipped, flipped, blob[:at], blob + b"\0", good[other]])}
         with suppress(DataUnavailable):
-            assert await read(Shelf.at(disk), KEY) == data
-        assert not await Shelf.at(disk).is_intact(layout.id_of(name))
+            assert await read(PackStore.at(disk), KEY) == data
+        assert not await PackStore.at(disk).is_intact(layout.id_of(name))
 
 
 @pytest.mark.parametrize(("zone", "name", "is_freed"), [("fra", "s", True), ("ams", "s", False), ("fra", "t", False)])
@@ -376,17 +376,17 @@ async def test_a_sweep_leaves_the_packs_of_others_who_use_its_bucket(tmp_path, s
     disk = await stored(tmp_path, b"x")
     del disk.objects[f"{KEY}.manifest"]
     with closing(Census(tmp_path)) as census:
-        await Sweep(store, Shelf.at(disk), census, tmp_path, zone, name).run()
+        await Sweep(store, PackStore.at(disk), census, tmp_path, zone, name).run()
     assert (not disk.objects) == is_freed
 
 
 async def test_a_later_format_is_refused_and_not_taken_for_damage(tmp_path, monkeypatch):
     with monkeypatch.context() as later:
         later.setattr(layout, "FORMAT", 2)
-        shelf = Shelf.at(await stored(tmp_path, b"x"))
+        pack_store = PackStore.at(await stored(tmp_path, b"x"))
     with pytest.raises(DataUnavailable, match=r"format 2.*upgrade"):
-        await read(shelf, KEY)
-    assert not shelf.suspects
+        await read(pack_store, KEY)
+    assert not pack_store.suspects
 
 
 def test_cuts_do_not_depend_on_how_the_data_arrive():

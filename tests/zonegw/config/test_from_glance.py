@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftreg.settings import to_toml
+from raftreg.service.settings import to_toml
 from tests.harness.gateway import FORMATS, OCTETS, running
 from tests.harness.guide import Guide
 from tests.system.test_first_gateway import file, registry, said, token, zonegw

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from raftreg import mistakes
+from raftreg.service import mistakes
 from zonegw.cli.main import main
 from zonegw.config import gateway as config
 from zonegw.errors import ConfigError

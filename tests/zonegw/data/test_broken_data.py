@@ -19,8 +19,8 @@ from aiohttp.test_utils import make_mocked_request
 
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
 from tests.zonegw.imports.test_imports import files
+from zonegw.api.file_response import send_file
 from zonegw.config.limits import MIB, Limits
-from zonegw.data.file_response import send_file
 from zonegw.errors import DataUnavailable
 from zonegw.stores import file_writer
 from zonegw.stores.disk import Disk, File

@@ -12,16 +12,16 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from raftreg.certificates import server_context
 from raftreg.client.client import Client
+from raftreg.credentials.certificates import server_context
 from raftreg.state.commands import LOCATIONS_MAX
 from tests.harness.gateway import FORMATS, OCTETS, Zone
 from tests.harness.registry import Registry
 from tests.zonegw.data.test_owners import evil, location
 from tests.zonegw.imports.test_imports import files
+from zonegw.blobs.remote.client import ANSWER_BYTES_MAX, STORE_NAMES_MAX
 from zonegw.database import usage
 from zonegw.errors import DataUnavailable, StorageFull
-from zonegw.interzone.client import ANSWER_BYTES_MAX, STORE_NAMES_MAX
 from zonegw.stores.interface import mint_key
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -166,7 +166,7 @@ async def test_no_more_of_lost_data_is_taken_than_the_image_has(
         await asyncio.Event().wait()
         return response
 
-    caplog.set_level(logging.INFO, "zonegw.data.lost_data")
+    caplog.set_level(logging.INFO, "zonegw.copies.lost_data")
     await attacker.answer(handler)
     await attacker.image(described("fra", mint_key(), b"tiny"))
     await fra.gateway.lost_data.check()

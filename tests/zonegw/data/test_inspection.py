@@ -19,7 +19,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from oslo_utils.imageutils.format_inspector import ALL_FORMATS, QcowInspector, VHDXInspector
 
-from raftreg.settings import read
+from raftreg.service.settings import read
 from tests.harness import disk_images as disks
 from tests.harness.gateway import OCTETS, Zone, running, until
 from tests.harness.web_source import web_source

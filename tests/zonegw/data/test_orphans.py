@@ -15,7 +15,7 @@ from raftreg.client.client import Client
 from tests.harness.gateway import OCTETS, Zone, running, until
 from tests.harness.registry import Registry
 from tests.harness.restoring import in_epoch, restorable, zone_of
-from tests.zonegw.cache.test_cache import operator
+from tests.zonegw.blobs.test_cache import operator
 from tests.zonegw.imports.test_imports import files, stage
 from tests.zonegw.sync.test_drainer import HeldLink, hold
 from zonegw.stores.interface import mint_key

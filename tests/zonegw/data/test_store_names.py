@@ -454,7 +454,7 @@ async def test_rows_of_remote_uploads_are_deleted_in_bounded_steps_after_an_imag
 async def test_a_zone_takes_a_bounded_amount_of_data_that_no_image_owns(
     fra: Zone, ams: Zone, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("zonegw.interzone.remote_uploads._ADD_UP_S", 0)
+    monkeypatch.setattr("zonegw.copies.remote_uploads._ADD_UP_S", 0)
 
     async def body(size: int) -> AsyncIterator[bytes]:
         for _ in range(size):

@@ -10,7 +10,7 @@ import pytest
 from raftreg.client.client import Client
 from tests.harness.gateway import Zone, running, until
 from tests.harness.registry import Registry
-from tests.zonegw.cache.test_cache import operator
+from tests.zonegw.blobs.test_cache import operator
 from tests.zonegw.data.test_deletions import confirmed, holders
 from tests.zonegw.imports.test_imports import files, no_bytes
 from zonegw.config.limits import Limits

@@ -9,7 +9,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from raftreg import certificates
+from raftreg.credentials import certificates
 from raftreg.offline.joining import Token
 from tests.harness.gateway import FORMATS, OCTETS, running, until
 from tests.harness.group import Group, group

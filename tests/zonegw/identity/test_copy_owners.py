@@ -10,10 +10,10 @@ import pytest
 
 from ops.dev.keystone import Keystone, keystone
 from raftreg.client import Client
-from raftreg.settings import literal
+from raftreg.service.settings import literal
 from tests.harness.gateway import Zone, running, until
+from tests.zonegw.copies.test_replication import BACKUPS, reported
 from tests.zonegw.identity import test_keystone
-from tests.zonegw.test_replication import BACKUPS, reported
 from tests.zonegw.test_zones_that_end import PROMPT, retire
 from zonegw.identity import copy_owners
 

@@ -2,7 +2,7 @@
 
 import json
 
-from raftreg import mistakes
+from raftreg.service import mistakes
 from tests.harness.gateway import running
 from zonegw.identity.static_tokens import digest, parse_tokens
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from ops.dev.keystone import PASSWORD, Keystone, keystone
-from raftreg.settings import literal
+from raftreg.service.settings import literal
 from tests.harness.gateway import FORMATS, Zone, running
 
 pytestmark = [pytest.mark.needs("openstack"), pytest.mark.timeout(600)]

@@ -17,15 +17,15 @@ from zonegw import records
 from zonegw.access.identity import Identity
 from zonegw.config.gateway import Auth, Config
 from zonegw.config.limits import Limits
-from zonegw.core import Core
 from zonegw.database.catalogue import key_of
 from zonegw.database.listing import SORT_CODES
+from zonegw.gateway.process import Machine, open_store
+from zonegw.gateway.role import Core
 from zonegw.identity.static_tokens import with_implied
 from zonegw.images import pages
 from zonegw.images.attributes import DEFAULTS
 from zonegw.images.images import Images
 from zonegw.images.query import parse_query
-from zonegw.machine import Machine, open_store
 from zonegw.sync.uplink import Uplink
 
 Image = dict[str, Any]

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftreg.client.client import Client
-from raftreg.settings import read
+from raftreg.service.settings import read
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, size_of, until
 from tests.harness.registry import Registry
 from tests.harness.web_source import web_source

@@ -7,7 +7,7 @@ import pytest
 from raftreg import errors
 from raftreg.cli.main import main
 from raftreg.client.client import Client
-from raftreg.mistakes import ConfigError
+from raftreg.service.mistakes import ConfigError
 from tests.harness.gateway import running, settings, until
 from tests.harness.state_life import imported, uuid_of
 from zonegw.access.identity import Identity

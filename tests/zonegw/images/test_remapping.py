@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from raftreg import mistakes
 from raftreg.client import Client
+from raftreg.service import mistakes
 from tests.harness.gateway import Zone, running, settings, until
 from tests.harness.group import group
 from zonegw.images import remapping

@@ -9,7 +9,7 @@ import pytest
 
 from tests.harness.gateway import FORMATS, OCTETS, Zone, until
 from tests.harness.registry import Registry
-from tests.zonegw.cache.test_cache import ams_of
+from tests.zonegw.blobs.test_cache import ams_of
 from tests.zonegw.imports.test_imports import files, imported, method, stage
 from zonegw.errors import Conflict
 from zonegw.imports.runner import Import

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from raftreg.settings import read
+from raftreg.service.settings import read
 from tests.harness.gateway import until
 from zonegw.config.imports import ImportRules, WebRules
 from zonegw.config.limits import Limits

@@ -6,9 +6,9 @@ import pytest
 
 from tests.harness.ceph import entry
 from tests.harness.gateway import running, until
+from tests.zonegw.copies.test_copier import COPY, NOISE, known_to, received
+from tests.zonegw.copies.test_missing_chunks import DEDUP, cost, day
 from tests.zonegw.imports.test_imports import job_is_over, start
-from tests.zonegw.interzone.test_copier import COPY, NOISE, known_to, received
-from tests.zonegw.interzone.test_missing_chunks import DEDUP, cost, day
 
 
 @pytest.mark.needs("ceph")

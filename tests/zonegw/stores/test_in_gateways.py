@@ -14,7 +14,7 @@ import aiohttp
 import pytest
 
 from raftreg.client.client import Client
-from raftreg.settings import literal
+from raftreg.service.settings import literal
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
 from tests.harness.registry import Registry
 from tests.zonegw.imports.test_imports import imported, method, staged

@@ -11,7 +11,7 @@ import pytest
 
 from ops.dev import keystone as keystone_server
 from ops.dev.keystone import Keystone
-from raftreg.settings import literal
+from raftreg.service.settings import literal
 from tests.harness.gateway import running
 from tests.zonegw.stores.test_contract import pieces, read
 from zonegw.config.limits import Limits

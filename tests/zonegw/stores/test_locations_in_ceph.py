@@ -4,7 +4,7 @@ import hashlib
 
 import pytest
 
-from raftreg.settings import to_toml
+from raftreg.service.settings import to_toml
 from tests.harness.gateway import FORMATS, running, until
 from tests.harness.group import group
 from zonegw.identity.static_tokens import create_token

@@ -14,10 +14,10 @@ import pytest
 from aiohttp import web
 
 from tests.zonegw.stores.test_contract import pieces
+from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.config.limits import Limits
 from zonegw.config.stores import S3Config, StoreConfig, SwiftConfig
 from zonegw.errors import BadRequest, DataUnavailable, GatewayError, StorageFull
-from zonegw.interzone.client import InterzoneClient
 from zonegw.stores.interface import DataStore, mint_key
 from zonegw.stores.opening import opened
 from zonegw.stores.s3_uploads import signed

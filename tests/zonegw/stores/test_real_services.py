@@ -10,7 +10,7 @@ from uuid import uuid4
 import pytest
 
 from chaos.checkout import ROOT
-from raftreg.settings import literal
+from raftreg.service.settings import literal
 from tests.harness.gateway import running, until
 from tests.harness.private_ca import KINDS, by_openssl, certified
 from tests.harness.web_servers import tinyproxy

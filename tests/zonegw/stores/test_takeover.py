@@ -20,7 +20,7 @@ from aiohttp.test_utils import RawTestServer
 from chaos.cluster import processes
 from chaos.cluster.processes import python_command, wait_until
 from ops.dev import glance, keystone
-from raftreg.settings import to_toml
+from raftreg.service.settings import to_toml
 from tests.clients.driving import Commands, Libraries, Shell
 from tests.clients.servers import offering
 from tests.harness.gateway import WAIT_S, running, until

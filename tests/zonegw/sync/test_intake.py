@@ -18,8 +18,8 @@ from zonegw.access.identity import Identity
 from zonegw.access.visibility import may_see
 from zonegw.api.schema import present
 from zonegw.config.gateway import Config
-from zonegw.core import Core
-from zonegw.machine import Machine, open_store
+from zonegw.gateway.process import Machine, open_store
+from zonegw.gateway.role import Core
 from zonegw.records import Image
 from zonegw.sync import registry_images
 from zonegw.sync.uplink import Uplink

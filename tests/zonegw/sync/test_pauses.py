@@ -6,7 +6,7 @@ import itertools
 import pytest
 
 from tests.harness.gateway import WAIT_S, running
-from zonegw import core
+from zonegw.gateway import role
 from zonegw.sync.pauses import Pauses
 
 STEP_S = 1 / 1024
@@ -34,7 +34,7 @@ def busy(monkeypatch):
         loop = Loop(0.1, store)
         return Pauses(loop, loop.clock)
 
-    monkeypatch.setattr(core, "Pauses", pauses)
+    monkeypatch.setattr(role, "Pauses", pauses)
 
 
 async def largest_advance(done, goal):

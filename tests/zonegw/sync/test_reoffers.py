@@ -10,7 +10,7 @@ import pytest
 
 from tests.harness.gateway import Zone, until
 from tests.harness.restoring import files, garbage, in_epoch, restorable, zone_of
-from zonegw.machine import wall_clock_us
+from zonegw.gateway.process import wall_clock_us
 
 CLIENTS = 8
 # Readers pause, so that the gateway in the same process can work.

@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.layout import Slots
+from zonegw.blobs.dedup.pack_store import Place
 from zonegw.blobs.dedup.scratch import Tables, on_disk
-from zonegw.blobs.dedup.shelf import Place
 from zonegw.stores.interface import is_container
 
 _AT_ONCE = 256

@@ -12,9 +12,9 @@ from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.chunks import Entry, in_thread
 from zonegw.blobs.dedup.layout import Index, Slots
 from zonegw.blobs.dedup.manifest import Address, Manifest, chunks_at
+from zonegw.blobs.dedup.pack_store import PackStore
 from zonegw.blobs.dedup.samples import SAMPLE_BYTES
 from zonegw.blobs.dedup.scratch import Tables, on_disk
-from zonegw.blobs.dedup.shelf import Shelf
 from zonegw.blobs.ledger import series
 from zonegw.errors import DataUnavailable
 
@@ -58,8 +58,8 @@ class Relatives(NamedTuple):
 class Known:
     """For one task at a time. What can't be read of a parent is unknown."""
 
-    def __init__(self, shelf: Shelf, tables: Tables, relatives: Relatives | None) -> None:
-        self._shelf, self._tables, self._relatives = shelf, tables, relatives
+    def __init__(self, pack_store: PackStore, tables: Tables, relatives: Relatives | None) -> None:
+        self._pack_store, self._tables, self._relatives = pack_store, tables, relatives
         self._next_pages: dict[Manifest, int] = {}
         # The position at which each became a parent.
         self._since: dict[Manifest, int] = {}
@@ -69,7 +69,7 @@ class Known:
 
     async def add_parent(self, key: str) -> None:
         try:
-            if (parent := await Manifest.open(self._shelf, key)) is not None:
+            if (parent := await Manifest.open(self._pack_store, key)) is not None:
                 self._next_pages[parent] = bisect_right(parent.description.ends, self._position - _AHEAD_BYTES)
                 self._since[parent] = self._position
         except DataUnavailable as error:
@@ -131,7 +131,7 @@ class Known:
         for pack, slots in (await in_thread(layout.used_by, page)).items():
             listed = self._listed.pop(pack, 0)
             if slots & ~listed:
-                index = await self._shelf.index(pack)
+                index = await self._pack_store.index(pack)
                 if index is None:
                     listed = -1
                 else:
@@ -169,7 +169,7 @@ class Known:
         """The verified data of chunks; None for those that are unknown, or can't be read now."""
         found = await on_disk(self.find, [entry.digest for entry in entries])
         try:
-            packs = await chunks_at(self._shelf, found.values())
+            packs = await chunks_at(self._pack_store, found.values())
         except DataUnavailable:
             return [None] * len(entries)
         return [packs[at[0]].get(at[1]) if (at := found.get(entry.digest)) else None for entry in entries]
@@ -177,12 +177,12 @@ class Known:
 
 @asynccontextmanager
 async def known_from(
-    shelf: Shelf, directory: Path, parents: Iterable[str], relatives: Relatives | None = None
+    pack_store: PackStore, directory: Path, parents: Iterable[str], relatives: Relatives | None = None
 ) -> AsyncIterator[Known]:
     """The chunks of the manifests with these keys, in a table in `directory`."""
     tables = Tables(directory, _SCHEMA)
     try:
-        known = Known(shelf, tables, relatives)
+        known = Known(pack_store, tables, relatives)
         for key in parents:
             await known.add_parent(key)
         await known.learn_relatives()

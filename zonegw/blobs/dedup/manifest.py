@@ -10,7 +10,7 @@ from typing import NamedTuple
 from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.chunks import CHUNK_MAX_BYTES, ZEROS, Damaged, Entry, in_thread
 from zonegw.blobs.dedup.layout import HOLE, Description, Run
-from zonegw.blobs.dedup.shelf import Shelf, together
+from zonegw.blobs.dedup.pack_store import PackStore, together
 
 # A download holds two windows. Those of all downloads share a budget, unless each is down to the smallest.
 _WINDOWS_BYTES, _WINDOW_MIN_BYTES, _WINDOW_MAX_BYTES = 8 << 20, 96 << 10, 4 << 20
@@ -29,17 +29,17 @@ class _Placed(NamedTuple):
 class Manifest:
     """Its methods raise Damaged, and DataUnavailable."""
 
-    def __init__(self, shelf: Shelf, description: Description) -> None:
-        self._shelf, self.description, self.size = shelf, description, description.size
+    def __init__(self, pack_store: PackStore, description: Description) -> None:
+        self._pack_store, self.description, self.size = pack_store, description, description.size
 
     @classmethod
-    async def open(cls, shelf: Shelf, key: str) -> "Manifest | None":
+    async def open(cls, pack_store: PackStore, key: str) -> "Manifest | None":
         """None if there is none, or only a damaged one."""
-        index = await shelf.index(bytes.fromhex(key), is_fresh=True)
-        return None if index is None else cls(shelf, index.description)
+        index = await pack_store.index(bytes.fromhex(key), is_fresh=True)
+        return None if index is None else cls(pack_store, index.description)
 
     async def page(self, number: int) -> bytes:
-        found = await self._shelf.chunks(bytes.fromhex(self.description.id), [number])
+        found = await self._pack_store.chunks(bytes.fromhex(self.description.id), [number])
         if not found:
             raise Damaged(f"manifest {self.description.id} is damaged, or was deleted")
         return found[number]
@@ -52,7 +52,7 @@ class Manifest:
 
     async def has_packs(self) -> bool:
         """Whether all that it refers to are there."""
-        return all([await self._shelf.index(pack) is not None async for pack, _ in self.used()])
+        return all([await self._pack_store.index(pack) is not None async for pack, _ in self.used()])
 
     async def _runs(self, start: int, end: int) -> AsyncGenerator[tuple[int, Run]]:
         """The runs that overlap the range, each with its offset in the image."""
@@ -80,7 +80,7 @@ class Manifest:
                     if window and offset >= full_at:
                         yield window
                         await asyncio.sleep(0)
-                        share = _WINDOWS_BYTES // max(1, self._shelf.readers)
+                        share = _WINDOWS_BYTES // max(1, self._pack_store.readers)
                         window, full_at = [], offset + min(max(share, _WINDOW_MIN_BYTES), _WINDOW_MAX_BYTES)
         if window:
             yield window
@@ -88,10 +88,10 @@ class Manifest:
     async def _entries(self, run: Run) -> Iterable[Entry]:
         if run.pack == HOLE:
             return (Entry(ZEROS, min(left, CHUNK_MAX_BYTES)) for left in range(run.size, 0, -CHUNK_MAX_BYTES))
-        index, width = await self._shelf.index(run.pack), layout.ROW.size
+        index, width = await self._pack_store.index(run.pack), layout.ROW.size
         rows = b"" if index is None else index.rows[run.first * width : (run.first + run.slots) * width]
         if sum(row[1] for row in layout.ROW.iter_unpack(rows)) != run.size:
-            self._shelf.suspect(run.pack)
+            self._pack_store.suspect(run.pack)
             raise _lacking(run.pack)
         return (Entry(digest, size) for digest, size, _ in layout.ROW.iter_unpack(rows))
 
@@ -104,7 +104,7 @@ class Manifest:
     async def read(self, start: int, end: int, chunk_bytes: int) -> AsyncGenerator[bytes]:
         """The bytes from `start` up to `end`. The next window is read while one is sent."""
         loading: list[asyncio.Task[deque[bytes]]] = []
-        self._shelf.readers += 1
+        self._pack_store.readers += 1
         try:
             async with aclosing(self._windows(start, end)) as windows:
                 while True:
@@ -116,13 +116,13 @@ class Manifest:
                     while chunks:
                         yield _first(chunks, chunk_bytes)
         finally:
-            self._shelf.readers -= 1
+            self._pack_store.readers -= 1
             for task in loading:
                 task.cancel()
             await asyncio.gather(*loading, return_exceptions=True)
 
     async def _load(self, window: list[_Placed], start: int, end: int) -> deque[bytes]:
-        found = await chunks_at(self._shelf, (placed.address for placed in window if placed.address[0] != HOLE))
+        found = await chunks_at(self._pack_store, (placed.address for placed in window if placed.address[0] != HOLE))
         pieces: deque[bytes] = deque()
         for offset, entry, (pack, slot) in window:
             data = _EMPTY[: entry.size] if pack == HOLE else found[pack].get(slot)
@@ -140,12 +140,12 @@ def _first(chunks: deque[bytes], size: int) -> bytes:
     return b"".join(taken)
 
 
-async def chunks_at(shelf: Shelf, addresses: Iterable[Address]) -> dict[bytes, dict[int, bytes]]:
-    """`Shelf.chunks` of several packs at once."""
+async def chunks_at(pack_store: PackStore, addresses: Iterable[Address]) -> dict[bytes, dict[int, bytes]]:
+    """`PackStore.chunks` of several packs at once."""
     wanted: dict[bytes, list[int]] = {}
     for pack, slot in addresses:
         wanted.setdefault(pack, []).append(slot)
-    return dict(zip(wanted, await together(map(shelf.chunks, wanted, wanted.values())), strict=True))
+    return dict(zip(wanted, await together(map(pack_store.chunks, wanted, wanted.values())), strict=True))
 
 
 def _lacking(pack: bytes) -> Damaged:

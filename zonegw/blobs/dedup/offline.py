@@ -9,7 +9,7 @@ from pathlib import Path
 from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.chunks import Damaged
 from zonegw.blobs.dedup.manifest import Manifest
-from zonegw.blobs.dedup.shelf import Shelf, together
+from zonegw.blobs.dedup.pack_store import PackStore, together
 from zonegw.config.limits import MIB, Limits
 from zonegw.errors import Forbidden
 from zonegw.stores.disk import Disk, File
@@ -49,17 +49,17 @@ class Directory:
         raise Forbidden(f"{self._path} is only read")
 
 
-async def manifests_in(shelf: Shelf) -> dict[str, Manifest | None]:
+async def manifests_in(pack_store: PackStore) -> dict[str, Manifest | None]:
     """By key; None for a damaged one. Raises DataUnavailable."""
     keys = set()
-    for place in shelf.places():
+    for place in pack_store.places():
         async for name, _, _ in place.names():
             if is_container(name) and not layout.is_pack(container := layout.id_of(name)):
                 keys.add(container.hex())
     found: dict[str, Manifest | None] = {}
     rest = iter(sorted(keys))
     while some := list(islice(rest, _AT_ONCE)):
-        found.update(zip(some, await together(Manifest.open(shelf, key) for key in some), strict=True))
+        found.update(zip(some, await together(Manifest.open(pack_store, key) for key in some), strict=True))
     return found
 
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.chunks import ZEROS, Damaged, compress
 from zonegw.blobs.dedup.layout import GENERATIONS, Index, Slots
+from zonegw.blobs.dedup.pack_store import PackStore
 from zonegw.blobs.dedup.scratch import Draft, on_disk
-from zonegw.blobs.dedup.shelf import Shelf
 
 logger = logging.getLogger(__name__)
 
@@ -25,21 +25,21 @@ def is_wasteful(index: Index, live: Slots, generation: int) -> bool:
     return generation + 1 < GENERATIONS and dead_bytes >= part * index.offsets[-1]
 
 
-async def _readable(shelf: Shelf, pack: bytes, live: Slots) -> AsyncGenerator[dict[int, bytes]]:
+async def _readable(pack_store: PackStore, pack: bytes, live: Slots) -> AsyncGenerator[dict[int, bytes]]:
     slots = layout.each(live)
     for at in range(0, len(slots), _SLOTS_AT_ONCE):
-        yield await shelf.chunks(pack, slots[at : at + _SLOTS_AT_ONCE])
+        yield await pack_store.chunks(pack, slots[at : at + _SLOTS_AT_ONCE])
 
 
-async def lost_of(shelf: Shelf, pack: bytes, live: Slots) -> Slots:
+async def lost_of(pack_store: PackStore, pack: bytes, live: Slots) -> Slots:
     """The slots that no copy has intact."""
-    if await shelf.index(pack, is_fresh=True) is not None:
-        async for found in _readable(shelf, pack, live):
+    if await pack_store.index(pack, is_fresh=True) is not None:
+        async for found in _readable(pack_store, pack, live):
             live -= sum(1 << slot for slot in found)
     return live
 
 
-async def repack(shelf: Shelf, directory: Path, index: Index, live: Slots, generation: int) -> int:
+async def repack(pack_store: PackStore, directory: Path, index: Index, live: Slots, generation: int) -> int:
     """Write a generation with the live chunks, each in the slot that it had; returns its size. Raises Damaged if one
     can't be read, StorageFull, DataUnavailable."""
     pack, left = bytes.fromhex(index.description.id), live.bit_count()
@@ -53,17 +53,17 @@ async def repack(shelf: Shelf, directory: Path, index: Index, live: Slots, gener
 
     with closing(Draft(directory, pack)) as draft:
         if all(map(index.stored_bytes, layout.each(live))):
-            async for found in _readable(shelf, pack, live):
+            async for found in _readable(pack_store, pack, live):
                 await on_disk(add, found)
                 left -= len(found)
         if left:
             raise Damaged(f"pack {pack.hex()} lacks chunks")
-        return await draft.store(shelf, index.description.for_pack(pack), generation)
+        return await draft.store(pack_store, index.description.for_pack(pack), generation)
 
 
-async def mend(shelf: Shelf, container: bytes) -> tuple[int, bool]:
+async def mend(pack_store: PackStore, container: bytes) -> tuple[int, bool]:
     """Replace damaged copies by intact ones. Returns how many there were, and whether none is left."""
-    copies = [(copy, await copy.is_intact()) for copy in await shelf.copies(container)]
+    copies = [(copy, await copy.is_intact()) for copy in await pack_store.copies(container)]
     intact = {copy.name: copy for copy, is_intact in copies if is_intact}
     for copy, is_intact in copies:
         if not is_intact and (good := intact.get(copy.name)) is not None:

@@ -13,7 +13,7 @@ from blake3 import blake3
 
 from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.chunks import Arguments, Result, in_thread
-from zonegw.blobs.dedup.shelf import Shelf
+from zonegw.blobs.dedup.pack_store import PackStore
 from zonegw.errors import DataUnavailable, StorageFull
 
 _CACHE_KIB = 64
@@ -82,10 +82,10 @@ class Draft:
             self._digest.update(payloads)
         self._payloads.clear()
 
-    async def store(self, shelf: Shelf, description: layout.Description, generation: int = 0) -> int:
+    async def store(self, pack_store: PackStore, description: layout.Description, generation: int = 0) -> int:
         """Make it durable; returns its size."""
         await on_disk(self._complete, description)
-        await shelf.write(layout.names_of(self.id)[generation], self._body(), self.size)
+        await pack_store.write(layout.names_of(self.id)[generation], self._body(), self.size)
         return self.size
 
     def _complete(self, description: layout.Description) -> None:

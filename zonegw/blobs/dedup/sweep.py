@@ -16,8 +16,8 @@ from zonegw.blobs.dedup.census import Census, Counted
 from zonegw.blobs.dedup.chunks import Damaged, in_thread
 from zonegw.blobs.dedup.layout import GENERATIONS, Slots
 from zonegw.blobs.dedup.manifest import Manifest
+from zonegw.blobs.dedup.pack_store import PackStore
 from zonegw.blobs.dedup.parents import entries_of
-from zonegw.blobs.dedup.shelf import Shelf
 from zonegw.blobs.ledger import manifests, owners
 from zonegw.database.store import Store, Txn
 from zonegw.errors import StorageFull
@@ -33,8 +33,10 @@ class Sweep:
 
     Afterwards `problem` says why space could not be freed, and `has_news` whether images were withheld or released."""
 
-    def __init__(self, database: Store, shelf: Shelf, census: Census, directory: Path, zone: str, name: str) -> None:
-        self._database, self._shelf, self._census = database, shelf, census
+    def __init__(
+        self, database: Store, pack_store: PackStore, census: Census, directory: Path, zone: str, name: str
+    ) -> None:
+        self._database, self._pack_store, self._census = database, pack_store, census
         self._directory, self._zone, self._name = directory, zone, name
         self.problem: str | None = None
         self.has_news = False
@@ -55,7 +57,7 @@ class Sweep:
                 waiting += 1
             elif row.is_deleted:
                 await database.durable()
-                await self._shelf.delete(layout.names_of(bytes.fromhex(key))[0])
+                await self._pack_store.delete(layout.names_of(bytes.fromhex(key))[0])
                 with database.transaction() as txn:
                     manifests.removed(txn, key)
                 removed += 1
@@ -104,7 +106,7 @@ class Sweep:
         """The listing comes first: the upload of each pack in it has had its row since before."""
         census, read = self._census, self._database.read
         await census.clear()
-        for place in self._shelf.places():
+        for place in self._pack_store.places():
             await census.take(place)
         async for key, row in self._rows():
             if manifests.is_writing(read(), key, row) or row.serial > self._before.serial:
@@ -123,9 +125,9 @@ class Sweep:
         key = counted.id.hex()
         if counted.id in self._suspects and await self._mend(counted.id):
             self._acquit(counted.id)
-        manifest = await Manifest.open(self._shelf, key)
+        manifest = await Manifest.open(self._pack_store, key)
         if manifest is None:
-            if self._is_expected(key) or (counted.sizes and await self._shelf.copies(counted.id)):
+            if self._is_expected(key) or (counted.sizes and await self._pack_store.copies(counted.id)):
                 self._give_up(counted)
             return
         try:
@@ -172,7 +174,7 @@ class Sweep:
                 logger.error("image %s is withheld in store %s: %s is damaged or missing", image, self._name, cause)
 
     async def _lacking_pack(self, key: str) -> str | None:
-        if self._lost and (manifest := await Manifest.open(self._shelf, key)) is not None:
+        if self._lost and (manifest := await Manifest.open(self._pack_store, key)) is not None:
             async with aclosing(manifest.used()) as used:
                 async for pack, slots in used:
                     if slots & self._lost.get(pack, 0):
@@ -184,19 +186,19 @@ class Sweep:
     async def _free(self, pack: Counted) -> int:
         if self._unreadable:
             return sum(pack.sizes.values())
-        index = await self._shelf.index(pack.id) if pack.sizes else None
+        index = await self._pack_store.index(pack.id) if pack.sizes else None
         if index is None or self._is_ours(index.description):
             for name in pack.sizes:
-                await self._shelf.delete(name)
+                await self._pack_store.delete(name)
         self._acquit(pack.id)
         return 0
 
     async def _tend(self, pack: Counted) -> int:
-        shelf, is_sound = self._shelf, True
-        sizes = pack.sizes or {copy.name: copy.size for copy in await shelf.copies(pack.id)}
+        pack_store, is_sound = self._pack_store, True
+        sizes = pack.sizes or {copy.name: copy.size for copy in await pack_store.copies(pack.id)}
         if pack.id in self._suspects or not sizes:
             is_sound = await self._mend(pack.id)
-            if lost := await packs.lost_of(shelf, pack.id, pack.live):
+            if lost := await packs.lost_of(pack_store, pack.id, pack.live):
                 self._lost[pack.id] = lost
             elif is_sound:
                 self._acquit(pack.id)
@@ -206,7 +208,7 @@ class Sweep:
         try:
             return await self._repack(pack._replace(sizes=sizes), is_sound)
         except Damaged:
-            shelf.suspect(pack.id)
+            pack_store.suspect(pack.id)
         except StorageFull as error:
             self.problem = f"there is no room for repacking: {error}"
         return sum(sizes.values())
@@ -214,7 +216,7 @@ class Sweep:
     async def _repack(self, pack: Counted, is_sound: bool) -> int:
         """A generation is deleted only by a sweep that has written a later one: one that an interrupted sweep has left
         may have too few copies."""
-        index, names = await self._shelf.index(pack.id, is_fresh=True), layout.names_of(pack.id)
+        index, names = await self._pack_store.index(pack.id, is_fresh=True), layout.names_of(pack.id)
         if index is None:
             raise Damaged(f"pack {pack.id.hex()} has no index")
         if not self._is_ours(index.description):
@@ -225,9 +227,9 @@ class Sweep:
                 await self._census.keep(pack)
                 return sum(pack.sizes.values())
             generation = min(generation + 1, GENERATIONS - 1)
-        size = await packs.repack(self._shelf, self._directory, index, pack.live, generation)
+        size = await packs.repack(self._pack_store, self._directory, index, pack.live, generation)
         for name in sorted(pack.sizes.keys() - {names[generation]}):
-            await self._shelf.delete(name)
+            await self._pack_store.delete(name)
         self._acquit(pack.id)
         return size
 
@@ -236,12 +238,12 @@ class Sweep:
         return (description.zone, description.store) == (self._zone, self._name)
 
     async def _mend(self, container: bytes) -> bool:
-        found, is_sound = await packs.mend(self._shelf, container)
+        found, is_sound = await packs.mend(self._pack_store, container)
         self.damaged_copies += found
         return is_sound
 
     def _acquit(self, container: bytes) -> None:
-        self._shelf.suspects.discard(container)
+        self._pack_store.suspects.discard(container)
         if container in self._suspects:
             with self._database.transaction() as txn:
                 manifests.acquit(txn, self._name, container)

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from contextlib import aclosing, closing, suppress
 
-from raftreg.backoff import Backoff
+from raftreg.service.backoff import Backoff
 from zonegw.blobs.checks import Findings
 from zonegw.blobs.dedup.census import Census
 from zonegw.blobs.dedup.steps import NoteSuspects
@@ -46,7 +46,7 @@ class Upkeep:
 
     def document(self) -> dict[str, int]:
         usage = manifests.usage(self._database.committed())
-        due = [name for name in self._own.shelves if name in usage and self._done.get(name) != usage[name].chores]
+        due = [name for name in self._own.pack_stores if name in usage and self._done.get(name) != usage[name].chores]
         return {
             "dedup_images": sum(one.images for one in usage.values()),
             "dedup_uploaded_bytes": sum(one.uploaded_bytes for one in usage.values()),
@@ -57,23 +57,23 @@ class Upkeep:
     async def run(self) -> None:
         """Never returns."""
         async with asyncio.TaskGroup() as group:
-            for name in self._own.shelves if self._database.is_writable else ():
+            for name in self._own.pack_stores if self._database.is_writable else ():
                 group.create_task(self._database.writer(self._keep, name))
             while True:
                 await asyncio.sleep(LOOK_S)
                 await self._report()
 
     async def _report(self) -> None:
-        for name, shelf in self._own.shelves.items():
-            if shelf.suspects:
-                shelf.suspects.difference_update(manifests.suspects(self._database.committed(), name))
-            if found := sorted(shelf.suspects):
+        for name, pack_store in self._own.pack_stores.items():
+            if pack_store.suspects:
+                pack_store.suspects.difference_update(manifests.suspects(self._database.committed(), name))
+            if found := sorted(pack_store.suspects):
                 with suppress(GatewayError):
                     await self._ask(NoteSuspects(name, found))
                     logger.warning(
                         "%d objects of store %s are unreadable, such as %s", len(found), name, found[0].hex()
                     )
-                    shelf.suspects.difference_update(found)
+                    pack_store.suspects.difference_update(found)
 
     async def _keep(self, name: str) -> None:
         await self._until_used(name)
@@ -94,7 +94,7 @@ class Upkeep:
             if time.monotonic() > look_at:
                 look_at += _DISCOVER_S
                 with suppress(GatewayError, OSError):
-                    async with aclosing(self._own.shelves[name].places()[0].names()) as objects:
+                    async with aclosing(self._own.pack_stores[name].places()[0].names()) as objects:
                         async for found, _, _ in objects:
                             if is_container(found):
                                 return
@@ -111,7 +111,7 @@ class Upkeep:
                 continue
             self._check(name)
             suspects = set(manifests.suspects(self._database.read(), name))
-            sweep = Sweep(self._database, own.shelves[name], census, own.scratch, own.zone, name)
+            sweep = Sweep(self._database, own.pack_stores[name], census, own.scratch, own.zone, name)
             removed, waiting = await sweep.remove_deleted()
             if is_due or removed:
                 await sweep.run(doubts_listing=name not in self._done and own.get(name).kind == "swift")

@@ -15,9 +15,9 @@ from zonegw.blobs.dedup.chunks import ZEROS, Chunk, Cutter, compress
 from zonegw.blobs.dedup.known import Known, Relatives, known_from
 from zonegw.blobs.dedup.layout import HOLE, RUN, Description
 from zonegw.blobs.dedup.manifest import Address
+from zonegw.blobs.dedup.pack_store import PackStore, together
 from zonegw.blobs.dedup.samples import Sampler
 from zonegw.blobs.dedup.scratch import Draft, on_disk
-from zonegw.blobs.dedup.shelf import Shelf, together
 from zonegw.database.store import free_bytes
 from zonegw.errors import DataUnavailable, StorageFull
 from zonegw.stores.filesystem import batches
@@ -41,19 +41,19 @@ class Written(NamedTuple):
 
 
 async def write(
-    shelf: Shelf, directory: Path, description: Description, parents: list[str], body: AsyncIterator[bytes],
+    pack_store: PackStore, directory: Path, description: Description, parents: list[str], body: AsyncIterator[bytes],
     reserve_bytes: int = 0, relatives: Relatives | None = None,
 ) -> Written:  # fmt: skip
     """Store `body` under the key `description.id`. The manifests with the keys `parents` must stay until this returns.
     Temporary files go to `directory`, whose disk has `reserve_bytes` for the database. What a failure leaves is
     collected. Raises StorageFull, DataUnavailable, and errors of `body`."""
-    async with known_from(shelf, directory, parents, relatives) as known:
-        writer = _Writer(shelf, directory, description, known, reserve_bytes)
-        shelf.writers += 1
+    async with known_from(pack_store, directory, parents, relatives) as known:
+        writer = _Writer(pack_store, directory, description, known, reserve_bytes)
+        pack_store.writers += 1
         try:
             return await writer.write(body)
         finally:
-            shelf.writers -= 1
+            pack_store.writers -= 1
             await writer.close()
 
 
@@ -87,9 +87,9 @@ class _Pages:
 
 class _Writer:
     def __init__(
-        self, shelf: Shelf, directory: Path, description: Description, known: Known, reserve_bytes: int
+        self, pack_store: PackStore, directory: Path, description: Description, known: Known, reserve_bytes: int
     ) -> None:
-        self._shelf, self._directory, self._description, self._known = shelf, directory, description, known
+        self._pack_store, self._directory, self._description, self._known = pack_store, directory, description, known
         self._reserve_bytes = reserve_bytes
         self._cutter, self._sampler = Cutter(), Sampler()
         self._pages = _Pages(Draft(directory, bytes.fromhex(description.id)))
@@ -108,7 +108,7 @@ class _Writer:
             digesting.append((sha512.add(batch), md5.add(batch)))
             await self._known.advance(size)
             await self._take(batch)
-            while len(digesting) > _PENDING_BYTES // self._shelf.writers // max(size, self._batch_bytes()):
+            while len(digesting) > _PENDING_BYTES // self._pack_store.writers // max(size, self._batch_bytes()):
                 await digested(*digesting.popleft())
         await self._take([])
         await self._stored()
@@ -118,12 +118,12 @@ class _Writer:
         while digesting:
             await digested(*digesting.popleft())
         description.ends, description.sha512 = self._pages.ends, sha512.hexdigest()
-        self._stored_bytes += await self._pages.draft.store(self._shelf, description)
+        self._stored_bytes += await self._pages.draft.store(self._pack_store, description)
         samples = self._sampler.samples() if description.server else b""
         return Written(description.size, md5.hexdigest(), description.sha512, self._stored_bytes, samples)
 
     def _batch_bytes(self) -> int:
-        return min(max(_PENDING_BYTES // 4 // self._shelf.writers, _BATCH_MIN_BYTES), _BATCH_MAX_BYTES)
+        return min(max(_PENDING_BYTES // 4 // self._pack_store.writers, _BATCH_MIN_BYTES), _BATCH_MAX_BYTES)
 
     async def _take(self, batch: list[bytes]) -> None:
         if waiting := await on_disk(self._cut, batch):
@@ -152,7 +152,7 @@ class _Writer:
     async def _verify(self, pack: bytes) -> None:
         """A pack is read before it is built upon: otherwise damage would pass from one backup to all later ones."""
         try:
-            self._is_sound[pack] = await self._shelf.is_intact(pack)
+            self._is_sound[pack] = await self._pack_store.is_intact(pack)
         except DataUnavailable:
             self._is_sound[pack] = False
 
@@ -187,7 +187,7 @@ class _Writer:
 
     async def _store_pack(self, pack: Draft) -> None:
         with closing(pack):
-            self._stored_bytes += await pack.store(self._shelf, self._description.for_pack(pack.id))
+            self._stored_bytes += await pack.store(self._pack_store, self._description.for_pack(pack.id))
 
     async def _stored(self) -> None:
         if self._storing is not None:

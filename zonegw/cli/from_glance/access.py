@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from raftreg.mistakes import ConfigError, at
+from raftreg.service.mistakes import ConfigError, at
 from zonegw.access import policy_files
 from zonegw.access.policy_defaults import DEFAULTS
 from zonegw.access.property_protection import EVERYONE, NOBODY, OPERATIONS

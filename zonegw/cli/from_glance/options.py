@@ -12,9 +12,9 @@ from typing import Any
 
 from oslo_config import iniparser, types
 
-from raftreg import typed_files
-from raftreg.causes import cause_of
-from raftreg.mistakes import ConfigError, at
+from raftreg.service import typed_files
+from raftreg.service.causes import cause_of
+from raftreg.service.mistakes import ConfigError, at
 
 _VARIABLE = re.compile(r"[$\\]\$|\$([_a-z][._a-z0-9]*)|\$\{([_a-z][._a-z0-9]*)\}", re.IGNORECASE)
 _VARIABLES_DEPTH_MAX = 8

@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from raftreg.mistakes import ConfigError
+from raftreg.service.mistakes import ConfigError
 from zonegw.cli.from_glance.access import domains, v3
 from zonegw.cli.from_glance.carried import Carried, given
 from zonegw.cli.from_glance.options import Options, Section, sections_in

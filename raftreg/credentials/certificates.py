@@ -1,0 +1,377 @@
+"""The cluster's certificate authority, its certificates, and the TLS contexts that use them.
+
+The identity of a process is in the subject of its certificate, never in an address: CN = name, OU = role (peer,
+observer, gateway, client, operator, joiner), O = zone for gateways. So links may run through proxies, and addresses may
+change. Only certificates of this authority are accepted, so TLS contexts do not check host names; the dialling side
+checks name or role. A process that runs for long gets its contexts from `raftreg.credentials.holder`.
+"""
+
+from __future__ import annotations
+
+import datetime
+import ipaddress
+import os
+import re
+import ssl
+import time
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from raftreg.config import ConfigError, TlsFiles
+from raftreg.credentials import handshake, lineage
+from raftreg.credentials.handshake import ROLES as ROLES
+from raftreg.credentials.handshake import Subject as Subject
+from raftreg.credentials.handshake import subject_of as subject_of
+from raftreg.service.causes import cause_of
+
+_NAME = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,61}[A-Za-z0-9])?", re.ASCII)
+# Of peers, observers and gateways, which renew theirs after a third of it (`raftreg.credentials.renewal`).
+_CERTIFICATE_DAYS = 3 * 365
+# Of certificates that no running process renews.
+_UNATTENDED_DAYS = 10 * 365
+# Longer than any installation: a later end must be copied to every machine by hand.
+_AUTHORITY_DAYS = 30 * 365
+_SERVERS = ("peer", "observer", "gateway")
+# The clocks of new machines may be wrong; a certificate must not begin in their future.
+_BACKDATE = datetime.timedelta(days=1)
+# Long enough to bring new files to every machine.
+_EXPIRY_WARNING = datetime.timedelta(days=60)
+# As `getpeercert()` names them.
+_FIELDS = {
+    NameOID.COMMON_NAME: "commonName", NameOID.ORGANIZATIONAL_UNIT_NAME: "organizationalUnitName",
+    NameOID.ORGANIZATION_NAME: "organizationName", NameOID.SERIAL_NUMBER: "serialNumber",
+}  # fmt: skip
+
+
+@dataclass(frozen=True)
+class Authority:
+    """Certificate and key of a cluster's authority. The key stays on the machine of `raftreg init`; no peer needs
+    it."""
+
+    certificate: x509.Certificate
+    key: ec.EllipticCurvePrivateKey
+
+
+def check_name(name: str, what: str = "name") -> str:
+    """Return `name` if it is valid in certificates, file names and TOML keys. Raises ValueError."""
+    if not _NAME.fullmatch(name):
+        raise ValueError(f"{what} {name!r}: use up to 63 letters, digits, dots, dashes and underscores")
+    return name
+
+
+def create_authority(cluster_id: str) -> Authority:
+    """A new authority, named after the cluster."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"raftreg {cluster_id}"[:64])])
+    return Authority(_self_signed(subject, key), key)
+
+
+def extended(authority: Authority) -> x509.Certificate:
+    """The authority's certificate with a later end. Name and key stay, so it accepts all that the earlier one did."""
+    return _self_signed(authority.certificate.subject, authority.key, authority.certificate.not_valid_before_utc)
+
+
+def _self_signed(
+    subject: x509.Name, key: ec.EllipticCurvePrivateKey, begin: datetime.datetime | None = None
+) -> x509.Certificate:
+    builder = _builder(subject, subject, key.public_key(), _in(datetime.timedelta(days=_AUTHORITY_DAYS)), begin)
+    return _of_signer(builder, key.public_key(), path_length=1).sign(key, hashes.SHA256())
+
+
+def _of_signer(
+    builder: x509.CertificateBuilder, public: ec.EllipticCurvePublicKey, *, path_length: int
+) -> x509.CertificateBuilder:
+    return (
+        builder.add_extension(x509.BasicConstraints(ca=True, path_length=path_length), critical=True)
+        .add_extension(_key_usage(signs_certificates=True), critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
+    )
+
+
+def save_authority(authority: Authority, directory: Path) -> None:
+    """Write ca.pem and ca.key (0600). Raises FileExistsError: an authority is never overwritten."""
+    _write(directory / "ca.key", key_pem(authority.key), 0o600)
+    _write(directory / "ca.pem", certificate_pem(authority.certificate), 0o644)
+
+
+def load_authority(directory: Path) -> Authority:
+    """Read the files of `save_authority`. Raises ConfigError when they do not belong together."""
+    files = directory / "ca.pem", directory / "ca.key"
+    try:
+        certificate = x509.load_pem_x509_certificate(files[0].read_bytes())
+        key = serialization.load_pem_private_key(files[1].read_bytes(), password=None)
+    except OSError as error:
+        raise ConfigError(f"the cluster's authority can't be read: {cause_of(error)}") from None
+    except (ValueError, TypeError):
+        raise ConfigError(f"{files[0]} and {files[1]} are not PEM files of `raftreg init`: copy them again") from None
+    if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
+        raise ConfigError(f"{files[1]} is not the key of {files[0]}")
+    return Authority(certificate, key)
+
+
+@dataclass(frozen=True)
+class Credentials:
+    """A certificate and its key. A peer also has an `issuing` certificate."""
+
+    certificate: x509.Certificate
+    key: ec.EllipticCurvePrivateKey
+    issuing: x509.Certificate | None = None
+
+    @property
+    def pem(self) -> bytes:
+        """The content of cert.pem."""
+        return b"".join(certificate_pem(one) for one in (self.certificate, self.issuing) if one is not None)
+
+
+def make(
+    authority: Authority,
+    subject: Subject,
+    hosts: Iterable[str] = (),
+    *,
+    lifetime: datetime.timedelta | None = None,
+) -> Credentials:
+    """A new key and certificate for `subject`; `hosts` as in `issue`. Raises ValueError for an invalid name or role."""
+    check_name(subject.name)
+    if subject.role not in ROLES:
+        raise ValueError(f"role {subject.role!r} is not one of {', '.join(ROLES)}")
+    if (subject.role == "gateway") != (subject.zone is not None):
+        raise ValueError("only the certificate of a gateway has a zone, and it must have one")
+    key = ec.generate_private_key(ec.SECP256R1())
+    if not lineage.signs_certificates(authority.certificate, through_voters=True):  # nothing will renew it
+        return Credentials(_sign(authority, subject, key, hosts, lifetime or lifetime_of("client")), key)
+    issuing = _issuing(authority, subject.name, key) if subject.role == "peer" else None
+    return Credentials(_sign(authority, subject, key, hosts, lifetime or lifetime_of(subject.role)), key, issuing)
+
+
+def issue(authority: Authority, subject: Subject, directory: Path, hosts: Iterable[str] = ()) -> TlsFiles:
+    """Make key and certificate for `subject` in `directory` as ca.pem, cert.pem, key.pem (0600).
+
+    `hosts` (names or addresses) become subject alternative names, for clients that check them. Raises ValueError for an
+    invalid name or role, FileExistsError when a file exists.
+    """
+    made = make(authority, subject, hosts)
+    directory.mkdir(parents=True, exist_ok=True)
+    directory.chmod(0o700)
+    files = TlsFiles(directory / "ca.pem", directory / "cert.pem", directory / "key.pem")
+    _write(files.key, key_pem(made.key), 0o600)
+    _write(files.cert, made.pem, 0o644)
+    _write(files.ca, certificate_pem(authority.certificate), 0o644)
+    return files
+
+
+def was_issued(authority: Authority, subject: Subject, certificate: Path) -> bool:
+    """Whether the file has a certificate of this authority for `subject`, or a renewal, that has not ended."""
+    try:
+        found = x509.load_pem_x509_certificate(certificate.read_bytes())
+        lineage.origin_of(found, [authority.certificate])
+    except (OSError, ValueError):
+        return False
+    return found.subject == _x509_name(subject) and found.not_valid_after_utc > datetime.datetime.now(datetime.UTC)
+
+
+def lifetime_of(role: str) -> datetime.timedelta:
+    """How long a certificate of this role lasts from its issue or renewal."""
+    return datetime.timedelta(days=_CERTIFICATE_DAYS if role in _SERVERS else _UNATTENDED_DAYS)
+
+
+def _sign(
+    authority: Authority,
+    subject: Subject,
+    key: ec.EllipticCurvePrivateKey,
+    hosts: Iterable[str],
+    lifetime: datetime.timedelta,
+) -> x509.Certificate:
+    names = [*map(general_name, dict.fromkeys([subject.name, *hosts])), lineage.issued_name(time.time_ns() // 1000)]
+    builder = (
+        _builder(_x509_name(subject), authority.certificate.subject, key.public_key(), _in(lifetime))
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(_key_usage(signs_certificates=False), critical=True)
+        .add_extension(x509.ExtendedKeyUsage(_purposes(subject.role)), critical=False)
+        .add_extension(x509.SubjectAlternativeName(names), critical=False)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+    )
+    return _signed_by(authority, builder)
+
+
+def _issuing(authority: Authority, name: str, key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
+    """The certificate with which a peer signs renewals. It has the peer's key, and no role."""
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"renewals by {name}"[:64])])
+    root = authority.certificate
+    builder = _builder(subject, root.subject, key.public_key(), root.not_valid_after_utc, root.not_valid_before_utc)
+    return _signed_by(authority, _of_signer(builder, key.public_key(), path_length=0))
+
+
+def _signed_by(authority: Authority, builder: x509.CertificateBuilder) -> x509.Certificate:
+    signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.key.public_key())
+    return builder.add_extension(signer, critical=False).sign(authority.key, hashes.SHA256())
+
+
+def _in(time: datetime.timedelta) -> datetime.datetime:
+    return datetime.datetime.now(datetime.UTC) + time
+
+
+def _builder(
+    subject: x509.Name,
+    issuer: x509.Name,
+    public: ec.EllipticCurvePublicKey,
+    end: datetime.datetime,
+    begin: datetime.datetime | None = None,
+) -> x509.CertificateBuilder:
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(issuer)
+        .public_key(public)
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(begin or _in(-_BACKDATE))
+        .not_valid_after(end)
+    )
+
+
+def _x509_name(subject: Subject) -> x509.Name:
+    attributes = [
+        x509.NameAttribute(NameOID.COMMON_NAME, subject.name),
+        x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, subject.role),
+    ]
+    if subject.zone is not None:
+        attributes.append(x509.NameAttribute(NameOID.ORGANIZATION_NAME, check_name(subject.zone, "zone")))
+    if subject.incarnation > 1:
+        attributes.append(x509.NameAttribute(NameOID.SERIAL_NUMBER, str(subject.incarnation)))
+    return x509.Name(attributes)
+
+
+def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
+    return x509.KeyUsage(
+        digital_signature=not signs_certificates,
+        key_cert_sign=signs_certificates,
+        crl_sign=signs_certificates,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        encipher_only=False,
+        decipher_only=False,
+    )
+
+
+def _purposes(role: str) -> list[x509.ObjectIdentifier]:
+    """Peers, observers and gateways are servers and clients, all others only clients."""
+    client = [ExtendedKeyUsageOID.CLIENT_AUTH]
+    return [ExtendedKeyUsageOID.SERVER_AUTH, *client] if role in _SERVERS else client
+
+
+def general_name(host: str) -> x509.GeneralName:
+    """A name or address as an alternative name."""
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host))
+    except ValueError:
+        return x509.DNSName(host)
+
+
+def key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+    """The key as a PEM file has it."""
+    return key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+
+
+def certificate_pem(certificate: x509.Certificate) -> bytes:
+    """The certificate as a PEM file has it."""
+    return certificate.public_bytes(serialization.Encoding.PEM)
+
+
+def _write(path: Path, data: bytes, mode: int) -> None:
+    """Create the file with its final mode, so that a key is never readable by others."""
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    with os.fdopen(descriptor, "wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(descriptor)
+
+
+def subject_in(certificate: x509.Certificate) -> Subject:
+    """The subject of a certificate; its role is empty if the certificate is none of a cluster."""
+    fields = [[(_FIELDS[part.oid], part.value)] for part in certificate.subject if part.oid in _FIELDS]
+    return subject_of({"subject": fields}) or Subject(certificate.subject.rfc4514_string(), "")
+
+
+def problem_with(certificate: x509.Certificate, file: Path) -> str | None:
+    """Why the dates of the certificate from this file keep a process from connecting, now or soon."""
+    now = datetime.datetime.now(datetime.UTC)
+    begin, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    clock = f"this machine's clock says {now.date()}"
+    if now < begin:
+        return f"the certificate {file} is valid from {begin.date()} on: {clock}"
+    if now > end:
+        return f"the certificate {file} has expired on {end.date()}: {clock}"
+    if now > end - _EXPIRY_WARNING:
+        return f"the certificate {file} expires on {end.date()}: replace it before"
+    return None
+
+
+class PemFiles(Protocol):
+    """A configuration's names of the authority's certificate, the own one, and its key."""
+
+    @property
+    def ca(self) -> Path: ...
+    @property
+    def cert(self) -> Path: ...
+    @property
+    def key(self) -> Path: ...
+
+
+def server_context(tls: PemFiles) -> ssl.SSLContext:
+    """For listeners. The handshake fails for clients without a certificate of the cluster's authority."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.sslobject_class = handshake.Accepted
+    return _prepared(context, tls)
+
+
+def client_context(tls: PemFiles) -> ssl.SSLContext:
+    """For dialling. The caller checks the name in the certificate of the other end; host names are not checked."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.sslobject_class = False, handshake.Checked
+    return _prepared(context, tls)
+
+
+def _prepared(context: ssl.SSLContext, tls: PemFiles) -> ssl.SSLContext:
+    """Raises ConfigError with the name of a file that can't be used: OpenSSL's errors don't have it."""
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.sslsocket_class = handshake.CheckedSocket
+    # Every implementation of TLS 1.3 has this group. Others take up to ten times as long, whoever asks for them.
+    context.set_ecdh_curve("prime256v1")
+    for file in (tls.ca, tls.cert, tls.key):
+        try:
+            file.read_bytes()
+        except OSError as error:
+            raise ConfigError(f"a certificate can't be read: {cause_of(error)}") from None
+    try:
+        context.load_verify_locations(cafile=str(tls.ca))
+    except ssl.SSLError:
+        raise ConfigError(f"{tls.ca} has no certificate in PEM format: copy the cluster's ca.pem again") from None
+    try:
+        context.load_cert_chain(str(tls.cert), str(tls.key), password="")
+    except (ssl.SSLError, ValueError):
+        raise ConfigError(
+            f"{tls.cert} and {tls.key} are not a certificate and its key in PEM format: copy both files again"
+        ) from None
+    return context
+
+
+def api_client_context(tls: PemFiles, *, observers: bool = True) -> ssl.SSLContext:
+    """For HTTP clients of the registry: the other end must be a voter or observer of the cluster.
+
+    Without `observers` it must be a voter. A peer that forwards requests names their users, and sends this only to
+    voters.
+    """
+    context = client_context(tls)
+    context.sslobject_class = handshake.ToRegistry if observers else handshake.ToVoter
+    return context

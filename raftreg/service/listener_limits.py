@@ -1,0 +1,35 @@
+"""Limits of every listener, of the registry and of gateways: connections, and clients that read or send slowly."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from raftreg.service.settings import Amount, Count
+
+MIB = 1 << 20
+
+
+@dataclass(frozen=True)
+class ListenerLimits:
+    """They protect a process without configuration. `raftreg.listeners` enforces them."""
+
+    connections_max: Count = 4096
+    """Connections that are open at once, at all listeners together; at most half of the files that the process may
+    open. Above it the longest unused connection is closed, those without a known caller first."""
+    connections_address_max: Count = 1024
+    """Connections from one address that have shown no token or certificate yet. That lasts for a round trip, so this is
+    also enough for all clients behind one proxy."""
+    connections_caller_max: Count = 1024
+    """Connections of one project, or of one certificate."""
+    connection_handshake_max_s: Amount = 10
+    """Longest time for a TLS handshake. Over a link of 64 kbit/s it takes about a second."""
+    connection_idle_max_s: Amount = 75
+    """How long a connection may be open without a complete request: before the first one, and between two. Longer than
+    the 60 s for which common proxies keep an idle connection."""
+    answer_idle_max_s: Amount = 60
+    """How long a client may read nothing of an answer or a download."""
+    transfer_bytes_per_s_min: Count = 1024
+    """Lowest average rate at which a client must send a body or read an answer: an eighth of a link of 64 kbit/s, so
+    that eight transfers can share such a link."""
+    answers_max_bytes: Count = 256 * MIB
+    """Memory for answers that their clients have not read yet. One client gets at most half."""

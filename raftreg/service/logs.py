@@ -1,0 +1,193 @@
+"""The log of a long-running process: its settings, the lines of requests, and the bounds of what repeats.
+
+A line that repeats is written once, and then at a bounded rate. `raftreg.service.log_output` formats and writes it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import threading
+import time
+import traceback
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Literal, get_args
+
+from raftreg.service.log_output import BackgroundWriter, JsonLines, TextLines, notice
+
+REPEAT_S = 300.0
+"""How long a repeated line is only counted. Seldom enough for a cause that lasts for days, often enough for somebody
+who has just tried to remove it."""
+LINES_MAX = 20
+"""Different lines of one place in the code that are written per period: such lines differ by a name or a number."""
+
+STATE_CHANGE = {"state_change": True}
+"""Value of `extra` for a line that reports a new state, such as "up" after "down". It is always written."""
+
+FLOOD_S = 10.0
+"""The period of the next two bounds."""
+FAILURES_OF_CALLER_MAX = 100
+"""Lines of one caller's refused or failed requests. Enough to see what a client in a loop does wrong."""
+FAILURES_MAX = 1000
+"""The same for all known callers together, and for all unknown ones: each about 30 KB per second."""
+
+Level = Literal["debug", "info", "warning", "error"]
+Format = Literal["text", "json"]
+Outcome = Literal["read", "changed", "refused", "failed"]
+"""`refused`: the request was wrong or not allowed. `failed`: it could not be carried out, or its transfer broke."""
+
+_STDERR = 2
+REQUESTS = logging.getLogger("request")
+_LEVELS = {"read": logging.DEBUG, "changed": logging.INFO, "refused": logging.WARNING, "failed": logging.WARNING}
+# The fields that name a caller; none: all that have no count of their own.
+_Caller = tuple[tuple[str, object], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class LogRules:
+    """The log, which goes to standard error."""
+
+    level: Level = "info"
+    """With "info", each request that changed something or failed has a line. "warning" leaves out the changes, "debug"
+    adds the reads."""
+    format: Format = "text"
+    """With "json", each line is a JSON object, for a log collector."""
+
+
+class RepeatFilter(logging.Filter):
+    """Passes each line once per `REPEAT_S`, and then with the number of its repetitions."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        super().__init__()
+        self._clock = clock
+        self._lock = threading.Lock()
+        # By place in the code: when each line may be written again, and how often it was not.
+        self._lines: dict[tuple[str, int], dict[str, list[float]]] = {}
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        if record.name == REQUESTS.name or getattr(record, "state_change", False):
+            return True
+        text, at = _gist(record), self._clock()
+        with self._lock:
+            lines = self._lines.setdefault((record.pathname, record.lineno), {})
+            again_at, repetitions = lines.get(text, (at, 0))
+            if again_at > at:
+                lines[text][1] += 1
+                return False
+            for old in [line for line, (until, _) in lines.items() if until <= at]:
+                del lines[old]
+            if len(lines) >= LINES_MAX:
+                return False
+            lines[text] = [at + REPEAT_S, 0]
+        if repetitions:
+            record.msg, record.args = f"{record.getMessage()} (repeated {repetitions:.0f}×)", ()
+        return True
+
+
+def _gist(record: logging.LogRecord) -> str:
+    """What makes a line a new one. An exception is the same wherever a request's ID differs."""
+    error = record.exc_info[1] if record.exc_info else None
+    if error is None or error.__traceback__ is None:
+        return record.getMessage()
+    *_, last = traceback.walk_tb(error.__traceback__)
+    return f"{record.msg} {type(error).__name__} {last[0].f_code.co_filename}:{last[1]}"
+
+
+class _RequestRecord(logging.LogRecord):
+    """Has what differs between the lines of requests. The rest is the same for all, and costs more than that."""
+
+    _COMMON = vars(logging.LogRecord(REQUESTS.name, 0, "", 0, "", (), None))
+
+    def __init__(self, level: int, message: str) -> None:
+        vars(self).update(self._COMMON)
+        self.levelno, self.levelname, self.msg = level, logging.getLevelName(level), message
+        self.created = time.time()
+        self.msecs = self.created % 1 * 1000 // 1
+
+
+def request_ended(outcome: Outcome, message: str, fields: Mapping[str, object], *, is_error: bool = False) -> None:
+    """Write the line of a request, or of work that a request began. Fields that are None are left out.
+
+    These lines never count as repetitions. Those of failures are bounded by `FloodFilter`.
+    """
+    level = logging.ERROR if is_error else _LEVELS[outcome]
+    if REQUESTS.isEnabledFor(level):  # the logger itself would search the stack for a caller that is always the same
+        record = _RequestRecord(level, message)
+        record.fields = {"outcome": outcome, **fields}
+        REQUESTS.handle(record)
+
+
+class FloodFilter(logging.Filter):
+    """Passes a bounded number of lines of refused and failed requests per `FLOOD_S`, and counts the others.
+
+    Callers with a token or certificate are bounded apart from those without, which can have any number of addresses.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        super().__init__()
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._until = clock() + FLOOD_S
+        # By whether the callers are known: the lines of each one that were passed.
+        self._passed: dict[bool, Counter[_Caller]] = {True: Counter(), False: Counter()}
+        self._totals = {True: 0, False: 0}
+        self._dropped: Counter[_Caller] = Counter()
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        if record.name != REQUESTS.name or record.levelno < logging.WARNING:
+            return True
+        fields: Mapping[str, object] = getattr(record, "fields", {})
+        if fields.get("outcome") == "changed":
+            return True
+        known = tuple((name, fields[name]) for name in ("user", "project", "certificate") if fields.get(name))
+        caller, is_known = known or (("client", fields.get("client")),), bool(known)
+        with self._lock:
+            passed = self._passed[is_known]
+            if passed[caller] >= FAILURES_OF_CALLER_MAX or self._totals[is_known] >= FAILURES_MAX:
+                self._dropped[caller if passed[caller] >= FAILURES_OF_CALLER_MAX else ()] += 1
+                return False
+            passed[caller] += 1
+            self._totals[is_known] += 1
+        return True
+
+    def notices(self) -> list[logging.LogRecord]:
+        """Begin the next period if it is time; return the counts of the one that has ended."""
+        with self._lock:
+            if self._clock() < self._until:
+                return []
+            dropped, self._dropped, self._until = self._dropped, Counter(), self._clock() + FLOOD_S
+            self._passed, self._totals = {True: Counter(), False: Counter()}, {True: 0, False: 0}
+        text = "lines of refused or failed requests were dropped, because there were too many in %g s"
+        return [notice(text, FLOOD_S, dropped=count, **dict(caller)) for caller, count in dropped.items()]
+
+
+def formatted(name: str, message: str) -> str:
+    """Return a line for standard output in the form of the log: most supervisors put both into one file."""
+    record = logging.LogRecord(name, logging.INFO, "", 0, message, (), None)
+    return next((handler.format(record) for handler in logging.getLogger().handlers), message)
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options that override the table [log]."""
+    parser.add_argument("--log-level", choices=get_args(Level), help="default: log.level of the configuration")
+    parser.add_argument("--log-format", choices=get_args(Format), help="default: log.format of the configuration")
+
+
+def chosen(rules: LogRules, arguments: argparse.Namespace) -> LogRules:
+    """Return the table [log] with the options of `add_options` applied."""
+    return LogRules(arguments.log_level or rules.level, arguments.log_format or rules.format)
+
+
+def set_up(rules: LogRules, process: str) -> None:
+    """Write the log of this process to standard error. `process` is the name of its peer or gateway."""
+    if logging.getLogger().handlers:  # it is part of another program
+        return
+    floods = FloodFilter()
+    handler = BackgroundWriter(_STDERR, floods.notices)
+    handler.setFormatter(JsonLines(process) if rules.format == "json" else TextLines(process))
+    handler.addFilter(floods)
+    handler.addFilter(RepeatFilter())
+    logging.basicConfig(level=rules.level.upper(), handlers=[handler])
+    logging.captureWarnings(True)

@@ -1,0 +1,397 @@
+"""Reads configuration tables into declared types, for `raftreg.toml` and `zonegw.toml`.
+
+A table is declared as a frozen dataclass. Each field has a type with its bounds, a default unless the key is required,
+and a docstring below it: the only documentation of the key. `__post_init__` checks what keys mean for each other.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import difflib
+import ipaddress
+import json
+import math
+import os
+import re
+import types
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, suppress
+from dataclasses import dataclass
+from functools import cache, partial
+from pathlib import Path
+from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
+
+import msgspec
+from msgspec import Meta
+
+from raftreg.service import typed_files
+from raftreg.service.causes import cause_of
+from raftreg.service.mistakes import ConfigError as ConfigError
+from raftreg.service.mistakes import at, in_file, warn
+
+T = TypeVar("T")
+_hints: Callable[[type], Mapping[str, Any]] = cache(partial(get_type_hints, include_extras=True))
+
+NO_KEY = {"is_key": False}
+"""Metadata of a field that the program fills."""
+_FILE_BYTES_MAX = 1 << 20  # a configuration has some kilobytes
+
+
+@dataclass(frozen=True)
+class Key:
+    """Annotation of a field whose key is not the field's name: `images.listen`."""
+
+    name: str
+
+
+@dataclass(frozen=True)
+class Parsed:
+    """Annotation of a field whose TOML value is converted by `parse`.
+
+    `parse` takes the value, the full key and the directory of the file. It raises ValueError when the value is not what
+    the type's description says, and ConfigError with complete sentences for anything else.
+    """
+
+    parse: Callable[[Any, str, Path], Any]
+
+
+def parsed_text(parse: Callable[[str], Any]) -> Parsed:
+    """For a type that is written as a string."""
+
+    def parse_text(value: Any, key: str, _base: Path) -> Any:
+        if not isinstance(value, str):
+            raise ValueError
+        typed_files.check_value(key, value)
+        return parse(value)
+
+    return Parsed(parse_text)
+
+
+def path_of(value: Any, key: str, base: Path) -> Path:
+    """The path that a value means, relative to `base`. Raises ValueError."""
+    if not isinstance(value, str) or not value or "\x00" in value:
+        raise ValueError
+    typed_files.check_value(key, value)
+    path = base / value
+    if value.startswith("~"):
+        # Earlier releases took ~ for the name of a directory, and their data are there.
+        if not os.path.lexists(path):
+            path = base / os.path.expanduser(value)
+        warn(f"{key}: {value!r} is read as {path}; write that, since ~ differs from user to user")
+    elif re.search(r"\$[{A-Za-z]|^file://", value):
+        warn(f"{key}: {value!r} is read as {path}; write a plain path, without variables or file://")
+    return path
+
+
+def _optional_path(value: Any, key: str, base: Path) -> Path | None:
+    return None if value == "" else path_of(value, key, base)
+
+
+def _existing_file(value: Any, key: str, base: Path) -> Path:
+    path = path_of(value, key, base)
+    if not path.is_file():
+        raise ConfigError(f"{key}: there is no file {path}")
+    return path
+
+
+# Of names that are not as DNS has them the resolver raises errors of its own.
+_NAME = re.compile(r"(?:[\w-]{1,63}\.)*[\w-]{1,63}\.?", re.ASCII)
+
+
+def split_address(address: str) -> tuple[str, int]:
+    """Host and port of HOST:PORT or [IPV6]:PORT. Raises ValueError."""
+    host, colon, port = address.rpartition(":")
+    if not host.isascii():
+        raise ValueError(f'{address!r} has a host name that is not ASCII: write it as DNS has it, "xn--…"')
+    if host.startswith("[") and host.endswith("]"):
+        host = host[1:-1]
+    if colon and _is_host(host) and port.isascii() and port.isdecimal() and int(port) <= 65_535:
+        return host, int(port)
+    raise ValueError(f"{address!r} is not HOST:PORT (for IPv6 [HOST]:PORT)")
+
+
+def _is_host(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return _NAME.fullmatch(host) is not None
+    return True
+
+
+def is_loopback(host: str) -> bool:
+    """Whether only this machine can connect to `host`."""
+    if host == "localhost":
+        return True
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return False
+
+
+Count = Annotated[int, Meta(ge=1, description="a whole number above 0")]
+CountOrZero = Annotated[int, Meta(ge=0, description="a whole number, 0 or more")]
+Amount = Annotated[float, Meta(gt=0, description="a number above 0")]
+AmountOrZero = Annotated[float, Meta(ge=0, description="a number, 0 or more")]
+Text = Annotated[str, Meta(min_length=1, description="a string that is not empty")]
+File = Annotated[Path, Parsed(path_of), Meta(description="a path, relative to the directory of this file")]
+OptionalFile = Annotated[
+    Path | None,
+    Parsed(_optional_path),
+    Meta(description="a path, relative to the directory of this file, or an empty string for none"),
+]
+ExistingFile = Annotated[
+    Path, Parsed(_existing_file), Meta(description="the path of a file, relative to the directory of this one")
+]
+
+_DESCRIPTIONS = {bool: "true or false", int: "a whole number", float: "a number", str: "a string"}
+
+
+def read_toml(file: Path) -> dict[str, Any]:
+    """The decoded content of a configuration file. Raises ConfigError."""
+    return typed_files.parse_toml(_text_of(file), file)
+
+
+def in_toml(file: Path) -> AbstractContextManager[None]:
+    """Add the file and the line of their key to the errors and warnings of the block."""
+    return in_file(file, lambda: typed_files.toml_lines(_text_of(file)) if file.is_file() else {})
+
+
+def _text_of(file: Path) -> str:
+    try:
+        with file.open("rb") as opened:
+            content = opened.read(_FILE_BYTES_MAX + 1)
+    except OSError as error:
+        raise ConfigError(f"the configuration can't be read: {cause_of(error)}") from None
+    if len(content) > _FILE_BYTES_MAX:
+        raise ConfigError(at(file, None, f"this is no configuration: it has more than {_FILE_BYTES_MAX} bytes"))
+    return typed_files.decoded(content, file)
+
+
+def read(kind: type[T], table: Any, base: Path, key: str = "") -> T:
+    """Convert a decoded TOML table to `kind`. Paths are relative to `base`; `key` is the table's own full key.
+
+    Raises ConfigError with all problems of the table. Keys are checked against each other when the required ones are
+    right, and then only those that are right.
+    """
+    if not isinstance(table, Mapping):
+        raise ConfigError(f"{key} must be a table [{key}], not {table!r}")
+    prefix = f"{key}." if key else ""
+    hints = _hints(kind)
+    keys = keys_of(kind)
+    problems = [f"{prefix}{problem}" for problem in _unknown(table, keys, prefix)]
+    values, wrong = {}, []
+    required = {field.name for field in keys.values() if default_of(field) is dataclasses.MISSING}
+    for name, field in keys.items():
+        hint, found = hints[field.name], find(table, name)
+        if found is None and field.name in required and table_type(hint) is not None:
+            found = {}  # so that its keys are named
+        if found is None:
+            if field.name in required:
+                problems.append(f"{prefix}{name} is missing; it must be {described(hint)}")
+            continue
+        try:
+            values[field.name] = _convert(hint, found, base, prefix + name)
+        except ConfigError as error:
+            problems += error.problems
+            wrong.append(re.compile(rf"\b{re.escape(name)}\b"))
+    if required <= values.keys():
+        try:
+            made = kind(**values)
+            if not problems:
+                return made
+        except ConfigError as error:
+            # A wrong key had its default in these checks, so what they say of it may be false.
+            problems += [problem for problem in error.problems if not any(name.search(problem) for name in wrong)]
+    raise ConfigError(*problems)
+
+
+def default_of(field: dataclasses.Field[Any]) -> Any:
+    """`dataclasses.MISSING` for a required key."""
+    return field.default if field.default_factory is dataclasses.MISSING else field.default_factory()
+
+
+def table_type(hint: Any) -> type | None:
+    """The declared type of a field that is a table with fixed keys."""
+    plain, extras = _unwrapped(hint)
+    is_parsed = any(isinstance(extra, Parsed) for extra in extras)
+    return plain if isinstance(plain, type) and dataclasses.is_dataclass(plain) and not is_parsed else None
+
+
+def keys_of(kind: type) -> dict[str, dataclasses.Field[Any]]:
+    """The fields of a declared type by their keys, relative to its table."""
+    hints = _hints(kind)
+    found = {}
+    for field in dataclasses.fields(kind):
+        if field.metadata == NO_KEY:
+            continue
+        named = [extra.name for extra in getattr(hints[field.name], "__metadata__", ()) if isinstance(extra, Key)]
+        found[named[0] if named else field.name] = field
+    return found
+
+
+def require(*rules: tuple[bool, str]) -> None:
+    """Raise ConfigError with the sentences of the rules that don't hold."""
+    if broken := [sentence for holds, sentence in rules if not holds]:
+        raise ConfigError(*broken)
+
+
+def to_table(config: Any, base: Path) -> dict[str, Any]:
+    """The decoded TOML table that `read` converts back to `config`, without keys that have their default."""
+    table: dict[str, Any] = {}
+    for key, field in keys_of(type(config)).items():
+        value = getattr(config, field.name)
+        if value == default_of(field):
+            continue
+        if dataclasses.is_dataclass(value):
+            value = to_table(value, base)
+        elif isinstance(value, dict):
+            value = {name: to_table(one, base) if dataclasses.is_dataclass(one) else one for name, one in value.items()}
+        elif isinstance(value, Path):
+            value = str(value.relative_to(base) if value.is_relative_to(base) else value)
+        *above, name = key.split(".")
+        place = table
+        for part in above:
+            place = place.setdefault(part, {})
+        place[name] = value
+    return table
+
+
+def to_toml(table: Mapping[str, Any], above: str = "") -> str:
+    """The TOML text of a table: its own values, then its tables."""
+    lines = [f"{_key(name)} = {literal(value)}" for name, value in table.items() if not has_tables(value)]
+    text = "".join(f"{line}\n" for line in lines)
+    for name, value in table.items():
+        if isinstance(value, Mapping):
+            header = f"\n[{above}{_key(name)}]\n" if _has_values(value) else ""
+            text += header + to_toml(value, f"{above}{_key(name)}.")
+        elif has_tables(value):
+            text += "".join(f"\n[[{above}{_key(name)}]]\n" + to_toml(row, f"{above}{_key(name)}.") for row in value)
+    return text
+
+
+def has_tables(value: Any) -> bool:
+    """Whether the value is a table or a list of tables."""
+    return isinstance(value[0] if isinstance(value, list) and value else value, Mapping)
+
+
+def literal(value: Any) -> str:
+    """The TOML literal of a string, number, boolean or list: JSON's, except that TOML wants DEL escaped."""
+    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
+
+
+def _key(name: str) -> str:
+    return name if re.fullmatch(r"[A-Za-z0-9_-]+", name) else literal(name)
+
+
+def _has_values(table: Mapping[str, Any]) -> bool:
+    return not table or any(not isinstance(value, Mapping) for value in table.values())
+
+
+def find(table: Mapping[str, Any], key: str) -> Any:
+    """The value of a dotted key; None where there is none, or where a table is expected on the way."""
+    found: Any = table
+    for part in key.split("."):
+        found = found.get(part) if isinstance(found, Mapping) else None
+    return found
+
+
+def _unknown(table: Mapping[str, Any], keys: Mapping[str, Any], prefix: str, above: str = "") -> list[str]:
+    """A sentence, without `prefix`, for each value in `table` that belongs to no field."""
+    found = []
+    for name, value in table.items():
+        key = above + name
+        if key in keys:
+            continue
+        if not any(known.startswith(f"{key}.") for known in keys):
+            near = difflib.get_close_matches(key, keys, n=1, cutoff=0.45)
+            hint = f"did you mean {prefix}{near[0]}?" if near else f"known are: {', '.join(sorted(keys))}"
+            found.append(f"{key} is not a known key; {hint}")
+        elif isinstance(value, Mapping):
+            found += _unknown(value, keys, prefix, f"{key}.")
+        else:
+            found.append(f"{key} must be a table [{prefix}{key}], not {value!r}")
+    return found
+
+
+def _convert(hint: Any, value: Any, base: Path, key: str) -> Any:
+    """`value` as `hint` declares it. Raises ConfigError."""
+    plain, extras = _unwrapped(hint)
+    parser = next((extra for extra in extras if isinstance(extra, Parsed)), None)
+    try:
+        if parser is not None:
+            return parser.parse(value, key, base)
+        if (table := table_type(hint)) is not None:
+            return read(table, value, base, key)
+        container = get_origin(plain)
+        if container in (dict, tuple) and not isinstance(value, dict if container is dict else list):
+            raise ValueError
+        if container is dict:
+            for name in value:
+                typed_files.check_value(key, name)
+            items = _convert_all(get_args(plain)[1], [(f"{key}.{name}", item) for name, item in value.items()], base)
+            return dict(zip(value, items, strict=True))
+        if container is tuple:
+            return _convert_list(get_args(plain)[0], value, base, key)
+        if isinstance(value, str):
+            typed_files.check_value(key, value)
+        if isinstance(value, float) and not math.isfinite(value):
+            raise ValueError
+        return msgspec.convert(value, hint)
+    except (msgspec.ValidationError, ValueError):
+        raise ConfigError(f"{key} must be {described(hint)}, not {value!r}") from None
+
+
+def _convert_list(hint: Any, items: list[Any], base: Path, key: str) -> tuple[Any, ...]:
+    """An item "a,b" also stands for "a" and "b": otherwise a list of what is forbidden would forbid neither."""
+    converted = _convert_all(hint, [(key, item) for item in items], base)
+    meant = [part for item in items if isinstance(item, str) for part in typed_files.items_in(key, item)]
+    for part in meant:
+        if part not in items:
+            with suppress(ConfigError):
+                converted.append(_convert(hint, part, base, key))
+    return tuple(converted)
+
+
+def _convert_all(hint: Any, items: list[tuple[str, Any]], base: Path) -> list[Any]:
+    """The values of `items`, which have their keys. Raises ConfigError with the problems of all."""
+    converted = []
+    problems: list[str] = []
+    for key, value in items:
+        try:
+            converted.append(_convert(hint, value, base, key))
+        except ConfigError as error:
+            problems += error.problems
+    if problems:
+        raise ConfigError(*problems)
+    return converted
+
+
+def _unwrapped(hint: Any) -> tuple[Any, tuple[Any, ...]]:
+    """The type without `Annotated` and `| None`, and the annotations. TOML has no null."""
+    extras: tuple[Any, ...] = ()
+    while True:
+        if get_origin(hint) is Annotated:
+            hint, extras = get_args(hint)[0], extras + hint.__metadata__
+        elif get_origin(hint) in (Union, types.UnionType) and len(some := _not_none(hint)) == 1:
+            hint = some[0]
+        else:
+            return hint, extras
+
+
+def _not_none(hint: Any) -> list[Any]:
+    return [kind for kind in get_args(hint) if kind is not types.NoneType]
+
+
+def described(hint: Any) -> str:
+    """What a value of this type is, for messages."""
+    plain, extras = _unwrapped(hint)
+    for extra in extras:
+        if isinstance(extra, Meta) and extra.description:
+            return extra.description
+    if get_origin(plain) is Literal:
+        return f"one of {', '.join(map(literal, get_args(plain)))}"
+    if get_origin(plain) is tuple:
+        return f"a list, each item {described(get_args(plain)[0])}"
+    if get_origin(plain) is dict:
+        return f"a table, each value {described(get_args(plain)[1])}"
+    return _DESCRIPTIONS.get(plain, "a table")

@@ -1,0 +1,159 @@
+"""Copies into a store of this zone, and what they cost on the link."""
+
+import asyncio
+import random
+
+import pytest
+
+from tests.harness.gateway import running, until
+from tests.harness.group import group
+from tests.zonegw.imports.test_imports import files, imported, job_is_over, method, start
+from zonegw.copies.steps import totals
+from zonegw.errors import DataUnavailable, NotFound
+
+MIB = 1 << 20
+NOISE = random.Random(1).randbytes(3 * MIB)
+COPY = method("copy-image")
+
+
+class Gate:
+    """Holds a gateway's transfers once they have taken `after` bytes of its bandwidth."""
+
+    def __init__(self, zone, after):
+        self.taken, self.after, self.is_reached, self.is_open = 0, after, asyncio.Event(), asyncio.Event()
+        zone.gateway.machine.copying.link.bandwidth.take = self.take
+
+    async def take(self, size, *, urgent):
+        self.taken += size
+        if self.taken > self.after:
+            self.is_reached.set()
+            await self.is_open.wait()
+
+
+def received(zone):
+    return zone.gateway.machine.traffic.received.total()
+
+
+def journals(zone):
+    return list((zone.gateway.config.data_dir / "copies").glob("*"))
+
+
+async def known_to(zone, home, data, **attributes):
+    image = await home.create_active(data, **attributes)
+    await zone.seen(image, status="active")
+    await zone.gateway.zones.refresh()
+    return image
+
+
+async def test_simultaneous_callers_share_one_copy_and_holes_do_not_cross_the_link(fra, ams):
+    data = bytes(MIB + 5) + NOISE[:400_000] + bytes(2 * MIB)
+    image, gate = await known_to(ams, fra, data), Gate(ams, 100_000)
+    background = asyncio.create_task(ams.gateway.copier.bring(image["id"]))
+    await gate.is_reached.wait()
+    assert set(await asyncio.gather(*(start(ams, image, COPY | {"stores": ["ams"]}) for _ in range(20)))) == {202}
+    background.cancel()
+    shown = await ams.get(image["self"])
+    assert (shown["stores"], shown["os_glance_importing_to_stores"]) == ("fra", "ams")
+    gate.is_open.set()
+    await until(lambda: job_is_over(ams, image), "the copy")
+    assert [task["status"] for task in (await ams.get(f"{image['self']}/tasks"))["tasks"]] == ["success"]
+    assert [file.read_bytes() for file in files(ams)] == [data]
+    assert 400_000 < gate.taken == received(ams) == fra.gateway.machine.traffic.sent["ams"] < 404_000
+    assert totals(ams.gateway.store.committed()).link_bytes == gate.taken
+    assert not journals(ams)
+    assert not ams.gateway.cache.has(ams.known(image)["locations"])
+
+    downloaded, pushed = [await known_to(ams, fra, data) for _ in range(2)]
+    assert await ams.data(downloaded) == data
+    await ams.gateway.copier.bring(downloaded["id"])  # from the cache
+    await imported(fra, pushed, COPY | {"stores": ["ams"]})
+    assert [file.read_bytes() for file in files(ams)] == [data] * 3
+    assert received(ams) < 3 * 404_000
+
+
+async def test_a_copy_resumes_after_a_restart_even_from_a_torn_journal(tmp_path, cluster, fra):
+    async with running(tmp_path / "ams", registry=cluster, zone="ams") as ams:
+        image, gate = await known_to(ams, fra, NOISE), Gate(ams, 5 * MIB // 2)
+        await ams.drained()
+        assert await start(ams, image, COPY) == 202
+        await gate.is_reached.wait()
+    [journal] = journals(ams)
+    journal.write_bytes(journal.read_bytes()[:-1000] + bytes(2000))
+    async with running(tmp_path / "ams", registry=cluster, zone="ams") as ams:
+        await until(lambda: job_is_over(ams, image), "the copy")
+        await fra.seen(image, stores={"fra", "ams"})
+        assert await ams.data(image) == NOISE
+        assert received(ams) < MIB
+
+
+async def test_wrong_bytes_and_a_delete_leave_nothing_behind(fra, ams, monkeypatch):
+    async def admits(*_):
+        return True
+
+    monkeypatch.setattr(fra.gateway.checks, "admits", admits)  # as for a large file, until its check has ended
+    image = await known_to(ams, fra, NOISE[:MIB])
+    files(fra)[0].write_bytes(NOISE[1 : MIB + 1])
+    with pytest.raises(DataUnavailable, match="sha512"):
+        await ams.gateway.copier.bring(image["id"])
+    assert len(ams.known(image)["locations"]) == 1
+    assert not journals(ams)
+
+    gate = Gate(ams, MIB // 2)
+    copying = asyncio.create_task(ams.gateway.copier.bring(image["id"]))
+    await gate.is_reached.wait()
+    assert await fra.status("DELETE", image["self"]) == 204
+    await ams.gone(image)
+    gate.is_open.set()
+    with pytest.raises(NotFound):
+        await copying
+    await until(lambda: not files(ams), "the collector")
+    assert (journals(ams), ams.parked()) == ([], [])
+
+
+async def test_prefetch_fills_the_store_that_it_names(tmp_path, cluster, fra):
+    more = '[cache.prefetch]\nstore = "default"'
+    async with running(tmp_path / "ams", registry=cluster, zone="ams", more=more, prefetch_retry_min_s=0.1) as ams:
+        await known_to(ams, fra, b"private")
+        image = await fra.create_active(b"public", user="root", visibility="public")
+        await fra.seen(image, stores={"fra", "ams"})
+        assert [file.read_bytes() for file in files(ams)] == [b"public"]
+        assert not ams.gateway.cached.all()
+
+
+@pytest.mark.slow
+async def test_the_gateways_of_a_group_make_one_copy_while_its_leader_changes(tmp_path, cluster, client, fra):
+    await client.raise_level()
+    image = await fra.create_active(NOISE)
+    await fra.drained()
+    async with group(tmp_path / "ams", registry=cluster, zone="ams") as zone:
+
+        def bring(name):
+            return asyncio.create_task(zone.gateway(name).roles.current.core.copier.bring(image["id"]))
+
+        def knows(name):
+            core = zone.gateway(name).roles.current.core
+            return core.catalogue.get(core.store.committed(), image["id"]) and core.zones.endpoints("fra")
+
+        await until(lambda: all(map(knows, "abc")), "the image and its zone")
+        gate, first = Gate(zone["a"], MIB), bring("a")
+        await gate.is_reached.wait()
+        others = [bring("b"), bring("c")]
+        await zone.command("a", "leader", "transfer", "b")
+        gate.is_open.set()
+        await asyncio.gather(first, *others)
+        assert len((await fra.seen(image, stores={"fra", "ams"}))["locations"]) == 2
+        assert fra.gateway.machine.traffic.sent["ams"] < 1.01 * len(NOISE)
+        assert len(zone.holders(NOISE)) == 2
+
+
+@pytest.mark.slow
+async def test_a_delete_withdraws_no_copy_that_a_rule_has_made(client, fra, ams):
+    await client.raise_level()
+    await client.set_rule("backups", {"properties": {"image_type": "backup"}, "copies": 2})
+    image = await fra.create_active(b"data", image_type="backup")
+    await fra.seen(image, stores={"fra", "ams"})
+    await ams.close()
+    assert await fra.status("DELETE", image["self"]) == 204
+    await fra.drained()
+    assert not fra.gateway.store.committed().count("far_garbage")
+    await until(lambda: not files(ams), "the delete to follow")

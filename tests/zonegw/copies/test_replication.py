@@ -1,0 +1,210 @@
+"""Replication rules with a real registry and real gateways."""
+
+import asyncio
+import json
+import random
+import socket
+
+import pytest
+
+from tests.harness.gateway import running, until
+from tests.harness.group import group
+from tests.harness.registry import GATEWAYS, registry
+from tests.harness.registry import until as until_registry
+from tests.zonegw.test_zones_that_end import PROMPT, raftreg, retire
+from zonegw.copies.replicator import Replicator
+from zonegw.database import replicas, usage
+
+BACKUPS = {"properties": {"image_type": "backup"}, "to_zones": ["ams"]}
+MIB = 1 << 20
+
+
+@pytest.fixture
+def limits():
+    return PROMPT
+
+
+@pytest.fixture
+async def client(client):
+    await client.raise_level()
+    return client
+
+
+def disk(day, size=20_000):
+    return random.Random(day).randbytes(size)
+
+
+async def backup(zone, day, size=20_000, **more):
+    fields = {"name": f"day {day}", "image_type": "backup", "instance_uuid": "server"}
+    return await zone.create_active(disk(day, size), **fields | more)
+
+
+async def reported(client, images, missing=0, rule="backups"):
+    async def is_so():
+        report = await client.rules()
+        sums = report["rules"][rule]
+        return not report["applying"] and (sums["images"], sums["missing"]) == (images, missing)
+
+    await until_registry(is_so, 60)
+
+
+def files(zone):
+    return list(zone.gateway.config.data_dir.glob("data/??/*"))
+
+
+async def test_after_a_fire_what_was_reported_as_replicated_downloads_and_the_rest_is_listed(tmp_path, cluster, client):
+    in_ams = {"registry": cluster, "zone": "ams", **PROMPT}
+    async with running(tmp_path / "fra", registry=cluster, **PROMPT) as fra:
+        async with running(tmp_path / "ams", **in_ams) as ams:
+            safe = [await backup(fra, 0)]
+            await fra.create_active(b"no backup")
+            await asyncio.gather(fra.drained(), ams.drained())
+            options = "--property image_type=backup --from fra --to ams --keep 7d"
+            await raftreg(cluster, "rule", "set", "backups", *options.split())
+            safe.append(await backup(fra, 1))
+            await reported(client, 2)
+        late = await backup(fra, 2)
+        await fra.drained()
+
+    async def check(is_in):
+        assert [await ams.data(image) for image in safe] == [disk(0), disk(1)]
+        (row,) = json.loads(await raftreg(cluster, "rule", "missing", "backups", "--json"))["images"]
+        assert (row["uuid"], row["is_in"], row["waits_for"]) == (late["id"], is_in, ["ams"])
+        listed = " ".join((await raftreg(cluster, "rule", "list")).split())
+        assert "backups 3 60.0 kB 1 20.0 kB" in listed
+        assert options in listed
+
+    async with running(tmp_path / "ams", **in_ams) as ams:
+        await check(["fra"])
+        await until(lambda: late["id"] in ams.gateway.status.document()["errors"].get("replication", ""), "the error")
+        await retire(cluster, "--force")
+        await ams.seen(late, home_zone="ams")
+        await check([])
+        assert "ams 0 bytes 0 bytes 40.0 kB" in " ".join((await raftreg(cluster, "rule", "cost")).split())
+        await until(lambda: replicas.first(ams.gateway.store.committed(), replicas.BACKLOG) is None, "no backlog")
+        assert len(files(ams)) == 2
+
+
+async def test_copies_leave_the_quota_to_the_next_backup(tmp_path, cluster, client):
+    options = {"registry": cluster, "more": "[quotas]\nimage_size_total = 2", **PROMPT}
+    async with running(tmp_path / "fra", **options) as fra, running(tmp_path / "ams", zone="ams", **options) as ams:
+        await ams.drained()
+        await client.set_quota("demo", bytes_max=2 * MIB)
+        await client.set_rule("backups", BACKUPS)
+        for day in range(2):
+            await fra.seen(await backup(fra, day, MIB), stores={"fra", "ams"})
+        assert (await fra.get("/v2/info/usage"))["usage"]["image_size_total"] == {"limit": 2, "usage": 2}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("held", [{}, {"tenants": ["other"]}, {"learns": True}])
+async def test_a_delete_follows_after_the_delay_also_in_a_zone_of_other_tenants(tmp_path, cluster, client, fra, held):
+    await client.register_zone("ams")
+    await client.set_rule("backups", BACKUPS)
+    await client.set_rule("kept", {"tags": ["kept"], "to_zones": ["ams"], "keep_s": 3600})
+    kept, private = await backup(fra, 0, tags=["kept"]), await fra.create_active(b"stays in fra")
+    await fra.drained()
+    async with running(tmp_path / "ams", registry=cluster, zone="ams", **held, **PROMPT) as ams:
+        await ams.drained()
+        plain = await backup(fra, 1)
+        await reported(client, 2)
+        assert (ams.known(private) is None) == bool(held)
+        assert await ams.data(plain) == disk(1)
+        assert "replication" not in await ams.get(plain["self"])
+        assert await ams.status("GET", plain["self"], user="bob") == 404
+
+        await client.set_rule("kept", None)
+        await reported(client, 2)
+        for image in (kept, plain):
+            assert await fra.status("DELETE", image["self"]) == 204
+        await until(lambda: len(files(ams)) == len(files(fra)) == 1, "the removals")
+        (trashed,) = ams.gateway.trash.all(ams.gateway.store.read())
+        assert 3000 < ams.gateway.trash.left_s(trashed) <= 3600
+        back = await ams.gateway.undelete.undelete(kept["id"])
+        image = {"id": back["uuid"], "self": f"/v2/images/{back['uuid']}"}
+        await fra.seen(image, status="active")
+        assert await fra.data(image) == disk(0)
+
+
+@pytest.mark.slow
+async def test_a_lost_copy_is_made_again_and_a_failing_one_holds_up_no_other(client, fra, ams):
+    await client.set_rule("backups", BACKUPS)
+    await client.set_rule("wrong", {"tags": ["t"], "to_zones": ["ams"], "store": "nowhere"})
+    await backup(fra, 0, tags=["t"])
+    image = await backup(fra, 1)
+    await reported(client, 2, missing=1)
+    assert "nowhere" in ams.gateway.replicator.problem
+
+    await ams.drained()
+    (lost,) = files(ams)
+    lost.unlink()
+    await ams.gateway.lost_data.check()
+    await client.set_rule("wrong", None)
+    await reported(client, 2)
+    assert sorted(file.read_bytes() for file in files(ams)) == sorted([disk(0), disk(1)])
+    assert [at["status"] for at in (await client.get_image(image["id"]))["locations"]] == ["active"] * 2
+    await until(lambda: not ams.gateway.status.document()["errors"], "no error")
+
+    await fra.seen(image, version=(await client.get_image(image["id"]))["version"])
+    next(file for file in files(fra) if file.read_bytes() == disk(1)).unlink()
+    await fra.gateway.lost_data.check()
+    await until(lambda: fra.gateway.status.document()["copied_image_bytes"] == len(disk(1)), "the original")
+    await fra.drained()
+    assert [at["status"] for at in fra.known(image)["locations"]] == ["active"] * 2
+
+
+@pytest.mark.slow
+async def test_the_next_leader_of_a_group_works_off_the_backlog_of_an_outage_in_order(tmp_path, cluster, client):
+    async with running(tmp_path / "fra", registry=cluster, **PROMPT) as fra:
+        images = [await backup(fra, day, instance_uuid=f"server {day % 6}") for day in range(18)]
+        await fra.drained()
+    async with group(tmp_path / "ams", registry=cluster, zone="ams", **PROMPT) as ams:
+        await until(lambda: ams.gateway("a").status.state == "online", "the zone's registration")
+        await client.set_rule("backups", {"copies": 2})
+        await until(lambda: "replication" in ams.gateway("b").status.document()["errors"], "a failed attempt")
+        await reported(client, 18, missing=18)
+        await ams.away("a")
+        async with running(tmp_path / "fra", registry=cluster, **PROMPT):
+            await reported(client, 18)
+        for day, image in enumerate(images):
+            assert await ams["c"].data(image) == disk(day)
+            assert ams.holders(disk(day)) == ["b", "c"]
+    copied_at = [(await client.get_image(image["id"]))["revision"] for image in images]
+    assert all(copied_at[server::6] == sorted(copied_at[server::6]) for server in range(6))
+
+
+@pytest.mark.slow
+async def test_images_that_an_earlier_release_has_taken_are_copied_too(tmp_path, cluster, client, fra, monkeypatch):
+    with monkeypatch.context() as earlier:
+        earlier.setattr(Replicator, "image_arrived", lambda *_: None)
+        earlier.setattr(Replicator, "_search_once", lambda _: asyncio.sleep(0))
+        async with running(tmp_path / "ams", registry=cluster, zone="ams", **PROMPT) as ams:
+            await ams.drained()
+            await client.set_rule("backups", BACKUPS)
+            await ams.seen(await backup(fra, 0), status="active")
+    async with running(tmp_path / "ams", registry=cluster, zone="ams", **PROMPT) as ams:
+        await reported(client, 1)
+        assert usage.of(ams.gateway.store.read(), "demo").size_bytes == len(disk(0))
+
+
+@pytest.mark.slow
+async def test_a_third_zone_reads_past_a_silent_one_and_takes_its_place_when_it_is_retired(tmp_path, monkeypatch):
+    monkeypatch.setitem(GATEWAYS, "lon-1", "lon")
+    async with (
+        registry(tmp_path) as cluster,
+        cluster.client() as client,
+        running(tmp_path / "ams", registry=cluster, zone="ams", **PROMPT) as ams,
+        running(tmp_path / "lon", registry=cluster, zone="lon", **PROMPT) as lon,
+    ):
+        await asyncio.gather(ams.drained(), lon.drained())
+        await client.raise_level()
+        await client.set_rule("backups", {"copies": 2})
+        async with running(tmp_path / "fra", registry=cluster, **PROMPT) as fra:
+            images = [await backup(fra, day) for day in range(2)]
+            await reported(client, 2)
+        with socket.create_server(("127.0.0.1", int(fra.gateway.config.advertise.rpartition(":")[2]))):
+            await ams.seen(images[0], stores={"fra", "lon"})
+            assert await ams.data(images[0]) == disk(0)
+            await retire(cluster, "--force")
+            await reported(client, 2)
+        assert sorted(file.read_bytes() for file in files(ams)) == sorted([disk(0), disk(1)])

@@ -1,0 +1,226 @@
+"""Responses with image data: whole or one range, with sendfile if the connection has no TLS."""
+
+import asyncio
+import os
+import re
+from collections.abc import AsyncGenerator, Callable, Iterator
+from contextlib import aclosing, closing, contextmanager, suppress
+from functools import partial
+from socket import SHUT_RDWR
+from socket import socket as Socket
+from weakref import WeakKeyDictionary
+
+from aiohttp import web
+
+from raftreg.listeners import transports
+from raftreg.listeners.pace import outgoing
+from raftreg.listeners.request_log import broken
+from raftreg.listeners.turns import Turns
+from raftreg.service.backoff import Backoff
+from zonegw.config.limits import Limits
+from zonegw.errors import BadRequest, DataUnavailable, GatewaysAway, RangeUnsatisfiable
+from zonegw.stores.disk import File, OpenFile
+
+# (start, end, chunk_bytes) -> the data from start up to end, in pieces of at most chunk_bytes.
+Reader = Callable[[int, int, int], AsyncGenerator[bytes]]
+
+# The size of a body that was sent completely, even if its client has hung up right after the last byte.
+SENT_BYTES = web.RequestKey("sent_bytes", int)
+RANGE = re.compile(r"(?=.*[0-9])(?P<first>[0-9]{0,40})-(?P<last>[0-9]{0,40})")
+# Bytes per call of sendfile. It may wait for the disk, so it runs in a worker thread.
+SENDFILE_BYTES = 4 << 20
+# Without sendfile, each of hundreds of downloads holds a piece or two of this size in memory.
+PIECE_BYTES = 256 << 10
+# Of all downloads together in one iteration of the event loop, which also runs Raft. One takes up to a millisecond.
+_PIECES_AT_ONCE = 4
+_TURNS: WeakKeyDictionary[asyncio.AbstractEventLoop, Turns] = WeakKeyDictionary()
+
+
+def requested_range(request: web.Request, size: int) -> tuple[int, int] | None:
+    """(start, end) of the Range header, end exclusive; None for the whole. Old clients of Glance send Content-Range
+    instead. Raises RangeUnsatisfiable, BadRequest."""
+    old = request.headers.get("Content-Range", "").partition("/")[0].replace(" ", "=", 1)
+    unit, _, text = request.headers.get("Range", old).partition("=")
+    if unit.strip().lower() != "bytes":  # RFC 9110 14.2: ignore units that are not known
+        return None
+    if "," in text:
+        raise BadRequest("ask for one range at a time")
+    found = RANGE.fullmatch(text.strip())
+    if found is None:
+        raise RangeUnsatisfiable(f"{text!r:.60} is no range of bytes: write START-END, START- or -LENGTH", size=size)
+    first, last = found["first"], found["last"]
+    start = int(first) if first else max(0, size - int(last))
+    end = min(int(last) + 1, size) if first and last else size
+    if start >= end:
+        raise RangeUnsatisfiable(f"the range lies outside the {size} bytes of the image", size=size)
+    return start, end
+
+
+def begin(request: web.Request, size: int, headers: dict[str, str]) -> tuple[web.StreamResponse, int, int]:
+    """The response's headers for data of `size` bytes, and start and end of its body."""
+    part = requested_range(request, size)
+    start, end = part or (0, size)
+    response = web.StreamResponse(status=206 if part else 200, headers=headers)
+    response.headers["Accept-Ranges"] = "bytes"
+    response.content_length = end - start
+    if part:
+        response.headers["Content-Range"] = f"bytes {start}-{end - 1}/{size}"
+    return response, start, end
+
+
+async def send_file(request: web.Request, source: File, headers: dict[str, str], limits: Limits) -> web.StreamResponse:
+    """Respond with a file. Raises DataUnavailable if it can't be opened: it may just have been deleted."""
+    with closing(OpenFile(source)) as file:
+        try:
+            size = await file.open()
+        except OSError as error:
+            cause = f"{source.path}: {error.strerror}"
+            raise DataUnavailable("the image data can't be read now; try again", cause=cause, retry_after_s=1) from None
+        response, start, end = begin(request, size, headers)
+        transport = request.transport
+        plain = transport is not None and transport.get_extra_info("sslcontext") is None
+        writer = await response.prepare(request)
+        with _cut_off(request):
+            if plain and transport is not None and writer is not None:
+                writer.send_headers()
+                await _sendfile(transport, file, start, end, limits)
+            else:
+                await _copy(request, response, file, start, end, limits)
+            request[SENT_BYTES] = end - start
+            await response.write_eof()
+        return response
+
+
+async def send_stream(
+    request: web.Request, size: int, headers: dict[str, str], read: Reader, limits: Limits
+) -> web.StreamResponse:
+    """Respond with a stream. The headers are sent after the first piece arrived, so that a source without data still
+    leads to an error response."""
+    response, start, end = begin(request, size, headers)
+    return await send_pieces(request, response, _resumed(read, start, end, limits), limits)
+
+
+async def send_pieces(
+    request: web.Request, response: web.StreamResponse, pieces: AsyncGenerator[bytes], limits: Limits
+) -> web.StreamResponse:
+    """The same for a body of any length."""
+    async with aclosing(pieces):
+        piece = await anext(pieces, None)
+        await response.prepare(request)
+        with _cut_off(request):
+            while piece is not None:
+                await _write(request, response, piece, limits)
+                piece = await anext(pieces, None)
+            request[SENT_BYTES] = response.content_length or 0
+            await response.write_eof()
+    return response
+
+
+async def _resumed(read: Reader, start: int, end: int, limits: Limits) -> AsyncGenerator[bytes]:
+    """The pieces. Another gateway that sends them may stand still or restart: it gets `file_call_max_s`, as a disk."""
+    clock, deadline = asyncio.get_running_loop().time, None
+    backoff = Backoff(limits.retry_delay_min_s, limits.retry_delay_max_s, jitter=True)
+    while start < end:
+        try:
+            async with aclosing(read(start, end, min(PIECE_BYTES, limits.data_chunk_bytes))) as pieces:
+                async for piece in pieces:
+                    start, deadline = start + len(piece), None
+                    yield piece
+            return
+        except GatewaysAway:
+            deadline = deadline or clock() + limits.file_call_max_s
+            if clock() > deadline:
+                raise
+        await asyncio.sleep(backoff.next_s())
+
+
+async def _turn() -> None:
+    loop = asyncio.get_running_loop()
+    if loop not in _TURNS:
+        _TURNS[loop] = Turns(_PIECES_AT_ONCE)
+    await _TURNS[loop].begin("")
+
+
+async def _write(request: web.Request, response: web.StreamResponse, piece: bytes, limits: Limits) -> None:
+    await _turn()
+    async with outgoing(request.transport, limits.answer_idle_max_s, limits.transfer_bytes_per_s_min):
+        await response.write(piece)
+
+
+@contextmanager
+def _cut_off(request: web.Request) -> Iterator[None]:
+    """After the headers are sent, only a connection that ends early can report a failure."""
+    try:
+        yield
+    except Exception as error:
+        if isinstance(error, TimeoutError):
+            broken(request, "the client reads its download too slowly: its connection is closed")
+        elif not isinstance(error, ConnectionError):
+            broken(request, f"the download was cut off: {str(error) or type(error).__name__}")
+        if request.transport is not None:
+            transports.abort(request.transport)
+        raise ConnectionResetError(f"the body could not be completed: {error}") from error
+
+
+async def _copy(
+    request: web.Request, response: web.StreamResponse, file: OpenFile, start: int, end: int, limits: Limits
+) -> None:
+    while start < end:
+        piece = await file.read(start, min(PIECE_BYTES, limits.data_chunk_bytes, end - start))
+        if not piece:
+            raise OSError("the file is shorter than it was")
+        await _write(request, response, piece, limits)
+        start += len(piece)
+
+
+async def _sendfile(transport: asyncio.Transport, file: OpenFile, start: int, end: int, limits: Limits) -> None:
+    """Let the kernel copy the data. While a slow client's socket is full, the loop waits and no thread is in use."""
+    await _flushed(transport, limits)
+    socket = os.dup(transport.get_extra_info("socket").fileno())
+    try:
+        while start < end:
+            await _turn()
+            if transport.is_closing():
+                raise ConnectionResetError("the client is gone")
+            try:
+                sent = await file.use(partial(_send_piece, socket, start, min(SENDFILE_BYTES, end - start)))
+            except BlockingIOError:
+                await _writable(transport, socket, limits)
+                continue
+            if sent == 0:
+                raise OSError("the file is shorter than it was")
+            start += sent
+    finally:
+        if file.is_in_use:  # the stuck call keeps the socket open, so closing the transport would not tell the client
+            with suppress(OSError), Socket(fileno=os.dup(socket)) as connection:
+                connection.shutdown(SHUT_RDWR)
+        file.after_use(partial(os.close, socket))
+
+
+def _send_piece(socket: int, start: int, size: int, handle: int) -> int:
+    """One call of sendfile. The disk reads ahead meanwhile; otherwise disk and network would wait for each other."""
+    if hasattr(os, "posix_fadvise"):
+        os.posix_fadvise(handle, start + size, SENDFILE_BYTES, os.POSIX_FADV_WILLNEED)
+    return os.sendfile(socket, handle, start, size)
+
+
+async def _flushed(transport: asyncio.Transport, limits: Limits) -> None:
+    """Wait until the transport has sent its buffer."""
+    while transport.get_write_buffer_size() > 0 and not transport.is_closing():
+        socket = os.dup(transport.get_extra_info("socket").fileno())
+        try:
+            await _writable(transport, socket, limits)
+        finally:
+            os.close(socket)
+
+
+async def _writable(transport: asyncio.Transport, socket: int, limits: Limits) -> None:
+    """Wait until the socket accepts more data. Raises TimeoutError if the client reads too slowly."""
+    loop = asyncio.get_running_loop()
+    ready: asyncio.Future[None] = loop.create_future()
+    loop.add_writer(socket, lambda: None if ready.done() else ready.set_result(None))
+    try:
+        async with outgoing(transport, limits.answer_idle_max_s, limits.transfer_bytes_per_s_min):
+            await ready
+    finally:
+        loop.remove_writer(socket)

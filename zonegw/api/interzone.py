@@ -1,0 +1,238 @@
+"""Listener for other zones' gateways: serves this zone's image data and accepts remote uploads.
+
+Every client needs a gateway certificate of the cluster's CA. Data are addressed by their random key, which only
+gateways know: from the registry, or because they uploaded the data themselves.
+"""
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
+from contextlib import aclosing, contextmanager
+from functools import partial
+
+import msgspec
+import orjson
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from raftreg.listeners.admission import Admission
+from raftreg.listeners.answers import Answers
+from raftreg.listeners.pace import incoming
+from raftreg.listeners.request_log import given_id, note
+from raftreg.listeners.shares import Shares
+from zonegw.api.data_response import send_data
+from zonegw.api.file_response import requested_range, send_pieces
+from zonegw.blobs import keys
+from zonegw.blobs.data import Data
+from zonegw.blobs.reader import Reader
+from zonegw.blobs.remote import chunk_lists, frames, ranges, tls
+from zonegw.blobs.remote.bandwidth import link_bytes
+from zonegw.blobs.remote.protocol import (
+    BUSY,
+    CHUNKS_PATH,
+    DATA_PATH,
+    IMAGE_HEADER,
+    ORDERS_PATH,
+    RANGES_PATH,
+    READY_PATH,
+    STORE_HEADER,
+)
+from zonegw.blobs.remote.ranges import Range
+from zonegw.blobs.remote.traffic import Traffic
+from zonegw.blobs.steps import Body, in_steps
+from zonegw.blobs.stores import OwnStores
+from zonegw.config.limits import Limits
+from zonegw.copies.remote_uploads import RemoteUploads
+from zonegw.database import zone_end
+from zonegw.database.store import Txn
+from zonegw.errors import BadRequest, DataUnavailable, Forbidden, GatewayError, ZoneRetired
+from zonegw.fair_queue import FairQueue
+from zonegw.stores.interface import is_key
+
+# Each stream holds so much, before and after compression.
+_PIECE_BYTES = 512 << 10
+CALLER = web.RequestKey("caller", str)
+
+
+def build_interzone_app(
+    routes: list[web.RouteDef], answers: Answers, zone: str, zone_rows: Callable[[], Txn]
+) -> web.Application:
+    """The listener's application, with the routes of `InterzoneHandlers`."""
+
+    @web.middleware
+    async def in_turn(request: web.Request, handler: Handler) -> web.StreamResponse:
+        await answers.connections.turn(request.protocol)
+        return await handler(request)
+
+    @web.middleware
+    async def no_retired_zone(request: web.Request, handler: Handler) -> web.StreamResponse:
+        if zone_end.is_retired(zone_rows()):
+            raise ZoneRetired(zone)
+        if request[CALLER] in zone_end.retired_zones(zone_rows()):
+            raise Forbidden(f"zone {request[CALLER]} is retired: its gateways get and put no data")
+        return await handler(request)
+
+    app = Admission("interzone", answers).application(in_turn, _gateways_only, _refusing, no_retired_zone)
+    app.add_routes(routes)
+    return app
+
+
+def build_forwarded_interzone_app(routes: list[web.RouteDef]) -> web.Application:
+    """For requests that another gateway of the group has admitted."""
+    app = web.Application(middlewares=[_refusing])
+    app.add_routes(routes)
+    return app
+
+
+@web.middleware
+async def _gateways_only(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Check the certificate, and put the client's zone into the request."""
+    certificate = request.transport.get_extra_info("peercert") if request.transport else None
+    subject = tls.subject(certificate)
+    named = f"{subject.get('organizationalUnitName')} {subject.get('commonName')}"
+    note(request, request_id=given_id(request), certificate=named)
+    if not tls.is_gateway(certificate):
+        raise web.HTTPForbidden(text="this listener is for gateways: the certificate needs OU=gateway")
+    request[CALLER] = subject.get("organizationName", "")
+    return await handler(request)
+
+
+@web.middleware
+async def _refusing(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Errors are text for the other gateway's log."""
+    try:
+        return await handler(request)
+    except GatewayError as error:
+        note(request, code=error.code, reason=str(error))
+        headers = {"Retry-After": str(error.retry_after_s)} if error.retry_after_s is not None else None
+        return web.Response(status=error.http_status, text=str(error), headers=headers)
+
+
+class InterzoneHandlers:
+    """What other zones can ask for."""
+
+    def __init__(
+        self, own: OwnStores, reader: Reader, uploads: RemoteUploads, limits: Limits, traffic: Traffic,
+        carry_out: Callable[[str, str, str, str | None], AsyncGenerator[bytes]],
+    ) -> None:  # fmt: skip
+        self._carry_out = carry_out
+        self._own = own
+        self._traffic = traffic
+        self._reader = reader
+        self._uploads = uploads
+        self._limits = limits
+        self._streams = Shares(limits.interzone_streams_max)
+        self._puts = FairQueue(limits.interzone_streams_max, "remote uploads (limits.interzone_streams_max)")
+
+    def routes(self) -> list[web.RouteDef]:
+        return [
+            web.get(READY_PATH, self.ready, allow_head=False),
+            web.get(DATA_PATH + "/{key}", self.read, allow_head=False),
+            web.get(CHUNKS_PATH + "/{key}/{start:[0-9]{1,18}}", self.read_chunks, allow_head=False),
+            web.post(RANGES_PATH + "/{key}", self.read_ranges),
+            web.post(ORDERS_PATH + "/{key}", self.order),
+            web.put(DATA_PATH + "/{key}", self.put),
+            web.delete(DATA_PATH + "/{key}", self.withdraw),
+        ]
+
+    async def ready(self, request: web.Request) -> web.Response:
+        own = self._own
+        ordering = [name for name in (None, *own.offered) if own.deduplicates(name or own.default)]
+        body = {"zone": own.zone, "stores": own.offered, "takes_frames": True, "takes_orders": ordering}
+        return web.Response(body=orjson.dumps(body), content_type="application/json")
+
+    async def _data(self, request: web.Request) -> Data:
+        key = request.match_info["key"]
+        found = await self._reader.for_zone(key) if keys.is_valid(key) else None
+        if found is None:
+            raise web.HTTPNotFound(text="no such data here")
+        return found
+
+    async def read(self, request: web.Request) -> web.StreamResponse:
+        """The data or one range, as frames unless the gateway that asks has an earlier release."""
+        data = await self._data(request)
+        with self._stream(request):
+            if request.headers.get("Accept") == frames.CONTENT_TYPE and data.size:
+                part = requested_range(request, data.size)
+                body = self._ranges(data, [part or (0, data.size)])
+                return await self._send_frames(request, body, 206 if part else 200)
+            response = await send_data(request, data, self._limits)
+            self._traffic.count_sent(request[CALLER], response.content_length or 0)
+            return response
+
+    async def read_ranges(self, request: web.Request) -> web.StreamResponse:
+        """The ranges that the body lists, one after the other, as frames."""
+        data = await self._data(request)
+        with self._stream(request):
+            try:
+                async with asyncio.timeout(self._limits.fetch_idle_max_s):
+                    body = await request.read()
+                wanted = msgspec.msgpack.decode(body, type=list[Range])
+            except (TimeoutError, msgspec.DecodeError):
+                raise BadRequest("the body must be a list of [START, END] in MessagePack") from None
+            self._traffic.received[request[CALLER]] += len(body)
+            ranges.check(wanted, data.size)
+            response = await self._send_frames(request, self._ranges(data, wanted), 200)
+            note(request, outcome="read")  # a POST would be logged as a change
+            return response
+
+    async def read_chunks(self, request: web.Request) -> web.StreamResponse:
+        """One list of chunks, as frames."""
+        data, start = await self._data(request), int(request.match_info["start"])
+        ranges.check([(start, data.size)], data.size)
+        with self._stream(request):
+            return await self._send_frames(request, chunk_lists.listed(data, start, self._limits.data_chunk_bytes), 200)
+
+    def _ranges(self, data: Data, wanted: list[Range]) -> AsyncGenerator[bytes]:
+        return ranges.read(data, wanted, min(_PIECE_BYTES, self._limits.data_chunk_bytes))
+
+    async def _send_frames(self, request: web.Request, body: AsyncGenerator[bytes], status: int) -> web.StreamResponse:
+        response = web.StreamResponse(status=status, headers={"Content-Type": frames.CONTENT_TYPE})
+        async with aclosing(body):
+            packed = frames.packed(body, partial(self._traffic.count_sent, request[CALLER]))
+            return await send_pieces(request, response, packed, self._limits)
+
+    @in_steps(Body.DATA)
+    async def put(self, request: web.Request) -> web.Response:
+        async with self._puts.place(request[CALLER]):
+            uuid = request.headers.get(IMAGE_HEADER, "")
+            body, store = self._received(request), request.headers.get(STORE_HEADER)
+            stored = await self._uploads.accept(request[CALLER], uuid, _key(request), body, store)
+        found = {name: stored[name] for name in ("size", "md5", "sha512", "store")}
+        return web.Response(status=201, body=orjson.dumps(found), content_type="application/json")
+
+    async def order(self, request: web.Request) -> web.StreamResponse:
+        """As `put`, but this zone fetches the data (`orders`)."""
+        uuid, store = request.headers.get(IMAGE_HEADER, ""), request.headers.get(STORE_HEADER)
+        async with self._puts.place(request[CALLER]):
+            answer = self._carry_out(request[CALLER], uuid, _key(request), store)
+            return await send_pieces(request, web.StreamResponse(), answer, self._limits)
+
+    async def withdraw(self, request: web.Request) -> web.Response:
+        self._uploads.withdraw(request[CALLER], _key(request))
+        await self._uploads.durable()
+        return web.Response(status=204)
+
+    @contextmanager
+    def _stream(self, request: web.Request) -> Iterator[None]:
+        if not self._streams.free_for(request[CALLER]):
+            raise DataUnavailable(BUSY, retry_after_s=1)
+        with self._streams.taken(request[CALLER]):
+            yield
+
+    async def _received(self, request: web.Request) -> AsyncIterator[bytes]:
+        """The body. Its sender may itself wait for a slow client, so the deadline is longer than a client's."""
+        idle_s = self._limits.upload_idle_max_s + self._limits.fetch_idle_max_s
+        pieces = frames.unpacked if request.content_type == frames.CONTENT_TYPE else incoming
+        try:
+            async for piece in pieces(request.content.readany, idle_s, self._limits.transfer_bytes_per_s_min):
+                self._traffic.received[request[CALLER]] += link_bytes(piece)
+                yield piece
+        except TimeoutError:
+            raise DataUnavailable("the data came too slowly; nothing was kept") from None
+
+
+def _key(request: web.Request) -> str:
+    key = request.match_info["key"]
+    if not is_key(key):
+        raise web.HTTPNotFound(text="no such data here")
+    return key

@@ -1,0 +1,1 @@
+"""The data cache: image data of other zones on this gateway's disk."""

@@ -1,0 +1,397 @@
+"""Data cache: image data of other zones on this zone's disk. The least recently used files are evicted first.
+
+One fetch serves any number of clients, which read while it runs. The last chunk is held back until the whole matches
+its digest, so that no client takes wrong data for a complete image. A file is in the cache under its key only after it
+was verified and fsynced; its mtime is the time of its last use. A fetch that fails leaves its part for the next one.
+Data for which there is no room stream past the cache.
+
+A key alone says nothing about the bytes: another zone can register it for false data first, and for a true image later.
+So a file or a running fetch serves only a location with its sha512, or else the image for which it was fetched.
+"""
+
+import asyncio
+import logging
+import os
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+from zonegw.blobs.cache.cached_images import CachedImages
+from zonegw.blobs.cache.fetch import FETCHES_MAX, Origin, Receiver, Siblings, as_unavailable
+from zonegw.blobs.cache.fetch import Stream as Stream
+from zonegw.blobs.cache.incoming import Fetch as Fetch
+from zonegw.blobs.cache.incoming import Part, found_parts, remove
+from zonegw.blobs.cache.passing import Passing
+from zonegw.blobs.remote.bandwidth import Bandwidth
+from zonegw.blobs.remote.expected import INCOMING, Expected, WrongData, expected_of, is_plain_key
+from zonegw.config.limits import Limits
+from zonegw.database.store import free_bytes
+from zonegw.errors import Conflict, DataUnavailable
+from zonegw.fair_queue import FairQueue
+from zonegw.records import Location
+from zonegw.stores.disk import Disk, DiskHangs, File
+
+logger = logging.getLogger(__name__)
+
+
+class DataCache:
+    """Files under `directory`: at most `data_cache_max_bytes` together, and `data_pinned_max_bytes` of pinned images
+    beside that."""
+
+    def __init__(
+        self, directory: Path, origin: Origin, images: CachedImages, bandwidth: Bandwidth, limits: Limits,
+        siblings: Siblings | None = None,
+    ) -> None:  # fmt: skip
+        self._siblings = siblings
+        self._directory = directory
+        self._incoming = directory / INCOMING
+        self._images = images
+        self._receiver = Receiver(origin, bandwidth, limits, siblings)
+        self._passing = FairQueue(2 * FETCHES_MAX, "downloads past the cache")
+        self._limits = limits
+        self.disk = Disk("the data cache", limits)
+        self._fetches: dict[str, Fetch] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._incoming.mkdir(parents=True, exist_ok=True)
+        self._parts = found_parts(self._incoming)
+        self._files = self._found()
+        images.found(self._files.keys())
+        self._hits: Counter[str] = Counter()
+        self.misses = 0
+        # Wakes the prefetch.
+        self.scan_due = asyncio.Event()
+        self._fetch_listeners: list[Callable[[str, int, bool], None]] = []
+
+    def on_fetch(self, listener: Callable[[str, int, bool], None]) -> None:
+        """Call `listener(zone, received_bytes, has_failed)` after each fetch, with the zone that was asked first."""
+        self._fetch_listeners.append(listener)
+
+    def _found(self) -> OrderedDict[str, int]:
+        """Sizes by key, least recently used first."""
+        paths = [path for path in self._directory.iterdir() if is_plain_key(path.name) and path.is_file()]
+        entries = [(path.stat().st_mtime_ns, path.name, path.stat().st_size) for path in paths]
+        return OrderedDict((name, size) for _, name, size in sorted(entries))
+
+    @property
+    def used_bytes(self) -> int:
+        coming = sum(fetch.size if fetch.has_begun else fetch.received for fetch in self._fetches.values())
+        return sum(self._files.values()) + sum(part.synced for part in self._parts.values()) + coming
+
+    @property
+    def pinned_bytes(self) -> int:
+        """Size of all pinned images, including those that are not fetched yet."""
+        return self._images.pinned_bytes
+
+    def _is_pinned(self, key: str) -> bool:
+        image = self._images.of(key)
+        return image is not None and image.pinned is not None
+
+    def files(self) -> dict[str, int]:
+        """Sizes of the cached files by key."""
+        return dict(self._files)
+
+    def last_used_us(self, key: str) -> int:
+        """When the file was last read; 0 if it was deleted by hand, or the disk fails."""
+        with suppress(OSError):
+            return (self._directory / key).stat().st_mtime_ns // 1000
+        return 0
+
+    def hits(self, key: str) -> int:
+        """How often the data were read from the cache since the gateway's start."""
+        return self._hits[key]
+
+    def fetching(self) -> dict[str, Fetch]:
+        """Running fetches by key."""
+        return dict(self._fetches)
+
+    def sha512(self, key: str) -> str | None:
+        """Of the file, when it was fetched."""
+        known = self._images.of(key)
+        return None if known is None else known.sha512
+
+    def has(self, locations: Sequence[Location]) -> bool:
+        """Whether the data of one of these locations are cached."""
+        return any(self._holds(at["key"], at["sha512"], at["md5"]) for at in locations)
+
+    def _holds(self, key: str, sha512: str | None, md5: str | None, uuid: str | None = None) -> bool:
+        known = self._images.of(key)
+        if key not in self._files or known is None:
+            return False
+        return known.sha512 == sha512 if sha512 else uuid in (None, known.uuid) and md5 in (None, known.md5)
+
+    # Reading.
+
+    async def open(self, uuid: str, locations: Sequence[Location], *, wanted: bool = True) -> Path | Stream:
+        """The complete file of one of an image's locations, or a stream: a running fetch, or data that pass the cache.
+        `wanted`: a client waits for the data; otherwise they are only of use in the cache. Raises DataUnavailable."""
+        size = self._images.image_size(uuid) if any(at["size"] is None for at in locations) else None
+        expected = expected_of(uuid, locations, size)
+        found = self.begin(expected, wanted=wanted)
+        if isinstance(found, File):
+            return found.path
+        if found is not None:
+            await found.until_available(0)
+            return found
+        if not wanted:
+            raise DataUnavailable(
+                "the data cache has no room for the image: see limits.data_cache_max_bytes and its disk"
+            )
+        return Passing(expected, self._receiver, self._passing, partial(self.begin, expected), self._report)
+
+    def begin(self, expected: Expected, *, wanted: bool = True) -> File | Fetch | None:
+        """The complete file, or a fetch, which is started if necessary; None if the cache can't take the data. Raises
+        DataUnavailable."""
+        for key in [copy.key for copy in expected.copies]:
+            if not self._holds(key, expected.sha512, expected.md5, expected.uuid) or self._files[key] != expected.size:
+                self.evict(key)
+            elif (path := self.path(key)) is not None:
+                return self._use(path)
+        try:
+            fetch = self._under_way(expected) or self._start(expected)
+        except OSError as error:
+            logger.error("the disk of the data cache failed: %s", error)
+            return None
+        if fetch is not None and wanted:
+            fetch.progress.wanted = True
+        return fetch
+
+    def path(self, key: str) -> Path | None:
+        """The complete data with this key, if they are cached. This does not count as a use."""
+        if key in self._files and not os.path.isfile(self._directory / key):
+            self.evict(key)  # an operator deleted the file, or the disk fails
+        return self._directory / key if key in self._files else None
+
+    def peek(self, key: str) -> tuple[Path, int] | None:
+        """The same with their size."""
+        path = self.path(key)
+        return None if path is None else (path, self._files[key])
+
+    async def find(self, key: str) -> File | Stream | None:
+        """The complete data with this key, in the cache of any gateway of this zone. Their zone may have lost them."""
+        if (path := self.path(key)) is not None:
+            return self._use(path)
+        return await self._siblings.find(key) if self._siblings else None
+
+    def _under_way(self, expected: Expected) -> Fetch | None:
+        running = (self._fetches[copy.key] for copy in expected.copies if copy.key in self._fetches)
+        return next((fetch for fetch in running if fetch.expected.fingerprint == expected.fingerprint), None)
+
+    def _use(self, path: Path) -> File:
+        self._files.move_to_end(path.name)
+        self._hits[path.name] += 1
+        with suppress(OSError):  # a disk that has become read-only still serves
+            os.utime(path)
+        return File(path, self.disk)
+
+    # Room.
+
+    def _evictable(self) -> list[tuple[int, Callable[[], None]]]:
+        """Size and removal of all that may be evicted, in this order."""
+        parts = [part for uuid, part in self._parts.items() if not self._images.is_pinned(uuid)]
+        return [
+            *((part.synced, partial(self._drop_part, part.uuid)) for part in parts),
+            *((size, partial(self.evict, key)) for key, size in self._files.items() if not self._is_pinned(key)),
+        ]
+
+    def _evictable_bytes(self) -> int:
+        return sum(size for size, _ in self._evictable())
+
+    def _promised(self, *, begun_only: bool = False) -> tuple[int, int]:
+        """What running fetches need of the cache's size, and how much must be free on its disk."""
+        fetches = [fetch for fetch in self._fetches.values() if fetch.has_begun or not begun_only]
+        coming = sum(fetch.size - fetch.received for fetch in fetches)
+        return sum(fetch.size for fetch in fetches if not fetch.pinned), coming + self._limits.disk_reserve_bytes
+
+    def _fits(self, size: int, pinned: bool, here: int) -> bool:
+        """Whether data fit after evictions. `here` bytes of them are on the disk already."""
+        of_cache, of_disk = self._promised()
+        if not pinned and of_cache + size > self._limits.data_cache_max_bytes:
+            return False
+        return self._can_free(of_disk + size - (here if pinned else 0))  # an unpinned part counts as evictable
+
+    def _make_room(self) -> None:
+        self._shrink()
+        self.give_way(self._directory, self._promised(begun_only=True)[1])
+
+    def _shrink(self) -> None:
+        surplus = self._evictable_bytes() + self._promised(begun_only=True)[0] - self._limits.data_cache_max_bytes
+        for size, evict in self._evictable():
+            if surplus <= 0:
+                return
+            surplus -= size
+            evict()
+
+    def _can_free(self, size: int) -> bool:
+        """Whether `size` bytes would be free without all that may be evicted. Holes free nothing."""
+        lack = size - free_bytes(self._directory)
+        paths = (part.path for uuid, part in self._parts.items() if not self._images.is_pinned(uuid))
+        files = (self._directory / key for key in self._files if not self._is_pinned(key))
+        return lack <= 0 or lack <= sum(map(_allocated_bytes, (*paths, *files)))
+
+    def give_way(self, directory: Path, size: int) -> None:
+        """Evict until `size` bytes are free on the file system of `directory`, if the cache is there too."""
+        if free_bytes(directory) >= size or directory.stat().st_dev != self._directory.stat().st_dev:
+            return
+        for _, evict in self._evictable():
+            evict()
+            if free_bytes(directory) >= size:
+                return
+
+    def give_way_to_upload(self, device: int, size: int) -> None:
+        """The same for the file system with this device number, unless that would not be enough. The directory of the
+        upload is not touched: it may hang."""
+        if device == self._directory.stat().st_dev and self._can_free(size):
+            self.give_way(self._directory, size)
+
+    def has_room(self, size: int) -> bool:
+        """Whether `size` more fits without evicting a complete file."""
+        of_cache, of_disk = self._promised()
+        kept = sum(held for key, held in self._files.items() if not self._is_pinned(key))
+        is_free = free_bytes(self._directory) >= of_disk + size
+        return is_free and kept + of_cache + size <= self._limits.data_cache_max_bytes
+
+    # Removing.
+
+    def evict(self, key: str) -> None:
+        """Delete the file; clients that read it keep their open descriptor."""
+        if self._files.pop(key, None) is not None:
+            remove(self._directory / key)
+            self._images.evicted(key)
+            del self._hits[key]
+
+    def discard_damaged(self, key: str) -> None:
+        """Serve this file no more. Pinned data are fetched again at once, others when a client asks for them."""
+        if self._is_pinned(key):
+            self.scan_due.set()
+        self.evict(key)
+
+    def _drop_part(self, uuid: str) -> None:
+        if (part := self._parts.pop(uuid, None)) is not None:
+            remove(part.path)
+
+    def drop_useless_parts(self) -> None:
+        """Delete what failed fetches have left of images that are gone."""
+        for uuid in [uuid for uuid in self._parts if self._images.image_size(uuid) is None]:
+            self._drop_part(uuid)
+
+    def prune(self) -> tuple[int, int]:
+        """Evict until the cache has its size again; returns how many files and bytes that were."""
+        before = self.files()
+        self._shrink()
+        return len(before) - len(self._files), sum(before.values()) - sum(self._files.values())
+
+    async def clean(self) -> None:
+        """Forget files that were deleted, or whose size has changed."""
+        before = self.files()
+        found = await asyncio.to_thread(self._found)
+        for key in [key for key, size in before.items() if found.get(key) != size]:
+            self.evict(key)
+
+    def pin(self, uuid: str, size: int, by: str) -> None:
+        """Never evict the image's data, whether they are here or still to be fetched. Raises Conflict if the pinned
+        images would exceed `data_pinned_max_bytes`."""
+        bound = self._limits.data_pinned_max_bytes
+        held = 0 if self._images.is_pinned(uuid) else self._images.pinned_bytes + size
+        if held > bound:
+            raise Conflict(f"pinned images would have {held} bytes, more than limits.data_pinned_max_bytes = {bound}")
+        self._images.pin(uuid, size, by)
+
+    def unpin(self, uuid: str) -> None:
+        """Let the image's data be evicted again, at once if the cache is too large."""
+        self._images.unpin(uuid)
+        self._shrink()
+
+    def forget(self, uuid: str, locations: Sequence[Location]) -> None:
+        """Drop the data and the pin of a deleted image."""
+        keys = {location["key"] for location in locations}
+        if (known := self._images.get(uuid)) is not None and known.key is not None:
+            keys.add(known.key)
+        for key in keys:
+            self.evict(key)
+        self._drop_part(uuid)
+        self._images.forget(uuid)
+
+    # Fetching.
+
+    def _start(self, expected: Expected) -> Fetch | None:
+        uuid, key, pinned = expected.uuid, expected.key, self._images.is_pinned(expected.uuid)
+        if expected.copies[0].is_lost:
+            raise DataUnavailable(f"zone {expected.copies[0].zone} has lost the image's data")
+        if (other := self._fetches.get(key)) is not None:
+            if expected.sha512 and other.expected.sha512:
+                raise DataUnavailable("other data are being fetched under the key of the image's data")
+            return None  # the data may have got their digests meanwhile
+        if uuid in self._parts and self._parts[uuid].fingerprint != expected.fingerprint:
+            self._drop_part(uuid)
+        part = self._parts.get(uuid) or Part(self._incoming, uuid, expected.fingerprint)
+        is_name_taken = any(fetch.uuid == uuid for fetch in self._fetches.values())
+        if is_name_taken or not self._fits(expected.size, pinned, part.synced):
+            return None
+        fetch = self._fetches[key] = Fetch(expected, part, self.disk, pinned, self._make_room)
+        self._parts.pop(uuid, None)
+        self.misses += 1
+        task = asyncio.create_task(self._run(fetch), name=f"fetch {key}")
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return fetch
+
+    async def _run(self, fetch: Fetch) -> None:
+        expected = fetch.expected
+        try:
+            await self._receiver.receive(fetch.progress, fetch.append)
+            self._keep(fetch, *await fetch.finish())
+            fetch.verified = True
+        except BaseException as error:
+            try:
+                await self._set_aside(fetch, error)
+            finally:
+                fetch.fail(as_unavailable(error))
+            if not isinstance(error, Exception):
+                raise
+            logger.warning("data %s of image %s were not fetched: %s", expected.key, fetch.uuid, error)
+        finally:
+            del self._fetches[expected.key]
+            fetch.moved()
+        self._report(expected.copies[0].zone, fetch.received - fetch.resumed_at, not fetch.verified)
+
+    async def _set_aside(self, fetch: Fetch, error: BaseException) -> None:
+        """Keep the part of a failed fetch, unless the data or the disk are at fault."""
+        if isinstance(error, WrongData):
+            self._receiver.distrust(fetch.expected)
+        elif not isinstance(error, OSError | DiskHangs):
+            await fetch.suspend()
+            if fetch.part.synced:
+                self._parts[fetch.uuid] = fetch.part
+                return
+        remove(fetch.part.path)
+
+    def _report(self, zone: str, received_bytes: int, has_failed: bool) -> None:
+        for listener in self._fetch_listeners:
+            listener(zone, received_bytes, has_failed)
+
+    def _keep(self, fetch: Fetch, sha512: str, md5: str | None) -> None:
+        """Put complete data into the cache, unless the image was deleted or lost this location during the fetch.
+        Clients that read them keep their open descriptor."""
+        key = fetch.expected.key
+        if not self._images.has_data(fetch.uuid, key):
+            return fetch.part.path.unlink()
+        if (known := self._images.get(fetch.uuid)) is not None and known.key is not None:
+            self.evict(known.key)
+        fetch.part.path.rename(self._directory / key)
+        self._files[key] = fetch.size
+        return self._images.fetched(fetch.uuid, key, fetch.size, sha512, md5)
+
+    async def close(self) -> None:
+        for task in list(self._tasks):
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        self.disk.shared.end()
+
+
+def _allocated_bytes(path: Path) -> int:
+    with suppress(OSError):
+        found = path.stat()
+        return min(found.st_size, found.st_blocks * 512)
+    return 0

@@ -1,0 +1,65 @@
+"""Data for which the cache has no room: they stream past it, from their zone to one client."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from dataclasses import dataclass
+
+from zonegw.blobs.cache.fetch import Progress, Receiver
+from zonegw.blobs.cache.incoming import Fetch
+from zonegw.blobs.remote.expected import Check, Expected, WrongData
+from zonegw.errors import DataUnavailable
+from zonegw.fair_queue import PROJECT, FairQueue
+from zonegw.stores.disk import File
+
+
+@dataclass(frozen=True, slots=True)
+class Passing:
+    """`cached` tries the cache again, which may have room when a reader's turn has come. `report` gets the zone, the
+    received bytes, and whether the transfer has failed."""
+
+    expected: Expected
+    receiver: Receiver
+    places: FairQueue
+    cached: Callable[[], File | Fetch | None]
+    report: Callable[[str, int, bool], None]
+
+    @property
+    def size(self) -> int:
+        return self.expected.size
+
+    async def read(self, start: int, end: int, chunk_bytes: int) -> AsyncGenerator[bytes]:
+        """The data from `start` up to `end`. A read of the whole gets its last piece only if the digest is right.
+        Raises Unavailable."""
+        async with self.places.place(PROJECT.get()):
+            if (cached := self.cached()) is None:
+                async with aclosing(self._pieces(start, end)) as pieces:
+                    async for piece in pieces:
+                        for at in range(0, len(piece), chunk_bytes):
+                            yield piece[at : at + chunk_bytes]
+                return
+        async with aclosing(cached.read(start, end, chunk_bytes)) as pieces:
+            async for piece in pieces:
+                yield piece
+
+    async def _pieces(self, start: int, end: int) -> AsyncGenerator[bytes]:
+        progress, has_failed = Progress(self.expected, start, wanted=True), False
+        check = Check(self.expected) if end - start == self.size else None
+        try:
+            for source in (self.receiver.from_siblings, self.receiver.from_zones):
+                async with aclosing(source(progress)) as pieces:
+                    async for piece in pieces:
+                        if check is not None:
+                            await asyncio.to_thread(check.add, piece)
+                            if progress.is_complete:
+                                check.verified()
+                        yield piece[: len(piece) + end - progress.offset]
+                        if progress.offset >= end and not progress.is_complete:
+                            return
+        except DataUnavailable as error:
+            has_failed = True
+            if isinstance(error, WrongData):
+                self.receiver.distrust(self.expected)
+            raise
+        finally:
+            self.report(self.expected.copies[0].zone, progress.offset - start, has_failed)

@@ -1,0 +1,353 @@
+"""Client of other zones' gateways: reads image data from their zones and uploads data to them.
+
+Both sides authenticate with a gateway certificate of the cluster's CA. Another zone chooses its endpoints and its
+answers, and may be in an attacker's hands. So nothing is sent before the certificate shows a gateway of that zone,
+redirects are not followed, and answers are bounded in size and time and checked before they are used.
+"""
+
+import asyncio
+import ssl
+from collections import defaultdict
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from functools import partial
+from typing import Any, TypeVar
+
+import aiohttp
+import msgspec
+from aiohttp.connector import Connection
+
+from raftreg.credentials.holder import Holder
+from raftreg.listeners import request_log
+from raftreg.listeners.pace import incoming
+from raftreg.service.causes import cause_of
+from zonegw.blobs.cache.fetch import ZoneBusy, ZoneFails
+from zonegw.blobs.remote import frames, tls
+from zonegw.blobs.remote.bandwidth import link_bytes
+from zonegw.blobs.remote.protocol import (
+    BUSY,
+    CHUNKS_PATH,
+    DATA_PATH,
+    IMAGE_HEADER,
+    ORDERS_PATH,
+    RANGES_PATH,
+    READY_PATH,
+    STORE_HEADER,
+)
+from zonegw.blobs.remote.ranges import Range
+from zonegw.blobs.remote.traffic import Traffic
+from zonegw.config.limits import Limits
+from zonegw.config.stores import StoreName
+from zonegw.errors import BadRequest, DataUnavailable, StorageFull, ZoneAway, ZoneDown
+from zonegw.fair_queue import PROJECT, FairQueue
+from zonegw.http_client.answers import whole_body
+from zonegw.stores.interface import DEFAULT_STORE, Digests, Stored
+
+T = TypeVar("T")
+
+# Of an answer that is not image data.
+ANSWER_BYTES_MAX = 65_536
+# The answer to an order grows by a byte each second.
+_ORDER_BYTES_MAX = 1 << 20
+# Of another zone's words in an error or the log.
+_TEXT_CHARS_MAX = 500
+# Stores of one zone that are listed to clients, in a header too. Further ones can still be chosen by name.
+STORE_NAMES_MAX = 32
+
+
+class NotThere(DataUnavailable):
+    """The gateway lacks the data, or has an earlier release that lacks the route."""
+
+
+class OrderFailed(DataUnavailable):
+    """An upload may still succeed: the zone may not see the image, or may be unable to connect to this one."""
+
+
+class _Ready(msgspec.Struct):
+    """Releases with a single store per zone don't name it, here and in `_Taken`."""
+
+    zone: str
+    stores: tuple[StoreName, ...] = (DEFAULT_STORE,)
+    takes_frames: bool = False
+    # For these stores; None is the default one.
+    takes_orders: tuple[str | None, ...] = ()
+
+
+class _Taken(msgspec.Struct):
+    size: int
+    md5: str
+    sha512: str
+    store: StoreName = DEFAULT_STORE
+
+
+class InterzoneClient:
+    """Connections to other zones' gateways; `endpoints` returns the URLs of a zone."""
+
+    def __init__(self, endpoints: Callable[[str], list[str]], holder: Holder | None, limits: Limits) -> None:
+        self._endpoints = endpoints
+        self._limits = limits
+        self._ssl = holder.client_context() if holder else None
+        # One for each zone, so that no zone can take the connections that the others need.
+        self._sessions: dict[str, aiohttp.ClientSession] = {}
+        # Uploads wait here, without a deadline. Those of a project at three gateways fit into the other zone's places.
+        places = max(1, limits.interzone_streams_max // 4)
+        self._uploads: dict[str, FairQueue] = defaultdict(lambda: FairQueue(places, "uploads to another zone"))
+        # To connect, and then to answer.
+        self._answer_max_s = 2 * limits.fetch_idle_max_s
+        # Store names by zone, from its last answer.
+        self.store_names: dict[str, list[str]] = {}
+        self.traffic = Traffic()
+
+    def read(self, zone: str, key: str, offset: int) -> AsyncGenerator[bytes]:
+        """The data of `key` from `offset` on, from the first gateway of the zone that has them. Raises DataUnavailable,
+        and ZoneAway if the last gateway does not answer."""
+        return self._read(zone, f"{DATA_PATH}/{key}", offset)
+
+    def read_ranges(self, zone: str, key: str, wanted: list[Range]) -> AsyncGenerator[bytes]:
+        """The same for several ranges, one after the other. Raises NotThere if the zone has an earlier release."""
+        return self._read(zone, f"{RANGES_PATH}/{key}", body=msgspec.msgpack.encode(wanted))
+
+    def read_chunks(self, zone: str, key: str, start: int) -> AsyncGenerator[bytes]:
+        """The same for a list of chunks (`chunk_lists`)."""
+        return self._read(zone, f"{CHUNKS_PATH}/{key}/{start}")
+
+    async def _read(self, zone: str, path: str, offset: int = 0, body: bytes | None = None) -> AsyncGenerator[bytes]:
+        problem = DataUnavailable(f"zone {zone} has registered no endpoint for its data")
+        endpoints, limits = self._endpoints(zone), self._limits
+        for endpoint in endpoints:
+            try:
+                # If another gateway can be tried, do not wait long for this one.
+                async with asyncio.timeout(
+                    self._answer_max_s if endpoint == endpoints[-1] else limits.store_probe_max_s
+                ):
+                    response = await self._get(endpoint, zone, path, offset, body)
+            except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable) as error:
+                reached = type(error) if isinstance(error, DataUnavailable) else ZoneDown
+                kind = ZoneAway if isinstance(error, TimeoutError) else reached
+                if not isinstance(problem, ZoneBusy):
+                    problem = kind(f"zone {zone} can't send the data now", cause=f"{endpoint}: {cause_of(error)}")
+                continue
+            async with response:
+                read = partial(response.content.read, limits.data_chunk_bytes)
+                pieces = frames.unpacked if response.content_type == frames.CONTENT_TYPE else incoming
+                try:
+                    async for piece in pieces(read, limits.fetch_idle_max_s, limits.transfer_bytes_per_s_min):
+                        self.traffic.received[zone] += link_bytes(piece)
+                        yield piece
+                except (TimeoutError, aiohttp.ClientError, OSError) as error:
+                    raise DataUnavailable(f"zone {zone} interrupted the transfer", cause=error) from error
+            return
+        raise problem
+
+    async def _get(
+        self, endpoint: str, zone: str, path: str, offset: int, body: bytes | None
+    ) -> aiohttp.ClientResponse:
+        headers = {"Accept": frames.CONTENT_TYPE} | ({"Range": f"bytes={offset}-"} if offset else {})
+        method = "GET" if body is None else "POST"
+        response = await self._request(zone, method, endpoint.rstrip("/") + path, headers=headers, data=body)
+        self.traffic.count_sent(zone, len(body or b""))
+        if response.status >= 500:
+            async with response:
+                text = _text(await whole_body(response, ANSWER_BYTES_MAX))
+            raise (ZoneBusy if text == BUSY else ZoneFails)(f"it answered {response.status}: {text}")
+        if response.status not in (200, 206) or (offset and response.status != 206):
+            response.release()
+            raise NotThere(f"zone {zone} has no such data", cause=f"{endpoint} answered {response.status}")
+        return response
+
+    # Uploads to other zones.
+
+    async def write(
+        self, zone: str, key: str, uuid: str, body: AsyncIterator[bytes], store: str | None = None
+    ) -> Stored:
+        """Upload `body` to the zone's store with that name, or to its default one, under `key` for image `uuid`. When
+        this returns, the data are durable there and their digests match. Raises DataUnavailable, StorageFull,
+        BadRequest for an unknown store, and errors of `body`."""
+        async with self._uploads[zone].place(PROJECT.get()):
+            return await self._write(zone, key, uuid, body, store)
+
+    async def order(self, zone: str, key: str, uuid: str, store: str | None) -> Stored | None:
+        """The same, but the zone fetches what it lacks (`orders`). None if it takes no orders for the store. Raises
+        DataUnavailable, and OrderFailed, after which the key is used up."""
+        async with self._uploads[zone].place(PROJECT.get()):
+            endpoint, ready = await self._first_ready(zone)
+            if store not in ready.takes_orders:
+                return None
+            headers = {IMAGE_HEADER: uuid} | ({STORE_HEADER: store} if store else {})
+            try:
+                async with await self._request(zone, "POST", f"{endpoint}{ORDERS_PATH}/{key}", headers=headers) as got:
+                    answer = await whole_body(got, _ORDER_BYTES_MAX)
+                if got.status != 200:
+                    raise _refusal(zone, got.status, answer)
+                taken = _decoded(zone, answer, _Taken)
+            except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable) as error:
+                raise OrderFailed(f"zone {zone} did not fetch the data", cause=error) from error
+            return Stored(key, taken.size, taken.md5, taken.sha512, taken.store)
+
+    async def _write(self, zone: str, key: str, uuid: str, body: AsyncIterator[bytes], store: str | None) -> Stored:
+        endpoint, ready = await self._first_ready(zone)  # the body can be sent only once
+        sent = _Sent(key, body)
+        try:
+            async with asyncio.timeout(None) as watch:
+                url = f"{endpoint}{DATA_PATH}/{key}"
+                headers = {IMAGE_HEADER: uuid} | ({STORE_HEADER: store} if store else {})
+                pieces = self._watched(sent, watch)
+                if ready.takes_frames:
+                    headers["Content-Type"] = frames.CONTENT_TYPE
+                    pieces = frames.packed(pieces, partial(self.traffic.count_sent, zone))
+                found = await self._put(url, zone, headers, pieces)
+        except (TimeoutError, aiohttp.ClientError, OSError) as error:
+            if sent.problem is not None:
+                raise sent.problem from None
+            raise DataUnavailable(f"zone {zone} did not take the data", cause=error) from error
+        if found != sent.stored(found.store):
+            raise DataUnavailable(f"zone {zone} stored other data than were sent: they are discarded")
+        if not ready.takes_frames:
+            self.traffic.count_sent(zone, found.size)
+        return found
+
+    async def _put(self, url: str, zone: str, headers: dict[str, str], body: AsyncIterator[bytes]) -> Stored:
+        wait = self._limits.interzone_put_wait_max_s
+        timeout = aiohttp.ClientTimeout(total=None, sock_connect=self._limits.fetch_idle_max_s, sock_read=wait)
+        headers = {"Content-Type": "application/octet-stream"} | headers
+        status, answer = await self._ask(zone, "PUT", url, data=body, headers=headers, timeout=timeout)
+        if status == StorageFull.http_status:
+            raise StorageFull(f"zone {zone} has no room for the data", cause=_text(answer))
+        if status == BadRequest.http_status:
+            raise BadRequest(_text(answer))
+        if status != 201:
+            raise _refusal(zone, status, answer)
+        taken = _decoded(zone, answer, _Taken)
+        return Stored(url.rpartition("/")[2], taken.size, taken.md5, taken.sha512, taken.store)
+
+    async def _watched(self, sent: "_Sent", watch: asyncio.Timeout) -> AsyncIterator[bytes]:
+        """The body, with a deadline for each piece and one for the answer after the last piece."""
+        loop = asyncio.get_running_loop()
+        idle_s = self._limits.upload_idle_max_s + self._limits.fetch_idle_max_s
+        watch.reschedule(loop.time() + idle_s)
+        async for piece in sent.pieces():
+            yield piece
+            watch.reschedule(loop.time() + idle_s)
+        watch.reschedule(loop.time() + self._limits.interzone_put_wait_max_s)
+
+    async def withdraw(self, zone: str, key: str) -> None:
+        """Withdraw uploaded data. It is no error if they are gone, or are not this zone's to withdraw any more."""
+        endpoint, _ = await self._first_ready(zone)
+        try:
+            async with asyncio.timeout(self._answer_max_s):
+                status, answer = await self._ask(zone, "DELETE", f"{endpoint}{DATA_PATH}/{key}")
+        except (TimeoutError, aiohttp.ClientError, OSError) as error:
+            raise DataUnavailable(f"zone {zone} can't be reached", cause=error) from error
+        if status not in (204, 403, 404, 409):
+            raise _refusal(zone, status, answer)
+
+    async def reaches(self, zone: str) -> bool:
+        """Whether a gateway of the zone answers within `store_probe_max_s`."""
+        try:
+            async with asyncio.timeout(self._limits.store_probe_max_s):
+                await self._first_ready(zone)
+        except (TimeoutError, DataUnavailable):
+            return False
+        return True
+
+    async def _first_ready(self, zone: str) -> tuple[str, _Ready]:
+        problem = DataUnavailable(f"zone {zone} has registered no endpoint for its data")
+        for endpoint in self._endpoints(zone):
+            try:
+                return await self._ready(endpoint.rstrip("/"), zone)
+            except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable) as error:
+                cause = f"{endpoint}: {cause_of(error)}"
+                problem = DataUnavailable(f"zone {zone} can't be reached", cause=cause)
+        raise problem
+
+    async def _ready(self, endpoint: str, zone: str) -> tuple[str, _Ready]:
+        async with asyncio.timeout(self._answer_max_s):
+            status, answer = await self._ask(zone, "GET", endpoint + READY_PATH)
+        if status != 200 or (found := _decoded(zone, answer, _Ready)).zone != zone:
+            raise DataUnavailable(f"zone {zone} is not ready", cause=endpoint)
+        self.store_names[zone] = list(found.stores[:STORE_NAMES_MAX])
+        return endpoint, found
+
+    async def _ask(self, zone: str, method: str, url: str, **options: Any) -> tuple[int, bytes]:
+        """Status and body of a short answer."""
+        async with await self._request(zone, method, url, **options) as response:
+            return response.status, await whole_body(response, ANSWER_BYTES_MAX)
+
+    async def _request(self, zone: str, method: str, url: str, **options: Any) -> aiohttp.ClientResponse:
+        if (request_id := request_log.CURRENT_ID.get()) is not None:
+            options["headers"] = options.get("headers", {}) | {request_log.HEADER: request_id}
+        try:
+            return await self._session(zone).request(method, url, allow_redirects=False, **options)
+        except ValueError as error:
+            if isinstance(error, aiohttp.ClientError):
+                raise
+            raise aiohttp.InvalidURL(url, str(error)) from error  # a host or a user name that can't be encoded
+
+    def _session(self, zone: str) -> aiohttp.ClientSession:
+        if zone not in self._sessions:
+            idle = self._limits.fetch_idle_max_s
+            self._sessions[zone] = aiohttp.ClientSession(
+                connector=_Connector(zone, self._ssl) if self._ssl else None,
+                timeout=aiohttp.ClientTimeout(total=None, sock_connect=idle, sock_read=idle),
+                auto_decompress=False,
+                cookie_jar=aiohttp.DummyCookieJar(),
+            )
+        return self._sessions[zone]
+
+    async def close(self) -> None:
+        for session in list(self._sessions.values()):
+            await session.close()
+
+
+class _Connector(aiohttp.TCPConnector):
+    """Hands out only connections to gateways of one zone."""
+
+    def __init__(self, zone: str, context: ssl.SSLContext) -> None:
+        super().__init__(limit=0, ssl=context)
+        self._zone = zone
+
+    async def connect(self, *arguments: Any, **options: Any) -> Connection:
+        connection = await super().connect(*arguments, **options)
+        transport = connection.transport
+        if transport is None or not tls.is_gateway(transport.get_extra_info("peercert"), self._zone):
+            connection.close()
+            raise DataUnavailable(
+                f"zone {self._zone} can't be reached", cause="its endpoint has no certificate of a gateway of the zone"
+            )
+        return connection
+
+
+def _decoded(zone: str, answer: bytes, form: type[T]) -> T:
+    try:
+        return msgspec.json.decode(answer, type=form)
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+        raise DataUnavailable(f"zone {zone} gave an invalid answer", cause=error) from None
+
+
+def _text(answer: bytes) -> str:
+    """An answer's words on one line."""
+    return "".join(char if char.isprintable() else " " for char in answer.decode(errors="replace")[:_TEXT_CHARS_MAX])
+
+
+def _refusal(zone: str, status: int, answer: bytes) -> DataUnavailable:
+    return DataUnavailable(f"zone {zone} can't do this now", cause=f"it answered {status}: {_text(answer)}")
+
+
+class _Sent:
+    """A body that is being sent: its digests, and the error that ended it on this side."""
+
+    def __init__(self, key: str, body: AsyncIterator[bytes]) -> None:
+        self._key = key
+        self._digests = Digests()
+        self._body = self._digests.passing(body)
+        self.problem: Exception | None = None
+
+    async def pieces(self) -> AsyncIterator[bytes]:
+        try:
+            async for piece in self._body:
+                yield piece
+        except Exception as error:
+            self.problem = error
+            raise
+
+    def stored(self, store: str) -> Stored:
+        return self._digests.stored(self._key, store)

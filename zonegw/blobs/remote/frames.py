@@ -1,0 +1,82 @@
+"""Image data on the link between zones: compressed frames. A hole of a mebibyte takes about 250 bytes.
+
+A frame is the length of the rest in four bytes, big-endian, and one Zstandard frame that states its size and checksum.
+"""
+
+import asyncio
+import struct
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import aclosing
+
+import zstandard
+
+from raftreg.listeners.pace import incoming
+from zonegw.blobs.remote.bandwidth import Unpacked
+from zonegw.errors import DataUnavailable
+
+CONTENT_TYPE = "application/x-zonegw-frames"
+# Of image data in a frame. It passes a slow link in a second, and unpacking it doesn't hold up the event loop.
+FRAME_BYTES = 128 << 10
+PACKED_BYTES_MAX = FRAME_BYTES + 4096
+_LENGTH = struct.Struct(">I")
+
+
+def pack(data: bytes) -> bytes:
+    """As many frames as the data need. The level is one that keeps up with sha512."""
+    compressor, view = zstandard.ZstdCompressor(level=1, write_checksum=True), memoryview(data)
+    parts = (compressor.compress(view[start : start + FRAME_BYTES]) for start in range(0, len(data), FRAME_BYTES))
+    return b"".join(field for part in parts for field in (_LENGTH.pack(len(part)), part))
+
+
+async def packed(body: AsyncIterator[bytes], count: Callable[[int], None]) -> AsyncGenerator[bytes]:
+    """The frames of a body. `count` gets their sizes."""
+    async for piece in body:
+        if piece:
+            frames = await asyncio.to_thread(pack, piece)
+            count(len(frames))
+            yield frames
+
+
+def unpack(frame: bytes, decompressor: zstandard.ZstdDecompressor) -> Unpacked:
+    """The data of one frame. Raises DataUnavailable."""
+    rest = memoryview(frame)[_LENGTH.size :]
+    try:
+        if not 0 < zstandard.frame_content_size(rest) <= FRAME_BYTES:
+            raise _invalid("it has no size, or is too large")
+        piece = Unpacked(decompressor.decompress(rest))
+    except zstandard.ZstdError as error:
+        raise _invalid(str(error)) from None
+    piece.frame = frame
+    return piece
+
+
+async def unpacked(
+    read: Callable[[], Awaitable[bytes]], idle_max_s: float, bytes_per_s_min: int
+) -> AsyncGenerator[bytes]:
+    """As `incoming`, for frames. Raises DataUnavailable for an invalid one."""
+    async with aclosing(_signs_of_life(read)) as signs:
+        async for piece in incoming(lambda: anext(signs, b""), idle_max_s, bytes_per_s_min):
+            if isinstance(piece, Unpacked):
+                yield piece
+
+
+async def _signs_of_life(read: Callable[[], Awaitable[bytes]]) -> AsyncGenerator[bytes]:
+    """What arrives, and what it unpacks to: neither half a frame nor a long hole means that the sender is slow."""
+    held, decompressor = bytearray(), zstandard.ZstdDecompressor()
+    while arrived := await read():
+        yield arrived
+        held += arrived
+        while len(held) >= _LENGTH.size:
+            end = _LENGTH.size + _LENGTH.unpack_from(held)[0]
+            if end > PACKED_BYTES_MAX:
+                raise _invalid("it is too large")
+            if len(held) < end:
+                break
+            yield unpack(bytes(held[:end]), decompressor)
+            del held[:end]
+    if held:
+        raise _invalid("it is incomplete")
+
+
+def _invalid(cause: str) -> DataUnavailable:
+    return DataUnavailable("the other zone sent an invalid frame of image data", cause=cause)

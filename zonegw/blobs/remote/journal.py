@@ -1,0 +1,149 @@
+"""Journals: what an unfinished copy has received, so that it crosses the link only once.
+
+No store can continue an interrupted write, and no digest can be saved halfway. So the next attempt writes from the
+beginning, and takes from the journal what that has. The file `UUID.FINGERPRINT.STORE` has frames by ascending offset.
+It is never synced: it ends at the first record that is damaged. A copy goes on without its journal if the disk fails.
+"""
+
+import logging
+import shutil
+import struct
+import time
+import zlib
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import zstandard
+
+from zonegw.blobs.remote import frames
+from zonegw.blobs.remote.bandwidth import Unpacked
+from zonegw.blobs.remote.expected import Expected
+from zonegw.config.limits import Limits
+from zonegw.errors import DataUnavailable
+from zonegw.stores.disk import Disk
+
+logger = logging.getLogger(__name__)
+
+# Of image data in one call of the disk. So much crosses the link again after a kill.
+BATCH_BYTES = 1 << 20
+# A link that fails on Friday is repaired on Monday.
+KEEP_S = 4 * 86_400
+# Before each frame: its offset in the image, its length, and the CRC-32 of the offset and the frame.
+_HEAD = struct.Struct(">QII")
+# An offset, and the data there.
+Record = tuple[int, bytes]
+
+
+class Journals:
+    """The journals of one machine. They grow up to a third of the disk's room, and are deleted once they have half."""
+
+    def __init__(self, directory: Path, limits: Limits) -> None:
+        self._directory, self._reserve_bytes = directory, limits.disk_reserve_bytes
+        self.disk = Disk("the journals of copies", limits)
+
+    def open(self, expected: Expected, store: str) -> "Journal":
+        return Journal(self._directory / f"{expected.uuid}.{expected.fingerprint}.{store}", self)
+
+    def share(self) -> float:
+        """Their part of the room that the disk would have without them. It blocks. Raises OSError."""
+        used = 0
+        for path in self._directory.iterdir():
+            with suppress(FileNotFoundError):
+                used += path.stat().st_size
+        free = shutil.disk_usage(self._directory).free - self._reserve_bytes
+        return used / (used + free) if free > 0 else 1.0
+
+    async def sweep(self, is_wanted: Callable[[str, str], bool]) -> None:
+        """Delete those that are old or in the way, or whose image and store are not wanted."""
+        with suppress(OSError, DataUnavailable):
+            for path in await self.disk.call(lambda: list(self._directory.glob("*.*.*"))):
+                uuid, _, store = path.name.split(".", 2)
+                await self.disk.call(partial(self._delete_if_due, path) if is_wanted(uuid, store) else path.unlink)
+
+    def _delete_if_due(self, path: Path) -> None:
+        if time.time() - path.stat().st_mtime > KEEP_S or self.share() > 1 / 2:
+            path.unlink()
+
+
+class Journal:
+    """It is read to its end, and then written."""
+
+    def __init__(self, path: Path, journals: Journals) -> None:
+        self._path, self._journals = path, journals
+        self._loaded: deque[Record] = deque()
+        self._new: list[Record] = []
+        self._position = self._reached = self._new_bytes = 0
+        self._is_read = self._has_failed = False
+
+    async def first_from(self, offset: int) -> Record | None:
+        """The first record of an earlier attempt that ends after `offset`. Offsets must ascend."""
+        while not self._has_failed:
+            while self._loaded:
+                if self._loaded[0][0] + len(self._loaded[0][1]) > offset:
+                    return self._loaded[0]
+                self._loaded.popleft()
+            if self._is_read:
+                break
+            await self._call(self._load)
+        return None
+
+    def _load(self) -> None:
+        decompressor = zstandard.ZstdDecompressor()
+        with suppress(FileNotFoundError), self._path.open("rb+") as file:
+            file.seek(self._position)
+            while len(head := file.read(_HEAD.size)) == _HEAD.size:
+                offset, length, checksum = _HEAD.unpack(head)
+                frame = file.read(min(length, frames.PACKED_BYTES_MAX))
+                if checksum != _checksum(offset, frame):
+                    break
+                self._loaded.append((offset, data := frames.unpack(frame, decompressor)))
+                self._position, self._reached = file.tell(), offset + len(data)
+                if len(self._loaded) * frames.FRAME_BYTES >= BATCH_BYTES:
+                    return
+            file.truncate(self._position)
+        self._is_read = True
+
+    async def keep(self, offset: int, data: bytes) -> None:
+        """Add data that have crossed the link, unless the journal has later ones."""
+        if self._is_read and not self._has_failed and offset >= self._reached:
+            self._new.append((offset, data))
+            self._reached, self._new_bytes = offset + len(data), self._new_bytes + len(data)
+            if self._new_bytes >= BATCH_BYTES:
+                await self.flush()
+
+    async def flush(self) -> None:
+        new, self._new, self._new_bytes = self._new, [], 0
+        if new:
+            await self._call(partial(self._append, new))
+
+    def _append(self, records: list[Record]) -> None:
+        self._path.parent.mkdir(mode=0o700, exist_ok=True)
+        if (share := self._journals.share()) > 1 / 2:
+            self._path.unlink(missing_ok=True)
+            raise OSError("the disk needs the room")
+        if share > 1 / 3:
+            return
+        with self._path.open("ab") as file:
+            for offset, data in records:
+                for start in range(0, len(data), frames.FRAME_BYTES):
+                    end = start + frames.FRAME_BYTES
+                    frame = data.frame if isinstance(data, Unpacked) else frames.pack(data[start:end])
+                    file.write(_HEAD.pack(offset + start, len(frame), _checksum(offset + start, frame)) + frame)
+
+    async def discard(self) -> None:
+        self._new.clear()
+        await self._call(partial(self._path.unlink, missing_ok=True))
+
+    async def _call(self, work: Callable[[], None]) -> None:
+        try:
+            await self._journals.disk.call(work)
+        except (OSError, DataUnavailable) as error:
+            self._has_failed = True
+            logger.warning("a copy goes on without its journal %s: %s", self._path, error)
+
+
+def _checksum(offset: int, frame: bytes) -> int:
+    return zlib.crc32(frame, zlib.crc32(offset.to_bytes(8)))

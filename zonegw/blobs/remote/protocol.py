@@ -1,0 +1,13 @@
+"""Paths, headers and texts that the client for other zones shares with their listener (`zonegw.api.interzone`)."""
+
+DATA_PATH = "/zonegw/v1/data"
+CHUNKS_PATH = "/zonegw/v1/chunks"
+ORDERS_PATH = "/zonegw/v1/orders"
+RANGES_PATH = "/zonegw/v1/ranges"
+READY_PATH = "/zonegw/v1/ready"
+# UUID of the image that uploaded data belong to.
+IMAGE_HEADER = "X-Zonegw-Image"
+# Name of the store to upload to; without it, the zone's default one.
+STORE_HEADER = "X-Zonegw-Store"
+# The text of a 503 after which a reader waits and asks again. Silence would look like a broken link to it.
+BUSY = "too many streams (limits.interzone_streams_max)"

@@ -1,0 +1,190 @@
+"""Held data: those of deleted images, which a cut-off zone keeps because the registry can't confirm the delete.
+
+The registry may refuse a delete, if another zone has protected the image meanwhile; or it may come back from a backup
+that has the image. When a data store runs short of room, data are released if neither can cost an image its last copy.
+The others are released by command, or with `[deletion] release_unconfirmed`.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import islice
+from typing import Protocol
+
+from zonegw.blobs import keys
+from zonegw.blobs.deletions import Deletions
+from zonegw.blobs.ledger import Ledger, owners
+from zonegw.blobs.steps import Ask, Handlers, Step
+from zonegw.blobs.stores import OwnStores
+from zonegw.config.deletion import DeletionRules
+from zonegw.database import overlay, replicas
+from zonegw.database.catalogue import Catalogue
+from zonegw.database.quarantine import skipped
+from zonegw.database.store import Store, Txn, uuid_text
+from zonegw.database.write_queue import WriteQueue
+from zonegw.errors import GatewayError
+from zonegw.records import Image, Location, OverlayRow
+
+logger = logging.getLogger(__name__)
+
+LOOK_S = 1.0
+# The search takes at most this part of the time.
+_SEARCH_SHARE = 0.05
+
+
+class Link(Protocol):
+    @property
+    def up(self) -> bool: ...
+
+
+class MakeRoom(Step[None]):
+    """A data store of some gateway is short of room."""
+
+
+@dataclass(frozen=True, slots=True)
+class Held:
+    """A deleted image with its data in this zone. It `is_safe` to release if the registry has never heard of them, or
+    another zone has a copy."""
+
+    image: Image
+    locations: list[Location]
+    is_safe: bool
+    is_in_trash: bool
+    deleted_us: int
+
+    @property
+    def size(self) -> int:
+        return sum(location["size"] or 0 for location in self.locations)
+
+
+class UnconfirmedDeletes:
+    """`size` is the bytes that the last search has found."""
+
+    def __init__(
+        self, store: Store, catalogue: Catalogue, queue: WriteQueue, ledger: Ledger, deletions: Deletions,
+        own: OwnStores, link: Link, ask: Ask, rules: DeletionRules,
+    ) -> None:  # fmt: skip
+        self._store, self._catalogue, self._queue, self._deletions = store, catalogue, queue, deletions
+        self._trash, self._garbage = ledger.trash, ledger.garbage
+        self._own, self._link, self._ask, self._rules = own, link, ask, rules
+        self._lacks_room = asyncio.Event()
+        self._size, self._is_needed = 0, False
+
+    @property
+    def size(self) -> int:
+        return 0 if self._link.up else self._size
+
+    @property
+    def problem(self) -> str | None:
+        if not (self.size and self._is_needed):
+            return None
+        return (
+            f"room is short, and {self.size / 2**20:,.0f} MiB of deleted images wait for the registry: "
+            "`zonegw data deleted release` removes them"
+        )
+
+    def handlers(self) -> Handlers:
+        return {MakeRoom: self._make_room}
+
+    async def _make_room(self, _step: MakeRoom) -> None:
+        self._lacks_room.set()
+
+    async def watch(self) -> None:
+        """At every gateway: tell the leader while room is short; never returns."""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            if self._own.lacks_room():
+                with suppress(GatewayError):
+                    await self._ask(MakeRoom())
+
+    async def run(self) -> None:
+        """At the leader; never returns."""
+        clock = asyncio.get_running_loop().time
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._store.limits.deletions_look_s):
+                    await self._lacks_room.wait()
+            began, self._is_needed = clock(), self._lacks_room.is_set()
+            self._lacks_room.clear()
+            await self.release(self._goes_by_itself if self._is_needed else lambda _held: False)
+            await asyncio.sleep((clock() - began) / _SEARCH_SHARE)
+
+    def _goes_by_itself(self, held: Held) -> bool:
+        """What the operator wants in the trash for a while stays."""
+        has_delay = self._rules.delay_h or replicas.keep_s(held.image, self._own.zone)
+        return self._rules.release_unconfirmed or (held.is_safe and (held.is_in_trash or not has_delay))
+
+    async def release(self, is_chosen: Callable[[Held], bool]) -> tuple[list[Held], list[Held]]:
+        """Have the chosen data removed without the registry. Returns them, and those that are still held."""
+        released: list[Held] = []
+        kept: list[Held] = []
+        for table, examine in (("overlay", self._pending), ("graves", self._overdue)):
+            for chunk in self._chunks(table):
+                for key in chunk:
+                    with skipped(f"a row of {table}"):
+                        if (held := examine(self._store.read(), key)) is None:
+                            continue
+                        if is_chosen(held):
+                            self._release(held)
+                            released.append(held)
+                        else:
+                            kept.append(held)
+                await self._store.pause()
+        self._size = sum(held.size for held in kept)
+        return released, kept
+
+    def _chunks(self, table: str) -> Iterator[list[bytes]]:
+        after, rows_max = b"", self._store.limits.prune_batch_max
+        while not self._link.up and (rows := list(islice(self._store.read().scan(table, after), rows_max))):
+            after = rows[-1][0] + b"\x00"
+            yield [key for key, _ in rows]
+
+    def _pending(self, txn: Txn, key: bytes) -> Held | None:
+        """An image whose delete waits in the queue."""
+        row: OverlayRow = txn.row("overlay", key)
+        patches, uuid = row["patches"], uuid_text(key)
+        if not patches or (patches[-1]["kind"], patches[-1]["state"]) != ("delete", "pending"):
+            return None
+        registered, create = self._catalogue.registered(txn, uuid), overlay.pending_create(row)
+        image = overlay.effective(registered, row | {"patches": patches[:-1]})
+        if image is None or self._catalogue.has_namesake(txn, uuid):
+            return None
+        write = self._queue.get(txn, create["position"]) if create else None
+        is_unsent = registered is None and write is not None and write.sequence is None
+        return self._held(txn, image, image["locations"], patches[-1]["time"], is_unsent=is_unsent, is_in_trash=False)
+
+    def _overdue(self, txn: Txn, key: bytes) -> Held | None:
+        """An image whose time in the trash is over."""
+        trashed = self._trash.get(txn, uuid_text(key))
+        if trashed is None or self._trash.left_s(trashed) or self._catalogue.get(txn, uuid_text(key)) is not None:
+            return None
+        is_unsent = all(self._garbage.is_unsent(location["key"]) for location in trashed["locations"])
+        return self._held(
+            txn, trashed["image"], trashed["locations"], trashed["since_us"], is_unsent=is_unsent, is_in_trash=True
+        )
+
+    def _held(
+        self, txn: Txn, image: Image, at: list[Location], deleted_us: int, *, is_unsent: bool, is_in_trash: bool
+    ) -> Held | None:
+        zone = self._own.zone
+        here = [one for one in at if one["zone"] == zone and keys.is_valid(one["key"])]
+        own = [one for one in here if self._is_kept_for(txn, image, one["key"])]
+        has_copy = any(one["zone"] not in (None, zone) and one["status"] == "active" for one in at)
+        is_safe = has_copy or (is_unsent and not any(owners.had_another(txn, one["key"]) for one in own))
+        return Held(image, own, is_safe, is_in_trash, deleted_us) if own else None
+
+    def _is_kept_for(self, txn: Txn, image: Image, key: str) -> bool:
+        """Released data are held again if the process has ended before their removal."""
+        is_left = txn.get("garbage", key.encode()) is not None and not self._garbage.is_unsent(key)
+        return not keys.is_borrowed(key) and (is_left or owners.owner(txn, key) == image["uuid"])
+
+    def _release(self, held: Held) -> None:
+        with self._store.transaction() as txn:
+            if held.is_in_trash and (trashed := self._trash.get(txn, held.image["uuid"])):
+                self._deletions.purge(txn, trashed)
+            else:
+                self._garbage.discard(txn, held.locations)
+        self._garbage.note_withdrawn(location["key"] for location in held.locations)
+        logger.warning("the data of the deleted image %s are released without the registry", held.image["uuid"])

@@ -1,1 +1,0 @@
-"""Image data of other zones: fetched, verified and kept within a limit."""

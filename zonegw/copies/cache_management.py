@@ -1,0 +1,63 @@
+"""What operators and administrators do with the cache of other zones' image data."""
+
+from zonegw.blobs.cache.cached_images import CachedImage, CachedImages
+from zonegw.blobs.cache.data_cache import DataCache
+from zonegw.copies.prefetch import Prefetch
+from zonegw.errors import Conflict, NotFound
+from zonegw.images.images import Images
+from zonegw.records import Image
+
+
+class CacheManagement:
+    """Use cases. Images are named by UUID."""
+
+    def __init__(self, images: Images, cache: DataCache, cached: CachedImages, prefetch: Prefetch) -> None:
+        self._images = images
+        self._cache = cache
+        self._cached = cached
+        self._prefetch = prefetch
+
+    def remote(self, uuid: str) -> tuple[Image, int]:
+        """An image whose data are only in other zones, and their size. Raises NotFound, Conflict."""
+        image = self._images.catalogue.get(self._images.store.read(), uuid)
+        if image is None:
+            raise NotFound(f"no image has the UUID {uuid}")
+        if not image["locations"]:
+            raise Conflict(f"image {uuid} has no data yet")
+        if any(location["zone"] == self._images.zone for location in image["locations"]):
+            raise Conflict(f"image {uuid} has a copy in a store of this zone, so it needs no cache")
+        if image["size"] is None:
+            raise Conflict(f"the registry has no size for image {uuid}, so its data can't be fetched")
+        return image, image["size"]
+
+    def fetch(self, uuid: str) -> None:
+        """Fetch the data in the background, after those that clients wait for. Raises NotFound, Conflict, and
+        Unavailable if too many images wait."""
+        image, size = self.remote(uuid)
+        if not self._cache.has(image["locations"]):
+            self._prefetch.want(uuid, size)
+
+    def queued(self) -> list[str]:
+        """Images whose data are still to be fetched, or are being fetched."""
+        return sorted({*self._cached.asked(), *(fetch.uuid for fetch in self._cache.fetching().values())})
+
+    def cached(self) -> list[tuple[CachedImage, str]]:
+        """The images that are cached, with the keys of their data."""
+        return [(image, image.key) for image in self._cached.all() if image.key is not None]
+
+    def evict(self, uuid: str) -> int:
+        """Remove the data from the cache and return their size. A client or the prefetch policy can fetch them again.
+        Raises Conflict if they are pinned, NotFound."""
+        known = self._cached.get(uuid)
+        if known is not None and known.pinned is not None:
+            raise Conflict(f"image {uuid} is pinned: run `zonegw cache unpin {uuid}` first")
+        if known is None or known.key is None:
+            raise NotFound(f"image {uuid} is not cached here")
+        self._cache.evict(known.key)
+        return known.size
+
+    def evict_all(self) -> None:
+        """Remove all data that are not pinned."""
+        for image, key in self.cached():
+            if image.pinned is None:
+                self._cache.evict(key)

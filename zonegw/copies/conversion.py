@@ -1,0 +1,150 @@
+"""Conversion: rewrites the images of a store in the form that its setting `deduplicate` asks for.
+
+The new form is an ordinary arrival under a new key. One write to the registry exchanges the locations, and only its
+result makes the old data garbage. So an interruption loses nothing, and a repetition skips what is done.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from itertools import islice
+
+from zonegw.access.identity import Identity
+from zonegw.blobs import keys
+from zonegw.blobs.data import Data
+from zonegw.blobs.ingest import Grant, Ingest
+from zonegw.blobs.ledger import manifests
+from zonegw.blobs.ledger.arrivals import Arrivals
+from zonegw.blobs.reader import Reader
+from zonegw.database import listing
+from zonegw.errors import BadRequest, Conflict, DataUnavailable, Degraded, GatewayError
+from zonegw.images.images import Changes, Images, Request
+from zonegw.records import Image, Location, UploadRow
+
+logger = logging.getLogger(__name__)
+
+# Then the fault is hardly in the images.
+_FAILURES_MAX = 100
+
+
+@dataclass(slots=True)
+class Progress:
+    """`failed` has a reason for each image."""
+
+    store: str
+    deduplicate: bool
+    is_running: bool = True
+    total_bytes: int = 0
+    done_bytes: int = 0
+    converted: int = 0
+    failed: dict[str, str] = field(default_factory=dict)
+
+
+class Conversion:
+    """At the zone's leader. `progress` is that of the last conversion since it began to lead."""
+
+    def __init__(self, images: Images, ingest: Ingest, arrivals: Arrivals, reader: Reader) -> None:
+        self._images, self._ingest, self._arrivals, self._reader = images, ingest, arrivals, reader
+        self._own, self._store = ingest.transfers.own, images.store
+        self._wanted: asyncio.Queue[Progress] = asyncio.Queue()
+        self.progress: Progress | None = None
+
+    def begin(self, store: str) -> Progress:
+        """Begin, unless it runs. Raises BadRequest, Conflict, Degraded."""
+        if store not in self._own.pack_stores:
+            raise BadRequest(f"no store {store!r:.80} can be converted; there are: {', '.join(self._own.pack_stores)}")
+        if self.progress is None or not self.progress.is_running:
+            self._check_connected()
+            if store in self._own.deduplicating and not self._own.deduplicates(store):
+                raise Conflict("a gateway of this group may have an earlier release: upgrade all, and try again")
+            self.progress = Progress(store, self._own.deduplicates(store))
+            self._wanted.put_nowait(self.progress)
+        if self.progress.store != store:
+            raise Conflict(f"store {self.progress.store} is being converted: wait for its end")
+        return self.progress
+
+    def _check_connected(self) -> None:
+        if not self._images.is_connected:
+            raise Degraded("a conversion needs the registry, which this zone can't reach now: try again later")
+
+    async def run(self) -> None:
+        """Never returns."""
+        while True:
+            progress = await self._wanted.get()
+            try:
+                await self._convert_all(progress)
+            finally:
+                progress.is_running = False
+
+    async def _convert_all(self, progress: Progress) -> None:
+        async for _, location in self._in_other_form(progress):
+            progress.total_bytes += location["size"] or 0
+        async with aclosing(self._in_other_form(progress)) as found:
+            async for image, location in found:
+                try:
+                    await self._rewrite(image, location, progress)
+                except GatewayError as error:
+                    if self._having(image["uuid"], location) is not None:
+                        progress.failed[image["uuid"]] = str(error)
+                    if len(progress.failed) >= _FAILURES_MAX:
+                        return
+
+    async def _in_other_form(self, progress: Progress) -> AsyncGenerator[tuple[Image, Location]]:
+        """The oldest first, so that each backup builds on the one before. Borrowed data stay as they are."""
+        read, rows = self._store.read, self._images.limits.list_chunk_rows
+        after: bytes | None = None
+        while page := list(islice(listing.walk(read(), listing.EVERY, "created_at", reverse=False, after=after), rows)):
+            after = page[-1][0]
+            for image in filter(None, (self._images.catalogue.get(read(), uuid) for _, uuid in page)):
+                for at in self._reader.in_this_zone(image):
+                    is_ours = at["store"] == progress.store and not keys.is_borrowed(at["key"]) and at["sha512"]
+                    if is_ours and manifests.is_written(read(), at["store"], at["key"]) != progress.deduplicate:
+                        yield image, at
+            await self._store.pause()
+
+    async def after_repair(self, uuid: str, location: Location) -> None:
+        """Lost data come back whole, under their key."""
+        image = self._having(uuid, location)
+        is_whole = not manifests.is_written(self._store.read(), location["store"], location["key"])
+        if image is not None and is_whole and self._own.deduplicates(location["store"]):
+            try:
+                await self._rewrite(image, location, Progress(location["store"], deduplicate=True))
+            except GatewayError as error:
+                logger.warning("image %s stays whole until `zonegw data convert` is run: %s", uuid, error)
+
+    def _having(self, uuid: str, location: Location) -> Image | None:
+        image = self._images.catalogue.get(self._store.read(), uuid)
+        return image if image and any(at["key"] == location["key"] for at in image["locations"]) else None
+
+    async def _rewrite(self, image: Image, old: Location, progress: Progress) -> None:
+        images, uuid, target = self._images, image["uuid"], (self._own.zone, old["store"])
+        request = Request(Identity("zonegw", "", frozenset({"admin"})), wait_s=images.limits.registry_wait_max_s)
+        self._check_connected()
+        if (data := await self._reader.find(old)) is None:
+            raise DataUnavailable("its data in this store are damaged or missing")
+        async with self._ingest.arrival() as arrival:
+            with self._store.transaction(grows=True) as txn:
+                self._arrivals.begin(txn, arrival.ticket, target, UploadRow(uuid=uuid))
+            await self._store.durable()
+            arrival.grant = Grant(target, dict(image))
+            new = await arrival.write(self._counted(data, progress), "conversion", data.size)
+            if new["sha512"] != old["sha512"]:
+                raise DataUnavailable("its data in this store are damaged")
+            if (now := self._having(uuid, old)) is None:
+                raise Conflict("its data were deleted meanwhile")
+            with self._store.transaction() as txn:
+                images.check_changeable(txn, now)
+                self._arrivals.finish(txn, arrival.ticket)
+                position = images.append_update(
+                    txn, request, now, Changes(), add_locations=[new], remove_locations=[old["key"]], conditional=False
+                )
+        await images.settle(now, position, request)
+        progress.converted += 1
+
+    async def _counted(self, data: Data, progress: Progress) -> AsyncIterator[bytes]:
+        async with aclosing(data.whole(self._images.limits.data_chunk_bytes)) as pieces:
+            async for piece in pieces:
+                progress.done_bytes += len(piece)
+                yield piece

@@ -1,0 +1,255 @@
+"""The copier brings an image into a store of this zone: for `copy-image`, for prefetch and for replication rules.
+
+The image gets the location only after all bytes are in the store and match its digest. Callers in one process share a
+task. Among the gateways of a group the leader admits one, and the others wait for it.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import cast
+
+from raftreg.service.backoff import Backoff
+from zonegw.blobs.data import Data
+from zonegw.blobs.ingest import Arrival, Ingest, location
+from zonegw.blobs.reader import Reader
+from zonegw.blobs.remote.delta import rebuilt
+from zonegw.blobs.remote.expected import Copy, Expected, WrongData, expected_of
+from zonegw.blobs.remote.journal import Journals
+from zonegw.blobs.remote.pull import Link, Pull
+from zonegw.blobs.steps import Result, Step
+from zonegw.copies.steps import BeginCopy, FinishCopy, check_copy, has_copy
+from zonegw.errors import CopyNotNeeded, DataUnavailable, Degraded, LeaseLost, NotFound, Unavailable
+from zonegw.fair_queue import FairQueue
+from zonegw.images.images import Images, Request
+from zonegw.records import Image, StoredLocation
+from zonegw.stores.interface import Target
+
+logger = logging.getLogger(__name__)
+
+# Copies at once that no client waits for. Those of clients have the places of their imports.
+COPIES_MAX = 8
+_SWEEP_S = 60
+# Between two questions whether another gateway has finished.
+_LOOK_MAX_S = 1.0
+# An order that follows its upload at once can overtake the changefeed.
+_FEED_LOOKS, _FEED_LOOK_S = 50, 0.1
+
+Write = Callable[[AsyncIterator[bytes]], Awaitable[StoredLocation]]
+
+
+@dataclass(slots=True)
+class _Copy:
+    """`request` is that of the client that began it. It `is_urgent` once a client waits."""
+
+    uuid: str
+    store: str
+    request: Request | None
+    is_urgent: bool = False
+    # Sources that gave other data than the image has: this zone's own, and so many of the others.
+    skips_own: bool = False
+    skipped: int = 0
+    task: asyncio.Task[None] = field(init=False)
+
+
+class Copying:
+    """The copies of one process. They last through all roles of its gateway."""
+
+    def __init__(self, link: Link, journals: Journals) -> None:
+        self.link, self.journals = link, journals
+        self.places = FairQueue(COPIES_MAX, "copies")
+        self.running: dict[tuple[str, str], _Copy] = {}
+        self.is_stopping = False
+
+    async def stop(self) -> None:
+        self.is_stopping = True
+        tasks = [copy.task for copy in self.running.values()]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+class _NextSource(Exception):
+    """The source was of no use, and there is another one."""
+
+
+class Copier:
+    """Works at any gateway of a group."""
+
+    def __init__(self, images: Images, ingest: Ingest, reader: Reader, copying: Copying) -> None:
+        self._images, self._ingest, self._reader, self._copying = images, ingest, reader, copying
+        self._own, self._limits = ingest.transfers.own, images.limits
+
+    async def bring(self, uuid: str, store: str | None = None, request: Request | None = None) -> None:
+        """Return when the image has a verified copy in this store of this zone; None is the default one.
+
+        With the `request` of a client, whose rights the caller has checked, the copy gets bandwidth first and is bound
+        by the quota. It goes on if the caller is cancelled. Raises NotFound, Conflict for an image without data,
+        BadRequest for an unknown store, StorageFull, QuotaExceeded, OutcomeUnknown, and Unavailable, after which
+        another call resumes.
+        """
+        copying, name, image = self._copying, self._own.chosen(store).name, self._image(uuid)
+        if (uuid, name) not in copying.running and has_copy(image, self._own.zone, name):
+            return
+        project = image["owner"] or ""
+        needs_place = request is None and (uuid, name) not in copying.running
+        if needs_place:
+            await copying.places.take(project)
+        copy = copying.running.get((uuid, name)) or self._start(_Copy(uuid, name, request))
+        if needs_place:
+            copy.task.add_done_callback(lambda _: copying.places.give_back(project))
+        copy.is_urgent |= request is not None
+        await asyncio.wait([copy.task])
+        if copy.task.cancelled():
+            raise Unavailable("the gateway is stopping")
+        copy.task.result()
+
+    def _start(self, copy: _Copy) -> _Copy:
+        def ended(task: asyncio.Task[None]) -> None:
+            del self._copying.running[copy.uuid, copy.store]
+            if not task.cancelled() and (error := task.exception()) is not None:
+                logger.info("image %s was not copied into store %s: %s", copy.uuid, copy.store, error)
+
+        self._copying.running[copy.uuid, copy.store] = copy
+        copy.task = asyncio.create_task(self._images.store.writer(self._run, copy))
+        copy.task.add_done_callback(ended)
+        if self._copying.is_stopping:
+            copy.task.cancel()
+        return copy
+
+    def _image(self, uuid: str) -> Image:
+        image = self._images.catalogue.shared(self._images.store.committed(), uuid)
+        if image is None:
+            raise NotFound("the image was deleted")
+        return image
+
+    def _is_wanted(self, uuid: str, store: str) -> bool:
+        with suppress(NotFound, ValueError):
+            return not has_copy(self._image(uuid), self._own.zone, store)
+        return False
+
+    async def sweep(self) -> None:
+        """Delete the journals that no copy will need; never returns."""
+        while True:
+            await asyncio.sleep(_SWEEP_S)
+            await self._copying.journals.sweep(self._is_wanted)
+
+    async def _run(self, copy: _Copy) -> None:
+        backoff = Backoff(_LOOK_MAX_S / 20, _LOOK_MAX_S)
+        while not has_copy(self._image(copy.uuid), self._own.zone, copy.store):
+            with suppress(CopyNotNeeded, LeaseLost, _NextSource):
+                async with self._ingest.arrival() as arrival:
+                    step = BeginCopy(arrival.ticket, copy.uuid, copy.store)
+                    # No client asks again, and after a start the registry is not connected at once.
+                    grant = await (self._despite_outage(arrival.begin, step) if copy.request else arrival.begin(step))
+                    return await self._attempt(copy, arrival, cast("Image", grant.image))
+            await asyncio.sleep(backoff.next_s())
+        return None
+
+    async def _attempt(self, copy: _Copy, arrival: Arrival, image: Image) -> None:
+        expected = _expected(image)
+        far = [at for at in expected.copies if at.zone != self._own.zone and not at.is_lost][copy.skipped :]
+        if not copy.skips_own and (data := await self._reader.without_link(image)) is not None:
+            await self._from_here(copy, arrival, image, data, has_others=bool(far))
+        elif far:
+            await self._from_zones(copy, arrival, image, expected.size, far)
+        else:
+            raise DataUnavailable("no copy of the image's data can be read now")
+
+    async def _from_here(self, copy: _Copy, arrival: Arrival, image: Image, data: Data, *, has_others: bool) -> None:
+        write = partial(arrival.write, caller=f"project {image['owner']}", size=data.size)
+        try:
+            placed = await self._checked(write, image, data.whole(self._limits.data_chunk_bytes))
+        except (DataUnavailable, NotFound):  # damaged, or evicted from the cache
+            copy.skips_own = True
+            if has_others:
+                raise _NextSource from None
+            raise
+        await self._despite_outage(arrival.finish, FinishCopy(arrival.ticket, copy.uuid, placed, copy.request, None))
+
+    async def _from_zones(self, copy: _Copy, arrival: Arrival, image: Image, size: int, far: list[Copy]) -> None:
+        write = partial(arrival.write, caller=f"project {image['owner']}", size=size)
+        try:
+            async with self._pulled(image, copy.store, far, write, lambda: copy.is_urgent) as (placed, link_bytes):
+                step = FinishCopy(arrival.ticket, copy.uuid, placed, copy.request, link_bytes)
+                await self._despite_outage(arrival.finish, step)
+        except WrongData:
+            copy.skipped += 1
+            if len(far) > 1:
+                raise _NextSource from None
+            raise
+
+    async def order(self, target: Target, key: str, uuid: str) -> StoredLocation | None:
+        """Have another zone fetch an image from this one; None if it must be uploaded. Raises DataUnavailable."""
+        zone, store = target
+        if zone == self._own.zone or not self._reader.in_this_zone(self._image(uuid)):
+            return None
+        stored = await self._copying.link.client.order(zone, key, uuid, store)
+        return None if stored is None else location(zone, stored)
+
+    async def fetch_for(self, zone: str, uuid: str, store: str | None, write: Write) -> StoredLocation:
+        """Fetch an image from the zone that has ordered it, for a `write` into this store. Raises GatewayError."""
+        for _ in range(_FEED_LOOKS):
+            with suppress(NotFound, DataUnavailable, ValueError):
+                image = self._image(uuid)
+                far = [at for at in _expected(image).copies if at.zone == zone and not at.is_lost]
+                if far:
+                    break
+            await asyncio.sleep(_FEED_LOOK_S)
+        else:
+            raise NotFound(f"this zone knows of no data of that image in zone {zone}")
+        async with self._pulled(image, self._own.chosen(store).name, far, write, lambda: True) as (placed, _):
+            return placed
+
+    @asynccontextmanager
+    async def _pulled(
+        self, image: Image, store: str, far: list[Copy], write: Write, is_urgent: Callable[[], bool]
+    ) -> AsyncIterator[tuple[StoredLocation, int]]:
+        """The verified data, and the bytes that crossed the link. The journal stays until the block has succeeded."""
+        link, expected, uuid = self._copying.link, _expected(image), image["uuid"]
+        journal = self._copying.journals.open(expected, store)
+        pull = Pull(link, far, journal, is_urgent, partial(self._image, uuid))
+        try:
+            async with self._own.known(store, image) as known:
+                body = pull.read([(0, expected.size)]) if known is None else rebuilt(pull, known, expected.size)
+                placed = await self._checked(write, image, body)
+            yield placed, pull.received.total()
+            link.client.traffic.copied[max((at.zone for at in far), key=pull.received.__getitem__)] += expected.size
+            await journal.discard()
+        except WrongData:
+            logger.error("other data came than image %s has, from %s", uuid, sorted(pull.received) or "a journal")
+            await journal.discard()
+            raise
+        except NotFound:
+            await journal.discard()
+            raise
+        finally:
+            await journal.flush()
+
+    async def _checked(self, write: Write, image: Image, body: AsyncGenerator[bytes]) -> StoredLocation:
+        async def while_wanted() -> AsyncIterator[bytes]:
+            async for piece in body:
+                self._image(image["uuid"])
+                yield piece
+
+        async with aclosing(body):
+            placed = await write(while_wanted())
+        check_copy(image, placed)
+        return placed
+
+    async def _despite_outage(self, ask: Callable[[Step[Result]], Awaitable[Result]], step: Step[Result]) -> Result:
+        """Wait for the registry as long as for the zone that has the data."""
+        limits, clock = self._limits, asyncio.get_running_loop().time
+        backoff, end = Backoff(limits.retry_delay_min_s, limits.retry_delay_max_s), clock() + limits.fetch_outage_max_s
+        while clock() < end:
+            with suppress(Degraded):
+                return await ask(step)
+            await asyncio.sleep(backoff.next_s())
+        return await ask(step)
+
+
+def _expected(image: Image) -> Expected:
+    return expected_of(image["uuid"], image["locations"], image["size"])

@@ -1,0 +1,113 @@
+"""Data lifecycle: what happens to image data when their metadata change.
+
+Use cases, drainer and feed consumer call it in the transaction of the change, so that a crash can neither leak data nor
+remove data that an image still owns. Removal itself happens after the commit, in the background.
+"""
+
+from functools import partial
+
+from zonegw.blobs.cache.data_cache import DataCache
+from zonegw.blobs.deletions import Deletions
+from zonegw.blobs.keys import is_borrowed
+from zonegw.blobs.ledger import owners
+from zonegw.blobs.ledger.garbage import Garbage
+from zonegw.blobs.ledger.reclaim import Reclaim
+from zonegw.copies.prefetch import Prefetch
+from zonegw.copies.replicator import Replicator
+from zonegw.database.store import Txn
+from zonegw.images.activity import Activity
+from zonegw.records import Actor, Image, Location
+
+
+class DataLifecycle:
+    """Applies metadata changes to the data of `zone`, to its data cache, and to what it put into other zones."""
+
+    def __init__(
+        self, zone: str, garbage: Garbage, deletions: Deletions, reclaim: Reclaim, activity: Activity,
+        cache: DataCache, prefetch: Prefetch, replicator: Replicator,
+    ) -> None:  # fmt: skip
+        self._zone = zone
+        self._garbage = garbage
+        self._deletions = deletions
+        self._reclaim = reclaim
+        self._activity = activity
+        self._cache = cache
+        self._prefetch = prefetch
+        self._replicator = replicator
+
+    # This zone's own writes.
+
+    def delete_acknowledged(self, txn: Txn, uuid: str) -> None:
+        """The image is deleted here, and the registry may still refuse that: only data that are not the image's own yet
+        are discarded."""
+        self._activity.image_deleted(txn, uuid)
+
+    def own_delete_done(self, txn: Txn, image: Image) -> None:
+        """A delete by this zone is final. Data that the zone put into others are removed there too."""
+        self._deletions.image_deleted(txn, image)
+        far = (at for at in image["locations"] if at["zone"] != self._zone)
+        by_rule = image["replication"]["zones"] if "replication" in image else {}  # these fetch their copies
+        self._garbage.discard(txn, (at for at in far if "placed_by" in at or at["zone"] not in by_rule))
+
+    def data_named(self, txn: Txn, keys: list[str]) -> None:
+        """A write to the registry names these data from now on."""
+        txn.after_commit(partial(self._garbage.note_named, keys))
+        self._reclaim.note_named(txn, keys)
+
+    def withdrawn(self, txn: Txn, image: Image) -> None:
+        """The image is gone, and the registry never heard of it. It may know of data that another image had before."""
+        keys = [location["key"] for location in image["locations"]]
+        self._garbage.note_withdrawn([key for key in keys if not owners.had_another(txn, key)])
+        self.own_delete_done(txn, image)
+
+    def write_refused(self, txn: Txn, locations: list[Location]) -> None:
+        """The registry refused to add these new locations to an image, and the write is not kept."""
+        self._garbage.discard(txn, locations)
+
+    # Changes from the registry.
+
+    def image_deleted(self, txn: Txn, image: Image, by: Actor, *, has_namesake: bool) -> None:
+        """The changefeed has the image's tombstone. `by` is who deleted it, as the registry knows from certificates.
+        `has_namesake`: another image with this UUID was created here, and the registry doesn't have that one."""
+        known = by.get("admin") or by.get("zone") in (self._zone, image["home_zone"] or self._zone)
+        self._deletions.image_deleted(txn, image, by_stranger=not known)
+        if not has_namesake:
+            self._activity.image_deleted(txn, image["uuid"])
+        txn.after_commit(partial(self._cache.forget, image["uuid"], image["locations"]))
+
+    def import_undone(self, txn: Txn, image: Image) -> None:
+        """The image is gone without a tombstone. Borrowed data are Glance's alone again; others stay as orphans."""
+        here = [location for location in image["locations"] if location["zone"] == self._zone]
+        for location in here:
+            if is_borrowed(location["key"]) and owners.owns(txn, image, location):
+                owners.forget(txn, location["key"])
+        self._deletions.image_missing(txn, image | {"locations": [at for at in here if not is_borrowed(at["key"])]})
+        self._activity.image_deleted(txn, image["uuid"])
+        txn.after_commit(self._deletions.ask)
+        txn.after_commit(partial(self._cache.forget, image["uuid"], image["locations"]))
+
+    def image_arrived(self, txn: Txn, uuid: str) -> None:
+        """The changefeed or a bootstrap has brought a version of the image."""
+        self._reclaim.image_arrived(txn, uuid)
+        self._replicator.image_arrived(txn, uuid)
+
+    def image_changed(self, txn: Txn, image: Image) -> None:
+        """The changefeed has a new version of the image."""
+        txn.after_commit(partial(self._prefetch.image_changed, image))
+
+    def locations_removed(self, txn: Txn, image: Image, locations: list[Location]) -> None:
+        """An image that still exists lost these locations."""
+        here = [location for location in locations if location["zone"] == self._zone]
+        self._garbage.discard(txn, [location for location in here if owners.owns(txn, image, location)])
+        for location in locations:
+            txn.after_commit(partial(self._cache.evict, location["key"]))
+
+    def image_missing(self, txn: Txn, image: Image) -> None:
+        """The image left the catalogue without a tombstone: a resync did not find it, or it belongs to a tenant that
+        this zone does not serve."""
+        self._deletions.image_missing(txn, image)
+
+    def resynced(self) -> None:
+        """The catalogue was read anew from the registry."""
+        self._deletions.ask()
+        self._prefetch.scan()

@@ -1,0 +1,195 @@
+"""The replicator works through the backlog of copies that this zone owes (`database.replicas`), at its leader.
+
+The backups of a server are copied one after the other, so that each builds on the chunks of the one before. Sources
+take turns, and one that is down costs a single attempt now and then. An image that fails holds up no other.
+"""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+from math import inf
+from typing import Protocol
+
+from raftreg.service.backoff import Backoff
+from zonegw.database import replicas, usage
+from zonegw.database.catalogue import Catalogue, key_of
+from zonegw.database.quarantine import skipped
+from zonegw.database.replicas import BACKLOG, SERIES_BYTES, SOURCE_BYTES
+from zonegw.database.store import Store, Txn, uuid_text
+from zonegw.errors import GatewayError, ZoneDown
+from zonegw.records import Image
+
+# As many as the copier runs. A source that falls silent keeps its places for minutes, so it gets half.
+_RUNNING_MAX = 8
+_OF_SOURCE_MAX = 4
+# Series with new images that are remembered for each source; a round finds the others.
+_FRESH_MAX = 1024
+_RETRY_MAX_S = 60.0
+# A large backlog that fails at once must not take the processor.
+_FAILURE_PAUSE_S = 0.1
+_LOOK_S = 0.5
+_SEARCHED = b"replicas.searched"
+
+
+class Link(Protocol):
+    @property
+    def up(self) -> bool: ...
+
+
+@dataclass(slots=True)
+class _Source:
+    """A *round* visits all its series; `round_at` is when the next one is due, `visited` how far the present one is."""
+
+    prefix: bytes
+    backoff: Backoff
+    round_at: float = 0.0
+    visited: bytes | None = None
+    fresh: dict[bytes, None] = field(default_factory=dict)
+    running: set[bytes] = field(default_factory=set)
+    is_down: bool = False
+
+    def next_series(self, read: Txn) -> bytes | None:
+        """The series to begin now."""
+        is_due = self.round_at <= time.monotonic()
+        is_paused = self.is_down and (self.running or not (is_due or self.round_at == inf))
+        if is_paused or len(self.running) >= _OF_SOURCE_MAX:
+            return None
+        if self.visited is None and not is_due:
+            return self._next_fresh()
+        if self.visited is None:
+            self.round_at = inf
+        while key := replicas.first(read, self.prefix, self.visited):
+            self.visited = key[:SERIES_BYTES]
+            if self.visited not in self.running:
+                return self.visited
+            self.fresh[self.visited] = None
+        self.visited = None
+        return self._next_fresh()
+
+    def _next_fresh(self) -> bytes | None:
+        return next((series for series in self.fresh if series not in self.running), None)
+
+    def failed(self, *, is_down: bool) -> None:
+        if self.round_at == inf or (is_down and self.round_at <= time.monotonic()):
+            self.round_at = time.monotonic() + self.backoff.next_s()
+        self.is_down = is_down
+
+
+class Replicator:
+    """`bring(uuid, store)` makes a copy in this zone."""
+
+    def __init__(
+        self, store: Store, catalogue: Catalogue, link: Link, zone: str,
+        bring: Callable[[str, str | None], Awaitable[None]],
+    ) -> None:  # fmt: skip
+        self._store, self._catalogue, self._link, self._zone, self._bring = store, catalogue, link, zone, bring
+        self._sources: dict[bytes, _Source] = {}
+        self._wake = asyncio.Event()
+        self._failure: tuple[bytes, str] | None = None
+
+    @property
+    def problem(self) -> str | None:
+        """The last failure, as long as that copy is owed."""
+        if self._failure is None or self._store.committed().get("meta", self._failure[0]) is None:
+            return None
+        return self._failure[1]
+
+    def image_arrived(self, txn: Txn, uuid: str) -> None:
+        """The registry has sent this image, which is in the catalogue now."""
+        if not replicas.may_have_any(txn.get("catalogue", key_of(uuid))):
+            return
+        if key := replicas.owed(self._catalogue.registered(txn, uuid), self._zone):
+            txn.put_row("meta", key, True)
+            txn.after_commit(partial(self._note, key))
+
+    def _note(self, key: bytes) -> None:
+        prefix = key[:SOURCE_BYTES]
+        if (source := self._sources.get(prefix)) is None:
+            first_s = min(self._store.limits.retry_delay_min_s, _RETRY_MAX_S)
+            self._sources[prefix] = _Source(prefix, Backoff(first_s, _RETRY_MAX_S))
+        elif len(source.fresh) < _FRESH_MAX:
+            source.fresh[key[:SERIES_BYTES]] = None
+        elif source.round_at == inf:
+            source.round_at = 0.0
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Never returns."""
+        self._sources, key = {}, None
+        while key := replicas.first(self._store.committed(), BACKLOG, key and key[:SOURCE_BYTES]):
+            self._note(key)
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._store.writer(self._search_once))
+            while True:
+                self._wake.clear()
+                while self._link.up and (found := self._next()):
+                    tasks.create_task(self._store.writer(self._copy_series, *found))
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(_LOOK_S if self._sources else None):
+                        await self._wake.wait()
+
+    def _next(self) -> tuple[_Source, bytes] | None:
+        sources = self._sources
+        if sum(len(source.running) for source in sources.values()) >= _RUNNING_MAX:
+            return None
+        for source in list(sources.values()):
+            if (series := source.next_series(self._store.committed())) is not None:
+                source.fresh.pop(series, None)
+                source.running.add(series)
+                sources[source.prefix] = sources.pop(source.prefix)
+                return source, series
+            if not source.running and source.round_at == inf:
+                del sources[source.prefix]
+        return None
+
+    async def _copy_series(self, source: _Source, series: bytes) -> None:
+        key = None
+        while key := replicas.first(self._store.committed(), series, key):
+            try:
+                with skipped(f"the copy of image {uuid_text(key[-16:])}"):
+                    await self._copy(key)
+                source.is_down = False
+            except (GatewayError, OSError) as error:
+                source.failed(is_down=isinstance(error, ZoneDown) or not self._link.up)
+                self._failure = key, f"image {uuid_text(key[-16:])} can't be copied into this zone now: {error}"
+                if source.is_down:
+                    break
+                await asyncio.sleep(_FAILURE_PAUSE_S)
+            if self._store.read().get("meta", key) is not None:
+                source.failed(is_down=False)
+            await self._store.pause()
+        source.running.remove(series)
+        self._wake.set()
+
+    async def _copy(self, key: bytes) -> None:
+        """The row stays until the registry has the copy."""
+        if (image := self._owed(self._store.read(), key)) is not None:
+            await self._bring(image["uuid"], (replicas.wanted(image, self._zone) or {}).get("store"))
+        with self._store.transaction() as txn:
+            if self._owed(txn, key) is None:
+                txn.delete("meta", key)
+
+    def _owed(self, txn: Txn, key: bytes) -> Image | None:
+        image = self._catalogue.registered(txn, uuid_text(key[-16:]))
+        return image if replicas.owed(image, self._zone) == key else None
+
+    async def _search_once(self) -> None:
+        """A gateway of an earlier release, which was away when the level was raised, has taken images without noting
+        their copies, and has counted those for the quotas."""
+        store, after = self._store, b""
+        if store.read().get("meta", _SEARCHED) is not None:
+            return
+        while rows := list(islice(store.read().scan("catalogue", after), store.limits.list_chunk_rows)):
+            for key in (key for key, row in rows if replicas.may_have_any(row)):
+                with skipped("an image of the catalogue"), store.transaction() as txn:
+                    self.image_arrived(txn, uuid_text(key))
+                    image = self._catalogue.get(txn, uuid_text(key))
+                    usage.doubt(txn, None if image is None else image["owner"])
+            after = rows[-1][0] + b"\x00"
+            await store.pause()
+        with store.transaction() as txn:
+            txn.put_row("meta", _SEARCHED, True)

@@ -1,0 +1,125 @@
+"""The leader's part of a copy into a store of this zone: it admits one at a time, and adds its location."""
+
+from typing import ClassVar
+
+import msgspec
+
+from zonegw.access.identity import Identity
+from zonegw.blobs.hashes import sha512_of
+from zonegw.blobs.ingest import Grant
+from zonegw.blobs.ledger.arrivals import Arrivals, Ticket
+from zonegw.blobs.remote.expected import WrongData
+from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
+from zonegw.database.store import Txn
+from zonegw.errors import Conflict, CopyNotNeeded
+from zonegw.images.images import Changes, Images, Request
+from zonegw.images.sizes import check_locations
+from zonegw.records import Image, Location, StoredLocation, UploadRow
+
+_GATEWAY = Request(Identity("zonegw", "", frozenset({"admin"})))
+_TOTALS_ROW = b"copies.totals"
+
+
+class Totals(msgspec.Struct):
+    """Of all copies from other zones into this one: the sizes of their images, and what the attempts that succeeded
+    have received."""
+
+    copies: int = 0
+    image_bytes: int = 0
+    link_bytes: int = 0
+
+
+def totals(txn: Txn) -> Totals:
+    return Totals(*txn.row("meta", _TOTALS_ROW) or ())
+
+
+class BeginCopy(Step[Grant]):
+    """Raises CopyNotNeeded."""
+
+    ticket: Ticket
+    uuid: str
+    store: str
+
+
+class FinishCopy(Step[None]):
+    """A copy for a client's `request` is bound by the quota. `link_bytes` is None if the source was in this zone."""
+
+    patience_s: ClassVar[float] = FINISH_PATIENCE_S
+    changes_image: ClassVar[bool] = True
+
+    ticket: Ticket
+    uuid: str
+    placed: StoredLocation
+    request: Request | None
+    link_bytes: int | None
+
+
+def in_store(image: Image, zone: str, store: str) -> list[Location]:
+    return [at for at in image["locations"] if (at["zone"], at["store"]) == (zone, store)]
+
+
+def has_copy(image: Image, zone: str, store: str) -> bool:
+    """Whether the store has the image's data, and has not lost them."""
+    return any(at["status"] == "active" for at in in_store(image, zone, store))
+
+
+def check_copy(image: Image, placed: StoredLocation) -> None:
+    """Raises WrongData unless the data have the image's size and its strongest known digest."""
+    sha512 = sha512_of(image)
+    is_same = sha512 == placed["sha512"] if sha512 else image["checksum"] in (None, placed["md5"])
+    if not is_same or image["size"] not in (None, placed["size"]):
+        raise WrongData(f"the source's bytes do not match their {'sha512' if sha512 else 'md5'}: the copy is dropped")
+
+
+class CopySteps:
+    """Takes the two steps."""
+
+    def __init__(self, images: Images, arrivals: Arrivals) -> None:
+        self._images, self._store, self._arrivals = images, images.store, arrivals
+
+    def handlers(self) -> Handlers:
+        return {BeginCopy: self._begin, FinishCopy: self._finish}
+
+    def _lacking(self, txn: Txn, uuid: str, store: str) -> Image:
+        """The image, if it can get a copy in this store now."""
+        images = self._images
+        image = images.find(txn, _GATEWAY.who, uuid)
+        if has_copy(image, images.zone, store):
+            raise CopyNotNeeded(f"store {store} has the image already")
+        if image["status"] not in ("active", "deactivated"):
+            raise Conflict(f"image {uuid} is {image['status']}, and has no data to copy")
+        images.check_changeable(txn, image)
+        check_locations(len(image["locations"]) - len(in_store(image, images.zone, store)) + 1)
+        return image
+
+    async def _begin(self, step: BeginCopy) -> Grant:
+        target = self._images.zone, step.store
+        with self._store.transaction(grows=True) as txn:
+            self._arrivals.take_back(txn, step.ticket)
+            image = self._lacking(txn, step.uuid, step.store)
+            if self._arrivals.is_writing(txn, step.uuid, step.store):
+                raise CopyNotNeeded(f"store {step.store} is getting the image already")
+            self._arrivals.begin(txn, step.ticket, target, UploadRow(uuid=step.uuid, is_copy=True))
+        return Grant(target, dict(image))
+
+    async def _finish(self, step: FinishCopy) -> None:
+        images, placed, read = self._images, step.placed, self._store.read()
+        if (position := self._arrivals.receipt(read, placed["key"])) is not None:
+            return await images.settle_again(images.find(read, _GATEWAY.who, step.uuid), position, [placed["key"]])
+        with self._store.transaction() as txn:
+            self._arrivals.finish(txn, step.ticket)
+            image = self._lacking(txn, step.uuid, placed["store"])
+            check_copy(image, placed)  # it may have got its digests since
+            if step.request is not None:
+                images.quotas.check_size(txn, image["owner"], placed["size"])
+            lost = [at["key"] for at in in_store(image, images.zone, placed["store"])]
+            position = images.append_update(
+                txn, step.request or _GATEWAY, image, Changes(), add_locations=[placed], remove_locations=lost,
+                conditional=False,
+            )  # fmt: skip
+            self._arrivals.note_position(txn, step.ticket, position)
+            if step.link_bytes is not None:
+                old = totals(txn)
+                sums = [old.copies + 1, old.image_bytes + placed["size"], old.link_bytes + step.link_bytes]
+                txn.put_row("meta", _TOTALS_ROW, sums)
+        return await images.settle(image, position)

@@ -1,0 +1,201 @@
+"""The listeners of a gateway, and the routes that the parts of a `Core` answer there."""
+
+from collections.abc import Collection
+from functools import partial
+from ssl import SSLContext
+from typing import Any, cast
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from raftreg.listeners.answers import Answers
+from raftreg.listeners.connections import Connections, Site
+from raftreg.listeners.metrics import AtScrape, ConnectionMetrics
+from raftreg.listeners.monitoring import serve_monitoring
+from zonegw.api.admission import Status
+from zonegw.api.app import build_images_app, images_routes
+from zonegw.api.console import ParkedApi
+from zonegw.api.data_transfer import Downloads
+from zonegw.api.interzone import InterzoneHandlers, build_interzone_app
+from zonegw.api.learning import Waiting
+from zonegw.api.monitoring import Monitoring
+from zonegw.api.v2_cache import CacheV2
+from zonegw.config.gateway import Config
+from zonegw.config.images_tls import Renewable
+from zonegw.copies.orders import Orders
+from zonegw.database import learnt, zone_end
+from zonegw.database.store import Store
+from zonegw.errors import GatewayError, ZoneRetired
+from zonegw.fair_queue import waiting_metrics
+from zonegw.gateway.process import Machine
+from zonegw.gateway.role import Core
+from zonegw.operators.app import Handlers, build_operators_app
+from zonegw.operators.cache import CacheHandlers
+from zonegw.operators.conversion import ConversionHandlers
+from zonegw.operators.data import DataHandlers
+from zonegw.operators.glance import GlanceHandlers
+from zonegw.operators.incomplete import IncompleteHandlers
+from zonegw.operators.parked import ParkedHandlers
+from zonegw.operators.parked_writes import ParkedWrites
+from zonegw.operators.quarantine import QuarantineHandlers
+from zonegw.operators.queue import QueueHandlers
+from zonegw.operators.salvage import SalvageHandlers
+from zonegw.operators.socket import listen
+from zonegw.takeover.zone import Zone
+
+# One header of a request: Keystone's tokens can have several KB.
+HEADER_MAX_BYTES = 16 * 1024
+# The Images API v1 has a header for each of 128 properties, beside those of attributes, clients and proxies.
+HEADERS_MAX = 192
+# The first line of a request: a filter `id=in:` for a page of 1000 images has 39 KB.
+LINE_MAX_BYTES = 60 * 1024
+# The buffer for a body that is not being read yet: thousands of uploads may wait for their places.
+_WAITING_BODY_BYTES = 16 * 1024
+
+Address = tuple[str, int]
+Routes = list[web.RouteDef]
+
+# Handlers of these methods use only the committed view, except on the operator socket.
+READS = ("GET", "HEAD")
+
+
+class Listeners:
+    """`address` is where the Images API listens, `interzone_address` where gateways of other zones connect."""
+
+    def __init__(self, config: Config, machine: Machine, connections: Connections) -> None:
+        self._config = config
+        self._machine = machine
+        self._downloads = Downloads(config.limits, machine.reports)
+        self.address: Address = config.listen
+        self.interzone_address: Address | None = config.interzone_listen
+        self.tls = Renewable(config.tls_cert, config.tls_key) if config.tls_cert else None
+        self.connections = connections
+        self.answers = Answers(connections, config.limits)
+        self.runners: list[web.AppRunner] = []
+        machine.metrics.registry.register(ConnectionMetrics("zonegw", connections))
+        machine.metrics.registry.register(AtScrape(waiting_metrics))
+
+    # Routes.
+
+    def images_routes(self, core: Core) -> Routes:
+        cache = CacheV2(core.images, core.cache, core.cached, core.cache_management)
+        parked = ParkedApi(_parked_writes(core), partial(_name_of, core), self._config.policy, self._config.limits)
+        routes = parked.routes() + images_routes(
+            self._config, core.metrics, self._downloads, images=core.images, data=core.image_data,
+            metadefs=core.metadefs, imports=core.imports, stores=core.stores, cache=cache,
+        )  # fmt: skip
+        # In a group, the leader's setting decides what the catalogue holds.
+        if self._config.learn_tenants or self._config.group or learnt.is_partial(core.store.committed()):
+            return [*map(Waiting(core.images, core.held_projects).before, routes)]
+        return routes
+
+    def interzone_routes(self, core: Core) -> Routes:
+        limits, traffic = self._config.limits, core.machine.traffic
+        order = Orders(core.copier, core.remote_uploads).carry_out
+        return InterzoneHandlers(core.own_stores, core.reader, core.remote_uploads, limits, traffic, order).routes()
+
+    def operator_routes(self, core: Core) -> Routes:
+        wake = [core.garbage.listed.set, core.garbage.far_listed.set, core.deletions.ask, core.drainer.wake]
+        nouns: list[Handlers] = [
+            ParkedHandlers(_parked_writes(core)), QuarantineHandlers(core.store, core.quarantine, core.feed, wake),
+            QueueHandlers(core.store, core.queue, core.ids, core.retries), _glance_handlers(core),
+            SalvageHandlers(core.store, core.catalogue, core.queue, core.own_stores, self._config.limits),
+            ConversionHandlers(core.conversion), IncompleteHandlers(core.store, core.catalogue, core.reader),
+            CacheHandlers(core.images, core.cache, core.cached, core.cache_management),
+            DataHandlers(core.images, core.orphans, core.trash, core.undelete, core.held, core.scrub),
+        ]  # fmt: skip
+        return [route for noun in nouns for route in noun.routes()]
+
+    def images_app(self, status: Status, routes: Routes) -> web.Application:
+        machine = self._machine
+        return build_images_app(
+            self._config, status, machine.metrics, routes, authenticator=machine.authenticator, answers=self.answers
+        )
+
+    # Start and stop.
+
+    async def start(self, status: Status, *, images: Routes, interzone: Routes, operators: Routes) -> None:
+        """Listen to clients, to other zones and to monitoring if that is configured, and to operators on a Unix socket
+        in the data directory. Raises OSError."""
+        config = self._config
+        buffer_bytes = min(_WAITING_BODY_BYTES, config.limits.read_buffer_bytes)
+        self.address = await self.listen(
+            self.images_app(status, images), config.listen, self.tls, read_bufsize=buffer_bytes
+        )
+        if config.interzone_listen and (holder := self._machine.holder):
+            app = build_interzone_app(interzone, self.answers, config.zone, self._machine.zone_rows)
+            self.interzone_address = await self.listen(app, config.interzone_listen, holder.server_context())
+        if config.monitoring_listen:
+            routes = Monitoring(status, self._machine.metrics).routes()
+            self.runners.append(await serve_monitoring(routes, config.monitoring_listen, self.connections))
+        runner = web.AppRunner(build_operators_app(operators, config.limits, self.answers), access_log=None)
+        await runner.setup()
+        self.runners.append(runner)
+        await web.SockSite(runner, listen(config.data_dir)).start()
+
+    async def listen(self, app: web.Application, address: Address, context: SSLContext | None, **heads: int) -> Address:
+        """Serve one more application; returns its address. `heads` are aiohttp's limits of lines, headers and
+        buffers. Raises OSError."""
+        limits = self._config.limits
+        options: dict[str, Any] = {
+            "max_field_size": HEADER_MAX_BYTES,
+            "max_headers": HEADERS_MAX,
+            "max_line_size": LINE_MAX_BYTES,
+            "read_bufsize": limits.read_buffer_bytes,
+        } | heads
+        runner = web.AppRunner(
+            app, access_log=None, shutdown_timeout=limits.shutdown_grace_s,
+            lingering_time=limits.refused_body_max_s, auto_decompress=False, **options,
+        )  # fmt: skip
+        await runner.setup()
+        self.runners.append(runner)
+        await Site(runner, self.connections, address, context).start()
+        host, port = runner.addresses[0][:2]
+        return host, port
+
+    async def stop(self) -> None:
+        """Requests under way get `shutdown_grace_s` at each listener."""
+        for runner in self.runners:
+            await runner.cleanup()
+
+
+def as_writers(store: Store, routes: Routes, *, but: Collection[str] = (), zone: str | None = None) -> Routes:
+    """The routes of a single gateway, with handlers that run as `Store.writer`; `but` are methods that need not. With a
+    `zone`, they refuse once it is retired: that may be the commit for which they have waited."""
+
+    def writing(route: web.RouteDef) -> web.RouteDef:
+        handler = cast("Handler", route.handler)
+
+        async def answer(request: web.Request) -> web.StreamResponse:
+            try:
+                if zone is not None and zone_end.is_retired(store.read()):
+                    raise ZoneRetired(zone)
+                return await handler(request)
+            except GatewayError:
+                await store.durable()  # the reason may be a write that clients can't see yet
+                raise
+
+        async def handle(request: web.Request) -> web.StreamResponse:
+            await store.check_commits()  # writes that wait for a hanging disk would take all places from reads
+            return await store.writer(answer, request)
+
+        return web.route(route.method, route.path, handle, **route.kwargs)
+
+    return [route if route.method in but else writing(route) for route in routes]
+
+
+def _parked_writes(core: Core) -> ParkedWrites:
+    return ParkedWrites(core.images, core.retries, core.activity, core.garbage, core.feed.confirmed)
+
+
+def _name_of(core: Core, uuid: str) -> str | None:
+    image = core.catalogue.get(core.store.committed(), uuid)
+    return None if image is None else image["name"]
+
+
+def _glance_handlers(core: Core) -> GlanceHandlers:
+    config, store, catalogue, own, uplink = core.config, core.store, core.catalogue, core.own_stores, core.uplink
+    zone = Zone(config, store, catalogue, own, core.garbage, uplink)
+    return GlanceHandlers(
+        config, store, catalogue, core.queue, own, core.reader, uplink, core.feed.reached, zone, core.glance_copies
+    )

@@ -1,0 +1,1 @@
+"""What the clients of Keystone, of data stores and of other zones have in common."""

@@ -1,1 +1,0 @@
-"""Image data between the gateways of different zones, over mutual TLS."""

@@ -1,1 +1,0 @@
-"""Makes the copies that replication rules want in this zone."""

@@ -8,17 +8,15 @@ the process.
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any
 
 from raftreg.service.backoff import Backoff
 from zonegw.config.limits import Limits
 from zonegw.database.quarantine import is_fatal
+from zonegw.subsystem import Run
 
 logger = logging.getLogger(__name__)
-
-Run = Callable[[], Coroutine[Any, Any, None]]
 
 
 @dataclass(slots=True)

@@ -14,8 +14,8 @@ from raftreg.service import logs, mistakes, service_manager
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.errors import ConfigError
 from zonegw.gateway.listeners import READS, Address, Listeners, as_writers
-from zonegw.gateway.process import Machine, open_store
-from zonegw.gateway.role import Core
+from zonegw.gateway.machine import Machine, open_store
+from zonegw.gateway.role import Role
 from zonegw.group.directory import PeerDirectory
 from zonegw.group.gateway import GroupGateway, Witness
 from zonegw.sync.uplink import Uplink
@@ -29,13 +29,13 @@ Load = Callable[[], Config | WitnessConfig]
 PRIVATE = 0o077
 
 
-class Gateway(Core):
+class Gateway(Role):
     """The single gateway of a zone; use as `async with`."""
 
     def __init__(self, config: Config) -> None:
         machine = Machine(config, open_store(config))
         super().__init__(config, Uplink(config, holder=machine.holder), machine)
-        self.metrics.registry.register(CertificateMetrics("zonegw", machine.holder))
+        machine.metrics.registry.register(CertificateMetrics("zonegw", machine.holder))
         self.connections = Connections(config.limits)
         self.listeners = Listeners(config, self.machine, self.connections)
         self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -55,7 +55,7 @@ class Gateway(Core):
             interzone=as_writers(store, listeners.interzone_routes(self), but=READS, zone=zone),
             operators=as_writers(store, listeners.operator_routes(self)),
         )  # fmt: skip
-        self.background.start(self.retirement.until_retired(self.tasks(self.status.document)), self._fail)
+        self.background.start(self.sync.retirement.until_retired(self.tasks(self.status.document)), self._fail)
         return self
 
     # Stop, in the reverse order: requests under way get a grace period, then the background tasks end.
@@ -64,8 +64,8 @@ class Gateway(Core):
         await self._let_uploads_end()
         await self.listeners.stop()
         if self.machine.reports:
-            await self.machine.reports.finish(self.ingest.ask)
-        await self.machine.transfers.stop_imports()
+            await self.machine.reports.finish(self.blobs.ingest.ask)
+        await self.machine.blobs.transfers.stop_imports()
         await self.machine.copying.stop()
         self.connections.close()
         await self.background.stop()
@@ -74,7 +74,7 @@ class Gateway(Core):
 
     async def _let_uploads_end(self) -> None:
         """A listener that shuts down reads no more, so it stays open for them."""
-        clock, places = asyncio.get_running_loop().time, self.machine.transfers.places
+        clock, places = asyncio.get_running_loop().time, self.machine.blobs.transfers.places
         end = clock() + self.config.limits.shutdown_grace_s
         while places.running and not self.failed.done() and clock() < end:  # noqa: ASYNC110 - once in a process
             await asyncio.sleep(0.05)

@@ -21,8 +21,8 @@ from zonegw.api.schema import present
 from zonegw.config.gateway import Auth, Config
 from zonegw.config.limits import Limits
 from zonegw.database.catalogue import key_of
-from zonegw.gateway.process import Machine, open_store
-from zonegw.gateway.role import Core
+from zonegw.gateway.machine import Machine, open_store
+from zonegw.gateway.role import Role
 from zonegw.sync.uplink import Uplink
 
 _ENDPOINT = "http://registry:1"
@@ -42,7 +42,7 @@ def check(chance: Random, count: int, findings: Findings) -> None:
 
 async def _check(directory: Path, chance: Random, count: int, findings: Findings) -> None:
     gateway = _Gateway(directory, Values(chance), count, findings)
-    consumer = asyncio.create_task(gateway.core.feed.run())
+    consumer = asyncio.create_task(gateway.role.sync.feed.run())
     sent = asyncio.create_task(gateway.sent.wait())
     try:
         await asyncio.wait({consumer, sent}, timeout=_HANGS_S + count, return_when=asyncio.FIRST_COMPLETED)
@@ -54,8 +54,8 @@ async def _check(directory: Path, chance: Random, count: int, findings: Findings
         for task in (consumer, sent):
             task.cancel()
         await asyncio.gather(consumer, sent, return_exceptions=True)
-        await gateway.core.uplink.close()
-        await gateway.core.machine.close()
+        await gateway.role.uplink.close()
+        await gateway.role.machine.close()
 
 
 class _Registry(Client):
@@ -85,13 +85,15 @@ class _Gateway:
             endpoints=(_ENDPOINT,), auth=Auth(("none",)), limits=_LIMITS,
         )  # fmt: skip
         machine = Machine(config, open_store(config, sync=False))
-        self.core = Core(config, Uplink(config, _Registry(self._changes)), machine)
-        with self.core.store.transaction() as txn:
-            self.core.catalogue.advance(txn, (1, 0))
+        self.role = Role(config, Uplink(config, _Registry(self._changes)), machine)
+        with self.role.store.transaction() as txn:
+            self.role.db.catalogue.advance(txn, (1, 0))
 
     async def _changes(self, after: str) -> AsyncGenerator[Any, None]:
         if self.last:
-            self._findings.report("feed again", f"feed: it was left, {self.core.feed.last_error}, after {self.last}")
+            self._findings.report(
+                "feed again", f"feed: it was left, {self.role.sync.feed.last_error}, after {self.last}"
+            )
         revision = int(after.partition(".")[2])
         records = self._records()
         while revision < self._count:
@@ -123,7 +125,7 @@ class _Gateway:
                     command = fuzzer.step()
                     if command["op"] in ("begin_epoch", "compact_changes"):
                         continue
-                    if command["op"] == "retire_zone" and command.get("zone") == self.core.config.zone:
+                    if command["op"] == "retire_zone" and command.get("zone") == self.role.config.zone:
                         continue  # the gateway would leave the feed
                     (result,) = life.do(command)
                     fuzzer.learn(command, result, read_head(view).time_us)
@@ -141,7 +143,7 @@ class _Gateway:
         return made if isinstance(made, dict) else {"image": made}
 
     def _set_aside(self) -> int:
-        return self.core.quarantine.count(self.core.store.read())
+        return self.role.db.quarantine.count(self.role.store.read())
 
     def _look(self, message: dict[str, Any]) -> None:
         """What readers see of the image must have the form of an image."""
@@ -149,6 +151,6 @@ class _Gateway:
             key_of(message.get("uuid"))
         except (AttributeError, TypeError, ValueError):
             return
-        image = self.core.catalogue.get(self.core.store.read(), message["uuid"])
+        image = self.role.db.catalogue.get(self.role.store.read(), message["uuid"])
         if image is not None:
             present(image)

@@ -24,8 +24,8 @@ from zonegw.access.identity import Identity
 from zonegw.config.gateway import Auth, Config
 from zonegw.config.limits import Limits
 from zonegw.errors import GatewayError
-from zonegw.gateway.process import Machine, open_store
-from zonegw.gateway.role import Core
+from zonegw.gateway.machine import Machine, open_store
+from zonegw.gateway.role import Role
 from zonegw.identity.static_tokens import with_implied
 from zonegw.images.images import Changes, Request
 from zonegw.sync.uplink import Uplink
@@ -125,18 +125,18 @@ class GatewayProcess(Caller):
         self.begin()
         with self.world.inside(self), self.loop.running():
             machine = Machine(self.config, open_store(self.config, sync=False), now_us=self.now_us, clock=self.clock)
-            self.core = Core(
+            self.role = Role(
                 self.config, Uplink(self.config, RegistryClient(self, self.config)), machine, now_us=self.now_us,
                 clock=self.clock, new_uuid=new_uuid,
             )  # fmt: skip
-            background = self.core.tasks()
+            background = self.role.tasks()
             for run in (background["uplink"], background["drainer"], self._work):
                 self.loop.create_task(run())
 
     def crash(self) -> None:
         """Simulate SIGKILL: everything that is not committed is lost."""
         self.end()
-        self.core.machine.store.close(commit=False)
+        self.role.machine.store.close(commit=False)
 
     def copy_disk(self) -> None:
         """Copy the committed state of the disk."""
@@ -170,7 +170,7 @@ class GatewayProcess(Caller):
 
     async def _create(self) -> None:
         made = str(uuid.UUID(int=self.world.random.getrandbits(128), version=4))
-        image = await self.core.images.create(REQUEST, made, {"name": made}, {}, [])
+        image = await self.role.images.create(REQUEST, made, {"name": made}, {}, [])
         self.acknowledged[made] = image["number"]
 
     def _one(self) -> str | None:
@@ -179,23 +179,23 @@ class GatewayProcess(Caller):
 
     async def _rename(self) -> None:
         if (target := self._one()) is not None:
-            await self.core.images.update(REQUEST, target, Changes({"name": f"{target} renamed"}, []))
+            await self.role.images.update(REQUEST, target, Changes({"name": f"{target} renamed"}, []))
 
     async def _delete(self) -> None:
         if len(self.acknowledged) > 6 and (target := self._one()) is not None:
-            await self.core.images.delete(REQUEST, target)
+            await self.role.images.delete(REQUEST, target)
             self.deleted.add(target)
 
     # -- the end --------------------------------------------------------------------------------------------------
 
     @property
     def drained(self) -> bool:
-        return self.alive and self.core.queue.depth(self.core.store.read()) == 0
+        return self.alive and self.role.db.queue.depth(self.role.store.read()) == 0
 
     def check_final_state(self, view: View, owners: dict[int, str]) -> None:
         """Check that every acknowledged write is in the registry, images under their numbers, or parked. An image that
         was deleted before the registry heard of it never gets there. A parked write excuses only itself."""
-        parked = [row["write"] for row in self.core.queue.parked(self.core.store.read())]
+        parked = [row["write"] for row in self.role.db.queue.parked(self.role.store.read())]
         parked_creates = {write["uuid"] for write in parked if write["command"]["op"] == "create_image"}
         parked_deletes = {write["uuid"] for write in parked if write["command"]["op"] == "delete_image"}
         for made, number in self.acknowledged.items():

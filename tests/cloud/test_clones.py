@@ -89,7 +89,7 @@ async def zone_with(store, name, cluster, users, directory, more=""):
 
 def count_bytes(zone, monkeypatch):
     """A list that gets the size of each piece that the gateway reads from Ceph. It can't write there any more."""
-    store, sizes = zone.gateway.own_stores.get("ceph"), []
+    store, sizes = zone.gateway.blobs.own_stores.get("ceph"), []
     read = store.read
 
     async def counted(*arguments):
@@ -195,7 +195,7 @@ async def test_a_packed_qcow2_from_the_web_becomes_a_clone_in_the_ceph_of_anothe
         zone_with(here, "fra", cluster, users, tmp_path, steps + web.allowed()) as fra,
         zone_with(there, "ams", cluster, users, tmp_path) as ams,
     ):
-        await ams.gateway.zones.refresh()
+        await ams.gateway.sync.zones.refresh()
         image = await fra.create(user="root", visibility="community", disk_format="qcow2", container_format="bare")
         wanted = {"method": {"name": "web-download", "uri": web.url("/image")}}
         assert await fra.status("POST", f"{image['self']}/import", json=wanted, user="root") == 202

@@ -234,7 +234,7 @@ async def make_gateway(directory: Path, kept: Path) -> dict[str, Any]:
                 txn.put_row("deposits", b"their key", {"uuid": pending["id"], "from": "ams", "since_us": 1})
                 txn.put("outside", UUID(pending["id"]).bytes, b"")
                 add_rows_of_deletions(txn, zone.gateway, deleted["id"])
-            zone.gateway.cached.pin(TAKEN, 1, "operator")
+            zone.gateway.machine.blobs.cached.pin(TAKEN, 1, "operator")
         pack_store(directory / "zone" / "data" / "store", kept / "gateway.tar.xz")
         return expected
 
@@ -245,8 +245,8 @@ def add_rows_of_deletions(txn: Txn, gateway: Gateway, uuid: str) -> None:
     image: Any = {"uuid": uuid, "number": 1, "locations": own}
     txn.put_row("unseen", UUID(uuid).bytes, {"image": image, "since_us": 1, "fate": "unknown"})
     txn.put("confirmations", u64(1), b"")
-    gateway.trash._delay_ms = 1 << 40
-    gateway.trash.put(txn, image | {"uuid": TAKEN}, own, 1)
+    gateway.blobs.ledger.trash._delay_ms = 1 << 40
+    gateway.blobs.ledger.trash.put(txn, image | {"uuid": TAKEN}, own, 1)
 
 
 async def stage_and_import(zone: Zone) -> None:
@@ -264,7 +264,7 @@ async def found_by(zone: Zone) -> dict[str, Any]:
     """What a gateway finds in its store."""
     images = (await zone.get("/v2/images"))["images"]
     read = zone.gateway.store.committed()
-    queue = zone.gateway.queue
+    queue = zone.gateway.db.queue
     return {
         "images": sorted([image["name"], image["status"]] for image in images),
         "imports": [job.status for job in zone.gateway.activity.jobs.committed()],

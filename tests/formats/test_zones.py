@@ -50,9 +50,9 @@ async def test_without_their_home_the_copies_are_served_and_a_kept_one_comes_bac
         assert await swept(ams.gateway, DAYS) == size_of(tmp_path / "ams")
         backups = await ams.all_pages("?image_type=backup")
         assert {image["name"]: await ams.data(image) for image in backups} == LIVE
-        (kept,) = ams.gateway.trash.all(ams.gateway.store.read())
-        assert KEEP_S - 3600 < ams.gateway.trash.left_s(kept) <= KEEP_S
-        back = await ams.gateway.undelete.undelete(kept["image"]["uuid"])
+        (kept,) = ams.gateway.blobs.ledger.trash.all(ams.gateway.store.read())
+        assert KEEP_S - 3600 < ams.gateway.blobs.ledger.trash.left_s(kept) <= KEEP_S
+        back = await ams.gateway.data.undelete.undelete(kept["image"]["uuid"])
         assert await ams.data({"self": f"/v2/images/{back['uuid']}"}) == disk(0)
 
 
@@ -76,6 +76,6 @@ async def test_the_next_backup_builds_on_the_stored_ones_in_both_zones_and_borro
         (borrowed,) = await fra["a"].all_pages("?name=borrowed")
         assert await fra["a"].status("DELETE", borrowed["self"]) == 204
         await ams.gone(borrowed)
-        core = fra.gateway(await fra.leader()).roles.current.core
-        await until(lambda: not core.store.read().count("garbage"), "the collector")
+        role = fra.gateway(await fra.leader()).roles.current
+        await until(lambda: not role.store.read().count("garbage"), "the collector")
         assert (tmp_path / "fra/glance" / borrowed["id"]).read_bytes() == BORROWED

@@ -52,7 +52,7 @@ async def write(directory):
         running(directory / "ams", registry=cluster, zone="ams", more=DEDUPLICATING) as ams,
         group(directory / "fra", "ab", registry=cluster, more=OF_FRA) as fra,
     ):
-        leader = fra.gateway("a").roles.current.core
+        leader = getattr(role := fra.gateway("a").roles.current, "core", role)
         await ams.drained()
         await client.raise_level()
         await until(lambda: all(fra.gateway(name).stores.deduplicates("default") for name in "ab"), "known releases")

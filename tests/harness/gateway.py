@@ -152,7 +152,7 @@ class Zone:
 
     def known(self, image: dict[str, Any]) -> Any:
         """The image in the catalogue, as tenants see it, or None."""
-        return self.gateway.catalogue.get(self.gateway.store.committed(), image["id"])
+        return self.gateway.db.catalogue.get(self.gateway.store.committed(), image["id"])
 
     async def seen(self, image: dict[str, Any], **expected: Any) -> dict[str, Any]:
         """Wait until tenants see the image with these attributes. `stores` are the zones that have its data."""
@@ -171,7 +171,7 @@ class Zone:
         await until(lambda: self.known(image) is None, f"{image['id']} to go")
 
     def parked(self) -> list[ParkedRow]:
-        return list(self.gateway.queue.parked(self.gateway.store.read()))
+        return list(self.gateway.db.queue.parked(self.gateway.store.read()))
 
     async def close(self) -> None:
         """Stop listening, as if the gateway were gone for clients and other zones."""
@@ -197,7 +197,7 @@ class Zone:
             return status["state"], status["acked_sequence"], status["feed_position"], status["errors"]
 
         await until(lambda: gateway.status.state == "online", "online", reached)
-        await until(lambda: gateway.queue.depth(gateway.store.read()) == 0, "an empty queue", reached)
+        await until(lambda: gateway.db.queue.depth(gateway.store.read()) == 0, "an empty queue", reached)
         await gateway.store.durable()  # clients and the status see only what is committed
 
 
@@ -285,5 +285,5 @@ def seed(chosen: config.Config, more: Callable[[Txn], object] = lambda txn: None
 def queued_commands(zone: Zone) -> list[Any]:
     """The commands of the pending writes, in order."""
     gateway = zone.gateway
-    queue: WriteQueue = gateway.queue
+    queue: WriteQueue = gateway.db.queue
     return [write.command for write in queue.pending(gateway.store.read())]

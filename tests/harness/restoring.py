@@ -87,13 +87,13 @@ async def zone_of(registry: Restorable, directory: Path, zone: str = "fra", **li
 async def in_epoch(zone: Zone, epoch: int) -> None:
     """Wait until the catalogue is of this epoch and no write is pending."""
     gateway = zone.gateway
-    await until(lambda: gateway.catalogue.epoch(gateway.store.committed()) == epoch, f"a catalogue of epoch {epoch}")
+    await until(lambda: gateway.db.catalogue.epoch(gateway.store.committed()) == epoch, f"a catalogue of epoch {epoch}")
     await zone.drained_but_parked()
 
 
 def parked(zone: Zone) -> list[tuple[str, str, str]]:
     """(UUID, operation, refusal) of every parked write, in order."""
-    rows = zone.gateway.queue.parked(zone.gateway.store.read())
+    rows = zone.gateway.db.queue.parked(zone.gateway.store.read())
     return [(row["write"]["uuid"], row["write"]["command"]["op"], row["reason"]["code"]) for row in rows]
 
 

@@ -63,5 +63,5 @@ async def ams(tmp_path: Path, cluster: Registry, fra: Zone, limits: dict[str, An
     async with running(tmp_path / "ams", registry=cluster, zone="ams", **limits) as ams:
         await ams.drained()
         for zone in (fra, ams):
-            await zone.gateway.zones.refresh()
+            await zone.gateway.sync.zones.refresh()
         yield ams

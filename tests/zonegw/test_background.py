@@ -43,7 +43,7 @@ async def garbage_goes(zone: Zone) -> None:
     """The data of a new image are removed after its delete."""
     image = await zone.create_active(b"bytes", **FORMATS)
     (location,) = zone.known(image)["locations"]
-    path = zone.gateway.own_stores.local.path(location["key"])
+    path = zone.gateway.blobs.own_stores.local.path(location["key"])
     assert path.exists()
     assert await zone.status("DELETE", image["self"]) == 204
     await until(lambda: not path.exists(), "the data to go")
@@ -57,18 +57,18 @@ async def test_bad_rows_stop_neither_the_start_nor_any_task(tmp_path: Path) -> N
     async with running(tmp_path) as zone:
         await garbage_goes(zone)
         spoil(zone.gateway.machine.store)
-        zone.gateway.deletions.ask()
-        zone.gateway.drainer.caught_up = False
-        zone.gateway.drainer.wake()
-        zone.gateway.retries.retry_all("session_lost")
-        await until(lambda: zone.gateway.retries.under_way() is None, "the end of the retries")
+        zone.gateway.blobs.deletions.ask()
+        zone.gateway.sync.drainer.caught_up = False
+        zone.gateway.sync.drainer.wake()
+        zone.gateway.sync.retries.retry_all("session_lost")
+        await until(lambda: zone.gateway.sync.retries.under_way() is None, "the end of the retries")
         await garbage_goes(zone)
-        zone.gateway.remote_uploads.settle()
+        zone.gateway.copies.remote_uploads.settle()
         status = await zone.get("/zonegw/v1/status")
         assert status["tasks_failed"] == 0
         assert status["quarantined"] > len(BAD)
         gateway = zone.gateway
-        assert gateway.quarantine.put_back() > len(BAD)
+        assert gateway.db.quarantine.put_back() > len(BAD)
         await garbage_goes(zone)
 
 
@@ -80,11 +80,11 @@ async def test_operators_list_and_retry_what_is_set_aside(tmp_path: Path, capsys
         return capsys.readouterr().out
 
     async with running(tmp_path) as zone:
-        store, quarantine, key = zone.gateway.store, zone.gateway.quarantine, uuid4().hex
-        zone.gateway.garbage.note_new(key)
+        store, quarantine, key = zone.gateway.store, zone.gateway.db.quarantine, uuid4().hex
+        zone.gateway.blobs.ledger.garbage.note_new(key)
         with store.transaction() as txn:
             txn.put("garbage", key.encode(), BAD[0])
-        zone.gateway.garbage.listed.set()
+        zone.gateway.blobs.ledger.garbage.listed.set()
         await until(lambda: quarantine.count(store.read()) == 1, "the row to be set aside")
         assert "garbage" in await command("list")
         assert "retried 1" in await command("retry")

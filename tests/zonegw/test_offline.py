@@ -248,7 +248,7 @@ async def test_bytes_that_no_image_came_to_own_are_removed_after_a_start(tmp_pat
         orphan = "0" * 32
         with zone.gateway.store.transaction() as txn:
             txn.put_row("uploads", orphan.encode(), {"uuid": image["id"]})
-        path = zone.gateway.own_stores.local.path(orphan)
+        path = zone.gateway.blobs.own_stores.local.path(orphan)
         path.parent.mkdir(exist_ok=True)
         path.write_bytes(b"left by a crash")
         (tmp_path / "data" / "data" / "incoming" / "half").write_bytes(b"half")

@@ -3,9 +3,9 @@
 from raftreg.service.capacity import defaults
 from raftreg.service.capacity.forecast import RoomForecast
 from tests.harness.gateway import running
+from zonegw.blobs import subsystem
 from zonegw.config import gateway
 from zonegw.config.limits import GIB
-from zonegw.gateway import status as module
 
 
 def test_the_limits_follow_the_disk_of_the_data_directory(tmp_path, monkeypatch):
@@ -19,15 +19,13 @@ def test_the_limits_follow_the_disk_of_the_data_directory(tmp_path, monkeypatch)
 
 
 async def test_a_store_that_got_a_quarter_of_its_limit_in_a_day_is_full_in_three(tmp_path, monkeypatch):
-    monkeypatch.setattr(module, "free_bytes", lambda _directory: GIB)  # other programs write to this disk
+    monkeypatch.setattr(subsystem, "free_bytes", lambda _directory: GIB)  # other programs write to this disk
     async with running(tmp_path, data_store_max_bytes=4 << 20) as zone:
-        status, days = zone.gateway.status, iter((0, 86_400))
-        status.forecast = RoomForecast(
-            lambda: module.room_left(status.store, status.stores, status.cache), lambda: next(days)
-        )
-        status.forecast.sample()
+        blobs, days = zone.gateway.blobs, iter((0, 86_400))
+        blobs.forecast = RoomForecast(blobs.room_left, lambda: next(days))
+        blobs.forecast.sample()
         await zone.upload(await zone.create(disk_format="raw", container_format="bare"), b"x" * (1 << 20))
-        status.forecast.sample()
+        blobs.forecast.sample()
         shown = await zone.get("/zonegw/v1/status")
         assert (shown["full_first"], shown["full_in_s"]) == ("max_bytes of store default", 3 * 86_400)
-        assert status.gauges()["full_in_seconds"] == 3 * 86_400
+        assert zone.gateway.status.gauges()["full_in_seconds"] == 3 * 86_400

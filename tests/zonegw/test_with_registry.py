@@ -64,14 +64,14 @@ async def test_data_of_another_zone_is_fetched_once_verified_and_kept_for_the_ti
         async with running(tmp_path / "ams", registry=cluster, zone="ams") as ams:
             await fra.drained()
             await ams.drained()
-            await fra.gateway.zones.refresh()
+            await fra.gateway.sync.zones.refresh()
             image = await ams.create_active(BLOB, user="root", name="base", visibility="public")
             other = await ams.create_active(b"never fetched", user="root", name="other", visibility="public")
             await fra.seen(image, status="active")
             await fra.seen(other, status="active")
             copies = await asyncio.gather(*(fra.data(image) for _ in range(8)))
             assert all(copy == BLOB for copy in copies)
-            assert fra.gateway.cache.misses == 1
+            assert fra.gateway.blobs.cache.misses == 1
             assert await fra.data(image, headers={"Range": "bytes=7-99"}) == BLOB[7:100]
         assert await fra.data(image) == BLOB
         async with fra.ask("GET", f"{other['self']}/file") as answer:
@@ -87,7 +87,7 @@ async def test_wrong_bytes_from_another_zone_never_become_a_complete_answer(
     image = await ams.create_active(BLOB, user="root", visibility="public")
     await fra.seen(image, status="active")
     key = ams.known(image)["locations"][0]["key"]
-    path = ams.gateway.own_stores.local.path(key)
+    path = ams.gateway.blobs.own_stores.local.path(key)
     assert await ams.data(image) == BLOB  # its own zone checks it now, and not again today
     path.write_bytes(BLOB[:-1] + bytes([BLOB[-1] ^ 1]))
     with pytest.raises(aiohttp.ClientPayloadError):
@@ -125,7 +125,7 @@ async def test_an_image_of_another_zone_is_changed_with_the_registry_only(
         assert "zone ams" in await answer.text()
         assert "Retry-After" in answer.headers
     assert await ams.rename(image, "by ams, offline") == 200
-    assert fra.gateway.queue.depth(fra.gateway.store.read()) == 0
+    assert fra.gateway.db.queue.depth(fra.gateway.store.read()) == 0
 
 
 async def test_updates_conflict_only_where_the_same_attribute_changed(cluster: Registry, tmp_path: Path) -> None:
@@ -186,11 +186,11 @@ async def test_bytes_of_a_deleted_image_go_in_every_zone(fra: Zone, ams: Zone) -
     image = await ams.create_active(BLOB, user="root", visibility="public")
     await fra.seen(image, status="active")
     assert await fra.data(image) == BLOB
-    await until(lambda: fra.gateway.cache.used_bytes == len(BLOB), "the copy to be kept")
+    await until(lambda: fra.gateway.blobs.cache.used_bytes == len(BLOB), "the copy to be kept")
     assert await ams.status("DELETE", image["self"], user="root") == 204
     await fra.gone(image)
-    await until(lambda: fra.gateway.cache.used_bytes == 0, "the cached copy to go")
-    await until(lambda: ams.gateway.own_stores.local.used_bytes == 0, "the bytes to go")
+    await until(lambda: fra.gateway.blobs.cache.used_bytes == 0, "the cached copy to go")
+    await until(lambda: ams.gateway.blobs.own_stores.local.used_bytes == 0, "the bytes to go")
 
 
 @pytest.mark.slow
@@ -209,26 +209,26 @@ async def test_clients_are_shown_and_told_only_what_is_on_the_disk(client: Clien
     """A change of the feed is seen, and counted in position and staleness, from its commit on."""
     image = await fra.create(name="before")
     await fra.drained()
-    store, feed, status = fra.gateway.machine.store, fra.gateway.feed, fra.gateway.status
+    store, feed, status = fra.gateway.machine.store, fra.gateway.sync.feed, fra.gateway.status
     await feed.confirmed()
     held = _Held(store.commit)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(store, "_commit_without_blocking", held)
-        seen, complete_to = status.cursor(), feed._complete_to
+        seen, complete_to = status.cursor(), feed._state.complete_to
         await client.update_image(image["id"], {"name": "after"}, force=True)
         number = int(seen.split(".")[1])
-        await until(lambda: (fra.gateway.catalogue.position(store.read()) or (0, 0))[1] > number, "the change")
+        await until(lambda: (fra.gateway.db.catalogue.position(store.read()) or (0, 0))[1] > number, "the change")
         await held.wanted.wait()
-        feed._confirm(fra.gateway.catalogue.position(store.read()) or (0, 0), -1000)
+        feed._confirm(fra.gateway.db.catalogue.position(store.read()) or (0, 0), -1000)
         assert await fra.names() == ["before"]
         assert (await fra.get(image["self"]))["name"] == "before"
         assert status.cursor() == seen
-        assert feed._complete_to is not None
-        assert feed._complete_to < (complete_to or 0) + 900
+        assert feed._state.complete_to is not None
+        assert feed._state.complete_to < (complete_to or 0) + 900
     held.commit()
     assert await fra.names() == ["after"]
     assert status.cursor() > seen
-    assert feed._complete_to > (complete_to or 0) + 900
+    assert feed._state.complete_to > (complete_to or 0) + 900
 
 
 class _Held:

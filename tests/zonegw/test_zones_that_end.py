@@ -76,7 +76,7 @@ async def interzone_status(cluster: Registry, caller: str, zone: Zone) -> int:
 
 
 def file_of(zone: Zone, image: dict[str, Any]) -> Path:
-    store: FilesystemStore = zone.gateway.own_stores.local
+    store: FilesystemStore = zone.gateway.blobs.own_stores.local
     return store.path(next(at["key"] for at in zone.known(image)["locations"] if at["zone"] == "fra"))
 
 
@@ -144,7 +144,7 @@ async def test_the_command_reports_the_same_in_a_dry_run_and_goes_on_after_an_in
     with pytest.raises(errors.ZoneRetired):
         await client.heartbeat("fra", "fra-1", level=FEATURE_LEVEL)
     async with cluster.client("fra-1") as gateway:
-        for request in (gateway.status, gateway.zones, lambda: gateway.delete_image(2)):
+        for request in (gateway.status, gateway.sync.zones, lambda: gateway.delete_image(2)):
             with pytest.raises(errors.GatewayRetired, match="zonegw queue export"):
                 await request()
 
@@ -196,7 +196,7 @@ async def test_data_that_were_put_into_a_retired_zone_are_not_withdrawn_for_ever
         store = ams.gateway.store
         with store.transaction() as txn:
             place: Any = {"zone": "fra", "store": "default", "key": "0" * 32}
-            ams.gateway.garbage.discard(txn, [place])
+            ams.gateway.blobs.ledger.garbage.discard(txn, [place])
         await ams.drained()
         assert store.read().count("far_garbage") == 1
         await retire(cluster)
@@ -266,7 +266,7 @@ async def test_background_tasks_stop_when_the_store_says_that_the_zone_is_retire
             finally:
                 stopped.set()
 
-        task = asyncio.create_task(fra.gateway.retirement.until_retired({"work": work})["work"]())
+        task = asyncio.create_task(fra.gateway.sync.retirement.until_retired({"work": work})["work"]())
         await began.wait()
         with fra.gateway.store.transaction() as txn:  # as if another process had heard of it
             zone_end.retire(txn, 1)

@@ -23,7 +23,6 @@ from zonegw.api.data_response import send_data
 from zonegw.api.file_response import requested_range, send_pieces
 from zonegw.blobs import keys
 from zonegw.blobs.data import Data
-from zonegw.blobs.reader import Reader
 from zonegw.blobs.remote import chunk_lists, frames, ranges, tls
 from zonegw.blobs.remote.bandwidth import link_bytes
 from zonegw.blobs.remote.protocol import (
@@ -37,10 +36,9 @@ from zonegw.blobs.remote.protocol import (
     STORE_HEADER,
 )
 from zonegw.blobs.remote.ranges import Range
-from zonegw.blobs.remote.traffic import Traffic
 from zonegw.blobs.steps import Body, in_steps
-from zonegw.blobs.stores import OwnStores
-from zonegw.config.limits import Limits
+from zonegw.blobs.subsystem import Blobs
+from zonegw.copies.orders import Orders
 from zonegw.copies.remote_uploads import RemoteUploads
 from zonegw.database import zone_end
 from zonegw.database.store import Txn
@@ -110,16 +108,10 @@ async def _refusing(request: web.Request, handler: Handler) -> web.StreamRespons
 class InterzoneHandlers:
     """What other zones can ask for."""
 
-    def __init__(
-        self, own: OwnStores, reader: Reader, uploads: RemoteUploads, limits: Limits, traffic: Traffic,
-        carry_out: Callable[[str, str, str, str | None], AsyncGenerator[bytes]],
-    ) -> None:  # fmt: skip
-        self._carry_out = carry_out
-        self._own = own
-        self._traffic = traffic
-        self._reader = reader
-        self._uploads = uploads
-        self._limits = limits
+    def __init__(self, blobs: Blobs, uploads: RemoteUploads, orders: Orders) -> None:
+        link, limits = blobs.machine.link, blobs.machine.link.limits
+        self._own, self._reader, self._uploads, self._orders = blobs.own_stores, blobs.reader, uploads, orders
+        self._traffic, self._bandwidth, self._limits = link.client.traffic, link.bandwidth, limits
         self._streams = Shares(limits.interzone_streams_max)
         self._puts = FairQueue(limits.interzone_streams_max, "remote uploads (limits.interzone_streams_max)")
 
@@ -136,8 +128,7 @@ class InterzoneHandlers:
 
     async def ready(self, request: web.Request) -> web.Response:
         own = self._own
-        ordering = [name for name in (None, *own.offered) if own.deduplicates(name or own.default)]
-        body = {"zone": own.zone, "stores": own.offered, "takes_frames": True, "takes_orders": ordering}
+        body = {"zone": own.zone, "stores": own.offered, "takes_frames": True, "takes_orders": [None, *own.offered]}
         return web.Response(body=orjson.dumps(body), content_type="application/json")
 
     async def _data(self, request: web.Request) -> Data:
@@ -204,7 +195,7 @@ class InterzoneHandlers:
         """As `put`, but this zone fetches the data (`orders`)."""
         uuid, store = request.headers.get(IMAGE_HEADER, ""), request.headers.get(STORE_HEADER)
         async with self._puts.place(request[CALLER]):
-            answer = self._carry_out(request[CALLER], uuid, _key(request), store)
+            answer = self._orders.carry_out(request[CALLER], uuid, _key(request), store)
             return await send_pieces(request, web.StreamResponse(), answer, self._limits)
 
     async def withdraw(self, request: web.Request) -> web.Response:
@@ -226,6 +217,7 @@ class InterzoneHandlers:
         try:
             async for piece in pieces(request.content.readany, idle_s, self._limits.transfer_bytes_per_s_min):
                 self._traffic.received[request[CALLER]] += link_bytes(piece)
+                await self._bandwidth.take(link_bytes(piece), urgent=lambda: True)
                 yield piece
         except TimeoutError:
             raise DataUnavailable("the data came too slowly; nothing was kept") from None

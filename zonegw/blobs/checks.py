@@ -11,12 +11,11 @@ import errno
 import logging
 import time
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Mapping
 from contextlib import aclosing, suppress
-from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from zonegw.blobs import keys
+from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.blobs.data import Data
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.steps import Ask, Handlers, Step
@@ -24,7 +23,7 @@ from zonegw.blobs.stores import OwnStores
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store
 from zonegw.errors import DataUnavailable, GatewayError, NotFound
-from zonegw.stores.disk import Disk, File
+from zonegw.stores.disk import File
 from zonegw.stores.hashing import Digest, digested
 
 logger = logging.getLogger(__name__)
@@ -43,20 +42,6 @@ _WITHHOLD_MAX_S = 2.0
 class Copy(NamedTuple):
     store: str
     key: str
-
-
-class Cache(Protocol):
-    """The cached files of this gateway."""
-
-    disk: Disk
-
-    def files(self) -> Mapping[str, int]: ...
-
-    def peek(self, key: str) -> tuple[Path, int] | None: ...
-
-    def sha512(self, key: str) -> str | None: ...
-
-    def discard_damaged(self, key: str) -> None: ...
 
 
 class NoteChecked(Step[None]):
@@ -87,7 +72,7 @@ class Checks:
     """The checks of one gateway."""
 
     def __init__(
-        self, store: Store, catalogue: Catalogue, own: OwnStores, cache: Cache, findings: Findings, ask: Ask
+        self, store: Store, catalogue: Catalogue, own: OwnStores, cache: DataCache, findings: Findings, ask: Ask
     ) -> None:
         self._store, self._catalogue, self._own, self._ask = store, catalogue, own, ask
         self.cache, self.findings = cache, findings
@@ -184,17 +169,3 @@ class Checks:
         with suppress(GatewayError, TimeoutError):
             async with asyncio.timeout(_WITHHOLD_MAX_S):
                 await self._ask(step)
-
-
-async def verified(body: AsyncIterator[bytes], size: int, sha512: str | None, source: str) -> AsyncIterator[bytes]:
-    """The body for a new copy. It ends with DataUnavailable unless it had this size and digest, so that no store keeps
-    it."""
-    digest, total = Digest("sha512"), 0
-    async for piece in body:
-        total += len(piece)
-        if total > size:
-            raise DataUnavailable(f"{source} sent more bytes than the image has")
-        await digested(digest.add([piece]))
-        yield piece
-    if total != size or sha512 not in (None, digest.hexdigest()):
-        raise DataUnavailable(f"{source} sent other data than the image has: that copy is damaged")

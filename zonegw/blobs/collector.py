@@ -10,17 +10,15 @@ import logging
 from collections import Counter
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
-from typing import Protocol
 
-from zonegw.blobs.deletions import Deletions
+from zonegw.blobs.deletions import Deletions, Registry
 from zonegw.blobs.keys import is_valid
 from zonegw.blobs.ledger import manifests
 from zonegw.blobs.ledger.garbage import Garbage
+from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.blobs.stores import OwnStores
-from zonegw.config.limits import Limits
 from zonegw.database import zone_end
-from zonegw.database.quarantine import Quarantine
-from zonegw.database.store import Store
+from zonegw.database.subsystem import Database
 from zonegw.errors import DataUnavailable, GatewayError, RegistryAway, RegistryRefused
 from zonegw.records import DataOwner, GarbageRow
 from zonegw.stores.interface import DEFAULT_STORE, is_key
@@ -30,21 +28,6 @@ logger = logging.getLogger(__name__)
 _REGISTRY = "the registry"  # among the stores and zones that are asked again later
 _FAILURES_MAX = 3  # then the store or zone counts as away; one alone may be due to the data
 _RETRY_MAX_S = 3600
-
-
-class OtherZones(Protocol):
-    """The data stores of other zones."""
-
-    async def withdraw(self, zone: str, key: str) -> None: ...
-
-
-class Registry(Protocol):
-    """What the removal needs of the registry link."""
-
-    @property
-    def up(self) -> bool: ...
-
-    async def images_with_data(self, keys: list[str]) -> dict[str, DataOwner]: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,17 +43,16 @@ class Collector:
     """Two background tasks, `remove` and `withdraw`."""
 
     def __init__(
-        self, store: Store, garbage: Garbage, own: OwnStores, others: OtherZones, registry: Registry,
-        deletions: Deletions, quarantine: Quarantine, limits: Limits,
-    ) -> None:  # fmt: skip
-        self._registry = registry
-        self._store = store
-        self._garbage = garbage
-        self._own = own
-        self._others = others
-        self._deletions = deletions
-        self._quarantine = quarantine
-        self._limits = limits
+        self,
+        db: Database,
+        garbage: Garbage,
+        own: OwnStores,
+        others: InterzoneClient,
+        registry: Registry,
+        deletions: Deletions,
+    ) -> None:
+        self._store, self._quarantine, self._limits, self._garbage = db.store, db.quarantine, db.config.limits, garbage
+        self._own, self._others, self._registry, self._deletions = own, others, registry, deletions
         self._refused: dict[str, dict[str, _Refused]] = {"garbage": {}, "far_garbage": {}}
 
     @property

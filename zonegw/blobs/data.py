@@ -14,6 +14,15 @@ class Readable(Protocol):
     def read(self, key: str, start: int, end: int) -> AsyncGenerator[bytes]: ...
 
 
+class Stream(Protocol):
+    """Data that are in no complete file of this machine."""
+
+    @property
+    def size(self) -> int: ...
+
+    def read(self, start: int, end: int, chunk_bytes: int) -> AsyncGenerator[bytes]: ...
+
+
 @dataclass(frozen=True, slots=True)
 class Data:
     """`read(start, end, chunk_bytes)` gives a range. A `file` of this machine can be sent without copying."""

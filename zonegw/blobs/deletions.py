@@ -12,22 +12,19 @@ from itertools import islice
 from typing import Protocol
 
 from zonegw.blobs.keys import is_valid
-from zonegw.blobs.ledger import fates, owners
-from zonegw.blobs.ledger.garbage import Garbage
-from zonegw.blobs.ledger.trash import Trash
-from zonegw.config.limits import Limits
+from zonegw.blobs.ledger import Ledger, fates, owners
 from zonegw.database import replicas
-from zonegw.database.catalogue import Catalogue
-from zonegw.database.quarantine import Quarantine, concerns_record
-from zonegw.database.store import Store, Txn
+from zonegw.database.quarantine import concerns_record
+from zonegw.database.store import Txn
+from zonegw.database.subsystem import Database
 from zonegw.errors import RegistryAway, RegistryRefused
-from zonegw.records import DeletionStatus, GarbageRow, Image, ImageReference, Location, TrashRow, UnseenRow
+from zonegw.records import DataOwner, DeletionStatus, GarbageRow, Image, ImageReference, Location, TrashRow, UnseenRow
 
 logger = logging.getLogger(__name__)
 
 
 class Registry(Protocol):
-    """What deletions need of the registry link."""
+    """What the removal of data needs of the registry link."""
 
     @property
     def up(self) -> bool: ...
@@ -36,26 +33,23 @@ class Registry(Protocol):
 
     async def deletion_status(self, images: list[ImageReference]) -> list[DeletionStatus]: ...
 
+    async def images_with_data(self, keys: list[str]) -> dict[str, DataOwner]: ...
+
     async def confirm_deletions(self, numbers: list[int]) -> None: ...
 
 
 class Deletions:
     """`unseen` by UUID: {"image", "since_us", "fate": its deletion status}; `confirmations` by image number."""
 
-    def __init__(
-        self, store: Store, catalogue: Catalogue, garbage: Garbage, trash: Trash, registry: Registry,
-        quarantine: Quarantine, zone: str, limits: Limits, is_current: Callable[[], bool],
-    ) -> None:  # fmt: skip
-        self._store = store
-        self._catalogue = catalogue
-        self._garbage = garbage
-        self._trash = trash
-        self._registry = registry
-        self._quarantine = quarantine
-        self._zone = zone
-        self._limits = limits
-        self._is_current = is_current
-        self._now_us = catalogue.now_us
+    def __init__(self, db: Database, ledger: Ledger, registry: Registry) -> None:
+        self._store, self._catalogue, self._quarantine, self._feed = (
+            db.store,
+            db.catalogue,
+            db.quarantine,
+            db.feed_state,
+        )
+        self._zone, self._limits, self._now_us = db.config.zone, db.config.limits, db.now_us
+        self._garbage, self._trash, self._registry = ledger.garbage, ledger.trash, registry
         self._wake = asyncio.Event()
         self._ask_due = True
         self._asked_at = 0.0
@@ -151,7 +145,7 @@ class Deletions:
             self._trash.clock.save(txn)
         # The registry may come back from a backup in which the images exist. But a gateway without room has no current
         # catalogue before something is removed, and the registry is asked about all data before that.
-        if not (self._registry.up and (self._is_current() or self._store.problem() is not None)):
+        if not (self._registry.up and (self._feed.is_current or self._store.problem() is not None)):
             return
         for due in self._trash.expired(self._store.read(), self._limits.prune_batch_max):
             self._wake.set()  # there may be more

@@ -1,4 +1,4 @@
-"""Ingest: the one way by which image data get into a data store, of this zone or of another one.
+"""Ingest: the way by which image data get into a data store under a new key, in this zone or in another one.
 
     async with ingest.arrival() as arrival:
         await arrival.begin(a step that records the key)
@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 import msgspec
 
@@ -22,6 +22,7 @@ from zonegw.blobs.dedup.known import Relatives
 from zonegw.blobs.dedup.steps import BeginManifest, FinishManifest, add_parent
 from zonegw.blobs.ledger.arrivals import Ticket, gateway_of
 from zonegw.blobs.ledger.attempts import Attempt
+from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.blobs.steps import Ask, Result, Step
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
@@ -32,14 +33,6 @@ from zonegw.stores.interface import Stored, Target, gather, mint_key
 
 # Disk format and container format.
 Formats = tuple[str | None, str | None]
-
-
-class OtherZones(Protocol):
-    """The data stores of other zones."""
-
-    async def write(
-        self, zone: str, key: str, uuid: str, body: AsyncIterator[bytes], store: str | None = None
-    ) -> Stored: ...
 
 
 class Allowance(msgspec.Struct):
@@ -62,7 +55,7 @@ class Grant(msgspec.Struct):
 class RunningTransfers:
     """What one process is writing. It lasts through all roles of its gateway; a single gateway has no name."""
 
-    def __init__(self, gateway: str, own: OwnStores, others: OtherZones, limits: Limits) -> None:
+    def __init__(self, gateway: str, own: OwnStores, others: InterzoneClient, limits: Limits) -> None:
         self.name = f"{gateway}/{mint_key()[:12]}"
         self.own, self.others, self.limits = own, others, limits
         self.places = FairQueue(limits.uploads_max, "uploads (limits.uploads_max)")

@@ -4,14 +4,13 @@ The order is: this zone's stores as the locations list them, each at this gatewa
 then the cache, which fetches from other zones.
 """
 
-from collections.abc import AsyncGenerator, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Protocol
 
 from zonegw.blobs import keys
+from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.blobs.checks import CACHE, Checks, Copy
-from zonegw.blobs.data import Data
+from zonegw.blobs.data import Data, Stream
 from zonegw.blobs.hashes import sha512_of
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.stores import OwnStores
@@ -21,25 +20,10 @@ from zonegw.records import Image, Location
 from zonegw.stores.disk import File
 
 
-class Stream(Protocol):
-    @property
-    def size(self) -> int: ...
-
-    def read(self, start: int, end: int, chunk_bytes: int) -> AsyncGenerator[bytes]: ...
-
-
-class Cache(Protocol):
-    """Data of other zones. A file is named after its key."""
-
-    async def open(self, uuid: str, locations: Sequence[Location]) -> Path | Stream: ...
-
-    async def find(self, key: str) -> File | Stream | None: ...
-
-
 class Reader:
     """Reads the committed view only, so it works at any gateway."""
 
-    def __init__(self, store: Store, own: OwnStores, cache: Cache, checks: Checks) -> None:
+    def __init__(self, store: Store, own: OwnStores, cache: DataCache, checks: Checks) -> None:
         self._store, self._own, self._cache, self._checks = store, own, cache, checks
 
     def in_this_zone(self, image: Image) -> list[Location]:

@@ -12,10 +12,11 @@ from contextlib import aclosing, contextmanager, suppress
 from typing import Any, TypedDict
 
 from zonegw.blobs import keys
-from zonegw.blobs.checks import CACHE, Checks, Copy, verified
+from zonegw.blobs.checks import CACHE, Checks, Copy
 from zonegw.blobs.data import Data
 from zonegw.blobs.dedup import layout, pack_store
 from zonegw.blobs.ledger import manifests, owners
+from zonegw.blobs.remote.expected import Expected
 from zonegw.blobs.steps import Ask, Handlers, Step
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.scrub import ScrubRules
@@ -222,7 +223,7 @@ class Scrub:
             if sha512 is None or (good := await self._own.find_elsewhere(files.name, key)) is None:
                 return
             async with aclosing(good.whole(self._store.limits.data_chunk_bytes)) as body:
-                await files.write(key, verified(body, good.size, sha512, "another gateway"), good.size)
+                await files.write(key, Expected(key, good.size, sha512, None, ()).verified(body), good.size)
             logger.warning("the damaged data %s in store %s are replaced by a good copy", key, files.name)
             if self._checks.expected(Copy(files.name, key)) is None:  # they were deleted meanwhile
                 await files.delete(key)

@@ -49,9 +49,13 @@ class Part(Protocol):
 class Steps:
     """Takes steps on the zone's database."""
 
-    def __init__(self, store: Store, zone: str, *parts: Part) -> None:
+    def __init__(self, store: Store, zone: str) -> None:
         self._store, self._zone = store, zone
-        self._handlers = {kind: handler for part in parts for kind, handler in part.handlers().items()}
+        self._handlers: Handlers = {}
+        self.kinds: dict[str, type[Step[Any]]] = {}
+
+    def add(self, *parts: Part) -> None:
+        self._handlers = {**self._handlers, **{kind: take for part in parts for kind, take in part.handlers().items()}}
         self.kinds = {kind.__name__: kind for kind in self._handlers}
 
     async def take(self, step: Step[Result], /) -> Result:

@@ -1,4 +1,4 @@
-"""This zone's data stores by name, and read access to stores that other zones share.
+"""This zone's data stores by name.
 
 A zone without [[stores]] has the store `default`: files below `data_dir`. If all entries have other names, `default`
 gets no new data, but its data are still read and deleted. Staged data are always files of this gateway.
@@ -7,10 +7,10 @@ gets no new data, but its data are still read and deleted. Staged data are alway
 import asyncio
 import logging
 import socket
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping
-from contextlib import aclosing, asynccontextmanager
-from functools import lru_cache, partial
-from typing import Any, Protocol, cast
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Any, cast
 
 from zonegw.blobs import keys
 from zonegw.blobs.data import Data
@@ -20,10 +20,9 @@ from zonegw.blobs.dedup.pack_store import KINDS, PackStore, Place
 from zonegw.blobs.dedup.parents import may_build_on, parents_of, relatives_of
 from zonegw.blobs.ledger import manifests
 from zonegw.config.gateway import Config
-from zonegw.config.limits import MIB
 from zonegw.config.stores import STAGING, DeduplicableConfig, FilesystemConfig
 from zonegw.database.store import Txn
-from zonegw.errors import BadRequest, DataUnavailable, GatewaysAway, NotFound, StoreAway
+from zonegw.errors import BadRequest, DataUnavailable, GatewaysAway, StorageFull, StoreAway
 from zonegw.patience import patiently
 from zonegw.stores.checks import StoreChecks
 from zonegw.stores.filesystem import FilesystemStore
@@ -63,6 +62,8 @@ class OwnStores:
             for name, store in self._stores.items()
             if store.kind in KINDS and name != STAGING
         }
+        # By store without files, why it has refused the last write.
+        self._refusals: dict[str, str] = {}
         self._rows: Callable[[], Txn] | None = None
         self.shared: dict[str, list[DataStore]] = {}
         for entry in config.stores:
@@ -109,6 +110,11 @@ class OwnStores:
 
     def lacks_room(self) -> bool:
         return any(store.lacks_room() for store in self.files())
+
+    def full(self) -> str | None:
+        """Names the stores that refuse uploads. Of one without files that is known only when it has refused one."""
+        found = {store.name: store.problem() for store in self.files()} | self._refusals
+        return "; ".join(f"store {name}: {problem}" for name, problem in found.items() if problem) or None
 
     async def reaches(self, name: str) -> bool:
         return name in self._stores and await self._stores[name].reachable()
@@ -171,11 +177,18 @@ class OwnStores:
             async for piece in body:
                 yield piece
 
-        return await patiently(
-            lambda: self._write(store, key, pieces(), size, caller),
-            lambda error: isinstance(error, StoreAway | GatewaysAway) and not has_begun,
-            self._wait_max_s,
-        )
+        try:
+            stored = await patiently(
+                lambda: self._write(store, key, pieces(), size, caller),
+                lambda error: isinstance(error, StoreAway | GatewaysAway) and not has_begun,
+                self._wait_max_s,
+            )
+        except StorageFull as error:
+            if not isinstance(store, FilesystemStore):
+                self._refusals[store.name] = f"the last write was refused: {error}"
+            raise
+        self._refusals.pop(store.name, None)
+        return stored
 
     async def _write(
         self, store: DataStore, key: str, body: AsyncIterator[bytes], size: int | None, caller: str
@@ -283,55 +296,3 @@ class OwnStores:
     async def close(self) -> None:
         for store in (*self._stores.values(), *(store for stores in self.shared.values() for store in stores)):
             await store.close()
-
-
-class Gateways(Protocol):
-    """Read access to other zones' data through their gateways."""
-
-    def read(self, zone: str, key: str, offset: int) -> AsyncGenerator[bytes]: ...
-
-
-class Origins:
-    """Data of other zones: from a store that the zone shares, even while its gateways are down, else from its
-    gateways."""
-
-    def __init__(self, shared: dict[str, list[DataStore]], gateways: Gateways) -> None:
-        self._shared = shared
-        self._gateways = gateways
-
-    async def read(self, zone: str, key: str, offset: int) -> AsyncGenerator[bytes]:
-        """The data from `offset` on. Raises DataUnavailable."""
-        for store in self._shared.get(zone, ()):
-            begun = False
-            try:
-                async with aclosing(_rest(store, key, offset)) as pieces:
-                    async for piece in pieces:
-                        begun = True
-                        yield piece
-            except (NotFound, DataUnavailable) as error:
-                if begun:
-                    raise
-                logger.warning("store %s of zone %s can't be read directly: %s", store.name, zone, error)
-            if begun:
-                return
-        async with aclosing(self._gateways.read(zone, key, offset)) as pieces:
-            async for piece in pieces:
-                yield piece
-
-
-# All reads of a store share the bounds of one pack store.
-_pack_store_of: Callable[[Any], PackStore | None] = lru_cache(64)(PackStore.of)
-
-
-async def _rest(store: DataStore, key: str, offset: int) -> AsyncGenerator[bytes]:
-    """The data from `offset` to their end, which the store is asked for; nothing if it has none."""
-    if (size := await store.size(key)) is not None:
-        data = Data.in_store(store, key, size)
-    elif is_key(key) and (pack_store := _pack_store_of(store)) and (manifest := await Manifest.open(pack_store, key)):
-        data = Data.in_chunks(manifest)
-    else:
-        return
-    if offset < data.size:
-        async with aclosing(data.read(offset, data.size, MIB)) as pieces:
-            async for piece in pieces:
-                yield piece

@@ -11,19 +11,16 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
-from typing import Protocol
 
 from zonegw.blobs import keys
-from zonegw.blobs.deletions import Deletions
+from zonegw.blobs.deletions import Deletions, Registry
 from zonegw.blobs.ledger import Ledger, owners
 from zonegw.blobs.steps import Ask, Handlers, Step
 from zonegw.blobs.stores import OwnStores
-from zonegw.config.deletion import DeletionRules
 from zonegw.database import overlay, replicas
-from zonegw.database.catalogue import Catalogue
 from zonegw.database.quarantine import skipped
-from zonegw.database.store import Store, Txn, uuid_text
-from zonegw.database.write_queue import WriteQueue
+from zonegw.database.store import Txn, uuid_text
+from zonegw.database.subsystem import Database
 from zonegw.errors import GatewayError
 from zonegw.records import Image, Location, OverlayRow
 
@@ -32,11 +29,6 @@ logger = logging.getLogger(__name__)
 LOOK_S = 1.0
 # The search takes at most this part of the time.
 _SEARCH_SHARE = 0.05
-
-
-class Link(Protocol):
-    @property
-    def up(self) -> bool: ...
 
 
 class MakeRoom(Step[None]):
@@ -63,12 +55,11 @@ class UnconfirmedDeletes:
     """`size` is the bytes that the last search has found."""
 
     def __init__(
-        self, store: Store, catalogue: Catalogue, queue: WriteQueue, ledger: Ledger, deletions: Deletions,
-        own: OwnStores, link: Link, ask: Ask, rules: DeletionRules,
-    ) -> None:  # fmt: skip
-        self._store, self._catalogue, self._queue, self._deletions = store, catalogue, queue, deletions
+        self, db: Database, ledger: Ledger, deletions: Deletions, own: OwnStores, link: Registry, ask: Ask
+    ) -> None:
+        self._store, self._catalogue, self._queue, self._deletions = db.store, db.catalogue, db.queue, deletions
         self._trash, self._garbage = ledger.trash, ledger.garbage
-        self._own, self._link, self._ask, self._rules = own, link, ask, rules
+        self._own, self._link, self._ask, self._rules = own, link, ask, db.config.deletion
         self._lacks_room = asyncio.Event()
         self._size, self._is_needed = 0, False
 

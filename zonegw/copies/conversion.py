@@ -104,16 +104,6 @@ class Conversion:
                         yield image, at
             await self._store.pause()
 
-    async def after_repair(self, uuid: str, location: Location) -> None:
-        """Lost data come back whole, under their key."""
-        image = self._having(uuid, location)
-        is_whole = not manifests.is_written(self._store.read(), location["store"], location["key"])
-        if image is not None and is_whole and self._own.deduplicates(location["store"]):
-            try:
-                await self._rewrite(image, location, Progress(location["store"], deduplicate=True))
-            except GatewayError as error:
-                logger.warning("image %s stays whole until `zonegw data convert` is run: %s", uuid, error)
-
     def _having(self, uuid: str, location: Location) -> Image | None:
         image = self._images.catalogue.get(self._store.read(), uuid)
         return image if image and any(at["key"] == location["key"] for at in image["locations"]) else None

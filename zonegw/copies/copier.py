@@ -1,4 +1,4 @@
-"""The copier brings an image into a store of this zone: for `copy-image`, for prefetch and for replication rules.
+"""The copier brings an image into a store of this zone: for `copy-image`, prefetch, replication rules and repair.
 
 The image gets the location only after all bytes are in the store and match its digest. Callers in one process share a
 task. Among the gateways of a group the leader admits one, and the others wait for it.
@@ -6,20 +6,20 @@ task. Among the gateways of a group the leader admits one, and the others wait f
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from contextlib import aclosing, asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import cast
 
 from raftreg.service.backoff import Backoff
-from zonegw.blobs.data import Data
 from zonegw.blobs.ingest import Arrival, Ingest, location
 from zonegw.blobs.reader import Reader
-from zonegw.blobs.remote.delta import rebuilt
+from zonegw.blobs.remote import delta
 from zonegw.blobs.remote.expected import Copy, Expected, WrongData, expected_of
 from zonegw.blobs.remote.journal import Journals
-from zonegw.blobs.remote.pull import Link, Pull
+from zonegw.blobs.remote.link import Link
+from zonegw.blobs.remote.pull import Pull
 from zonegw.blobs.steps import Result, Step
 from zonegw.copies.steps import BeginCopy, FinishCopy, check_copy, has_copy
 from zonegw.errors import CopyNotNeeded, DataUnavailable, Degraded, LeaseLost, NotFound, Unavailable
@@ -38,20 +38,22 @@ _LOOK_MAX_S = 1.0
 # An order that follows its upload at once can overtake the changefeed.
 _FEED_LOOKS, _FEED_LOOK_S = 50, 0.1
 
-Write = Callable[[AsyncIterator[bytes]], Awaitable[StoredLocation]]
+Write = Callable[[AsyncGenerator[bytes]], Awaitable[StoredLocation]]
 
 
 @dataclass(slots=True)
 class _Copy:
-    """`request` is that of the client that began it. It `is_urgent` once a client waits."""
+    """`request` is that of the client that began it. It `is_urgent` once a client waits. `caches` are further sources
+    that may have the data."""
 
     uuid: str
     store: str
-    request: Request | None
+    request: Request | None = None
+    caches: Sequence[Copy] = ()
     is_urgent: bool = False
-    # Sources that gave other data than the image has: this zone's own, and so many of the others.
+    # Sources that gave other data than the image has: this zone's own, and those of other zones.
     skips_own: bool = False
-    skipped: int = 0
+    skipped: set[Copy] = field(default_factory=set)
     task: asyncio.Task[None] = field(init=False)
 
 
@@ -72,7 +74,7 @@ class Copying:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-class _NextSource(Exception):
+class _NextSource(DataUnavailable):
     """The source was of no use, and there is another one."""
 
 
@@ -83,7 +85,9 @@ class Copier:
         self._images, self._ingest, self._reader, self._copying = images, ingest, reader, copying
         self._own, self._limits = ingest.transfers.own, images.limits
 
-    async def bring(self, uuid: str, store: str | None = None, request: Request | None = None) -> None:
+    async def bring(
+        self, uuid: str, store: str | None = None, request: Request | None = None, caches: Sequence[Copy] = ()
+    ) -> None:
         """Return when the image has a verified copy in this store of this zone; None is the default one.
 
         With the `request` of a client, whose rights the caller has checked, the copy gets bandwidth first and is bound
@@ -98,7 +102,7 @@ class Copier:
         needs_place = request is None and (uuid, name) not in copying.running
         if needs_place:
             await copying.places.take(project)
-        copy = copying.running.get((uuid, name)) or self._start(_Copy(uuid, name, request))
+        copy = copying.running.get((uuid, name)) or self._start(_Copy(uuid, name, request, caches))
         if needs_place:
             copy.task.add_done_callback(lambda _: copying.places.give_back(project))
         copy.is_urgent |= request is not None
@@ -150,37 +154,34 @@ class Copier:
         return None
 
     async def _attempt(self, copy: _Copy, arrival: Arrival, image: Image) -> None:
-        expected = _expected(image)
-        far = [at for at in expected.copies if at.zone != self._own.zone and not at.is_lost][copy.skipped :]
-        if not copy.skips_own and (data := await self._reader.without_link(image)) is not None:
-            await self._from_here(copy, arrival, image, data, has_others=bool(far))
-        elif far:
-            await self._from_zones(copy, arrival, image, expected.size, far)
-        else:
-            raise DataUnavailable("no copy of the image's data can be read now")
+        write = partial(arrival.write, caller=f"project {image['owner']}", size=_expected(image).size)
+        async with self._written(copy, image, write) as (placed, link_bytes):
+            step = FinishCopy(arrival.ticket, copy.uuid, placed, copy.request, link_bytes)
+            await self._despite_outage(arrival.finish, step)
 
-    async def _from_here(self, copy: _Copy, arrival: Arrival, image: Image, data: Data, *, has_others: bool) -> None:
-        write = partial(arrival.write, caller=f"project {image['owner']}", size=data.size)
-        try:
-            placed = await self._checked(write, image, data.whole(self._limits.data_chunk_bytes))
-        except (DataUnavailable, NotFound):  # damaged, or evicted from the cache
-            copy.skips_own = True
-            if has_others:
-                raise _NextSource from None
-            raise
-        await self._despite_outage(arrival.finish, FinishCopy(arrival.ticket, copy.uuid, placed, copy.request, None))
+    async def put_back(self, image: Image, lost: StoredLocation, caches: Sequence[Copy], *, is_damaged: bool) -> None:
+        """Write lost data whole and under their key again, which needs no registry. Raises GatewayError."""
+        own, copy = self._own, _Copy(image["uuid"], lost["store"], caches=caches)
+        verified = Expected(copy.uuid, lost["size"], lost["sha512"], None, ()).verified
 
-    async def _from_zones(self, copy: _Copy, arrival: Arrival, image: Image, size: int, far: list[Copy]) -> None:
-        write = partial(arrival.write, caller=f"project {image['owner']}", size=size)
-        try:
-            async with self._pulled(image, copy.store, far, write, lambda: copy.is_urgent) as (placed, link_bytes):
-                step = FinishCopy(arrival.ticket, copy.uuid, placed, copy.request, link_bytes)
-                await self._despite_outage(arrival.finish, step)
-        except WrongData:
-            copy.skipped += 1
-            if len(far) > 1:
-                raise _NextSource from None
-            raise
+        async def read(body: AsyncGenerator[bytes]) -> StoredLocation:
+            async for _ in verified(body):
+                pass
+            return lost
+
+        async def write(body: AsyncGenerator[bytes]) -> StoredLocation:
+            await own.write(own.get(copy.store), lost["key"], verified(body), lost["size"], "lost data")
+            return lost
+
+        while True:
+            with suppress(_NextSource):
+                # A write that fails would take the damaged object along, which may be all that is left. So the data
+                # are read first, into the journal.
+                async with (
+                    self._written(copy, image, read) if is_damaged else nullcontext(),
+                    self._written(copy, image, write),
+                ):
+                    return
 
     async def order(self, target: Target, key: str, uuid: str) -> StoredLocation | None:
         """Have another zone fetch an image from this one; None if it must be uploaded. Raises DataUnavailable."""
@@ -191,46 +192,60 @@ class Copier:
         return None if stored is None else location(zone, stored)
 
     async def fetch_for(self, zone: str, uuid: str, store: str | None, write: Write) -> StoredLocation:
-        """Fetch an image from the zone that has ordered it, for a `write` into this store. Raises GatewayError."""
+        """Fetch an image for a zone that has its data, for a `write` into this store. Raises GatewayError."""
         for _ in range(_FEED_LOOKS):
             with suppress(NotFound, DataUnavailable, ValueError):
                 image = self._image(uuid)
-                far = [at for at in _expected(image).copies if at.zone == zone and not at.is_lost]
-                if far:
+                if any(at.zone == zone and not at.is_lost for at in _expected(image).copies):
                     break
             await asyncio.sleep(_FEED_LOOK_S)
         else:
             raise NotFound(f"this zone knows of no data of that image in zone {zone}")
-        async with self._pulled(image, self._own.chosen(store).name, far, write, lambda: True) as (placed, _):
-            return placed
+        async with self._written(_Copy(uuid, self._own.chosen(store).name, is_urgent=True), image, write) as (at, _):
+            return at
 
     @asynccontextmanager
-    async def _pulled(
-        self, image: Image, store: str, far: list[Copy], write: Write, is_urgent: Callable[[], bool]
-    ) -> AsyncIterator[tuple[StoredLocation, int]]:
-        """The verified data, and the bytes that crossed the link. The journal stays until the block has succeeded."""
-        link, expected, uuid = self._copying.link, _expected(image), image["uuid"]
-        journal = self._copying.journals.open(expected, store)
-        pull = Pull(link, far, journal, is_urgent, partial(self._image, uuid))
+    async def _written(
+        self, copy: _Copy, image: Image, write: Write
+    ) -> AsyncIterator[tuple[StoredLocation, int | None]]:
+        """The verified data from the nearest source, and the bytes that crossed the link; None if the source was in
+        this zone. The journal stays until the block has succeeded. Raises _NextSource if another attempt may help."""
+        link, expected = self._copying.link, _expected(image)
+        sources = dict.fromkeys((*expected.copies, *copy.caches))
+        far = [at for at in sources if at.zone != self._own.zone and not at.is_lost and at not in copy.skipped]
+        if not copy.skips_own and (data := await self._reader.without_link(image)) is not None:
+            try:
+                placed = await self._checked(write, image, data.whole(self._limits.data_chunk_bytes))
+            except (DataUnavailable, NotFound) as error:  # damaged, or evicted from the cache
+                copy.skips_own = True
+                raise _NextSource(error.message) if far else error from None
+            yield placed, None
+            return
+        if not far:
+            raise DataUnavailable("no copy of the image's data can be read now")
+        journal, wanted = self._copying.journals.open(expected, copy.store), partial(self._image, copy.uuid)
+        pull = Pull(link, far, expected.size, lambda: copy.is_urgent, journal=journal, check_wanted=wanted)
         try:
-            async with self._own.known(store, image) as known:
-                body = pull.read([(0, expected.size)]) if known is None else rebuilt(pull, known, expected.size)
-                placed = await self._checked(write, image, body)
+            try:
+                async with self._own.known(copy.store, image) as known:
+                    placed = await self._checked(write, image, delta.rest(pull, known))
+            finally:
+                await journal.flush()
             yield placed, pull.received.total()
-            link.client.traffic.copied[max((at.zone for at in far), key=pull.received.__getitem__)] += expected.size
+        except WrongData as error:
             await journal.discard()
-        except WrongData:
-            logger.error("other data came than image %s has, from %s", uuid, sorted(pull.received) or "a journal")
-            await journal.discard()
-            raise
+            copy.skipped.add(sender := max(far, key=pull.received.__getitem__))
+            link.distrust(copy.uuid, sender)
+            raise _NextSource(error.message) if len(far) > 1 else error from None
         except NotFound:
             await journal.discard()
             raise
-        finally:
-            await journal.flush()
+        if pull.received:
+            link.client.traffic.copied[max(far, key=pull.received.__getitem__).zone] += expected.size
+        await journal.discard()
 
     async def _checked(self, write: Write, image: Image, body: AsyncGenerator[bytes]) -> StoredLocation:
-        async def while_wanted() -> AsyncIterator[bytes]:
+        async def while_wanted() -> AsyncGenerator[bytes]:
             async for piece in body:
                 self._image(image["uuid"])
                 yield piece

@@ -6,34 +6,28 @@ remove data that an image still owns. Removal itself happens after the commit, i
 
 from functools import partial
 
-from zonegw.blobs.cache.data_cache import DataCache
-from zonegw.blobs.deletions import Deletions
 from zonegw.blobs.keys import is_borrowed
 from zonegw.blobs.ledger import owners
-from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.blobs.ledger.reclaim import Reclaim
+from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.prefetch import Prefetch
 from zonegw.copies.replicator import Replicator
 from zonegw.database.store import Txn
+from zonegw.database.subsystem import Database
 from zonegw.images.activity import Activity
 from zonegw.records import Actor, Image, Location
+from zonegw.sync.uplink import Uplink
 
 
 class DataLifecycle:
-    """Applies metadata changes to the data of `zone`, to its data cache, and to what it put into other zones."""
+    """Applies metadata changes to the data of this zone, to its data cache, and to what it put into other zones."""
 
-    def __init__(
-        self, zone: str, garbage: Garbage, deletions: Deletions, reclaim: Reclaim, activity: Activity,
-        cache: DataCache, prefetch: Prefetch, replicator: Replicator,
-    ) -> None:  # fmt: skip
-        self._zone = zone
-        self._garbage = garbage
-        self._deletions = deletions
-        self._reclaim = reclaim
-        self._activity = activity
-        self._cache = cache
-        self._prefetch = prefetch
-        self._replicator = replicator
+    def __init__(self, db: Database, blobs: Blobs, activity: Activity, uplink: Uplink) -> None:
+        self._zone, self._activity, self._cache = db.config.zone, activity, blobs.cache
+        self._garbage, self._deletions = blobs.ledger.garbage, blobs.deletions
+        self.reclaim = Reclaim(self._zone, db.catalogue, self._garbage, blobs.ledger.staged)
+        self.prefetch = Prefetch(db, blobs.cache, blobs.machine.cached)
+        self.replicator = Replicator(db.store, db.catalogue, uplink, self._zone)
 
     # This zone's own writes.
 
@@ -52,7 +46,7 @@ class DataLifecycle:
     def data_named(self, txn: Txn, keys: list[str]) -> None:
         """A write to the registry names these data from now on."""
         txn.after_commit(partial(self._garbage.note_named, keys))
-        self._reclaim.note_named(txn, keys)
+        self.reclaim.note_named(txn, keys)
 
     def withdrawn(self, txn: Txn, image: Image) -> None:
         """The image is gone, and the registry never heard of it. It may know of data that another image had before."""
@@ -88,12 +82,12 @@ class DataLifecycle:
 
     def image_arrived(self, txn: Txn, uuid: str) -> None:
         """The changefeed or a bootstrap has brought a version of the image."""
-        self._reclaim.image_arrived(txn, uuid)
-        self._replicator.image_arrived(txn, uuid)
+        self.reclaim.image_arrived(txn, uuid)
+        self.replicator.image_arrived(txn, uuid)
 
     def image_changed(self, txn: Txn, image: Image) -> None:
         """The changefeed has a new version of the image."""
-        txn.after_commit(partial(self._prefetch.image_changed, image))
+        txn.after_commit(partial(self.prefetch.image_changed, image))
 
     def locations_removed(self, txn: Txn, image: Image, locations: list[Location]) -> None:
         """An image that still exists lost these locations."""
@@ -110,4 +104,4 @@ class DataLifecycle:
     def resynced(self) -> None:
         """The catalogue was read anew from the registry."""
         self._deletions.ask()
-        self._prefetch.scan()
+        self.prefetch.scan()

@@ -1,7 +1,7 @@
 """Lost data: images whose data this zone lacks, after a disk was replaced or the scrub has found damage.
 
 The registry is told by the status of the location: `pending` while the data are missing. Such images are in the list of
-lost ones (`raftreg image lost`) unless another zone has a copy. The data are then fetched back, under their key, from a
+lost ones (`raftreg image lost`) unless another zone has a copy. The copier then brings the data back, from a
 copy or from another zone's cache.
 
 Nothing counts as lost in a file system that is not mounted (`mounts`).
@@ -13,30 +13,32 @@ container, and nothing counts as lost there.
 import asyncio
 import logging
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection
-from contextlib import aclosing
+from collections.abc import AsyncIterator, Collection
 from heapq import merge
 from itertools import islice
-from typing import Literal, Protocol
+from typing import Literal, cast
 
 from raftreg.service.backoff import Backoff
 from zonegw.access.identity import Identity
 from zonegw.blobs import scrub
-from zonegw.blobs.checks import verified
 from zonegw.blobs.hashes import sha512_of
 from zonegw.blobs.keys import is_borrowed, is_valid
 from zonegw.blobs.ledger import manifests, owners
 from zonegw.blobs.mounts import Mounts
+from zonegw.blobs.remote.expected import Copy as Source
 from zonegw.blobs.stores import OwnStores
-from zonegw.config.limits import Limits
+from zonegw.copies.copier import Copier
+from zonegw.copies.steps import has_copy
 from zonegw.database import replicas
+from zonegw.database.feed_state import FeedState
 from zonegw.database.quarantine import skipped
 from zonegw.database.store import pack, uuid_text
 from zonegw.errors import DataUnavailable, GatewayError
 from zonegw.images.images import Changes, Images, Request
-from zonegw.records import Image, Location
+from zonegw.records import Image, Location, StoredLocation
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import DataStore
+from zonegw.sync.zones import Zones
 
 logger = logging.getLogger(__name__)
 
@@ -47,35 +49,14 @@ Copy = tuple[str, Location]
 _UNPACED_IMAGES, _BUSY_PART = 100_000, 0.1
 
 
-class Zones(Protocol):
-    """The known zones and the URLs of their gateways."""
-
-    def endpoints(self, zone: str) -> list[str]: ...
-
-    def with_endpoints(self) -> list[str]: ...
-
-
-class OtherZones(Protocol):
-    """Read access to the data of other zones, cached ones included."""
-
-    def read(self, zone: str, key: str, offset: int) -> AsyncGenerator[bytes]: ...
-
-
 class LostData:
-    """Two background tasks, `run` and `run_remote`. `is_current()` tells whether the catalogue follows the registry."""
+    """Two background tasks, `run` and `run_remote`."""
 
     def __init__(
-        self, images: Images, own: OwnStores, mounts: Mounts, others: OtherZones, zones: Zones, limits: Limits,
-        is_current: Callable[[], bool], on_back: Callable[[str, Location], Awaitable[None]] | None = None,
-    ) -> None:  # fmt: skip
-        self._images = images
-        self._own = own
-        self._mounts = mounts
-        self._others = others
-        self._zones = zones
-        self._limits = limits
-        self._is_current = is_current
-        self._on_back = on_back
+        self, images: Images, own: OwnStores, mounts: Mounts, copier: Copier, zones: Zones, feed: FeedState
+    ) -> None:
+        self._images, self._own, self._mounts, self._copier = images, own, mounts, copier
+        self._zones, self._feed, self._limits = zones, feed, images.limits
         self._was_current = False
         self._lost = {FILES: 0, REMOTE: 0}
         self._untold = {FILES: False, REMOTE: False}  # what the registry does not know yet
@@ -107,7 +88,7 @@ class LostData:
             if self._images.catalogue.position(self._images.store.read()) is None:
                 await asyncio.sleep(limits.retry_delay_max_s)
                 continue
-            self._was_current = self._was_current or self._is_current()
+            self._was_current = self._was_current or self._feed.is_current
             rechecks = self._own.rechecks
             await self.check()
             if not self._lost[FILES]:
@@ -121,7 +102,7 @@ class LostData:
         end = asyncio.get_running_loop().time() + seconds
         while (left_s := end - asyncio.get_running_loop().time()) > 0:
             await asyncio.sleep(min(left_s, self._limits.lost_data_retry_s, scrub.LOOK_S))
-            if self._own.rechecks != rechecks or (self._is_current() and not self._was_current):
+            if self._own.rechecks != rechecks or (self._feed.is_current and not self._was_current):
                 return
             if self._mounts.unmounted is not None:
                 self._silent |= await self._mounts.identify()
@@ -160,21 +141,30 @@ class LostData:
     async def _settle(self, kind: str, lost: list[Copy], found: list[Copy]) -> None:
         """Tell the registry of lost data and of those that are back, and fetch the lost ones from elsewhere."""
         before, self._lost[kind] = self._lost[kind], len(lost)
-        if len(lost) != before:
+        if lost and len(lost) != before:
             first = ", ".join(uuid for uuid, _ in lost[:5])
             logger.error("the data of %d images are missing in this zone, among them %s", len(lost), first)
         missing = await self._tell([copy for copy in lost if copy[1]["status"] == "active"], "pending")
         back = await self._tell(found, "active")
         self._untold[kind] = not (missing and back)
-        for uuid, location in lost:
+        async for uuid, location in self._oldest_first(lost):
             with skipped(f"lost data of image {uuid}"):
-                if replicas.owed(self._images.catalogue.registered(self._images.store.read(), uuid), self._own.zone):
-                    self._lost[kind] -= 1  # the replicator makes a new copy, of only the chunks that are missing
-                elif await self._fetch(uuid, location):
+                is_owed = replicas.owed(
+                    self._images.catalogue.registered(self._images.store.read(), uuid), self._own.zone
+                )
+                if is_owed or await self._fetch(uuid, location):  # the replicator makes the copies that a rule wants
                     self._lost[kind] -= 1
-                    await self._tell([(uuid, location)], "active")
-                    if self._on_back is not None:
-                        await self._on_back(uuid, location)
+
+    async def _oldest_first(self, lost: list[Copy]) -> AsyncIterator[Copy]:
+        """So each backup builds on the chunks of the one before."""
+        created: dict[str, int] = {}
+        for uuid, _ in lost:
+            with skipped(f"image {uuid}"):
+                image = self._images.catalogue.shared(self._images.store.committed(), uuid)
+                created[uuid] = image["created_at"] if image else 0
+            await asyncio.sleep(0)
+        for copy in sorted(lost, key=lambda copy: created.get(copy[0], 0)):
+            yield copy
 
     async def _compare(self) -> tuple[list[Copy], list[Copy]]:
         """Copies that are missing, and those that are here but count as missing."""
@@ -304,68 +294,49 @@ class LostData:
             )  # fmt: skip
         await images.settle(image, position, request)
 
-    # Other zones.
+    # Repair.
 
     async def _fetch(self, uuid: str, location: Location) -> bool:
         """Fetch lost data from a copy, or from the cache of any zone; returns whether they are here again."""
-        image = self._images.catalogue.get(self._images.store.read(), uuid)
-        store, key, size = self._own.get(location["store"]), location["key"], location["size"]
-        sha512 = (
-            location["sha512"]
-            or (sha512_of(image) if image else None)
-            or owners.measured(self._images.store.read(), key)
-        )
+        read, key = self._images.store.read(), location["key"]
+        image = self._images.catalogue.get(read, uuid)
         if image is not None and all(at["key"] != key for at in image["locations"]):
             return True  # replaced since
-        if image is None or sha512 is None or size is None or is_borrowed(key):
+        sha512 = location["sha512"] or (sha512_of(image) if image else None) or owners.measured(read, key)
+        if image is None or sha512 is None or location["size"] is None or is_borrowed(key):
             return False
-        is_damaged = owners.is_damaged(self._images.store.read(), key)
         try:
-            if not is_damaged and await self._own.find_in(store.name, key, size) is not None:  # back since
-                return True
-        except DataUnavailable as error:
-            logger.warning("lost data of image %s can't be put back now: %s", uuid, error)
+            return await self._repair(image, cast("StoredLocation", location | {"sha512": sha512}))
+        except GatewayError as error:
+            logger.info("lost data of image %s can't be brought back now: %s", uuid, error)
             return False
-        for source in self._sources(image, location):
-            try:
-                if is_damaged:  # a write that fails would take the damaged object along, which may be all that is left
-                    async for _ in self._verified(source, size, sha512):
-                        pass
-                await self._own.write(store, key, self._verified(source, size, sha512), size, "lost data")
-            except GatewayError as error:
-                logger.info("lost data of image %s are not in zone %s: %s", uuid, source["zone"], error)
-                continue
-            logger.warning("the lost data of image %s are back, from zone %s", uuid, source["zone"])
-            with self._images.store.transaction() as txn:
-                owners.note_checked(txn, key, sha512, is_damaged=False)
+
+    async def _repair(self, image: Image, lost: StoredLocation) -> bool:
+        """A deduplicating store gets a new copy, of only the chunks that it lacks, if the registry can exchange the
+        locations now. Otherwise the data keep their key."""
+        images, own, uuid, store, key = self._images, self._own, image["uuid"], lost["store"], lost["key"]
+        is_damaged = owners.is_damaged(images.store.read(), key)
+        if is_damaged or await own.find_in(store, key, lost["size"]) is None:  # else they are back since
+            caches = [Source(zone, key) for zone in self._zones.with_endpoints()]
+            if (
+                own.deduplicates(store)
+                and sha512_of(image)
+                and images.is_connected
+                and not has_copy(image, own.zone, store)
+            ):
+                await self._copier.bring(uuid, store, caches=caches)
+                logger.warning("the lost data of image %s are back", uuid)
+                return True
+            await self._copier.put_back(image, lost, caches, is_damaged=is_damaged)
+            advice = ", and stay whole until `zonegw data convert` is run" if own.deduplicates(store) else ""
+            logger.warning("the lost data of image %s are back%s", uuid, advice)
+            with images.store.transaction() as txn:
+                owners.note_checked(txn, key, lost["sha512"], is_damaged=False)
                 if manifests.get(txn, key) is not None:
-                    manifests.delete(txn, store.name, key)
-            return await self._is_still_wanted(uuid, location, store)
-        return False
-
-    def _sources(self, image: Image, lost: Location) -> list[Location]:
-        """The image's other copies, those of this zone first; then what each zone may have cached."""
-        others = (at for at in image["locations"] if at["key"] != lost["key"] and is_valid(at["key"]))
-        copies = [at for at in others if at["zone"] is not None and at["status"] == "active"]
-        zones = (zone for zone in self._zones.with_endpoints() if zone != self._own.zone)
-        cached: list[Location] = [{**lost, "zone": zone} for zone in zones]
-        return sorted(copies, key=lambda at: at["zone"] != self._own.zone) + cached
-
-    async def _verified(self, source: Location, size: int, sha512: str) -> AsyncIterator[bytes]:
-        if (zone := str(source["zone"])) != self._own.zone:
-            body = self._others.read(zone, source["key"], 0)
-        elif (found := await self._own.find_in(source["store"], source["key"], size)) is not None:
-            body = found.whole(self._limits.data_chunk_bytes)
-        else:
-            raise DataUnavailable(f"store {source['store']} lacks them too")
-        async with aclosing(body):
-            async for piece in verified(body, size, sha512, f"zone {zone}"):
-                yield piece
-
-    async def _is_still_wanted(self, uuid: str, location: Location, store: DataStore) -> bool:
-        """The image may have been deleted meanwhile."""
-        image = self._images.catalogue.get(self._images.store.read(), uuid)
-        if image is not None and any(at["key"] == location["key"] for at in image["locations"]):
-            return True
-        await self._own.delete(store.name, location["key"])
-        return False
+                    manifests.delete(txn, store, key)
+            now = images.catalogue.get(images.store.read(), uuid)
+            if now is None or all(at["key"] != key for at in now["locations"]):  # deleted meanwhile
+                await own.delete(store, key)
+                return False
+        await self._tell([(uuid, lost)], "active")
+        return True

@@ -1,7 +1,7 @@
-"""Orders: another zone wants a copy of an image in a deduplicating store here, and lets this zone fetch the bytes.
+"""Orders: another zone wants a copy of an image in a store here, and lets this zone fetch the bytes.
 
-Only this zone knows which chunks it lacks. In all else an order is a remote upload: the other zone chooses the key, and
-registers or withdraws the data.
+So the copy resumes, and takes only the chunks that this zone lacks. In all else an order is a remote upload: the other
+zone chooses the key, and registers or withdraws the data.
 """
 
 import asyncio

@@ -1,25 +1,24 @@
 """Prefetch: fetches image data of other zones before a client requests them.
 
 It fetches pinned images and those that match [cache.prefetch]. It finds them by scanning the catalogue at start, after
-changes and every `prefetch_scan_s`, so that a crash loses nothing. A zone that fails is skipped until the next scan.
-If the rules name a store, the leader has their images copied there instead.
+changes and every `prefetch_scan_s`, so that a crash loses nothing. If the rules name a store, the leader has their
+images copied there instead.
 """
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
 
 from raftreg.service.backoff import Backoff
 from zonegw.blobs.cache.cached_images import POLICY, CachedImage, CachedImages
-from zonegw.blobs.cache.data_cache import DataCache, Fetch
-from zonegw.config.gateway import Config
+from zonegw.blobs.cache.data_cache import DataCache
+from zonegw.blobs.cache.incoming import Fetch
+from zonegw.copies.copier import Copier
 from zonegw.database import listing
-from zonegw.database.catalogue import Catalogue
 from zonegw.database.quarantine import skipped
-from zonegw.database.store import Store
-from zonegw.errors import Conflict, DataUnavailable, GatewayError, OutcomeUnknown, StorageFull, Unavailable, ZoneDown
-from zonegw.records import Image, Location
+from zonegw.database.subsystem import Database
+from zonegw.errors import Conflict, GatewayError, OutcomeUnknown, StorageFull, Unavailable
+from zonegw.records import Image
 
 logger = logging.getLogger(__name__)
 
@@ -29,20 +28,17 @@ SCOPES = {"public": listing.PUBLIC, "community": listing.COMMUNITY}
 class Prefetch:
     """Of the last scan's images, `failed` counts those that could not be fetched, `refused` those without room."""
 
-    def __init__(
-        self, store: Store, catalogue: Catalogue, cache: DataCache, cached: CachedImages, config: Config,
-        copy: Callable[[str, str], Awaitable[None]],
-    ) -> None:  # fmt: skip
-        self._store = store
-        self._catalogue = catalogue
-        self._cache = cache
-        self._cached = cached
-        self._zone = config.zone
-        self._rules = config.cache.prefetch
-        self._into, self._copy = config.prefetch_store, copy
-        self._limits = config.limits
+    def __init__(self, db: Database, cache: DataCache, cached: CachedImages) -> None:
+        config, self._store, self._catalogue, self._cache, self._cached = (
+            db.config,
+            db.store,
+            db.catalogue,
+            cache,
+            cached,
+        )
+        self._zone, self._limits = config.zone, config.limits
+        self._rules, self._into = config.cache.prefetch, config.prefetch_store
         self._queue: asyncio.Queue[str] = asyncio.Queue(config.limits.prefetch_queue_max)
-        self._away: set[str] = set()
         self._scan_due = cache.scan_due
         self.failed = self.refused = 0
 
@@ -53,7 +49,6 @@ class Prefetch:
         if self._queue.full():
             raise Unavailable("too many images wait to be fetched (limits.prefetch_queue_max)")
         self._cached.ask(uuid, size)
-        self._away.clear()
         self._queue.put_nowait(uuid)
 
     def scan(self) -> None:
@@ -110,18 +105,17 @@ class Prefetch:
 
     # Background.
 
-    async def run(self) -> None:
+    async def run(self, copier: Copier) -> None:
         """Scan and fetch; never returns."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._store.writer(self._find))
             for _ in range(self._limits.prefetch_running_max):
-                group.create_task(self._store.writer(self._work))
+                group.create_task(self._store.writer(self._work, copier))
 
     async def _find(self) -> None:
         backoff = Backoff(self._limits.prefetch_retry_min_s, self._limits.prefetch_scan_s)
         while True:
             self._scan_due.clear()
-            self._away.clear()
             self.failed = self.refused = 0
             await self._find_all()
             await self._queue.join()
@@ -181,12 +175,12 @@ class Prefetch:
             if image is not None and self._is_wanted(image):
                 await self._queue.put(uuid)
 
-    async def _work(self) -> None:
+    async def _work(self, copier: Copier) -> None:
         while True:
             uuid = await self._queue.get()
             try:
                 with skipped(f"image {uuid}"):
-                    await self._bring(uuid)
+                    await self._bring(copier, uuid)
                 self._cached.ask_no_longer(uuid)
             except (Unavailable, StorageFull, OutcomeUnknown, OSError) as error:
                 self.failed += 1
@@ -197,13 +191,12 @@ class Prefetch:
             finally:
                 self._queue.task_done()
 
-    async def _bring(self, uuid: str) -> None:
+    async def _bring(self, copier: Copier, uuid: str) -> None:
         image = self._catalogue.get(self._store.read(), uuid)
         if image is None or not self._is_wanted(image):
             return
         if self._into is not None and self._is_for_store(image):
-            with self._asking(image["locations"]):
-                await self._copy(uuid, self._into)
+            await copier.bring(uuid, self._into)
             return
         size = image["size"]
         if size is None:
@@ -216,23 +209,7 @@ class Prefetch:
                 self._cache.pin(uuid, size, POLICY)
         elif by_policy and not asked and not self._cache.has_room(size):
             raise Conflict("the cache has no free room for it (limits.data_cache_max_bytes)")
-        await self._fetch(uuid, image["locations"])
+        if isinstance(found := await self._cache.open(uuid, image["locations"], wanted=False), Fetch):
+            await found.until_verified()
         if by_policy and self._cache.has(image["locations"]):  # else the image lost them meanwhile
             self._cached.mark_prefetched(uuid, size)
-
-    async def _fetch(self, uuid: str, locations: list[Location]) -> None:
-        with self._asking(locations):
-            found = await self._cache.open(uuid, locations, wanted=False)
-            if isinstance(found, Fetch):
-                await found.until_verified()
-
-    @contextmanager
-    def _asking(self, locations: list[Location]) -> Iterator[None]:
-        zones = {location["zone"] for location in locations if location["zone"] is not None}
-        if zones and zones <= self._away:
-            raise DataUnavailable(f"zone {' and zone '.join(sorted(zones))} could not be reached during this scan")
-        try:
-            yield
-        except ZoneDown:
-            self._away |= zones
-            raise

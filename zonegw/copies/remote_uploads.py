@@ -14,19 +14,16 @@ from collections import Counter, OrderedDict
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from itertools import islice
-from typing import Any, ClassVar, Protocol
+from typing import Any, ClassVar
 from uuid import UUID
 
-from zonegw.blobs.ingest import Allowance, Grant, Ingest
-from zonegw.blobs.ledger import Ledger, deposits, owners
+from zonegw.blobs.ingest import Allowance, Grant
+from zonegw.blobs.ledger import deposits, owners
 from zonegw.blobs.ledger.arrivals import Ticket
 from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
-from zonegw.blobs.stores import OwnStores
-from zonegw.config.deletion import DeletionRules
-from zonegw.config.limits import Limits
-from zonegw.database.catalogue import Catalogue
-from zonegw.database.quarantine import Quarantine
-from zonegw.database.store import Store, Txn, unpack
+from zonegw.blobs.subsystem import Blobs
+from zonegw.database.store import Txn, unpack
+from zonegw.database.subsystem import Database
 from zonegw.errors import (
     BadRequest,
     Conflict,
@@ -40,18 +37,13 @@ from zonegw.errors import (
 )
 from zonegw.records import DataOwner, StoredLocation, UploadRow
 from zonegw.stores.interface import DEFAULT_STORE, is_key
+from zonegw.sync.uplink import Uplink
 
 logger = logging.getLogger(__name__)
 
 _FULL = "too much data of your zone here belong to no image yet: try again when they are registered"
 _ADD_UP_S = 1.0
 _HOUR_US = 3_600_000_000
-
-
-class Registry(Protocol):
-    """What remote uploads need of the registry link."""
-
-    async def images_with_data(self, keys: list[str]) -> dict[str, DataOwner]: ...
 
 
 class BeginDeposit(Step[Grant]):
@@ -73,19 +65,16 @@ class RemoteUploads:
     """`deposits` by key: {"uuid", "from": zone, "store", "since_us", "size"}. Those of images that this zone doesn't
     see also have the image's "number", and "gone_us", when the registry first said that it is deleted."""
 
-    def __init__(
-        self, store: Store, catalogue: Catalogue, own: OwnStores, ingest: Ingest, ledger: Ledger,
-        quarantine: Quarantine, limits: Limits, registry: Registry, rules: DeletionRules,
-    ) -> None:  # fmt: skip
-        self._registry = registry
-        self._keep_us = int(max(rules.delay_h, rules.strangers_delay_h) * _HOUR_US)
-        self._store = store
-        self._catalogue = catalogue
-        self._own = own
-        self._ingest = ingest
-        self._arrivals, self._garbage = ledger.arrivals, ledger.garbage
-        self._quarantine = quarantine
-        self._limits = limits
+    def __init__(self, db: Database, blobs: Blobs, registry: Uplink) -> None:
+        self._store, self._catalogue, self._quarantine, self._limits = (
+            db.store,
+            db.catalogue,
+            db.quarantine,
+            db.config.limits,
+        )
+        self._own, self._ingest, self._registry = blobs.own_stores, blobs.ingest, registry
+        self._arrivals, self._garbage = blobs.ledger.arrivals, blobs.ledger.garbage
+        self._keep_us = int(max(db.config.deletion.delay_h, db.config.deletion.strangers_delay_h) * _HOUR_US)
         self._withdrawn: OrderedDict[str, None] = OrderedDict()
         # By zone: bytes that have arrived of running uploads; bytes and number of data that no image owns.
         self._arriving: Counter[str] = Counter()

@@ -6,15 +6,14 @@ take turns, and one that is down costs a single attempt now and then. An image t
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 from math import inf
-from typing import Protocol
 
 from raftreg.service.backoff import Backoff
+from zonegw.copies.copier import Copier
 from zonegw.database import replicas, usage
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.quarantine import skipped
@@ -22,6 +21,7 @@ from zonegw.database.replicas import BACKLOG, SERIES_BYTES, SOURCE_BYTES
 from zonegw.database.store import Store, Txn, uuid_text
 from zonegw.errors import GatewayError, ZoneDown
 from zonegw.records import Image
+from zonegw.sync.uplink import Uplink
 
 # As many as the copier runs. A source that falls silent keeps its places for minutes, so it gets half.
 _RUNNING_MAX = 8
@@ -33,11 +33,6 @@ _RETRY_MAX_S = 60.0
 _FAILURE_PAUSE_S = 0.1
 _LOOK_S = 0.5
 _SEARCHED = b"replicas.searched"
-
-
-class Link(Protocol):
-    @property
-    def up(self) -> bool: ...
 
 
 @dataclass(slots=True)
@@ -80,13 +75,10 @@ class _Source:
 
 
 class Replicator:
-    """`bring(uuid, store)` makes a copy in this zone."""
+    """Notes the copies that are owed, and has them made by the copier that `run` gets."""
 
-    def __init__(
-        self, store: Store, catalogue: Catalogue, link: Link, zone: str,
-        bring: Callable[[str, str | None], Awaitable[None]],
-    ) -> None:  # fmt: skip
-        self._store, self._catalogue, self._link, self._zone, self._bring = store, catalogue, link, zone, bring
+    def __init__(self, store: Store, catalogue: Catalogue, link: Uplink, zone: str) -> None:
+        self._store, self._catalogue, self._link, self._zone = store, catalogue, link, zone
         self._sources: dict[bytes, _Source] = {}
         self._wake = asyncio.Event()
         self._failure: tuple[bytes, str] | None = None
@@ -117,7 +109,7 @@ class Replicator:
             source.round_at = 0.0
         self._wake.set()
 
-    async def run(self) -> None:
+    async def run(self, copier: Copier) -> None:
         """Never returns."""
         self._sources, key = {}, None
         while key := replicas.first(self._store.committed(), BACKLOG, key and key[:SOURCE_BYTES]):
@@ -127,7 +119,7 @@ class Replicator:
             while True:
                 self._wake.clear()
                 while self._link.up and (found := self._next()):
-                    tasks.create_task(self._store.writer(self._copy_series, *found))
+                    tasks.create_task(self._store.writer(self._copy_series, copier, *found))
                 with suppress(TimeoutError):
                     async with asyncio.timeout(_LOOK_S if self._sources else None):
                         await self._wake.wait()
@@ -146,12 +138,12 @@ class Replicator:
                 del sources[source.prefix]
         return None
 
-    async def _copy_series(self, source: _Source, series: bytes) -> None:
+    async def _copy_series(self, copier: Copier, source: _Source, series: bytes) -> None:
         key = None
         while key := replicas.first(self._store.committed(), series, key):
             try:
                 with skipped(f"the copy of image {uuid_text(key[-16:])}"):
-                    await self._copy(key)
+                    await self._copy(copier, key)
                 source.is_down = False
             except (GatewayError, OSError) as error:
                 source.failed(is_down=isinstance(error, ZoneDown) or not self._link.up)
@@ -165,10 +157,10 @@ class Replicator:
         source.running.remove(series)
         self._wake.set()
 
-    async def _copy(self, key: bytes) -> None:
+    async def _copy(self, copier: Copier, key: bytes) -> None:
         """The row stays until the registry has the copy."""
         if (image := self._owed(self._store.read(), key)) is not None:
-            await self._bring(image["uuid"], (replicas.wanted(image, self._zone) or {}).get("store"))
+            await copier.bring(image["uuid"], (replicas.wanted(image, self._zone) or {}).get("store"))
         with self._store.transaction() as txn:
             if self._owed(txn, key) is None:
                 txn.delete("meta", key)

@@ -8,7 +8,7 @@ from zonegw.access.identity import Identity
 from zonegw.blobs.hashes import sha512_of
 from zonegw.blobs.ingest import Grant
 from zonegw.blobs.ledger.arrivals import Arrivals, Ticket
-from zonegw.blobs.remote.expected import WrongData
+from zonegw.blobs.remote.expected import Expected
 from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
 from zonegw.database.store import Txn
 from zonegw.errors import Conflict, CopyNotNeeded
@@ -65,10 +65,9 @@ def has_copy(image: Image, zone: str, store: str) -> bool:
 
 def check_copy(image: Image, placed: StoredLocation) -> None:
     """Raises WrongData unless the data have the image's size and its strongest known digest."""
-    sha512 = sha512_of(image)
-    is_same = sha512 == placed["sha512"] if sha512 else image["checksum"] in (None, placed["md5"])
-    if not is_same or image["size"] not in (None, placed["size"]):
-        raise WrongData(f"the source's bytes do not match their {'sha512' if sha512 else 'md5'}: the copy is dropped")
+    size = placed["size"] if image["size"] is None else image["size"]
+    expected = Expected(image["uuid"], size, sha512_of(image), image["checksum"], ())
+    expected.check(placed["size"], placed["sha512"], placed["md5"])
 
 
 class CopySteps:

@@ -10,14 +10,11 @@ from typing import Any, cast
 
 from zonegw.access.identity import Identity
 from zonegw.blobs import keys
-from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.blobs.data import Data
-from zonegw.blobs.ingest import Ingest
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.ledger.attempts import Attempt
-from zonegw.blobs.reader import Reader
 from zonegw.blobs.steps import Handlers
-from zonegw.blobs.stores import OwnStores
+from zonegw.blobs.subsystem import Blobs
 from zonegw.config.inspection import InspectionRules
 from zonegw.data import adoption, completeness
 from zonegw.data.inspection import Inspection
@@ -33,18 +30,10 @@ from zonegw.stores.rbd import RbdStore
 class ImageData:
     """Data use cases of one gateway."""
 
-    def __init__(
-        self, images: Images, own: OwnStores, ingest: Ingest, reader: Reader, cache: DataCache, stores: StoreNames,
-        inspection: InspectionRules,
-    ) -> None:  # fmt: skip
-        self._inspection = inspection
-        self._images = images
-        self._own = own
-        self._ingest = ingest
-        self._reader = reader
-        self._cache = cache
-        self._stores = stores
-        self._cephs = {store.name: store for store in own.remote() if isinstance(store, RbdStore)}
+    def __init__(self, images: Images, blobs: Blobs, stores: StoreNames, inspection: InspectionRules) -> None:
+        self._images, self._stores, self._inspection = images, stores, inspection
+        self._own, self._ingest, self._reader, self._cache = blobs.own_stores, blobs.ingest, blobs.reader, blobs.cache
+        self._cephs = {store.name: store for store in self._own.remote() if isinstance(store, RbdStore)}
 
     async def upload(
         self, upload: Upload, body: AsyncIterator[bytes], on_admitted: Callable[[], None] = lambda: None

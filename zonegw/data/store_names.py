@@ -4,8 +4,9 @@ import asyncio
 import time
 from bisect import bisect_left
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Any
 
+from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, DataUnavailable
@@ -17,19 +18,10 @@ _ZONE_CHARS_BOUND = 1024  # no zone's name is that long
 HEADER_ZONES_MAX = 250
 
 
-class OtherZones(Protocol):
-    """The data stores of other zones."""
-
-    # Store names by zone, from its last answer.
-    store_names: dict[str, list[str]]
-
-    async def reaches(self, zone: str) -> bool: ...
-
-
 class StoreNames:
     """This zone's stores, and those of zones whose gateways serve image data (`zones`, sorted)."""
 
-    def __init__(self, own: OwnStores, zones: Callable[[], list[str]], others: OtherZones, limits: Limits) -> None:
+    def __init__(self, own: OwnStores, zones: Callable[[], list[str]], others: InterzoneClient, limits: Limits) -> None:
         self._own = own
         self._zones = zones
         self._others = others

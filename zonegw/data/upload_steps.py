@@ -20,10 +20,9 @@ from zonegw.data import completeness
 from zonegw.data.completeness import MaybeARest
 from zonegw.data.inspection import ANY_DATA
 from zonegw.data.store_names import StoreNames
-from zonegw.database.store import Store, Txn
+from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, GatewayError, QuotaExceeded, StorageFull, Unavailable
 from zonegw.images.images import Changes, Images, Request
-from zonegw.images.quotas import Quotas
 from zonegw.records import Image, Location, StoredLocation, UploadRow
 
 # What the end of an upload must know of its beginning.
@@ -95,12 +94,11 @@ class UploadSteps:
     """Takes the steps."""
 
     def __init__(
-        self, store: Store, images: Images, quotas: Quotas, ledger: Ledger, leases: Leases, stores: StoreNames,
-        inspection: InspectionRules = InspectionRules(),  # noqa: B008 - it is frozen
-    ) -> None:  # fmt: skip
+        self, images: Images, ledger: Ledger, leases: Leases, stores: StoreNames, inspection: InspectionRules
+    ) -> None:
+        self._store, self._images, self._quotas = images.store, images, images.quotas
+        self._arrivals, self._staged, self._leases, self._stores = ledger.arrivals, ledger.staged, leases, stores
         self._checks_raw = "raw" not in inspection.off
-        self._store, self._images, self._quotas, self._leases, self._stores = store, images, quotas, leases, stores
-        self._arrivals, self._staged = ledger.arrivals, ledger.staged
 
     def handlers(self) -> Handlers:
         return {BeginUpload: self._begin, NoteAttempt: self._note, FinishUpload: self._finish}

@@ -54,6 +54,11 @@ class Catalogue:
         self.shows = shows
         self.now_us = now_us
         self._decoded = DecodedImages()
+        self._corrected: Callable[[Txn, str, Image | None, list[int]], None] = lambda *_: None
+
+    def on_correction(self, listener: Callable[[Txn, str, Image | None, list[int]], None]) -> None:
+        """It gets the image from before writes were parked, discarded or retried, and the positions of the refused."""
+        self._corrected = listener
 
     # Reads.
 
@@ -262,15 +267,15 @@ class Catalogue:
             self._fold(txn, key, row)
         overlay.add_own_versions(row, own_versions)
         self._save(txn, key, row, before)
+        self._corrected(txn, uuid, before, [])
 
     def remove_patches(self, txn: Txn, uuid: str, positions: list[int]) -> None:
         """Remove the patches of writes that are neither pending nor parked any more. The positions rise."""
-        key = key_of(uuid)
-        row = txn.row("overlay", key)
-        if row is not None:
-            before = self.get(txn, uuid)
+        key, before = key_of(uuid), self.get(txn, uuid)
+        if (row := txn.row("overlay", key)) is not None:
             self._remove(txn, key, row, positions)
             self._save(txn, key, row, before)
+        self._corrected(txn, uuid, before, positions)
 
     def _remove(self, txn: Txn, key: bytes, row: OverlayRow, positions: list[int]) -> None:
         for position in positions:
@@ -326,6 +331,7 @@ class Catalogue:
             overlay.park(row, position)
             self._drop_registered_create(txn, key, row)
             self._save(txn, key, row, before)
+        self._corrected(txn, uuid, before, [position])
 
     # Changes of the registry.
 

@@ -1,4 +1,4 @@
-"""The listeners of a gateway, and the routes that the parts of a `Core` answer there."""
+"""The listeners of a gateway, and the routes that the parts of a `Role` answer there."""
 
 from collections.abc import Collection
 from functools import partial
@@ -22,13 +22,12 @@ from zonegw.api.monitoring import Monitoring
 from zonegw.api.v2_cache import CacheV2
 from zonegw.config.gateway import Config
 from zonegw.config.images_tls import Renewable
-from zonegw.copies.orders import Orders
 from zonegw.database import learnt, zone_end
 from zonegw.database.store import Store
 from zonegw.errors import GatewayError, ZoneRetired
 from zonegw.fair_queue import waiting_metrics
-from zonegw.gateway.process import Machine
-from zonegw.gateway.role import Core
+from zonegw.gateway.machine import Machine
+from zonegw.gateway.role import Role
 from zonegw.operators.app import Handlers, build_operators_app
 from zonegw.operators.cache import CacheHandlers
 from zonegw.operators.conversion import ConversionHandlers
@@ -77,32 +76,32 @@ class Listeners:
 
     # Routes.
 
-    def images_routes(self, core: Core) -> Routes:
-        cache = CacheV2(core.images, core.cache, core.cached, core.cache_management)
-        parked = ParkedApi(_parked_writes(core), partial(_name_of, core), self._config.policy, self._config.limits)
+    def images_routes(self, role: Role) -> Routes:
+        cache = CacheV2(role.images, role.blobs.cache, role.machine.blobs.cached, role.copies.cache_management)
+        parked = ParkedApi(_parked_writes(role), partial(_name_of, role), self._config.policy, self._config.limits)
         routes = parked.routes() + images_routes(
-            self._config, core.metrics, self._downloads, images=core.images, data=core.image_data,
-            metadefs=core.metadefs, imports=core.imports, stores=core.stores, cache=cache,
+            self._config, role.machine.metrics, self._downloads, images=role.images, data=role.data.image_data,
+            metadefs=role.metadata.metadefs, imports=role.importing.imports, stores=role.data.stores, cache=cache,
         )  # fmt: skip
         # In a group, the leader's setting decides what the catalogue holds.
-        if self._config.learn_tenants or self._config.group or learnt.is_partial(core.store.committed()):
-            return [*map(Waiting(core.images, core.held_projects).before, routes)]
+        if self._config.learn_tenants or self._config.group or learnt.is_partial(role.store.committed()):
+            return [*map(Waiting(role.images, role.sync.held_projects).before, routes)]
         return routes
 
-    def interzone_routes(self, core: Core) -> Routes:
-        limits, traffic = self._config.limits, core.machine.traffic
-        order = Orders(core.copier, core.remote_uploads).carry_out
-        return InterzoneHandlers(core.own_stores, core.reader, core.remote_uploads, limits, traffic, order).routes()
+    def interzone_routes(self, role: Role) -> Routes:
+        blobs, copies = role.blobs, role.copies
+        return InterzoneHandlers(blobs, copies.remote_uploads, copies.orders).routes()
 
-    def operator_routes(self, core: Core) -> Routes:
-        wake = [core.garbage.listed.set, core.garbage.far_listed.set, core.deletions.ask, core.drainer.wake]
+    def operator_routes(self, role: Role) -> Routes:
+        store, db, blobs, sync, garbage = role.store, role.db, role.blobs, role.sync, role.blobs.ledger.garbage
+        wake = [garbage.listed.set, garbage.far_listed.set, blobs.deletions.ask, sync.drainer.wake]
         nouns: list[Handlers] = [
-            ParkedHandlers(_parked_writes(core)), QuarantineHandlers(core.store, core.quarantine, core.feed, wake),
-            QueueHandlers(core.store, core.queue, core.ids, core.retries), _glance_handlers(core),
-            SalvageHandlers(core.store, core.catalogue, core.queue, core.own_stores, self._config.limits),
-            ConversionHandlers(core.conversion), IncompleteHandlers(core.store, core.catalogue, core.reader),
-            CacheHandlers(core.images, core.cache, core.cached, core.cache_management),
-            DataHandlers(core.images, core.orphans, core.trash, core.undelete, core.held, core.scrub),
+            ParkedHandlers(_parked_writes(role)), QuarantineHandlers(store, db.quarantine, sync.feed, wake),
+            QueueHandlers(store, db.queue, db.ids, sync.retries), _glance_handlers(role),
+            SalvageHandlers(store, db.catalogue, db.queue, blobs.own_stores, self._config.limits),
+            ConversionHandlers(role.copies.conversion), IncompleteHandlers(store, db.catalogue, blobs.reader),
+            CacheHandlers(role.images, blobs.cache, blobs.machine.cached, role.copies.cache_management),
+            DataHandlers(role.images, blobs, role.data.undelete),
         ]  # fmt: skip
         return [route for noun in nouns for route in noun.routes()]
 
@@ -184,18 +183,35 @@ def as_writers(store: Store, routes: Routes, *, but: Collection[str] = (), zone:
     return [route if route.method in but else writing(route) for route in routes]
 
 
-def _parked_writes(core: Core) -> ParkedWrites:
-    return ParkedWrites(core.images, core.retries, core.activity, core.garbage, core.feed.confirmed)
+def _parked_writes(role: Role) -> ParkedWrites:
+    return ParkedWrites(
+        role.images, role.sync.retries, role.activity, role.blobs.ledger.garbage, role.sync.feed.confirmed
+    )
 
 
-def _name_of(core: Core, uuid: str) -> str | None:
-    image = core.catalogue.get(core.store.committed(), uuid)
+def _name_of(role: Role, uuid: str) -> str | None:
+    image = role.db.catalogue.get(role.store.committed(), uuid)
     return None if image is None else image["name"]
 
 
-def _glance_handlers(core: Core) -> GlanceHandlers:
-    config, store, catalogue, own, uplink = core.config, core.store, core.catalogue, core.own_stores, core.uplink
-    zone = Zone(config, store, catalogue, own, core.garbage, uplink)
+def _glance_handlers(role: Role) -> GlanceHandlers:
+    config, store, catalogue, own, uplink = (
+        role.config,
+        role.store,
+        role.db.catalogue,
+        role.blobs.own_stores,
+        role.uplink,
+    )
+    zone = Zone(config, store, catalogue, own, role.blobs.ledger.garbage, uplink)
     return GlanceHandlers(
-        config, store, catalogue, core.queue, own, core.reader, uplink, core.feed.reached, zone, core.glance_copies
+        config,
+        store,
+        catalogue,
+        role.db.queue,
+        own,
+        role.blobs.reader,
+        uplink,
+        role.sync.feed.reached,
+        zone,
+        role.glance_copies,
     )

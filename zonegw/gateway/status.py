@@ -3,85 +3,40 @@
 import asyncio
 import re
 import time
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
-from raftreg.credentials.holder import Holder
 from raftreg.listeners.monitoring import Check, failing_if
-from raftreg.service.capacity.forecast import RoomForecast
 from zonegw.background import Background
-from zonegw.blobs.cache.data_cache import DataCache
-from zonegw.blobs.collector import Collector
-from zonegw.blobs.dedup.upkeep import Upkeep
-from zonegw.blobs.scrub import Scrub
 from zonegw.blobs.stores import OwnStores
-from zonegw.blobs.unconfirmed_deletes import UnconfirmedDeletes
-from zonegw.config.gateway import Config
-from zonegw.copies.lost_data import LostData
-from zonegw.copies.replicator import Replicator
-from zonegw.copies.steps import totals
-from zonegw.database import learnt, zone_end
-from zonegw.database.catalogue import Catalogue
-from zonegw.database.id_pool import IdPool
-from zonegw.database.quarantine import Quarantine
-from zonegw.database.store import Store, free_bytes
-from zonegw.database.write_queue import WriteQueue
+from zonegw.database import zone_end
+from zonegw.database.subsystem import Database
 from zonegw.errors import BadRequest, GatewayError, Unavailable
-from zonegw.identity.authenticator import Authenticator
-from zonegw.identity.copy_owners import CopyOwners
-from zonegw.identity.unified_limits import UnifiedLimits
-from zonegw.images.remapping import Remapping
-from zonegw.notifications.publisher import SWITCHED_OFF, Publisher
-from zonegw.sync import bulk_copy
-from zonegw.sync.drainer import Drainer
-from zonegw.sync.feed_consumer import FeedConsumer
-from zonegw.sync.revocations import Revocations
-from zonegw.sync.sessions import Sessions
-from zonegw.sync.uplink import Uplink
+from zonegw.subsystem import Problems, Subsystem
+from zonegw.sync.subsystem import Sync
 
 # `catching-up` lasts from the link's return until the catalogue is current and the writes of the outage are drained.
 ONLINE, CATCHING_UP, DEGRADED = "online", "catching-up", "degraded"
 
 
-@dataclass(slots=True)
 class Status:
-    """Reads the state of the parts."""
+    """Joins what the subsystems report."""
 
-    config: Config
-    store: Store
-    queue: WriteQueue
-    ids: IdPool
-    catalogue: Catalogue
-    feed: FeedConsumer
-    uplink: Uplink
-    sessions: Sessions
-    drainer: Drainer
-    stores: OwnStores
-    cache: DataCache
-    authenticator: Authenticator
-    quarantine: Quarantine
-    background: Background
-    lost_data: LostData
-    unified_limits: UnifiedLimits
-    holder: Holder | None
-    revocations: Revocations | None
-    scrub: Scrub
-    collector: Collector
-    held: UnconfirmedDeletes
-    upkeep: Upkeep
-    replicator: Replicator
-    remapping: Remapping
-    copy_owners: CopyOwners
-    started: float = field(default_factory=time.monotonic)
-    publisher: Publisher | None = None
-    forecast: RoomForecast = field(init=False)
-    # Every answer needs these two. Each is kept with the version of the database in which it was read.
-    _retired: tuple[object, bool] = field(default=(None, False), init=False)
-    _cursor: tuple[object, str] = field(default=(None, ""), init=False)
-
-    def __post_init__(self) -> None:
-        self.forecast = RoomForecast(lambda: room_left(self.store, self.stores, self.cache))
+    def __init__(
+        self, db: Database, sync: Sync, stores: OwnStores, background: Background, subsystems: Sequence[Subsystem]
+    ) -> None:
+        self.config, self.store, self.catalogue, self.feed = db.config, db.store, db.catalogue, sync.feed
+        self._db, self._sync, self._stores, self._background, self._subsystems = (
+            db,
+            sync,
+            stores,
+            background,
+            subsystems,
+        )
+        self._started = time.monotonic()
+        # Every answer needs these two. Each is kept with the version of the database in which it was read.
+        self._retired: tuple[object, bool] = None, False
+        self._cursor: tuple[object, str] = None, ""
 
     # State.
 
@@ -89,9 +44,9 @@ class Status:
     def state(self) -> str:
         if self.is_retired():
             return zone_end.RETIRED
-        if not self.uplink.up:
+        if not self._sync.uplink.up:
             return DEGRADED
-        return ONLINE if self.feed.current and self.drainer.caught_up else CATCHING_UP
+        return ONLINE if self._db.feed_state.is_current and self._sync.drainer.caught_up else CATCHING_UP
 
     def is_retired(self) -> bool:
         if (version := self.store.version()) != self._retired[0]:
@@ -134,74 +89,26 @@ class Status:
 
     def document(self) -> dict[str, Any]:
         """The status as JSON."""
-        read = self.store.committed()
-        runway = self.ids.runway(read)
-        live = next((b for b in self.ids.blocks(read) if not b["sealed"]), None)
-        session = self.queue.session(read)
-        losses = read.row("meta", b"losses") or []
-        copied, full = totals(read), self.forecast.full()
+        failures, problems, document = self._background.failures(), self.zone_problems(), dict[str, Any]()
+        for subsystem in self._subsystems:
+            document |= subsystem.document()
+            problems |= subsystem.problems()
+        errors = {name: error for name, error in (problems | failures).items() if error}
         return {
             "zone": self.config.zone, "gateway": self.config.gateway, "state": self.state,
-            "staleness_s": self.staleness_s(), "feed_position": self.cursor(), "feed_resyncs": self.feed.resyncs,
-            "bulk_copy": bulk_copy.document(read),
-            "learnt_projects": learnt.size(read)[0] if learnt.is_partial(read) else None,
-            "heartbeat_unanswered_s": self.uplink.unanswered_s(),
-            "catalogue_images": self.catalogue.count(read), "queue_depth": self.queue.depth(read),
-            "queue_oldest_s": self._oldest_s(), "parked": self.queue.parked_count(read),
-            "quarantined": self.quarantine.count(read), "images_lacking_data": self.lost_data.count,
-            "tasks_failed": len(self.background.failures()),
-            "ids_low": self.ids.low(read),
-            "ids_on_hand": runway.numbers, "runway_s": runway.seconds, "id_rate_per_s": runway.rate_per_s,
-            "block": {name: live[name] for name in ("first", "last", "next")} if live else None,
-            "sealed_blocks": sum(1 for b in self.ids.blocks(read) if b["sealed"]),
-            "session": session.uuid if session else None, "acked_sequence": session.acked_sequence if session else 0,
-            "sessions_lost": losses, "reoffers": self.sessions.rewind.reoffers(read),
-            "began_empty": zone_end.began_empty(read),
-            "storage_full": int(bool(self.store.problem() or self.stores.local.problem())),
-            "disk_free_bytes": free_bytes(self.store.directory), "store_used_bytes": self.store.used_bytes(),
-            "data_used_bytes": self.stores.local.used_bytes, "full_first": full.first, "full_in_s": full.in_s,
-            "cache_used_bytes": self.cache.used_bytes, "cache_pinned_bytes": self.cache.pinned_bytes,
-            "copied_image_bytes": copied.image_bytes, "copied_link_bytes": copied.link_bytes,
-            "staged_images": read.count("staged"),
-            "deposits": read.count("deposits"), "far_garbage": read.count("far_garbage"),
-            "unseen_images": read.count("unseen"), "deletions_to_confirm": read.count("confirmations"),
-            "deleted_images_kept": read.count("graves"), "deleted_data_held_bytes": self.held.size,
-            "data_removals_refused": self.collector.refused, **self.scrub.document(), **self.upkeep.document(),
-            **(self.publisher.document() if self.publisher else SWITCHED_OFF),
-            "uptime_s": time.monotonic() - self.started,
-            "errors": {
-                name: error
-                for name, error in (
-                    ("zone", zone_end.retired_problem(read)),
-                    ("uplink", self.uplink.last_error), ("drain", self.drainer.last_error),
-                    ("feed", self.feed.last_error), ("ids", self.sessions.grant_error),
-                    ("keystone", self.authenticator.problem), ("unified limits", self.unified_limits.problem),
-                    ("project map", self.remapping.problem), ("owners", self.copy_owners.problem),
-                    ("tokens file", self.authenticator.tokens_file_problem()),
-                    ("certificate", self.holder and self.holder.problem()),
-                    ("revocations", self.revocations and self.revocations.problem),
-                    ("data", self.lost_data.problem), ("disk", self.store.hanging()),
-                    ("metadata room", self.store.problem()), ("data room", self.stores.local.problem()),
-                    ("deduplication", self.upkeep.problem),
-                    ("damage", self.scrub.problem), ("removal", self.collector.problem),
-                    ("held data", self.held.problem), ("replication", self.replicator.problem),
-                    ("notifications", self.publisher and self.publisher.problem),
-                    ("quarantine", self.quarantine.problem(read)), *self.background.failures().items(),
-                    *self.stores.checks.problems.items(),
-                )
-                if error
-            },
+            "feed_position": self.cursor(), **document, "tasks_failed": len(failures),
+            "storage_full": int("metadata room" in errors or "data room" in errors),
+            "uptime_s": time.monotonic() - self._started, "errors": errors,
         }  # fmt: skip
 
-    def _oldest_s(self) -> float | None:
-        oldest = self.queue.oldest_us(self.store.committed())
-        return None if oldest is None else max(0.0, time.time() - oldest / 1e6)
+    def zone_problems(self) -> Problems:
+        return {name: text for subsystem in self._subsystems for name, text in subsystem.zone_problems().items()}
 
     def gauges(self, document: dict[str, Any] | None = None) -> dict[str, Any]:
         """Values of the gauges in `zonegw.metrics`, by default for the present `document`."""
         document = document or self.document()
         position = self.catalogue.position(self.store.committed())
-        limits, files = self.config.limits, self.stores.files()
+        limits, files = self.config.limits, self._stores.files()
         return document | {
             "online": document["state"] == ONLINE, "staleness_seconds": document["staleness_s"],
             "state": {state: state == document["state"] for state in (ONLINE, CATCHING_UP, DEGRADED, zone_end.RETIRED)},
@@ -239,18 +146,3 @@ def refused_by(attempt: Callable[[], Awaitable[None]]) -> Check:
         return None
 
     return check
-
-
-def room_left(store: Store, stores: OwnStores, cache: DataCache) -> dict[str, int]:
-    """Bytes until writes are refused, by what is full then. The cache gives way, so it counts as free."""
-    limits, device = store.limits, store.directory.stat().st_dev
-    evictable = max(0, cache.used_bytes - cache.pinned_bytes)
-    room = {
-        "limits.store_soft_limit_bytes": limits.store_soft_limit_bytes - store.used_bytes(),
-        "disk": free_bytes(store.directory) + evictable - limits.disk_reserve_bytes,
-    }
-    for files in stores.files():
-        room[f"max_bytes of store {files.name}"] = files.max_bytes - files.used_bytes
-        if files.device != device:
-            room[f"disk of store {files.name}"] = files.free_bytes - limits.disk_reserve_bytes
-    return room

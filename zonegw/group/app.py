@@ -122,7 +122,7 @@ class PeerHandlers:
         changes = msgspec.msgpack.decode(await request.read(), type=list[tokens.TokenChange])
         if not self._roles.takes(is_long=False):
             return misdirected(request)
-        await self._roles.write(lambda core: tokens.record(core.store, changes))
+        await self._roles.write(lambda role: tokens.record(role.store, changes))
         return web.Response(status=204)
 
     # Copies.
@@ -146,7 +146,7 @@ class PeerHandlers:
     async def read(self, request: web.Request) -> web.StreamResponse:
         store, key = self._store(request), request.match_info["key"]
         data = await self._stores.find_here(store.name, key)
-        if data is None or not await self._roles.current.core.checks.admits(Copy(store.name, key), data):
+        if data is None or not await self._roles.current.blobs.checks.admits(Copy(store.name, key), data):
             raise NotFound("there is no such copy here")
         return await send_data(request, data, self._limits)
 

@@ -69,7 +69,7 @@ class Fitness:
         """Hand over if this gateway leads, and another one does better."""
         role, faults = self._roles.current, set[str]()
         candidates = list(filter(self._replica.can_lead, self._peers.linked()))
-        if not (role.leads and candidates) or (role.core.uplink.up and not await self._faults()):
+        if not (role.leads and candidates) or (role.uplink.up and not await self._faults()):
             return
         for _ in range(_ROUNDS):
             faults, answers = await asyncio.gather(self._faults(), asyncio.gather(*map(self._faults_at, candidates)))
@@ -119,11 +119,11 @@ class Fitness:
 
     async def _reaches_registry(self) -> bool:
         role = self._roles.current
-        if role.leads and role.core.uplink.up:
+        if role.leads and role.uplink.up:
             return True
         try:
             async with asyncio.timeout(self._limits.uplink_deadline_s):
-                await role.core.uplink.reach()
+                await role.uplink.reach()
         except (RegistryAway, RegistryRefused, TimeoutError):
             return False
         return True

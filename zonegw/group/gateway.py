@@ -15,14 +15,14 @@ from raftreg.listeners.monitoring import probe_routes, serve_monitoring
 from zonegw.api.app import build_forwarded_images_app
 from zonegw.api.interzone import build_forwarded_interzone_app
 from zonegw.api.monitoring import metrics_response
-from zonegw.background import Background, Run
+from zonegw.background import Background
 from zonegw.blobs.steps import Result, Step
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.config.group import GroupRules
 from zonegw.errors import ConfigError, GatewayError, Unavailable
 from zonegw.gateway.listeners import Address, Listeners
-from zonegw.gateway.process import Machine, open_store
-from zonegw.gateway.role import Core
+from zonegw.gateway.machine import Machine, open_store
+from zonegw.gateway.role import Role
 from zonegw.gateway.status import DEGRADED
 from zonegw.group import routing, tokens
 from zonegw.group.app import TOKENS_PATH, PeerHandlers, build_group_app
@@ -41,6 +41,7 @@ from zonegw.group.routing import Router, Surface
 from zonegw.group.status import GroupStatus, LeaderReports, checks_of_peer, gauges_of_witness
 from zonegw.metrics import PeerMetrics
 from zonegw.operators.app import build_operators_app
+from zonegw.subsystem import Run
 from zonegw.sync.uplink import Uplink
 
 logger = logging.getLogger(__name__)
@@ -96,10 +97,10 @@ class GroupGateway:
         """Where the Images API listens."""
         return self.listeners.address
 
-    def _tasks_of(self, core: Core) -> dict[str, Run]:
-        if not core.store.is_writable:
-            return core.tasks()
-        return core.tasks(self.status.document) | {"repair": partial(self.repair.run, core.store)}
+    def _tasks_of(self, role: Role) -> dict[str, Run]:
+        if not role.store.is_writable:
+            return role.tasks()
+        return role.tasks(self.status.document) | {"repair": partial(self.repair.run, role.store)}
 
     async def _ask(self, step: Step[Result], /) -> Result:
         return await self._leader.ask(step)
@@ -114,7 +115,7 @@ class GroupGateway:
         images = Surface("/images", listeners.images_routes, routing.kind_in_images_api)
         zones = Surface("/interzone", listeners.interzone_routes, routing.kind_for_zones)
         operators = Surface(
-            "/operators", lambda core: listeners.operator_routes(core) + self._control.routes(),
+            "/operators", lambda role: listeners.operator_routes(role) + self._control.routes(),
             routing.kind_for_operators,
         )  # fmt: skip
         await listeners.start(
@@ -130,10 +131,10 @@ class GroupGateway:
             self.roles, self.stores, limits, status=self.status,
             invitation=self._control.invitation,
         )  # fmt: skip
-        routes = handlers.routes() + self.fitness.routes() + CacheHandlers(self.machine.cache, limits).routes()
+        routes = handlers.routes() + self.fitness.routes() + CacheHandlers(self.machine.blobs.cache, limits).routes()
         routes += self._leader.routes()
         app = build_group_app(
-            routes, forwarded, self.replica, limits, listeners.answers, lambda: self.roles.current.core.status.cursor()
+            routes, forwarded, self.replica, limits, listeners.answers, lambda: self.roles.current.status.cursor()
         )
         app.on_shutdown.append(handlers.break_off_copies)
         assert self._rules.api_listen is not None
@@ -157,7 +158,7 @@ class GroupGateway:
             if answer.status != 204:
                 raise Unavailable("the leader has not recorded the tokens", cause=answer.text)
 
-        await self._router.at_leader(lambda: self.roles.write(lambda core: tokens.record(core.store, changes)), send)
+        await self._router.at_leader(lambda: self.roles.write(lambda role: tokens.record(role.store, changes)), send)
 
     async def _keep_ballast(self) -> None:
         """The machine's own store, which has the ballast, seldom commits."""
@@ -170,7 +171,7 @@ class GroupGateway:
     async def __aexit__(self, *exc: object) -> None:
         if not self.failed.done():
             await self._drain()
-        await self.machine.transfers.stop_imports()
+        await self.machine.blobs.transfers.stop_imports()
         await self.machine.copying.stop()
         await self.listeners.stop()
         if self.machine.reports and self.machine.ask and not self.failed.done():
@@ -191,7 +192,7 @@ class GroupGateway:
             await asyncio.gather(asyncio.sleep(self._rules.unready_s), self._hand_over())
         with suppress(TimeoutError):
             async with asyncio.timeout(self._rules.drain_max_s):
-                await self.machine.transfers.imports_ended()
+                await self.machine.blobs.transfers.imports_ended()
                 await self._router.idle()
         await self._hand_over()  # it may have been elected meanwhile
 

@@ -12,7 +12,7 @@ from raftreg.raft.clock import now
 from zonegw import errors
 from zonegw.blobs.steps import Result, Step
 from zonegw.errors import BadRequest, GatewayError, LeaseLost, OutcomeUnknown, Unavailable, UnknownStep
-from zonegw.gateway.role import Core
+from zonegw.gateway.role import Role
 from zonegw.group.roles import Roles
 from zonegw.group.routing import Router, misdirected
 from zonegw.group.store import leadership_lost
@@ -56,11 +56,11 @@ class Verdict(msgspec.Struct):
 async def decide(roles: Roles, step: Step[Any]) -> Verdict:
     """Take a step at this gateway. Raises NotLeader, and OutcomeUnknown if leadership ends meanwhile."""
 
-    async def take(core: Core) -> Verdict:
+    async def take(role: Role) -> Verdict:
         try:
-            return Verdict(await core.steps.take(step))
+            return Verdict(await role.blobs.steps.take(step))
         except GatewayError as error:
-            await core.store.durable()  # fails if the error was the end of leadership
+            await role.store.durable()  # fails if the error was the end of leadership
             return Verdict(refusal=Refusal.of(error))
 
     return await roles.write(take)
@@ -124,7 +124,7 @@ class Leader:
         return [web.post(STEPS_PATH + "/{kind}", self._serve)]
 
     async def _serve(self, request: web.Request) -> web.Response:
-        kind = self._roles.current.core.steps.kinds.get(request.match_info["kind"])
+        kind = self._roles.current.blobs.steps.kinds.get(request.match_info["kind"])
         if kind is None:
             raise errors.NotFound("this release has no such step")
         step = msgspec.msgpack.decode(await request.clone(client_max_size=_STEP_MAX_BYTES).read(), type=kind)

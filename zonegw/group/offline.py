@@ -37,7 +37,7 @@ from zonegw.database.id_pool import POOL_ROW
 from zonegw.database.local_store import InUse, LocalStore
 from zonegw.database.store import TABLES, Txn
 from zonegw.errors import ConfigError
-from zonegw.gateway.process import GROUP_ROW, open_store
+from zonegw.gateway.machine import GROUP_ROW, open_store
 from zonegw.group import state
 from zonegw.group.control import JOINS_PATH, Invitation
 from zonegw.group.directory import AUTHORITY_KEY, PeerDirectory, PeerRecord, replica_directory

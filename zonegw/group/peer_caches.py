@@ -19,8 +19,9 @@ from aiohttp import web
 from raftreg.listeners.request_log import note
 from zonegw.api.file_response import send_file, send_stream
 from zonegw.blobs.cache.data_cache import DataCache
-from zonegw.blobs.cache.fetch import FETCHES_MAX, Progress, Stream
+from zonegw.blobs.cache.fetch import FETCHES_MAX, Progress
 from zonegw.blobs.cache.incoming import Fetch
+from zonegw.blobs.data import Stream
 from zonegw.blobs.remote.expected import Expected, is_plain_key
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, NotFound

@@ -14,13 +14,13 @@ from itertools import islice, product
 
 from raftreg.raft.clock import now
 from raftreg.service.backoff import Backoff
-from zonegw.blobs.checks import verified
 from zonegw.blobs.dedup.layout import id_of
 from zonegw.blobs.dedup.manifest import Manifest
 from zonegw.blobs.dedup.pack_store import Copy, PackStore
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.ledger.garbage import COPIES_TABLE, Garbage, copy_of
 from zonegw.blobs.remote.bandwidth import Bandwidth
+from zonegw.blobs.remote.expected import Expected
 from zonegw.config.group import GroupRules
 from zonegw.database import adoption
 from zonegw.database.catalogue import Catalogue
@@ -271,8 +271,9 @@ class Repair:
             raise DataUnavailable(f"the copy of {file.key} at {source} is damaged")
 
     async def _checked(self, source: str, file: _File) -> AsyncIterator[bytes]:
-        async with aclosing(self._stores.read_at(source, file.store, file.key, file.size)) as body:
-            async for piece in verified(body, file.size, file.sha512, f"data {file.key}: {source}"):
+        body = self._stores.read_at(source, file.store, file.key, file.size)
+        async with aclosing(Expected(file.key, file.size, file.sha512, None, ()).verified(body)) as pieces:
+            async for piece in pieces:
                 await self._bandwidth.take(len(piece), urgent=lambda: True)
                 yield piece
 

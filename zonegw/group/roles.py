@@ -1,7 +1,7 @@
-"""The role of a gateway in its group, and the parts (`Core`) that it has in that role.
+"""The role of a gateway in its group.
 
-The parts are made anew whenever the role changes. So a new leader begins exactly as a single gateway does after a
-crash: from what is committed. A follower's parts only answer reads.
+The subsystems are made anew whenever the role changes. So a new leader begins exactly as a single gateway does after a
+crash: from what is committed. A follower's subsystems only answer reads.
 """
 
 import asyncio
@@ -10,54 +10,52 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
-from typing import TypeVar
+from typing import Any, TypeVar
 from uuid import UUID, uuid4
 
 from raftreg import errors as engine_errors
 from raftreg.service.logs import STATE_CHANGE
-from zonegw.background import Run
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
 from zonegw.database import store_identity
 from zonegw.database.store import TABLES
 from zonegw.errors import BadRequest, Conflict, GatewayError, NotLeader, OutcomeUnknown
-from zonegw.gateway.process import Machine, wall_clock_us
-from zonegw.gateway.role import Core
+from zonegw.gateway.machine import Machine, wall_clock_us
+from zonegw.gateway.role import Role
 from zonegw.group import state
 from zonegw.group.replica import Replica, translated
 from zonegw.group.store import ReplicatedStore, leadership_lost
+from zonegw.subsystem import Run
 from zonegw.sync.uplink import Uplink
 
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
-_FOLLOWED = frozenset(state.CODES[table][0] for table in Core.FOLLOWED)
+_FOLLOWED = frozenset(state.CODES[table][0] for table in Role.FOLLOWED)
 
 
-@dataclass(slots=True)
-class Role:
+class GroupRole(Role):
     """One role in one term. `snapshots` were installed when it began. `writes` are the requests under way."""
 
-    core: Core
     store: ReplicatedStore
-    leads: bool
-    term: int
-    snapshots: int
-    writes: dict[asyncio.Timeout, None] = field(default_factory=dict)
+
+    def __init__(self, replica: Replica, *arguments: Any, leads: bool, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self.leads, self.term, self.snapshots = leads, replica.raft.term, replica.raft.snapshots.installed
+        self.writes: dict[asyncio.Timeout, None] = {}
 
 
 class Roles:
     """Follows the Raft node from `start` on.
 
-    `new_uplink()` makes the link to the registry. `tasks(core)` are the background tasks of a role. `fail(error)` ends
+    `new_uplink()` makes the link to the registry. `tasks(role)` are the background tasks of a role. `fail(error)` ends
     the process. `keeps_uploads()`: whether every successor would let the uploads under way go on. The other
-    keyword arguments are those of `Core`.
+    keyword arguments are those of `Role`.
     """
 
     def __init__(
         self, config: Config, rules: GroupRules, replica: Replica, machine: Machine, *,
-        new_uplink: Callable[[], Uplink], tasks: Callable[[Core], Mapping[str, Run]],
+        new_uplink: Callable[[], Uplink], tasks: Callable[[Role], Mapping[str, Run]],
         fail: Callable[[BaseException | None], None], now_us: Callable[[], int] = wall_clock_us,
         clock: Callable[[], float] = time.monotonic, new_uuid: Callable[[], UUID] = uuid4,
         keeps_uploads: Callable[[], bool] = lambda: True,
@@ -83,10 +81,10 @@ class Roles:
 
     def start(self) -> None:
         self._is_running = True
-        self._start_tasks(self.current.core)
+        self._start_tasks(self.current)
 
-    def _start_tasks(self, core: Core) -> None:
-        core.background.start(core.retirement.until_retired(self._tasks(core)), self._fail)
+    def _start_tasks(self, role: Role) -> None:
+        role.background.start(role.sync.retirement.until_retired(self._tasks(role)), self._fail)
 
     async def stop(self) -> None:
         """End the present role; no other one follows."""
@@ -130,7 +128,7 @@ class Roles:
     def _follow(self, changes: state.Changes) -> None:
         for key, _ in changes:
             if key[0] in _FOLLOWED:
-                self.current.core.row_changed(TABLES[key[0] - 1], key[1:])
+                self.current.row_changed(TABLES[key[0] - 1], key[1:])
         raft = self._replica.raft
         if self._is_copy and changes and raft.leader not in (None, raft.name):
             self._note_original()  # another disk issues the numbers
@@ -145,39 +143,39 @@ class Roles:
         before.store.end()
         self.current = self._made(leads=leads)
         self._end(before)
-        self._start_tasks(self.current.core)
+        self._start_tasks(self.current)
         if leads != before.leads:
             what = "leads its zone" if leads else "no longer leads its zone"
             logger.info("%s %s", self._replica.name, what, extra=STATE_CHANGE)
         self._notify()
 
-    def _made(self, *, leads: bool) -> Role:
+    def _made(self, *, leads: bool) -> GroupRole:
         replica = self._replica
         store = ReplicatedStore(replica, replica.store.path, self._config.limits, leads=leads, is_copy=self._is_copy)
-        core = Core(
-            self._config, self._new_uplink(), self._machine, store, now_us=self._now_us, clock=self._clock,
-            new_uuid=self._new_uuid,
+        role = GroupRole(
+            replica, self._config, self._new_uplink(), self._machine, store, leads=leads, now_us=self._now_us,
+            clock=self._clock, new_uuid=self._new_uuid,
         )  # fmt: skip
         if leads and self._is_copy:
             with store.transaction() as txn:
                 txn.after_commit(self._note_original)
-        return Role(core, store, leads, replica.raft.term, replica.raft.snapshots.installed)
+        return role
 
-    def _end(self, role: Role) -> None:
+    def _end(self, role: GroupRole) -> None:
         """Reads, uploads and imports under way go on. Writes end."""
         role.store.end()
-        role.core.background.cancel()
+        role.background.cancel()
         for write in role.writes:
             if not write.expired():
                 write.reschedule(0)
-        ending = asyncio.get_running_loop().create_task(self._close(role.core))
+        ending = asyncio.get_running_loop().create_task(self._close(role))
         self._ending.add(ending)
         ending.add_done_callback(self._ending.discard)
 
     @staticmethod
-    async def _close(core: Core) -> None:
-        await core.background.ended()
-        await core.uplink.close()
+    async def _close(role: Role) -> None:
+        await role.background.ended()
+        await role.uplink.close()
 
     # Waiting for a change.
 
@@ -202,7 +200,7 @@ class Roles:
         """Whether `write` may begin now."""
         return self.current.store.is_writable and is_long not in self._held
 
-    async def write(self, work: Callable[[Core], Awaitable[T]], *, is_long: bool = False) -> T:
+    async def write(self, work: Callable[[Role], Awaitable[T]], *, is_long: bool = False) -> T:
         """Run a use case that may write; one that `is_long` waits for image data or for the registry. Raises NotLeader
         unless this gateway `takes` it, OutcomeUnknown if it loses leadership meanwhile, and what `work` raises."""
         if not self.takes(is_long=is_long):
@@ -214,7 +212,7 @@ class Roles:
             async with end:
                 role.writes[end] = None
                 try:
-                    result = await work(role.core)
+                    result = await work(role)
                 except GatewayError:
                     await self._confirm(role)
                     raise
@@ -231,7 +229,7 @@ class Roles:
             if self._held:
                 self._notify()
 
-    async def _confirm(self, role: Role) -> None:
+    async def _confirm(self, role: GroupRole) -> None:
         """An answer without a commit of its own holds only if what it has read is committed, and if no other gateway
         has taken over meanwhile."""
         await role.store.durable()
@@ -305,7 +303,7 @@ class Roles:
         try:
             with suppress(TimeoutError, OutcomeUnknown):
                 async with asyncio.timeout(self._config.limits.shutdown_grace_s):
-                    await role.core.background.stop()
+                    await role.background.stop()
                     await role.store.durable()
         finally:
             if self.current is role:

@@ -35,7 +35,7 @@ from zonegw.data.completeness import is_snapshot
 from zonegw.errors import BadRequest, Forbidden, NoQuorum, NotFound, NotLeader, OutcomeUnknown
 from zonegw.fair_queue import PROJECT, FairQueue
 from zonegw.gateway.listeners import Routes
-from zonegw.gateway.role import Core
+from zonegw.gateway.role import Role
 from zonegw.group.peers import Answer, PeerAway, Peers
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
@@ -90,23 +90,23 @@ class Surface:
     """The routes of one listener, whose handlers are those of the present role. At the leader's API they are below
     `prefix`."""
 
-    def __init__(self, prefix: str, routes_of: Callable[[Core], Routes], kind_of: Callable[[str, str], Kind]) -> None:
+    def __init__(self, prefix: str, routes_of: Callable[[Role], Routes], kind_of: Callable[[str, str], Kind]) -> None:
         self.prefix, self._kind_of = prefix, kind_of
         self._routes_of = routes_of
-        self._core: Core | None = None
+        self._role: Role | None = None
         self._routes: Routes = []
 
-    def routes(self, core: Core) -> Routes:
-        if core is not self._core:
-            self._core, self._routes = core, self._routes_of(core)
+    def routes(self, role: Role) -> Routes:
+        if role is not self._role:
+            self._role, self._routes = role, self._routes_of(role)
         return self._routes
 
     def kind_of(self, route: web.RouteDef) -> Kind:
         body = declared_body(route.handler)
         return self._kind_of(route.method, route.path) if body is None else _IN_STEPS[body]
 
-    async def handle(self, core: Core, place: int, request: web.Request) -> web.StreamResponse:
-        handler: Handler = self.routes(core)[place].handler
+    async def handle(self, role: Role, place: int, request: web.Request) -> web.StreamResponse:
+        handler: Handler = self.routes(role)[place].handler
         return await handler(request)
 
 
@@ -156,7 +156,7 @@ class Router:
         ]
 
     def _classified(self, surface: Surface) -> list[tuple[int, web.RouteDef, Kind]]:
-        routes = enumerate(surface.routes(self._roles.current.core))
+        routes = enumerate(surface.routes(self._roles.current))
         return [(place, route, surface.kind_of(route)) for place, route in routes]
 
     # Stopping.
@@ -186,9 +186,9 @@ class Router:
         if self._replica.lacks_majority and kind in (Kind.READ, Kind.WRITE) and self._prepares_backup(request):
             await self._await_majority()
         if kind is Kind.READ:
-            return await self._reads.serve(request, lambda core: surface.handle(core, place, request))
+            return await self._reads.serve(request, lambda role: surface.handle(role, place, request))
         if kind is Kind.LOCAL:
-            return await surface.handle(self._roles.current.core, place, request)
+            return await surface.handle(self._roles.current, place, request)
         _WRITE.set(request)
         kind = await self._by_body(kind, request)
         if kind is Kind.IMPORT and self._replica.lacks_majority:
@@ -227,7 +227,7 @@ class Router:
         if request.method == "DELETE" or resource is None or resource.canonical != "/v2/images/{id}":
             return False
         try:
-            image = self._roles.current.core.images.show(request[IDENTITY], request.match_info["id"])
+            image = self._roles.current.images.show(request[IDENTITY], request.match_info["id"])
         except (NotFound, Forbidden):
             return False
         return image["status"] == "queued" and is_snapshot(image)
@@ -295,9 +295,9 @@ class Router:
     async def _run(self, surface: Surface, place: int, kind: Kind, request: web.Request) -> web.StreamResponse:
         is_upload = kind is Kind.UPLOAD and request.body_exists
         if kind is not Kind.WRITE and (not is_upload or self._peers.all_take_steps()):
-            return await surface.handle(self._roles.current.core, place, request)
+            return await surface.handle(self._roles.current, place, request)
         is_long = is_upload or WAIT_S in request
-        return await self._roles.write(lambda core: surface.handle(core, place, request), is_long=is_long)
+        return await self._roles.write(lambda role: surface.handle(role, place, request), is_long=is_long)
 
     async def _serve_forwarded(
         self, surface: Surface, place: int, kind: Kind, request: web.Request

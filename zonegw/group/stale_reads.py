@@ -12,7 +12,7 @@ from aiohttp import web
 from zonegw.api.context import IS_STALE, identity
 from zonegw.config.gateway import Config
 from zonegw.errors import Forbidden, NoQuorum, NotFound
-from zonegw.gateway.role import Core
+from zonegw.gateway.role import Role
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
 
@@ -27,7 +27,7 @@ class StaleReads:
         self._is_on, self._replica, self._roles = config.stale_reads, replica, roles
 
     async def serve(
-        self, request: web.Request, handle: Callable[[Core], Awaitable[web.StreamResponse]]
+        self, request: web.Request, handle: Callable[[Role], Awaitable[web.StreamResponse]]
     ) -> web.StreamResponse:
         """Answer a read with `handle`. Raises NoQuorum, and what `handle` raises."""
         replica = self._replica
@@ -37,22 +37,22 @@ class StaleReads:
             if not (self._is_on and replica.lacks_majority):
                 raise
             with suppress(NotFound, Forbidden):
-                if _is_for_active_image(self._roles.current.core, request):
+                if _is_for_active_image(self._roles.current, request):
                     request[IS_STALE] = True
-                    return await handle(self._roles.current.core)
+                    return await handle(self._roles.current)
             request[IS_STALE] = False
             if replica.leadership.lost_for_long():
                 raise
             await replica.caught_up()  # the others may be back in a moment
-        return await handle(self._roles.current.core)
+        return await handle(self._roles.current)
 
 
-def _is_for_active_image(core: Core, request: web.Request) -> bool:
+def _is_for_active_image(role: Role, request: web.Request) -> bool:
     """Raises NotFound, Forbidden."""
     resource, name = request.match_info.route.resource, request.match_info.get("id", "")
     path = None if resource is None else resource.canonical
     if path in _BY_UUID:
-        return core.images.show(identity(request), name)["status"] == "active"
+        return role.images.show(identity(request), name)["status"] == "active"
     if path == _BY_NUMBER and name.isascii() and name.isdigit() and len(name) <= 18:
-        return core.images.show_numbered(identity(request), int(name))["status"] == "active"
+        return role.images.show_numbered(identity(request), int(name))["status"] == "active"
     return False

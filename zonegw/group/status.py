@@ -23,20 +23,8 @@ STATUS_PATH = "/status"
 _ASK_EVERY_S = 0.5
 # How long a report holds: over a change of the leader.
 _VALID_S = 3.0
-# Of the leader's status document, and of its errors: what is about the zone, and not in the database.
+# Of the leader's status document: what is about the zone, and not in the database.
 _OF_ZONE = ("feed_resyncs", "images_lacking_data", "runway_s", "id_rate_per_s", "ids_low", "copies_missing")
-_ERRORS_OF_ZONE = (
-    "uplink",
-    "drain",
-    "feed",
-    "ids",
-    "unified limits",
-    "copies",
-    "removal",
-    "notifications",
-    "held data",
-    "replication",
-)
 
 
 def checks_of_peer(replica: Replica) -> dict[str, Check]:
@@ -134,26 +122,26 @@ class GroupStatus:
     @property
     def state(self) -> str:
         role = self._roles.current
-        own = role.core.status.state
+        own = role.status.state
         if role.leads or own == RETIRED:
             return own
         return DEGRADED if self._replica.lacks_majority else self._reports.state
 
     def staleness_s(self) -> float | None:
-        feed = self._roles.current.core.feed
+        feed = self._roles.current.sync.feed
         known = feed.measured_staleness_s(), self._reports.staleness_s(), feed.staleness_s()
         return next((age_s for age_s in known if age_s is not None), None)
 
     def is_retired(self) -> bool:
-        return self._roles.current.core.status.is_retired()
+        return self._roles.current.status.is_retired()
 
     def cursor(self) -> str:
-        return self._roles.current.core.status.cursor()
+        return self._roles.current.status.cursor()
 
     async def reached(self, cursor: str) -> None:
         if not self._replica.lacks_majority:  # else routing refuses the request, or marks its answer as stale
             await self._replica.caught_up()
-        await self._roles.current.core.status.reached(cursor)
+        await self._roles.current.status.reached(cursor)
 
     async def check_health(self) -> None:
         """Healthy means that this gateway is current, by the word of a majority, and is not about to stop."""
@@ -167,7 +155,7 @@ class GroupStatus:
         """The checks of /readyz."""
         return {
             "shutdown": failing_if(lambda: self.is_stopping, "this gateway is stopping"),
-            **readiness(lambda: self._roles.current.core.status),
+            **readiness(lambda: self._roles.current.status),
             **checks_of_peer(self._replica),
             "forwarding": failing_if(
                 lambda: self._peers.leader_unreachable() is not None, "the API of the leading gateway can't be reached"
@@ -197,7 +185,7 @@ class GroupStatus:
 
     def document(self) -> dict[str, Any]:
         role, report = self._roles.current, self._reports.document
-        document = role.core.status.document()
+        document = role.status.document()
         group = self._replica.status() | {"leads": role.leads}
         problems = filter(None, [self._replica.problem(), *self._peers.problems(self.settings())])
         errors = document["errors"] | {"group": "; ".join(problems)}
@@ -205,7 +193,7 @@ class GroupStatus:
         if role.leads:
             document["copies_missing"], errors["copies"] = self._repair.missing, self._repair.problem
         else:
-            errors |= {name: report and report["errors"].get(name) for name in _ERRORS_OF_ZONE}
+            errors |= {name: report and report["errors"].get(name) for name in ("copies", *role.status.zone_problems())}
         if not role.leads and report is not None:
             document |= {name: report[name] for name in _OF_ZONE}
             document["heartbeat_unanswered_s"] = report.get("heartbeat_unanswered_s", 0.0)  # an older leader has none
@@ -215,4 +203,4 @@ class GroupStatus:
 
     def gauges(self) -> dict[str, Any]:
         role = self._roles.current
-        return role.core.status.gauges(self.document()) | gauges_of_peer(self._replica) | {"group_leads": role.leads}
+        return role.status.gauges(self.document()) | gauges_of_peer(self._replica) | {"group_leads": role.leads}

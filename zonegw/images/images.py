@@ -13,16 +13,11 @@ from uuid import uuid4
 from zonegw.access import visibility
 from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
-from zonegw.access.policy import Policy
-from zonegw.access.project_map import UNMAPPED, ProjectMap
-from zonegw.access.property_protection import PropertyProtections
 from zonegw.blobs.ledger import owners
-from zonegw.config.limits import WIDE_LEVEL, Limits
+from zonegw.config.limits import WIDE_LEVEL
 from zonegw.database import level, overlay
-from zonegw.database.catalogue import Catalogue
-from zonegw.database.id_pool import IdPool
-from zonegw.database.store import Store, Txn
-from zonegw.database.write_queue import WriteQueue
+from zonegw.database.store import Txn
+from zonegw.database.subsystem import Database
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, Degraded, Forbidden, NotFound, OutcomeUnknown, Unavailable
 from zonegw.images.activity import Activity
 from zonegw.images.attributes import (
@@ -108,50 +103,31 @@ class Images:
 
     def __init__(
         self,
-        store: Store,
-        queue: WriteQueue,
-        ids: IdPool,
-        catalogue: Catalogue,
+        db: Database,
         registry: Registry,
         data: DataLifecycle,
         activity: Activity,
         quotas: Quotas,
-        *,
-        zone: str,
-        gateway: str,
-        limits: Limits,
-        policy: Policy,
-        protections: PropertyProtections,
-        disk_formats: Sequence[str] = (),
-        events: Events | None = None,
-        container_formats: Sequence[str] = (),
-        projects: ProjectMap = UNMAPPED,
-        list_new_here: bool = False,
+        events: Events | None,
     ) -> None:
-        self._disk_formats = disk_formats
-        self.events = events
+        config = db.config
+        self.store, self.queue, self.ids, self.catalogue = db.store, db.queue, db.ids, db.catalogue
+        self.zone, self.gateway, self.limits, self.projects = (
+            config.zone,
+            config.gateway,
+            config.limits,
+            config.projects,
+        )
+        self.policy, self.protections = config.policy, config.protections
+        self._registry, self._data, self.activity, self.quotas, self.events = registry, data, activity, quotas, events
+        self._disk_formats, self._list_new_here = config.disk_formats, config.list_new == "here"
         self._formats = {
-            "disk_format": tuple(disk_formats or DISK_FORMATS),
-            "container_format": tuple(container_formats or CONTAINER_FORMATS),
+            "disk_format": tuple(config.disk_formats or DISK_FORMATS),
+            "container_format": tuple(config.container_formats or CONTAINER_FORMATS),
         }
-        self.quotas = quotas
-        self.policy = policy
-        self.protections = protections
-        self.store = store
-        self.queue = queue
-        self._earlier = queue.highest_position(store.read())
-        self.ids = ids
-        self.catalogue = catalogue
-        self.zone = zone
-        self.gateway = gateway
-        self.limits = limits
-        self._narrow_limits = narrowed(limits)
-        self.projects = projects
-        self._list_new_here = list_new_here
-        self.turns = Turns(limits)
-        self._registry = registry
-        self._data = data
-        self._activity = activity
+        self._earlier = db.queue.highest_position(db.store.read())
+        self._narrow_limits = narrowed(config.limits)
+        self.turns = Turns(config.limits)
 
     # Reads.
 
@@ -168,7 +144,7 @@ class Images:
     def find(self, txn: Txn, who: Identity, uuid: str) -> Image:
         """The image with all of its properties, for a use case of `who`. Raises NotFound, and Unavailable as long as
         this zone knows no images."""
-        return self._activity.present(txn, self._visible(txn, who, uuid))
+        return self.activity.present(txn, self._visible(txn, who, uuid))
 
     def find_committed(self, who: Identity, uuid: str) -> Image:
         """The same as clients see it, for a use case that only reads."""
@@ -205,7 +181,7 @@ class Images:
     def present(self, image: Image) -> Image:
         """An image that was just read from the committed view, with the status and attributes of its upload or
         import."""
-        return self._activity.present_committed(image)
+        return self.activity.present_committed(image)
 
     # Create.
 

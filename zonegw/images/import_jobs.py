@@ -73,10 +73,8 @@ class Job:
 class ImportJobs:
     """`imports` by job ID. Use cases see a change at once; clients see copies that change with the commit."""
 
-    def __init__(
-        self, quarantine: Quarantine, limits: Limits, on_status: Callable[[Txn, Job], None] | None = None
-    ) -> None:
-        self._on_status = on_status
+    def __init__(self, quarantine: Quarantine, limits: Limits) -> None:
+        self._on_status: Callable[[Txn, Job], None] | None = None
         self._limits = limits
         found = sorted((job for _, job in quarantine.readable("imports", Job)), key=lambda job: job.created_us)
         self._jobs = {job.id: job for job in found}
@@ -88,6 +86,9 @@ class ImportJobs:
         self.changed = asyncio.Event()
         for job in found:
             self._show(replace(job))
+
+    def on_status(self, listener: Callable[[Txn, Job], None]) -> None:
+        self._on_status = listener
 
     def get(self, job_id: str) -> Job | None:
         return self._jobs.get(job_id)

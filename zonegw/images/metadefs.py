@@ -12,11 +12,8 @@ from typing import Any, Protocol
 
 from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
-from zonegw.access.policy import Policy
-from zonegw.config.limits import Limits
 from zonegw.database import metadefs
-from zonegw.database.catalogue import Catalogue
-from zonegw.database.store import Store
+from zonegw.database.subsystem import Database
 from zonegw.errors import (
     BadRequest,
     Conflict,
@@ -58,17 +55,20 @@ class Metadefs:
     """`reached` waits until the feed has brought a position."""
 
     def __init__(
-        self, store: Store, catalogue: Catalogue, registry: Registry, reached: Callable[[Position], Awaitable[None]],
-        turns: Turns, policy: Policy, limits: Limits, events: Events | None = None,
-    ) -> None:  # fmt: skip
-        self._events = events
-        self._store = store
-        self._catalogue = catalogue
-        self._registry = registry
-        self._reached = reached
-        self._turns = turns
-        self._limits = limits
-        self.policy = policy
+        self,
+        db: Database,
+        registry: Registry,
+        reached: Callable[[Position], Awaitable[None]],
+        turns: Turns,
+        events: Events | None,
+    ) -> None:
+        self._store, self._catalogue, self._limits, self.policy = (
+            db.store,
+            db.catalogue,
+            db.config.limits,
+            db.config.policy,
+        )
+        self._registry, self._reached, self._turns, self._events = registry, reached, turns, events
 
     # Reads.
 

@@ -17,7 +17,6 @@ from zonegw.access.identity import Identity
 from zonegw.blobs.ingest import Ingest
 from zonegw.blobs.steps import Handlers, Step
 from zonegw.config.imports import COPY_IMAGE, GLANCE_DIRECT, LOCATION, WEB_DOWNLOAD, ImportRules
-from zonegw.config.limits import Limits
 from zonegw.data.image_data import ImageData
 from zonegw.data.store_names import StoreNames, store_name
 from zonegw.database.quarantine import skipped
@@ -27,7 +26,6 @@ from zonegw.errors import (
     StorageFull,
     Unavailable,
 )
-from zonegw.images.activity import Activity
 from zonegw.images.images import Images, Request
 from zonegw.images.import_jobs import Job
 from zonegw.images.sizes import check_locations
@@ -73,16 +71,16 @@ class Imports:
     """Requests for imports."""
 
     def __init__(
-        self, images: Images, activity: Activity, image_data: ImageData, ingest: Ingest, stores: StoreNames,
-        web: WebDownload, rules: ImportRules, limits: Limits,
-    ) -> None:  # fmt: skip
-        self._images = images
-        self._staged, self._jobs = activity.staged, activity.jobs
-        self._image_data = image_data
-        self._ingest = ingest
-        self._stores = stores
-        self._limits = limits
-        self._web = web
+        self,
+        images: Images,
+        image_data: ImageData,
+        ingest: Ingest,
+        stores: StoreNames,
+        web: WebDownload,
+        rules: ImportRules,
+    ) -> None:
+        self._images, self._image_data, self._ingest, self._stores, self._web = images, image_data, ingest, stores, web
+        self._staged, self._jobs, self._limits = images.activity.staged, images.activity.jobs, images.limits
         self.methods = rules.methods
 
     def handlers(self) -> Handlers:

@@ -20,11 +20,10 @@ from zonegw.config.imports import COPY_IMAGE, GLANCE_DIRECT, LOCATION, WEB_DOWNL
 from zonegw.config.quotas import STAGE
 from zonegw.data import completeness
 from zonegw.data.store_names import StoreNames, store_name
-from zonegw.database.store import Store, Txn
+from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, Conflict, GatewayError, LeaseLost, NotFound, Unavailable
 from zonegw.images.images import Changes, Images, Request
-from zonegw.images.import_jobs import ImportJobs, Job
-from zonegw.images.quotas import Quotas
+from zonegw.images.import_jobs import Job
 from zonegw.records import Image, StoredLocation, UploadRow
 
 ACTIONS = {COPY_IMAGE: "copy_image", LOCATION: "add_image_location"}
@@ -134,12 +133,9 @@ def action_of(method: str) -> str:
 class JobSteps:
     """Takes the steps. Each method returns the fields of the job that change."""
 
-    def __init__(
-        self, store: Store, images: Images, quotas: Quotas, ledger: Ledger, jobs: ImportJobs, stores: StoreNames,
-        rules: ImportRules,
-    ) -> None:  # fmt: skip
-        self._rules = rules
-        self._store, self._images, self._quotas, self._jobs, self._stores = store, images, quotas, jobs, stores
+    def __init__(self, images: Images, ledger: Ledger, stores: StoreNames, rules: ImportRules) -> None:
+        self._store, self._images, self._quotas, self._jobs = images.store, images, images.quotas, images.activity.jobs
+        self._stores, self._rules = stores, rules
         self._arrivals, self._staged, self._garbage = ledger.arrivals, ledger.staged, ledger.garbage
 
     def handlers(self) -> Handlers:

@@ -3,15 +3,10 @@
 What the changefeed brings makes no event: the zone that acted has sent it.
 """
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from typing import Any
-
 from zonegw.blobs.steps import Handlers
 from zonegw.config.imports import COPY_IMAGE
-from zonegw.database.catalogue import Catalogue
-from zonegw.database.store import Store, Txn
-from zonegw.database.write_queue import WriteQueue
+from zonegw.database.store import Txn
+from zonegw.database.subsystem import Database
 from zonegw.errors import GatewayError
 from zonegw.images.activity import Activity
 from zonegw.images.import_jobs import HOUR_US, Job
@@ -19,20 +14,19 @@ from zonegw.notifications import payloads
 from zonegw.notifications.outbox import Outbox
 from zonegw.notifications.publisher import Publisher
 from zonegw.notifications.reports import Report, Reports
-from zonegw.records import Image, Metadef, Patch
+from zonegw.records import Image, Metadef
 
 
 class Notifier:
     """See `zonegw.images.events`."""
 
-    def __init__(
-        self, store: Store, queue: WriteQueue, reports: Reports, activity: Callable[[], Activity],
-        now_us: Callable[[], int],
-    ) -> None:  # fmt: skip
-        self._store, self.reports, self._activity, self._now_us = store, reports, activity, now_us
-        self.outbox = Outbox(queue, store.limits.store_soft_limit_bytes // 8, now_us)
-        self.publisher = Publisher(store, self.outbox, reports.rules)
-        self._catalogue = Catalogue()
+    def __init__(self, db: Database, reports: Reports, activity: Activity) -> None:
+        self._store, self._catalogue, self._now_us = db.store, db.catalogue, db.now_us
+        self.reports, self._activity = reports, activity
+        self.outbox = Outbox(db.queue, db.config.limits.store_soft_limit_bytes // 8, db.now_us)
+        self.publisher = Publisher(db.store, self.outbox, reports.rules)
+        db.catalogue.on_correction(self._corrected)
+        activity.jobs.on_status(self.import_changed)
 
     def handlers(self) -> Handlers:
         return {Report: self._record}
@@ -53,7 +47,7 @@ class Notifier:
                 self.outbox.add(txn, self.reports.event(event_type, payload, awaits=awaits))
 
     def image_changed(self, txn: Txn, before: Image | None, after: Image | None, awaits: int = 0) -> None:
-        job = None if after is None else self._activity().jobs.latest(after["uuid"])
+        job = None if after is None else self._activity.jobs.latest(after["uuid"])
         self._add(txn, *payloads.of_image(before, after, job, self._now_us()), awaits=awaits)
 
     def data_arrive(self, txn: Txn, uuid: str, store: str | None) -> None:
@@ -61,7 +55,7 @@ class Notifier:
             self._begun(txn, image | {"status": "saving" if store else "uploading"}, [store] if store else [])
 
     def _begun(self, txn: Txn, image: Image, stores: list[str], job: Job | None = None) -> None:
-        payload = payloads.image_payload(image) | {"size": self._activity().staged.size(image["uuid"]) or image["size"]}
+        payload = payloads.image_payload(image) | {"size": self._activity.staged.size(image["uuid"]) or image["size"]}
         self._add(txn, ("image.update", payload))
         self._add(txn, *(("image.prepare", payload | payloads.import_state(job) | {"backend": to}) for to in stores))
 
@@ -85,33 +79,9 @@ class Notifier:
         for event in payloads.of_namespace(before, after, action, self._now_us()):
             self.reports.add(*event)
 
-
-class CorrectingCatalogue(Catalogue):
-    """Tells listeners when a write that they know of is parked, discarded or retried, and the image changes by that."""
-
-    def __init__(self, notifier: Notifier, **options: Any) -> None:
-        super().__init__(**options)
-        self._notifier = notifier
-
-    @contextmanager
-    def _correcting(self, txn: Txn, uuid: str, refused: list[int]) -> Iterator[None]:
-        before = self.get(txn, uuid)
-        yield
-        after = self.get(txn, uuid)
+    def _corrected(self, txn: Txn, uuid: str, before: Image | None, refused: list[int]) -> None:
+        """A write that listeners know of is parked, discarded or retried, and the image may have changed by that."""
+        after = self._catalogue.get(txn, uuid)
         is_still_shown = after is not None and after.get("parked")
-        if is_still_shown or len(refused) != 1 or not self._notifier.outbox.retract(txn, refused[0]):
-            self._notifier.image_changed(txn, before, after)
-
-    def park(self, txn: Txn, uuid: str, position: int) -> None:
-        with self._correcting(txn, uuid, [position]):
-            super().park(txn, uuid, position)
-
-    def remove_patches(self, txn: Txn, uuid: str, positions: list[int]) -> None:
-        with self._correcting(txn, uuid, positions):
-            super().remove_patches(txn, uuid, positions)
-
-    def requeue_patches(
-        self, txn: Txn, uuid: str, parked: list[int], patches: list[Patch], own_versions: list[int]
-    ) -> None:
-        with self._correcting(txn, uuid, []):
-            super().requeue_patches(txn, uuid, parked, patches, own_versions)
+        if is_still_shown or len(refused) != 1 or not self.outbox.retract(txn, refused[0]):
+            self.image_changed(txn, before, after)

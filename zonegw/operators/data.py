@@ -4,10 +4,9 @@ from typing import Any
 
 from aiohttp import web
 
-from zonegw.blobs.audit import Audit, Orphan
-from zonegw.blobs.ledger.trash import Trash
-from zonegw.blobs.scrub import Scrub
-from zonegw.blobs.unconfirmed_deletes import Held, UnconfirmedDeletes
+from zonegw.blobs.audit import Orphan
+from zonegw.blobs.subsystem import Blobs
+from zonegw.blobs.unconfirmed_deletes import Held
 from zonegw.data.undelete import Undelete
 from zonegw.errors import BadRequest, NotFound
 from zonegw.images.images import Images
@@ -18,15 +17,9 @@ from zonegw.records import TrashRow
 class DataHandlers:
     """Handlers of /data."""
 
-    def __init__(
-        self, images: Images, orphans: Audit, trash: Trash, undelete: Undelete, held: UnconfirmedDeletes, scrub: Scrub
-    ) -> None:
-        self._images = images
-        self._orphans = orphans
-        self._trash = trash
-        self._undelete = undelete
-        self._held = held
-        self._scrub = scrub
+    def __init__(self, images: Images, blobs: Blobs, undelete: Undelete) -> None:
+        self._images, self._undelete, self._trash = images, undelete, blobs.ledger.trash
+        self._orphans, self._held, self._scrub = blobs.orphans, blobs.unconfirmed, blobs.scrub
 
     def routes(self) -> list[web.RouteDef]:
         return [

@@ -15,16 +15,15 @@ from bisect import bisect_right
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from itertools import islice, repeat
-from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
 import msgspec
 
 from zonegw.database import listing, replicas, usage
-from zonegw.database.catalogue import Catalogue
 from zonegw.database.quarantine import skipped
-from zonegw.database.store import Store, Txn, pack, u64, unpack, uuid_text
+from zonegw.database.store import Txn, pack, u64, unpack, uuid_text
+from zonegw.database.subsystem import Database
 from zonegw.records import Image, Position
 from zonegw.sync import registry_images
 from zonegw.sync.bulk_reads import Batch, BulkReads, NoBulkReads
@@ -105,12 +104,15 @@ class _Outdated(Exception):
 class BulkCopy:
     """Keeps its spool below `directory`."""
 
-    def __init__(
-        self, store: Store, catalogue: Catalogue, reads: BulkReads, intake: Intake, data: DataLifecycle, zone: str,
-        directory: Path,
-    ) -> None:  # fmt: skip
-        self._store, self._catalogue, self._reads, self._intake, self._data = store, catalogue, reads, intake, data
-        self._zone, self._directory = zone, directory
+    def __init__(self, db: Database, reads: BulkReads, intake: Intake, data: DataLifecycle) -> None:
+        self._store, self._catalogue, self._reads, self._intake, self._data = (
+            db.store,
+            db.catalogue,
+            reads,
+            intake,
+            data,
+        )
+        self._zone, self._directory = db.config.zone, db.config.data_dir / "bulk-copy"
 
     def suits(self, images: int) -> bool:
         """Whether the catalogue is empty, and so many images are worth a copy."""

@@ -17,13 +17,11 @@ from typing import NoReturn, Protocol, cast
 from raftreg.service.backoff import Backoff
 from raftreg.service.logs import request_ended
 from zonegw import errors
-from zonegw.config.limits import Limits
 from zonegw.database import overlay
-from zonegw.database.catalogue import Catalogue
-from zonegw.database.id_pool import IdPool
-from zonegw.database.quarantine import Quarantine, concerns_record
-from zonegw.database.store import Store, Txn
-from zonegw.database.write_queue import PendingWrite, Session, WriteQueue
+from zonegw.database.quarantine import concerns_record
+from zonegw.database.store import Txn
+from zonegw.database.subsystem import Database
+from zonegw.database.write_queue import PendingWrite, Session
 from zonegw.errors import (
     AnswerUnreadable,
     Conflict,
@@ -41,7 +39,6 @@ from zonegw.records import (
     Ack,
     Applied,
     Image,
-    Location,
     OperationResult,
     Position,
     Refusal,
@@ -51,6 +48,7 @@ from zonegw.records import (
 from zonegw.sync import registry_images
 from zonegw.sync.batches import Batch, Batches
 from zonegw.sync.in_flight import InFlight
+from zonegw.sync.intake import DataLifecycle
 from zonegw.sync.own_changes import SHARED_ROWS_FACTOR, OwnChanges
 from zonegw.sync.pauses import Pauses
 from zonegw.sync.sessions import LOST, SessionLost, Sessions, refusing_fence
@@ -73,39 +71,26 @@ class Link(Protocol):
     async def session_operations(self, session: str, operations: list[SessionOperation]) -> list[OperationResult]: ...
 
 
-class DataLifecycle(Protocol):
-    """What happens to image data after the registry's answer to a write; called in the transaction of that answer."""
-
-    def own_delete_done(self, txn: Txn, image: Image) -> None: ...
-
-    def delete_acknowledged(self, txn: Txn, uuid: str) -> None: ...
-
-    def write_refused(self, txn: Txn, locations: list[Location]) -> None: ...
-
-
 class Drainer:
     """Sends this zone's writes to the registry. `caught_up` says whether everything is drained that was pending
     when the link last came up."""
 
     def __init__(
-        self, store: Store, queue: WriteQueue, ids: IdPool, catalogue: Catalogue, link: Link, sessions: Sessions,
-        data: DataLifecycle, quarantine: Quarantine, limits: Limits, metrics: GatewayMetrics,
-        own: OwnChanges, pauses: Pauses,
-    ) -> None:  # fmt: skip
-        self._store = store
-        self._queue = queue
-        self._ids = ids
-        self._catalogue = catalogue
-        self._link = link
-        self._limits = limits
-        self._metrics = metrics
-        self._acks = metrics.drained.labels("acked")
-        self._data = data
-        self._quarantine = quarantine
-        self._sessions = sessions
-        self._own, self._pauses = own, pauses
-        self._batches = Batches(store, queue, ids, catalogue, limits)
-        self._in_flight = InFlight(limits)
+        self,
+        db: Database,
+        link: Link,
+        sessions: Sessions,
+        data: DataLifecycle,
+        metrics: GatewayMetrics,
+        own: OwnChanges,
+        pauses: Pauses,
+    ) -> None:
+        self._store, self._queue, self._ids, self._catalogue = db.store, db.queue, db.ids, db.catalogue
+        self._quarantine, self._limits = db.quarantine, db.config.limits
+        self._link, self._sessions, self._data, self._own, self._pauses = link, sessions, data, own, pauses
+        self._metrics, self._acks = metrics, metrics.drained.labels("acked")
+        self._batches = Batches(db.store, db.queue, db.ids, db.catalogue, self._limits)
+        self._in_flight = InFlight(self._limits)
         self._wake = asyncio.Event()
         self._verdicts: dict[int, asyncio.Future[None]] = {}
         self._catch_up_to = 0

@@ -8,7 +8,7 @@ import asyncio
 import logging
 import time
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from functools import partial
 from itertools import count
@@ -16,45 +16,26 @@ from typing import Protocol
 
 from raftreg.service.age_clock import age_now
 from raftreg.service.backoff import Backoff
-from zonegw.config.limits import Limits
 from zonegw.config.tenants import Tenants
 from zonegw.database import metadefs
-from zonegw.database.catalogue import Catalogue
-from zonegw.database.store import Store, Txn, uuid_text
+from zonegw.database.store import Txn, uuid_text
+from zonegw.database.subsystem import Database
 from zonegw.errors import Degraded, FeedGone, RegistryAway, RegistryRefused, StorageFull
-from zonegw.records import BootstrapChunk, FeedMessage, Image, Metadef, Position
+from zonegw.records import FeedMessage, Image, Position
 from zonegw.sync import bulk_copy
 from zonegw.sync.bulk_copy import BulkCopy
 from zonegw.sync.catch_up import CatchUp
 from zonegw.sync.history import History
-from zonegw.sync.intake import Intake
+from zonegw.sync.intake import DataLifecycle, Intake
 from zonegw.sync.last_contact import LastContact, machine_clocks
 from zonegw.sync.learning import Learning
 from zonegw.sync.own_changes import OwnChanges
 from zonegw.sync.pauses import Pauses
 from zonegw.sync.tenant_set import TenantSet
+from zonegw.sync.uplink import Uplink
 from zonegw.sync.zones import Zones
 
 logger = logging.getLogger(__name__)
-
-
-class Source(Protocol):
-    """The registry's changefeed, and what a consumer reads before it follows it."""
-
-    @property
-    def slack_s(self) -> int: ...
-
-    def on_position(self, listener: Callable[[Position, float], None]) -> None: ...
-
-    def bootstrap(self) -> AsyncIterator[BootstrapChunk]: ...
-
-    async def image(self, uuid: str) -> Image | None: ...
-
-    async def metadefs(self) -> list[Metadef]: ...
-
-    def changes(
-        self, position: Position, widened_from: Tenants | None, *, brief: bool
-    ) -> AsyncGenerator[FeedMessage, None]: ...
 
 
 class Session(Protocol):
@@ -67,66 +48,44 @@ class Session(Protocol):
     def wake(self) -> None: ...
 
 
-class DataLifecycle(Protocol):
-    """What happens to image data when images leave the catalogue without a tombstone; `image_missing` is called in that
-    transaction."""
-
-    def image_missing(self, txn: Txn, image: Image) -> None: ...
-
-    def resynced(self) -> None: ...
-
-
 class FeedConsumer:
     """Bootstraps the catalogue, follows the changefeed, and resyncs if it can't continue."""
 
     def __init__(
-        self, store: Store, catalogue: Catalogue, source: Source, session: Session, data: DataLifecycle, zones: Zones,
-        tenants: TenantSet, intake: Intake, history: History, limits: Limits, *, own: OwnChanges, pauses: Pauses,
-        clock: Callable[[], float] = time.monotonic, copy: BulkCopy | None = None, catch_up: CatchUp | None = None,
-        learning: Learning | None = None,
+        self, db: Database, source: Uplink, session: Session, data: DataLifecycle, zones: Zones, tenants: TenantSet,
+        intake: Intake, history: History, own: OwnChanges, pauses: Pauses, learning: Learning,
     ) -> None:  # fmt: skip
-        self._store = store
-        self._catalogue = catalogue
-        self._source = source
-        self._limits = limits
-        self._tenants = tenants
-        self._intake = intake
-        self._own, self._pauses = own, pauses
-        self._history = history
-        self._session = session
-        self._data = data
-        self._zones = zones
-        self._copy, self._catch_up = copy, catch_up
-        self._clock = clock
-        self._began_at = clock()
-        self._complete_to: float | None = None
+        self._store, self._catalogue, self._limits, self._state = (
+            db.store,
+            db.catalogue,
+            db.config.limits,
+            db.feed_state,
+        )
+        self._source, self._session, self._data, self._zones, self._tenants = source, session, data, zones, tenants
+        self._intake, self._history, self._own, self._pauses, self._learning = intake, history, own, pauses, learning
+        self._copy = BulkCopy(db, source.bulk, intake, data)
+        self._catch_up = CatchUp(db.store, db.catalogue, source, intake, data.image_missing)
+        self._clock = clock = age_now if db.clock is time.monotonic else db.clock
+        self._state.began_at = clock()
         lasting = machine_clocks if clock is age_now else lambda: {"simulated": clock()}
-        self._last_contact = LastContact(store, clock, lasting)
+        self._last_contact = LastContact(db.store, clock, lasting)
         self._confirmations: deque[tuple[Position, float]] = deque()
         self._resync = self._has_gap = self._has_lost = False
-        self.current = False
         self.last_error: str | None = None
         self.resyncs = 0
         self._moved = asyncio.Event()
-        self._backoff = Backoff(limits.retry_delay_min_s, limits.retry_delay_max_s)
-        self._learning = learning
+        self._backoff = Backoff(self._limits.retry_delay_min_s, self._limits.retry_delay_max_s)
         self._idle: asyncio.Timeout | None = None  # of the wait for a message, once the feed has caught up
         source.on_position(self._confirm)
-        if learning is not None:
-            learning.on_work(self._interrupt)
+        learning.on_work(self._interrupt)
 
     def staleness_s(self) -> float | None:
         """Upper bound of the catalogue's age in seconds; None if the catalogue was never known to be complete."""
-        return self._last_contact.age_s() if self._complete_to is None else self.measured_staleness_s()
+        return self._last_contact.age_s() if self._state.complete_to is None else self.measured_staleness_s()
 
     def measured_staleness_s(self) -> float | None:
         """The same without the wall clock: None until the first heartbeat since the start is caught up with."""
-        return None if self._complete_to is None else self._clock() - self._complete_to
-
-    @property
-    def has_caught_up(self) -> bool:
-        """Whether the catalogue has had everything that the registry had when this process began."""
-        return self._complete_to is not None and self._complete_to >= self._began_at
+        return None if self._state.complete_to is None else self._clock() - self._state.complete_to
 
     def _confirm(self, position: Position, age_s: float) -> None:
         """The catalogue has everything that was written up to `age_s` ago once it has reached `position`. Only answers
@@ -143,7 +102,7 @@ class FeedConsumer:
         position = self._catalogue.position(self._store.committed()) or (0, 0)
         while self._confirmations and self._confirmations[0][0] <= position:
             _, complete_to = self._confirmations.popleft()
-            self._complete_to = max(complete_to, self._complete_to or complete_to)
+            self._state.complete_to = max(complete_to, self._state.complete_to or complete_to)
             self._wake_waiters()
 
     async def reached(self, position: Position) -> None:
@@ -157,7 +116,7 @@ class FeedConsumer:
         asked = self._clock()
         try:
             async with asyncio.timeout(self._silence_max_s()):
-                while self._complete_to is None or self._complete_to < asked:
+                while self._state.complete_to is None or self._state.complete_to < asked:
                     await self._moved.wait()
         except TimeoutError:
             raise Degraded("this needs an answer of the registry, which is away: try again when it is back") from None
@@ -203,27 +162,26 @@ class FeedConsumer:
                 self.resyncs += 1
             except (RegistryAway, RegistryRefused, StorageFull, TimeoutError) as error:
                 self.last_error = str(error) or "the feed fell silent"
-                self._last_contact.save(self._complete_to, every_s=0)
+                self._last_contact.save(self._state.complete_to, every_s=0)
             finally:
-                self.current = False
+                self._state.is_current = False
             await asyncio.sleep(self._backoff.next_s())
 
     async def remove_copied_files(self) -> None:
         """At any gateway of a group: remove the files of a bulk copy once the catalogue is complete; never returns."""
         await self.reached((0, 1))
-        if self._copy is not None:
-            await self._copy.remove_files()
+        await self._copy.remove_files()
         await asyncio.Event().wait()
 
     async def _make_complete(self) -> None:
         """Bring the catalogue to a position from which the changefeed continues."""
-        if self._copy is not None and (start := await self._copy.complete(self._is_copy_wanted)):
+        if start := await self._copy.complete(self._is_copy_wanted):
             await self._enter(start, {})
         while self._has_lost:
             await self._fetch_lost()
         if self._has_gap:
             is_enough = not self._resync and self._tenants.wants_all and self._tenants.holds_all(self._store.read())
-            if is_enough and self._catch_up is not None and (start := await self._catch_up.run()):
+            if is_enough and (start := await self._catch_up.run()):
                 await self._enter(start, {})
             else:
                 self._resync = True
@@ -256,12 +214,9 @@ class FeedConsumer:
         return self._tenants.wants_all and (self._session.entered_at() or start)[0] == start[0]
 
     async def _learn(self, position: Position | None) -> None:
-        if self._learning is not None and position is not None:
+        if position is not None:
             self._history.check()
             await self._learning.read_some(position)
-
-    def _must_learn(self) -> bool:
-        return self._learning is not None and self._learning.has_work
 
     def _interrupt(self) -> None:
         if self._idle is not None and not self._idle.expired():
@@ -270,8 +225,7 @@ class FeedConsumer:
     async def _consume(self) -> bool:
         """Follow the feed; returns whether it was closed to learn projects."""
         await self._history.settle()
-        if self._learning is not None:
-            self._learning.decide()
+        self._learning.decide()
         await self._make_complete()
         if not metadefs.are_complete(self._store.read()):
             found = await self._source.metadefs()
@@ -293,7 +247,7 @@ class FeedConsumer:
         for number in count(1):
             if number % self._limits.turn_rows_max == 0:
                 await self._pauses.pause()  # many messages may have arrived at once
-            if has_caught_up and self._must_learn():
+            if has_caught_up and self._learning.has_work:
                 return True
             # During a back-fill the registry may scan many images before the next message; its requests have deadlines.
             try:
@@ -301,7 +255,7 @@ class FeedConsumer:
                     self._idle = waiting if has_caught_up else None
                     message = await anext(messages, None)
             except TimeoutError:
-                if has_caught_up and self._must_learn():
+                if has_caught_up and self._learning.has_work:
                     return True
                 raise
             finally:
@@ -311,7 +265,7 @@ class FeedConsumer:
             if filling:
                 filling = self._fill(message)
             else:
-                if message["type"] == "heartbeat" and not self.current:
+                if message["type"] == "heartbeat" and not self._state.is_current:
                     await self._store.durable()  # the catalogue is current once clients see the changes before it
                 self._take(message)
                 has_caught_up |= message.get("staleness_s") is not None
@@ -343,9 +297,9 @@ class FeedConsumer:
             raise FeedGone(f"epoch {message['position'][0]} instead of {position[0]}")
         if position is None or message["position"] > position:
             self._apply(message)
-        self._last_contact.save(self._complete_to)
+        self._last_contact.save(self._state.complete_to)
         if message["type"] == "heartbeat":
-            self.current, self.last_error = True, None
+            self._state.is_current, self.last_error = True, None
             self._backoff.reset()
 
     def _apply(self, message: FeedMessage) -> None:
@@ -381,8 +335,8 @@ class FeedConsumer:
             self._tenants.begin(txn)
             set_aside = self._intake.quarantine.begin_resync(txn)
         start: Position | None = None
-        self.current = False
-        source = self._learning if self._learning is not None and self._learning.is_on else self._source
+        self._state.is_current = False
+        source = self._learning if self._learning.is_on else self._source
         async for chunk in source.bootstrap():
             if start is None:
                 start = chunk["start"]
@@ -399,7 +353,7 @@ class FeedConsumer:
 
     async def _copied(self, start: Position, images: int) -> bool:
         """Make a bulk copy, if that suits so many images."""
-        if self._copy is None or not self._copy.suits(images):
+        if not self._copy.suits(images):
             return False
         self._check_start(start)
         self.last_error = None

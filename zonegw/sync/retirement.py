@@ -12,10 +12,10 @@ from functools import partial
 from typing import Protocol
 
 from raftreg.service.logs import STATE_CHANGE
-from zonegw.background import Run
 from zonegw.config.limits import Limits
 from zonegw.database import zone_end
 from zonegw.database.store import Store
+from zonegw.subsystem import Run
 
 logger = logging.getLogger(__name__)
 

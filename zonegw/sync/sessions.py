@@ -12,14 +12,11 @@ import logging
 import time
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, cast
-from uuid import UUID, uuid4
+from uuid import UUID
 
-from zonegw.config.gateway import Config
 from zonegw.database import zone_end
-from zonegw.database.catalogue import Catalogue
-from zonegw.database.id_pool import IdPool
-from zonegw.database.store import Store
-from zonegw.database.write_queue import Session, WriteQueue
+from zonegw.database.subsystem import Database
+from zonegw.database.write_queue import Session
 from zonegw.errors import RegistryFull, RegistryRefused
 from zonegw.records import BlockGrant, Handshake, HandshakeAnswer, Position, SessionLoss
 from zonegw.sync.history import History
@@ -50,25 +47,16 @@ class Link(Protocol):
 class Sessions:
     """The sessions of one gateway, one after the other."""
 
-    def __init__(
-        self, store: Store, queue: WriteQueue, ids: IdPool, catalogue: Catalogue, history: History, link: Link,
-        config: Config, *, clock: Callable[[], float] = time.monotonic, new_uuid: Callable[[], UUID] = uuid4,
-    ) -> None:  # fmt: skip
-        self._store = store
-        self._queue = queue
-        self._ids = ids
-        self._history = history
-        self._link = link
-        self._config = config
-        self._clock = clock
-        self._new_uuid = new_uuid
+    def __init__(self, db: Database, history: History, link: Link, new_uuid: Callable[[], UUID]) -> None:
+        self._store, self._queue, self._ids, self._config, self._clock = db.store, db.queue, db.ids, db.config, db.clock
+        self._history, self._link, self._new_uuid = history, link, new_uuid
         self._opened = False
         self._grant_at = 0.0
         # Operations that may be unanswered; 0 if the registry takes one batch at a time.
         self.window = 0
         self.grant_error: str | None = None
-        self.rewind = Rewind(store, queue, catalogue, config.limits)
-        self.parking = Parking(store, queue, catalogue, config.limits)
+        self.rewind = Rewind(db.store, db.queue, db.catalogue, db.config.limits)
+        self.parking = Parking(db.store, db.queue, db.catalogue, db.config.limits)
 
     def reopen(self) -> None:
         """Repeat the handshake before anything else is sent."""

@@ -9,10 +9,11 @@ from typing import ClassVar
 
 import msgspec
 
-from zonegw.blobs.ingest import Grant, Ingest
-from zonegw.blobs.ledger import Ledger, owners
+from zonegw.blobs.ingest import Grant
+from zonegw.blobs.ledger import owners
 from zonegw.blobs.ledger.arrivals import Ticket
 from zonegw.blobs.steps import FINISH_PATIENCE_S, Handlers, Step
+from zonegw.blobs.subsystem import Blobs
 from zonegw.database.store import Store, Txn
 from zonegw.errors import BadRequest
 from zonegw.records import Location, StoredLocation
@@ -41,8 +42,9 @@ class FinishGlanceCopy(Step[None]):
 class GlanceCopies:
     """Writes to the default store, without quotas and inspection: Glance has accepted these data."""
 
-    def __init__(self, store: Store, ingest: Ingest, ledger: Ledger) -> None:
-        self._store, self._ingest, self._ledger = store, ingest, ledger
+    def __init__(self, store: Store, blobs: Blobs) -> None:
+        self._store, self._ingest, self._ledger = store, blobs.ingest, blobs.ledger
+        blobs.steps.add(self)
 
     def handlers(self) -> Handlers:
         return {BeginGlanceCopy: self._begin, FinishGlanceCopy: self._finish}

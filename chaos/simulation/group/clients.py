@@ -9,7 +9,7 @@ from chaos.simulation.gateways import REQUEST, new_uuid
 from chaos.simulation.group.history import History, Kind, Known, Shown, Write
 from chaos.simulation.group.peers import GroupPeer
 from zonegw.errors import GatewayError, NoQuorum, NotFound, Unavailable
-from zonegw.gateway.role import Core
+from zonegw.gateway.role import Role
 from zonegw.images.images import Changes
 
 if TYPE_CHECKING:
@@ -22,10 +22,10 @@ HOT_IMAGES_MAX = 3
 MISDIRECTED_RATE = 0.05
 
 
-def shown_by(core: Core, uuid: str) -> Shown:
+def shown_by(role: Role, uuid: str) -> Shown:
     """The image as a read finds it. Before the first bootstrap a gateway answers Unavailable instead of NotFound."""
     try:
-        return core.images.show(REQUEST.who, uuid)
+        return role.images.show(REQUEST.who, uuid)
     except (NotFound, Unavailable):
         return None
 
@@ -60,7 +60,7 @@ class Clients:
     async def _write(self, gateway: GroupPeer, write: Write) -> None:
         assert gateway.roles is not None
         try:
-            shown = await gateway.roles.write(lambda core: _perform(core, write))
+            shown = await gateway.roles.write(lambda role: _perform(role, write))
         except GatewayError as error:
             if error.definite:
                 self._world.note(f"{gateway.name} refuses {write.name}: {error.code}")
@@ -83,11 +83,11 @@ class Clients:
         except NoQuorum:
             return
         for uuid, known in before.items():
-            self.history.read(gateway.name, uuid, known, shown_by(gateway.roles.current.core, uuid))
+            self.history.read(gateway.name, uuid, known, shown_by(gateway.roles.current, uuid))
 
 
-async def _perform(core: Core, write: Write) -> Any:
-    images, name = core.images, write.name
+async def _perform(role: Role, write: Write) -> Any:
+    images, name = role.images, write.name
     if write.kind == "create":
         return await images.create(REQUEST, write.uuid, {"name": name}, {name: "1"}, [])
     if write.kind == "update":

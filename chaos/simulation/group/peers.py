@@ -33,7 +33,7 @@ from raftreg.peer.host import Runtime
 from raftreg.raft import clock
 from raftreg.raft.node import RaftNode
 from raftreg.storage.view import View
-from zonegw.background import Background, Run
+from zonegw.background import Background
 from zonegw.blobs import ingest, leases
 from zonegw.blobs.steps import Result, Step
 from zonegw.config.gateway import Auth, Config
@@ -41,12 +41,13 @@ from zonegw.config.group import GroupRules, GroupTiming
 from zonegw.config.inspection import InspectionRules
 from zonegw.database import store
 from zonegw.errors import ConfigError, NotLeader, OutcomeUnknown
-from zonegw.gateway.process import Machine, open_store
-from zonegw.gateway.role import Core
+from zonegw.gateway.machine import Machine, open_store
+from zonegw.gateway.role import Role
 from zonegw.group import leader, offline, state
 from zonegw.group.directory import PeerDirectory, PeerRecord, replica_directory
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
+from zonegw.subsystem import Run
 from zonegw.sync import sessions, uplink
 from zonegw.sync.uplink import Uplink
 
@@ -263,16 +264,16 @@ class GroupPeer(Caller):
         self.lacks_data = True
 
 
-def _tasks_of(core: Core) -> dict[str, Run]:
-    return {name: partial(_within_role, core, run) for name, run in core.tasks().items() if name in TASKS}
+def _tasks_of(role: Role) -> dict[str, Run]:
+    return {name: partial(_within_role, role, run) for name, run in role.tasks().items() if name in TASKS}
 
 
-async def _within_role(core: Core, run: Run) -> None:
+async def _within_role(role: Role, run: Run) -> None:
     """The end of a role fails the commits that its tasks wait for, just before it cancels them. The simulated loop
     would report that, although the product takes the exception."""
     try:
         await run()
     except (OutcomeUnknown, NotLeader):
-        if core.store.is_writable:
+        if role.store.is_writable:
             raise
         await asyncio.Event().wait()

@@ -32,7 +32,7 @@ from raftreg.raft import engine
 from raftreg.state import commands, machine, queries
 from raftreg.state.tables import FEATURE_LEVEL
 from raftreg.storage.view import View
-from zonegw.gateway.role import Core
+from zonegw.gateway.role import Role
 from zonegw.group import state
 
 # The peers of a group; W is a witness. One more machine is spare.
@@ -393,24 +393,24 @@ class GroupSchedule:
 
     # -- the end --------------------------------------------------------------------------------------------------
 
-    def _leading_core(self) -> Core | None:
-        return next((peer.roles.current.core for peer in self.members() if peer.roles and peer.leads), None)
+    def _leading_role(self) -> Role | None:
+        return next((peer.roles.current for peer in self.members() if peer.roles and peer.leads), None)
 
     def _has_converged(self) -> bool:
         """All peers have applied the whole log, uploads have ended, the queue is sent, and the catalogue is current."""
-        core, members = self._leading_core(), self.members()
-        if core is None or self.operator.plan or not all(peer.alive and not peer.lacks_data for peer in members):
+        role, members = self._leading_role(), self.members()
+        if role is None or self.operator.plan or not all(peer.alive and not peer.lacks_data for peer in members):
             return False
         rafts = [peer.running.raft for peer in members]
         if len({index for raft in rafts for index in (raft.applied, raft.journal.last_index)}) != 1:
             return False
-        rows = core.store.committed()
+        rows = role.store.committed()
         if rows.count("uploads") or any(
-            peer.roles.current.core.ingest.transfers.arrivals for peer in members if peer.roles
+            peer.roles.current.blobs.ingest.transfers.arrivals for peer in members if peer.roles
         ):
             return False
-        is_sent = core.queue.depth(rows) == core.queue.depth(core.store.read()) == 0
-        return is_sent and core.catalogue.position(rows) == (1, queries.revision(self.registry.state()))
+        is_sent = role.db.queue.depth(rows) == role.db.queue.depth(role.store.read()) == 0
+        return is_sent and role.db.catalogue.position(rows) == (1, queries.revision(self.registry.state()))
 
     def _positions(self) -> str:
         lines = [
@@ -418,8 +418,8 @@ class GroupSchedule:
             for peer in self.peers
             if (raft := peer.raft) is not None
         ]
-        if (core := self._leading_core()) is not None:
-            lines.append(f"{core.queue.depth(core.store.read())} pending writes")
+        if (role := self._leading_role()) is not None:
+            lines.append(f"{role.db.queue.depth(role.store.read())} pending writes")
         return "; ".join(lines + [f"the operator will {action} {peer.name}" for action, peer in self.operator.plan])
 
     def _check_final_state(self) -> None:
@@ -435,23 +435,23 @@ class GroupSchedule:
         history.check_registry(view)
         for peer in self.members() if history.is_exact else ():
             if peer.roles is not None:
-                self._check_catalogue(peer.name, peer.roles.current.core, view)
+                self._check_catalogue(peer.name, peer.roles.current, view)
 
     def _check_session(self, view: View) -> None:
         sessions, _ = queries.list_sessions(view, None, 2)
         if [session["fenced"] for session in sessions] != [None]:
             raise Violation(f"the zone has lost a session: {[session['fenced'] for session in sessions]}")
-        core = self._leading_core()
-        assert core is not None
-        self.uploads.check(core.store.committed(), view)
+        role = self._leading_role()
+        assert role is not None
+        self.uploads.check(role.store.committed(), view)
         for table in ("parked", "quarantine"):
-            for key, value in core.store.read().scan(table):
-                raise Violation(f"the table {table} has a row: {core.store.read().decode(table, key, value)}")
+            for key, value in role.store.read().scan(table):
+                raise Violation(f"the table {table} has a row: {role.store.read().decode(table, key, value)}")
 
-    def _check_catalogue(self, name: str, core: Core, view: View) -> None:
+    def _check_catalogue(self, name: str, role: Role, view: View) -> None:
         for uuid in self.clients.history.uuids:
             registered = queries.get_image(view, {"uuid": uuid})
-            images = shown_by(core, uuid), None if registered is None or "deleted" in registered else registered
+            images = shown_by(role, uuid), None if registered is None or "deleted" in registered else registered
             here, there = ([image.get(key) for key in _COMPARED] if image else None for image in images)
             if here != there:
                 raise Violation(f"{name} shows image {uuid} as {here} at the end, and the registry has {there}")

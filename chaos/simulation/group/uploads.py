@@ -137,7 +137,7 @@ class Uploads:
     async def _create(self, peer: GroupPeer, uuid: str) -> None:
         assert peer.roles is not None
         with suppress(GatewayError):
-            await peer.roles.write(lambda core: core.images.create(REQUEST, uuid, _FORMATS, {}, []))
+            await peer.roles.write(lambda role: role.images.create(REQUEST, uuid, _FORMATS, {}, []))
             self._queued = uuid
 
     async def _upload(self, sent: _Sent, duration_s: float) -> None:
@@ -150,7 +150,7 @@ class Uploads:
 
         assert peer.roles is not None
         try:
-            await peer.roles.current.core.image_data.upload(sent.upload, body())
+            await peer.roles.current.data.image_data.upload(sent.upload, body())
         except GatewayError as error:
             self._world.note(f"{peer.name} fails {sent.data.decode()}: {error.message}")
             sent.is_taken = False if error.definite else None

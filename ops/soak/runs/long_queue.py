@@ -25,8 +25,8 @@ from ops.soak.watch import memory_of
 from zonegw.access.identity import Identity
 from zonegw.config.gateway import Auth, Config
 from zonegw.config.limits import Limits
-from zonegw.gateway.process import Machine, open_store
-from zonegw.gateway.role import Core
+from zonegw.gateway.machine import Machine, open_store
+from zonegw.gateway.role import Role
 from zonegw.identity.static_tokens import with_implied
 from zonegw.images.images import Images, Request
 from zonegw.records import Attributes
@@ -123,8 +123,8 @@ def _fill(base: Path, writes: int, limits: Limits) -> None:
         zone=ZONE, gateway=GATEWAY, data_dir=base, listen=("127.0.0.1", 0), endpoints=("http://127.0.0.1:1",),
         auth=Auth(("none",)), limits=limits,
     )  # fmt: skip
-    core = Core(config, Uplink(config), Machine(config, open_store(config)))
-    store, images = core.machine.store, core.images
+    role = Role(config, Uplink(config), Machine(config, open_store(config)))
+    store, images = role.machine.store, role.images
     request = Request(Identity(USER, PROJECT, with_implied(["member"])))
     began = time.monotonic()
     try:

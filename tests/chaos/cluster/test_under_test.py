@@ -40,7 +40,7 @@ def test_all_parked_images_are_known_however_many(tmp_path: Path) -> None:
 async def test_the_checker_finds_the_digest_of_an_upload_in_its_write(tmp_path: Path) -> None:
     async with running(tmp_path) as zone:
         await zone.create_active(b"bytes", **FORMATS)
-        writes = zone.gateway.queue.pending(zone.gateway.store.read())
+        writes = zone.gateway.db.queue.pending(zone.gateway.store.read())
         parked = [parked_write({"write": write.row(), "reason": PARKED_BEHIND}) for write in writes]
     assert [digest for write in parked for digest in write["data"]] == [sha512(b"bytes").hexdigest()]
 

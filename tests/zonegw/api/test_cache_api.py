@@ -44,10 +44,10 @@ async def test_the_cache_and_its_queue_are_cleared_together_or_alone(fra: Zone, 
     for image in (here, pinned):
         assert await ask(fra, "PUT", f"/{image['id']}") == 202
         await cached(fra, image)
-    fra.gateway.cache.pin(pinned["id"], 1, "operator")
+    fra.gateway.blobs.cache.pin(pinned["id"], 1, "operator")
     await ams.close()
     assert await ask(fra, "PUT", f"/{away['id']}") == 202
-    await until(lambda: fra.gateway.prefetch.failed > 0, "the other zone to be missed")
+    await until(lambda: fra.gateway.copies.prefetch.failed > 0, "the other zone to be missed")
     assert await ask(fra, "DELETE", headers={"x-image-cache-clear-target": "all"}) == 400
     assert await ask(fra, "DELETE", headers={"x-image-cache-clear-target": "cache"}) == 204
     assert await shown(fra) == ([pinned["id"]], [away["id"]])
@@ -63,8 +63,10 @@ async def test_damaged_files_are_cleaned_and_a_smaller_cache_is_pruned(fra: Zone
         await fra.seen(image, status="active")
         await fra.data(image)
         await cached(fra, image)
-    cache = fra.gateway.cache
-    files = {image["id"]: cache._directory / str(fra.gateway.cached.get(image["id"]).key) for image in images}  # type: ignore[union-attr]
+    cache = fra.gateway.blobs.cache
+    files = {
+        image["id"]: cache._directory / str(fra.gateway.machine.blobs.cached.get(image["id"]).key) for image in images
+    }  # type: ignore[union-attr]
     files[images[0]["id"]].write_bytes(b"short")
     assert await ask(fra, "POST", "/clean") == 200
     assert sorted((await shown(fra))[0]) == sorted(image["id"] for image in images[1:])

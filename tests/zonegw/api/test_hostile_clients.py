@@ -53,7 +53,7 @@ async def test_other_zones_are_served_beside_silent_connections(cluster: Registr
             opened.callback(writer.close)
         async with running(tmp_path / "ams", registry=cluster, zone="ams") as ams:
             await ams.seen(image, status="active")
-            await ams.gateway.zones.refresh()
+            await ams.gateway.sync.zones.refresh()
             assert await ams.data(image) == b"bytes"
 
 
@@ -132,7 +132,7 @@ async def test_one_project_can_not_take_all_places_for_uploads(tmp_path: Path) -
         first, second = [await HeldUpload.begun(zone, b"data") for _ in range(2)]
         waiting = asyncio.ensure_future(second.finish())
         await zone.create_active(b"x", user="bob")
-        assert (waiting.done(), zone.gateway.machine.transfers.places.waiting) == (False, 1)
+        assert (waiting.done(), zone.gateway.machine.blobs.transfers.places.waiting) == (False, 1)
         assert (await first.finish(), await waiting) == (204, 204)
 
 

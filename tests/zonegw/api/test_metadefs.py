@@ -230,7 +230,7 @@ async def test_zones_have_the_same_definitions_and_keep_them_without_the_registr
         assert (await ams.get(PINNED))["tags"] == (await zone.get(PINNED))["tags"]
         added = [sent(at, "POST", f"{PINNED}/tags/{n}", status=201) for n, at in enumerate((zone, ams) * 2)]
         await asyncio.gather(*added)  # none undoes another
-        rows = [at.gateway.metadefs for at in (zone, ams)]
+        rows = [at.gateway.metadata.metadefs for at in (zone, ams)]
 
         def tags() -> list[set[str]]:
             return [{tag["name"] for tag in one.show(ROOT, PINNING["namespace"])["definition"]["tags"]} for one in rows]
@@ -248,9 +248,9 @@ async def test_zones_have_the_same_definitions_and_keep_them_without_the_registr
 
 async def test_a_record_that_can_not_be_read_leaves_the_last_good_one(zone: Zone) -> None:
     await sent(zone, "POST", NAMESPACES, PINNING, status=201)
-    feed, catalogue, store = zone.gateway.feed, zone.gateway.catalogue, zone.gateway.store
+    feed, catalogue, store = zone.gateway.sync.feed, zone.gateway.db.catalogue, zone.gateway.store
     epoch, revision = catalogue.position(store.read()) or (0, 0)
-    good = zone.gateway.metadefs.show(ROOT, PINNING["namespace"])
+    good = zone.gateway.metadata.metadefs.show(ROOT, PINNING["namespace"])
     for bad in ({}, {"metadef": 7}, {"metadef": {**good, "definition": {"tags": 1}}}, {"namespace": None}):
         revision += 1
         message: Any = {"type": "change", "kind": "metadef", "namespace": good["namespace"], **bad}

@@ -92,7 +92,7 @@ async def test_the_line_has_the_cause_of_a_store_error_which_the_client_does_not
     store = tmp_path / "data" / "data"
     store.rename(tmp_path / "away")
     store.touch()
-    zone.gateway.own_stores._wait_max_s = 0.1
+    zone.gateway.blobs.own_stores._wait_max_s = 0.1
     async with zone.ask("PUT", (await zone.create(**FORMATS))["file"], data=b"data", headers=OCTETS) as answer:
         assert (answer.status, str(store) in await answer.text()) == (503, False)
     assert str(store) in (await log.one(request_id=answer.headers["X-Openstack-Request-Id"]))["reason"]
@@ -102,7 +102,7 @@ async def test_a_full_data_store_is_in_the_log_and_in_the_status(tmp_path: Path,
     async with running(tmp_path, disk_reserve_bytes=1 << 20) as zone:
         image = await zone.create(**FORMATS)
         free = os.statvfs(tmp_path)
-        zone.gateway.own_stores.local._disk_reserve_bytes = 2 * free.f_blocks * free.f_frsize
+        zone.gateway.blobs.own_stores.local._disk_reserve_bytes = 2 * free.f_blocks * free.f_frsize
         refused = await id_of(zone, 507, "PUT", image["file"], data=b"data", headers=OCTETS)
         assert "nearly full" in (await log.one(request_id=refused, code="storage_full", **ALICE))["reason"]
         assert any("nearly full" in error for error in zone.gateway.status.document()["errors"].values())

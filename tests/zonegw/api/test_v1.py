@@ -130,7 +130,7 @@ async def test_a_refused_create_leaves_neither_image_nor_bytes(
     zone: Zone, headers: dict[str, str], status: int
 ) -> None:
     assert await zone.status("POST", "/v1/images", headers=OCTETS | RAW | headers, data=b"abc") == status
-    await until(lambda: zone.gateway.own_stores.local.used_bytes == 0, "the bytes to go")
+    await until(lambda: zone.gateway.blobs.own_stores.local.used_bytes == 0, "the bytes to go")
     assert queued_commands(zone) == []
     assert await names(zone, user="root") == []
     assert await create(zone, b"abc", store="fra")
@@ -145,7 +145,7 @@ async def test_a_client_that_goes_away_in_the_middle_leaves_no_image(zone: Zone)
     assert await names(zone) == []
     writer.close()
     await until(lambda: not zone.gateway.activity.incomplete(), "the upload to end")
-    await until(lambda: zone.gateway.own_stores.local.used_bytes == 0, "the bytes to go")
+    await until(lambda: zone.gateway.blobs.own_stores.local.used_bytes == 0, "the bytes to go")
     assert queued_commands(zone) == []
 
 

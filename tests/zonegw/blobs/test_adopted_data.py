@@ -15,8 +15,8 @@ from zonegw.stores.interface import mint_key
 
 async def adopted(zone, is_borrowed):
     image = await zone.create(**FORMATS)
-    (path := zone.gateway.own_stores.local.directory / image["id"]).write_bytes(b"data")
-    await zone.gateway.image_data.adopt(ALICE, image["id"], "default", path.name, is_borrowed=is_borrowed)
+    (path := zone.gateway.blobs.own_stores.local.directory / image["id"]).write_bytes(b"data")
+    await zone.gateway.data.image_data.adopt(ALICE, image["id"], "default", path.name, is_borrowed=is_borrowed)
     return image, path, zone.known(image)["locations"][0]["key"]
 
 
@@ -27,8 +27,8 @@ async def test_they_are_served_in_all_zones_and_get_a_digest_that_shows_later_da
     assert [await ams.data(image), await fra.data(image)] == [b"data"] * 2
     assert owners.measured(fra.gateway.store.read(), key) == hashlib.sha512(b"data").hexdigest()
     path.write_bytes(b"date")
-    await fra.gateway.scrub.begin()
-    await until(lambda: fra.gateway.lost_data.count == 1, "the damage to be found")
+    await fra.gateway.blobs.scrub.begin()
+    await until(lambda: fra.gateway.copies.lost_data.count == 1, "the damage to be found")
     assert (await fra.status("GET", f"{image['self']}/file"), path.read_bytes()) == (503, b"date")
 
 
@@ -37,10 +37,10 @@ async def test_a_damaged_object_that_is_ours_is_replaced_where_it_is(fra, ams):
     image, path, _ = await adopted(fra, is_borrowed=False)
     await ams.seen(image, status="active")
     assert await ams.data(image) == b"data"
-    await until(lambda: ams.gateway.cache.files(), "the data to be cached")
+    await until(lambda: ams.gateway.blobs.cache.files(), "the data to be cached")
     path.write_bytes(b"date")
-    await fra.gateway.scrub.begin()
-    await until(lambda: path.read_bytes() == b"data" and not fra.gateway.scrub.damaged(), "the repair")
+    await fra.gateway.blobs.scrub.begin()
+    await until(lambda: path.read_bytes() == b"data" and not fra.gateway.blobs.scrub.damaged(), "the repair")
     assert await fra.data(image) == b"data"
 
 
@@ -62,7 +62,7 @@ async def test_borrowed_data_are_never_deleted_even_after_the_database_was_lost(
 
 
 async def test_no_name_leads_to_data_of_another_image_and_a_refusal_deletes_nothing(fra, ams):
-    (image, path, _), other, data = await adopted(fra, False), await fra.create(**FORMATS), fra.gateway.image_data
+    (image, path, _), other, data = await adopted(fra, False), await fra.create(**FORMATS), fra.gateway.data.image_data
     for name, is_borrowed in ((path.name, False), (mint_key(), True), ("../store/data.mdb", True), ("none", True)):
         with pytest.raises(BadRequest):
             await data.adopt(ALICE, other["id"], "default", name, is_borrowed=is_borrowed)
@@ -70,7 +70,7 @@ async def test_no_name_leads_to_data_of_another_image_and_a_refusal_deletes_noth
     path.with_name("second").write_bytes(b"more")
     with pytest.raises(Conflict):
         await data.adopt(ALICE, image["id"], "default", "second", is_borrowed=True)
-    await ams.gateway.zones.refresh()
+    await ams.gateway.sync.zones.refresh()
     with pytest.raises(DataUnavailable, match="404"):
-        await anext(ams.gateway.interzone.read("fra", keys.adopted(path.name, is_borrowed=False), 0))
+        await anext(ams.gateway.machine.blobs.link.client.read("fra", keys.adopted(path.name, is_borrowed=False), 0))
     assert await fra.data(image) == b"data"

@@ -38,14 +38,14 @@ async def operator(zone: Zone, capsys: pytest.CaptureFixture[str], *words: str) 
 
 async def cached(zone: Zone, image: dict[str, Any]) -> None:
     def here() -> bool:
-        known = zone.gateway.cached.get(image["id"])
+        known = zone.gateway.machine.blobs.cached.get(image["id"])
         return known is not None and known.key is not None
 
     await until(here, f"the bytes of {image['name']} to be kept")
 
 
 def is_cached(zone: Zone, image: dict[str, Any]) -> bool:
-    known = zone.gateway.cached.get(image["id"])
+    known = zone.gateway.machine.blobs.cached.get(image["id"])
     return known is not None and known.key is not None
 
 
@@ -65,7 +65,7 @@ async def test_pinned_data_are_not_evicted_and_have_their_own_limit(
     assert [is_cached(fra, image) for image in made] == [True, False, True, True, False]
     assert await operator(fra, capsys, "cache", "pin", made[4]["id"]) is None
     with pytest.raises(Conflict, match="data_pinned_max_bytes"):
-        fra.gateway.cache.pin(made[4]["id"], 100, "operator")
+        fra.gateway.blobs.cache.pin(made[4]["id"], 100, "operator")
     assert await operator(fra, capsys, "cache", "evict", made[0]["id"]) is None
     await operator(fra, capsys, "cache", "evict", made[2]["id"])
     assert not is_cached(fra, made[2])
@@ -80,7 +80,7 @@ async def test_pinned_data_are_not_evicted_and_have_their_own_limit(
         await fra.data(image)
         await cached(fra, image)
     assert not is_cached(fra, made[0])
-    assert fra.gateway.cache.used_bytes <= 250
+    assert fra.gateway.blobs.cache.used_bytes <= 250
 
 
 @pytest.mark.slow
@@ -93,7 +93,7 @@ async def test_cached_data_give_way_to_an_upload_on_the_same_disk(
     for image in made:
         await fra.data(image)
         await cached(fra, image)
-    cache, reserve = fra.gateway.cache, fra.gateway.config.limits.disk_reserve_bytes
+    cache, reserve = fra.gateway.blobs.cache, fra.gateway.config.limits.disk_reserve_bytes
 
     def free(_directory: Path) -> int:
         return reserve + 200 - sum(cache.files().values())
@@ -114,7 +114,7 @@ async def test_nothing_is_evicted_for_data_that_would_not_fit_without_the_cache(
     await fra.seen(large, status="active")
     await fra.data(small)
     await cached(fra, small)
-    cache, reserve = fra.gateway.cache, fra.gateway.config.limits.disk_reserve_bytes
+    cache, reserve = fra.gateway.blobs.cache, fra.gateway.config.limits.disk_reserve_bytes
 
     def free(_directory: Path) -> int:
         return reserve + 200 - sum(cache.files().values())
@@ -139,7 +139,7 @@ async def test_a_fetch_that_failed_leaves_no_open_file(fra: Zone, ams: Zone) -> 
     os.truncate(files(ams)[0], len(BIG) // 2)
     with pytest.raises(aiohttp.ClientPayloadError):
         await fra.data(image)
-    await until(lambda: not fra.gateway.cache.fetching(), "the fetch to end")
+    await until(lambda: not fra.gateway.blobs.cache.fetching(), "the fetch to end")
     await until(lambda: not open_files(fra.gateway.config.data_dir / "cache"), "the file to be closed")
 
 
@@ -159,18 +159,18 @@ async def test_a_pin_survives_a_restart_and_ends_with_its_image(cluster: Registr
         async with running(tmp_path / "fra", registry=cluster) as fra:
             await fra.drained()
             await fra.seen(image, status="active")
-            fra.gateway.cache.pin(image["id"], 100, "operator")
+            fra.gateway.blobs.cache.pin(image["id"], 100, "operator")
         async with running(tmp_path / "fra", registry=cluster) as fra:
             await cached(fra, image)
             # An operator deleted the file.
-            for key in fra.gateway.cache.files():
-                fra.gateway.cache.evict(key)
-            fra.gateway.prefetch.scan()
+            for key in fra.gateway.blobs.cache.files():
+                fra.gateway.blobs.cache.evict(key)
+            fra.gateway.copies.prefetch.scan()
             await cached(fra, image)
-            assert fra.gateway.cached.is_pinned(image["id"])
+            assert fra.gateway.machine.blobs.cached.is_pinned(image["id"])
             assert await ams.status("DELETE", image["self"], user="root") == 204
-            await until(lambda: fra.gateway.cached.all() == [], "the pin to go with the image")
-            assert fra.gateway.cache.used_bytes == 0
+            await until(lambda: fra.gateway.machine.blobs.cached.all() == [], "the pin to go with the image")
+            assert fra.gateway.blobs.cache.used_bytes == 0
 
 
 @contextlib.asynccontextmanager
@@ -229,15 +229,15 @@ async def reader_of_two(tmp_path: Path, *, more: str = "", **limits: Any) -> Asy
     ):
         await fra.drained()
         for zone in (fra, ams):
-            await zone.gateway.zones.refresh()
+            await zone.gateway.sync.zones.refresh()
         sibling = f"https://{ams.gateway.config.interzone_listen[0]}:{ams.gateway.config.interzone_listen[1]}"  # type: ignore[index]
-        tell(reader, fra=fra.gateway.zones.endpoints("fra"), ams=[sibling])
+        tell(reader, fra=fra.gateway.sync.zones.endpoints("fra"), ams=[sibling])
         yield fra, ams, reader
 
 
 def tell(reader: Zone, **endpoints: list[str]) -> None:
     """Set the zones' endpoints as the reader sees them."""
-    reader.gateway.interzone._endpoints = lambda zone: endpoints.get(zone, [])
+    reader.gateway.machine.blobs.link.client.endpoints = lambda zone: endpoints.get(zone, [])
 
 
 @contextlib.asynccontextmanager
@@ -261,10 +261,10 @@ async def test_a_silent_zone_hardly_delays_a_download_if_another_one_has_a_copy(
         shown = await reader.seen(first, stores={"fra", "ams"})
         assert [at["zone"] for at in shown["locations"]] == ["fra", "ams"]
         await reader.seen(only, status="active")
-        sibling = reader.gateway.interzone._endpoints("ams")
+        sibling = reader.gateway.machine.blobs.link.client._endpoints("ams")
         tell(reader, fra=[nowhere], ams=sibling)
         assert await reader.data(first) == b"both have it"
-        assert ams.gateway.cache.misses == 0
+        assert ams.gateway.blobs.cache.misses == 0
         # The zone is remembered as silent, so that the next request does not wait for it.
         async with reader.ask("GET", f"{only['self']}/file") as answer:
             assert answer.status == 503
@@ -277,7 +277,7 @@ async def test_a_silent_gateway_hardly_delays_a_download_if_its_zone_has_another
         image = await fra.create_active(b"x", name="n")
         await fra.drained()
         await reader.seen(image, status="active")
-        tell(reader, fra=[nowhere, *reader.gateway.interzone._endpoints("fra")])
+        tell(reader, fra=[nowhere, *reader.gateway.machine.blobs.link.client._endpoints("fra")])
         assert await reader.data(image) == b"x"
 
 
@@ -293,12 +293,12 @@ async def test_a_download_continues_from_another_zone_when_its_source_dies(tmp_p
         await fra.close()
         assert received(reader) < len(BIG), "the source died in the middle"
         assert await download == BIG
-        assert reader.gateway.cache.misses == 1
-        assert ams.gateway.cache.misses == 0
+        assert reader.gateway.blobs.cache.misses == 1
+        assert ams.gateway.blobs.cache.misses == 0
 
 
 def received(zone: Zone) -> int:
-    return sum(fetch.received for fetch in zone.gateway.cache.fetching().values())
+    return sum(fetch.received for fetch in zone.gateway.blobs.cache.fetching().values())
 
 
 @pytest.mark.slow
@@ -310,7 +310,7 @@ async def test_a_download_breaks_when_its_only_source_dies_and_works_when_that_i
         await reader.seen(image, status="active")
         download = asyncio.create_task(reader.data(image))
         await until(lambda: received(reader) > 1 << 20, "the download to be under way")
-        endpoint = reader.gateway.interzone._endpoints("fra")
+        endpoint = reader.gateway.machine.blobs.link.client._endpoints("fra")
         tell(reader, fra=[f"https://127.0.0.1:{free_ports(1)[0]}"])
         await _cut(fra)
         with pytest.raises(aiohttp.ClientError):
@@ -346,4 +346,4 @@ async def test_imports_of_other_zones_data_leave_the_cache_alone(fra: Zone, ams:
     assert job is not None
     await until(lambda: job.done, "the import to end")
     assert len(files(fra)) == 2
-    assert fra.gateway.cache.used_bytes == 0
+    assert fra.gateway.blobs.cache.used_bytes == 0

@@ -21,7 +21,7 @@ def quick_looks(monkeypatch):
 
 
 def file_of(zone, image):
-    own = zone.gateway.own_stores
+    own = zone.gateway.blobs.own_stores
     (key,) = (at["key"] for at in zone.known(image)["locations"] if at["zone"] == own.zone)
     return own.local.path(key)
 
@@ -46,7 +46,7 @@ async def test_the_only_copy_is_withheld_shown_and_kept_until_its_image_is_delet
         (kept,) = tmp_path.glob("data/data/damaged/*")
         assert kept.read_bytes() == BAD
         assert await zone.status("DELETE", image["self"]) == 204
-        await until(lambda: not kept.exists() and zone.gateway.scrub.problem is None, "the file to go")
+        await until(lambda: not kept.exists() and zone.gateway.blobs.scrub.problem is None, "the file to go")
 
 
 @pytest.mark.parametrize("source", ["copy", "cache"])
@@ -59,25 +59,25 @@ async def test_the_scrub_replaces_a_file_from_another_zone(fra, ams, source):
         await fra.seen(image, stores={"fra", "ams"})
     else:
         assert await ams.data(image) == DATA
-        await until(lambda: ams.gateway.cache.files(), "the data to be cached")
+        await until(lambda: ams.gateway.blobs.cache.files(), "the data to be cached")
     await fra.drained()
     (path := file_of(fra, image)).write_bytes(BAD)
-    await fra.gateway.scrub.begin()
-    await until(lambda: is_good(path) and fra.gateway.scrub.problem is None, "the repair")
+    await fra.gateway.blobs.scrub.begin()
+    await until(lambda: is_good(path) and fra.gateway.blobs.scrub.problem is None, "the repair")
     assert await fra.data(image) == DATA
 
 
 async def test_a_damaged_cached_file_is_fetched_again(fra, ams):
-    image, cache = await fra.create_active(DATA), ams.gateway.cache
+    image, cache = await fra.create_active(DATA), ams.gateway.blobs.cache
     await ams.seen(image, status="active")
     key = file_of(fra, image).name
     for by_scrub in (False, True):
         assert await ams.data(image) == DATA
         await until(lambda: cache.peek(key), "the data to be cached")
-        ams.gateway.machine.findings.sound_at.clear()
+        ams.gateway.machine.blobs.findings.sound_at.clear()
         cache.peek(key)[0].write_bytes(BAD)
         if by_scrub:
-            await ams.gateway.scrub.begin()
+            await ams.gateway.blobs.scrub.begin()
             await until(lambda: not cache.peek(key), "the file to be dropped")
         assert await ams.data(image) == DATA
 
@@ -97,7 +97,7 @@ async def test_a_large_file_is_checked_beside_its_download(zone, monkeypatch):
     image = await zone.create_active(DATA)
     file_of(zone, image).write_bytes(BAD)
     await zone.status("GET", f"{image['self']}/file")
-    await until(zone.gateway.scrub.damaged, "the check")
+    await until(zone.gateway.blobs.scrub.damaged, "the check")
     assert await zone.status("GET", f"{image['self']}/file") == 503
 
 
@@ -108,10 +108,10 @@ async def test_a_file_that_the_disk_could_not_read_comes_back_when_it_can(zone, 
     image = await zone.create_active(DATA)
     with monkeypatch.context() as disk:
         disk.setattr(os, "pread", unreadable)
-        await zone.gateway.scrub.begin()
-        await until(zone.gateway.scrub.damaged, "the check")
-    await zone.gateway.scrub.begin()
-    await until(lambda: not zone.gateway.scrub.damaged(), "the next pass")
+        await zone.gateway.blobs.scrub.begin()
+        await until(zone.gateway.blobs.scrub.damaged, "the check")
+    await zone.gateway.blobs.scrub.begin()
+    await until(lambda: not zone.gateway.blobs.scrub.damaged(), "the next pass")
     assert await zone.data(image) == DATA
 
 
@@ -125,13 +125,13 @@ async def test_a_pass_keeps_its_rate_and_goes_on_after_a_restart(tmp_path, monke
         await pace(findings, size if paced.count(1000) < 3 else 1 << 60)
 
     async with running(tmp_path) as zone:
-        await until(lambda: zone.gateway.scrub.document()["data_scrub_age_s"] is not None, "the first pass")
+        await until(lambda: zone.gateway.blobs.scrub.document()["data_scrub_age_s"] is not None, "the first pass")
         for _ in range(5):
             await zone.create_active(DATA[:1000])
         with monkeypatch.context() as patch:
             patch.setattr(checks.Findings, "pace", stops_in_the_third)
-            await zone.gateway.scrub.begin()
+            await zone.gateway.blobs.scrub.begin()
             await until(lambda: paced.count(1000) == 3, "three files")
     async with running(tmp_path) as zone:
-        await until(lambda: zone.gateway.scrub._disks.position()["after"] is None, "the end of the pass")
-        assert zone.gateway.scrub.document()["data_checked_bytes"] == 3000
+        await until(lambda: zone.gateway.blobs.scrub._disks.position()["after"] is None, "the end of the pass")
+        assert zone.gateway.blobs.scrub.document()["data_checked_bytes"] == 3000

@@ -56,10 +56,12 @@ def spoil(directory, data):
     return pack
 
 
-async def swept(core, images):
+async def swept(role, images):
     wanted = {"dedup_images": images, "dedup_sweeps_due": 0}
-    await until(lambda: wanted.items() <= core.upkeep.document().items(), "a sweep", lambda: core.upkeep.problem)
-    return core.upkeep.document()["dedup_stored_bytes"]
+    await until(
+        lambda: wanted.items() <= role.blobs.upkeep.document().items(), "a sweep", lambda: role.blobs.upkeep.problem
+    )
+    return role.blobs.upkeep.document()["dedup_stored_bytes"]
 
 
 async def upgraded(zone):
@@ -134,7 +136,7 @@ async def test_a_damaged_pack_is_not_built_upon_and_withholds_only_the_images_th
         first, second = await back_up(zone, 0), await back_up(zone, 1)
         pack = spoil(tmp_path, day(0)[:50])
         again = await back_up(zone, 0)
-        await until(lambda: zone.gateway.scrub.damaged(), "the damage to be known")
+        await until(lambda: zone.gateway.blobs.scrub.damaged(), "the damage to be known")
         assert f"image {first['id']} is withheld in store default: pack {pack.name[:48]}" in caplog.text
         assert await zone.status("GET", f"{first['self']}/file") == 503
         assert (await zone.data(second), await zone.data(again)) == (day(1), day(0))
@@ -154,8 +156,8 @@ async def test_nothing_is_freed_while_a_manifest_is_missing(tmp_path):
         await swept(zone.gateway, 1)
         assert kept["id"] in (await zone.get("/zonegw/v1/status"))["errors"]["deduplication"]
         (tmp_path / "away").rename(manifest)
-        await zone.gateway.scrub.begin()
-        await until(lambda: zone.gateway.upkeep.problem is None, "the next sweep")
+        await zone.gateway.blobs.scrub.begin()
+        await until(lambda: zone.gateway.blobs.upkeep.problem is None, "the next sweep")
         assert (await zone.data(kept), size_of(tmp_path) < 1.02 * SIZE) == (day(0), True)
 
 
@@ -179,8 +181,8 @@ async def test_a_store_is_converted_in_both_directions_and_outlives_its_database
         assert await zone.status("PUT", f"{images[3]['self']}/stage", data=day(3), headers=OCTETS) == 204
         await imported(zone, images[3], method("glance-direct"))
         assert await swept(zone.gateway, 4) < 1.5 * SIZE
-        await zone.gateway.store.writer(zone.gateway.lost_data.check)
-        assert zone.gateway.lost_data.count == 0
+        await zone.gateway.store.writer(zone.gateway.copies.lost_data.check)
+        assert zone.gateway.copies.lost_data.count == 0
         await until(lambda: not objects(tmp_path, "?" * 32), "the staged file to go")
     async with running(tmp_path, registry=cluster, more=PLAIN) as zone:
         await zone.drained()
@@ -196,14 +198,16 @@ async def test_the_scrub_has_damaged_backups_repaired_from_another_zone(tmp_path
         running(tmp_path / "fra", registry=cluster, more=STORE) as fra,
         running(tmp_path / "ams", zone="ams", registry=cluster, more=STORE) as ams,
     ):
-        await until(lambda: fra.gateway.zones.endpoints("ams") and ams.gateway.zones.endpoints("fra"), "both zones")
+        await until(
+            lambda: fra.gateway.sync.zones.endpoints("ams") and ams.gateway.sync.zones.endpoints("fra"), "both zones"
+        )
         images = [await back_up(fra, number) for number in range(2)]
         for image in images:
             await ams.seen(image, status="active")
             await imported(ams, image, method("copy-image"))
             await fra.seen(image, stores={"fra", "ams"})
         old = [spoil(tmp_path / "fra", day(0)[-50:]), *objects(tmp_path / "fra", "*.manifest")]
-        await fra.gateway.scrub.begin()
+        await fra.gateway.blobs.scrub.begin()
         await until(lambda: not any(file.exists() for file in old), "the repair")
         await swept(fra.gateway, 2)
         await until(lambda: not objects(tmp_path / "fra", "?" * 32), "the whole files to go")
@@ -218,7 +222,7 @@ async def test_a_backup_outlives_the_parent_that_the_leader_deletes_during_its_u
     store = STORE.replace('"images"', '"../a/images"\nshared = true') if is_shared else STORE
     async with group(tmp_path, registry=cluster, more=store) as zone:
         await upgraded(zone)
-        core, go_on = zone.gateway("a").roles.current.core, asyncio.Event()
+        role, go_on = zone.gateway("a").roles.current, asyncio.Event()
         parent, other = await back_up(zone["c"], 0), await zone["a"].create_active(b"other", user="bob")
 
         async def slowly():
@@ -228,13 +232,13 @@ async def test_a_backup_outlives_the_parent_that_the_leader_deletes_during_its_u
 
         upload = asyncio.create_task(zone["b"].create_active(slowly(), instance_uuid="server"))
         await until(lambda: zone.gateway("b").stores.pack_stores["default"].writers, "the upload")
-        before = core.upkeep.document()["dedup_stored_bytes"]
+        before = role.blobs.upkeep.document()["dedup_stored_bytes"]
         for image in (parent, other):
             assert await zone["c"].status("DELETE", image["self"], user="root") == 204
-        await until(lambda: core.upkeep.document()["dedup_stored_bytes"] < before, "a sweep")
+        await until(lambda: role.blobs.upkeep.document()["dedup_stored_bytes"] < before, "a sweep")
         go_on.set()
         image = await upload
-        assert await swept(core, 1) < 1.1 * SIZE
+        assert await swept(role, 1) < 1.1 * SIZE
         await zone.away("b")
         assert [await zone[name].data(image) for name in "ac"] == [day(2)] * 2
 
@@ -258,10 +262,10 @@ async def test_a_group_replaces_damaged_and_lost_copies_of_packs(tmp_path):
         await zone.away("c")
         assert await zone["a"].data(image) == day(0)
         leader = zone.gateway("a")
-        assert not await leader.repair.is_needed(leader.roles.current.core.store, "c")
+        assert not await leader.repair.is_needed(leader.roles.current.store, "c")
         for file in tmp_path.glob(f"[ab]/images/??/{pack.name}"):
             file.unlink()
-        assert await leader.repair.is_needed(leader.roles.current.core.store, "c")
+        assert await leader.repair.is_needed(leader.roles.current.store, "c")
 
 
 @pytest.mark.slow
@@ -272,4 +276,4 @@ async def test_damage_does_not_wait_for_the_rest_after_a_long_sweep(tmp_path, mo
         await swept(zone.gateway, 1)
         spoil(tmp_path, day(0)[:50])
         await back_up(zone, 0)
-        await until(lambda: zone.gateway.scrub.damaged(), "the image to be withheld")
+        await until(lambda: zone.gateway.blobs.scrub.damaged(), "the image to be withheld")

@@ -23,7 +23,7 @@ class HeldFetch:
 
     def __init__(self, zone: Zone) -> None:
         self.received, self.released = asyncio.Event(), asyncio.Event()
-        self._receiver = zone.gateway.cache._receiver
+        self._receiver = zone.gateway.blobs.cache._receiver
         self._receive = self._receiver.receive
         self._receiver.receive = self._held  # type: ignore[method-assign, assignment]
 
@@ -50,7 +50,7 @@ def leftovers(zone: Zone) -> tuple[dict[str, int], list[Any], list[Path]]:
     """Everything that the cache holds: data, rows and files."""
     directory = zone.gateway.config.data_dir / "cache"
     files = [path for path in directory.rglob("*") if path.is_file()]
-    return zone.gateway.cache.files(), zone.gateway.cached.all(), files
+    return zone.gateway.blobs.cache.files(), zone.gateway.machine.blobs.cached.all(), files
 
 
 @pytest.mark.slow
@@ -98,7 +98,7 @@ async def test_an_image_deleted_during_its_prefetch_leaves_nothing(cluster: Regi
         await asyncio.wait_for(fetch.received.wait(), 20)
         await deleted(fra, ams, image)
         fetch.released.set()
-        await asyncio.wait_for(fra.gateway.prefetch._queue.join(), 20)
+        await asyncio.wait_for(fra.gateway.copies.prefetch._queue.join(), 20)
         assert leftovers(fra) == ({}, [], [])
 
 
@@ -113,13 +113,15 @@ async def test_an_image_that_an_operator_wanted_is_fetched_after_a_restart_unles
             await fra.seen(other, status="active")
         for one in (image, other):
             assert await fra.status("PUT", f"/v2/cache/{one['id']}", user="root") == 202
-        await until(lambda: fra.gateway.prefetch.failed > 0, "the fetch to fail")
+        await until(lambda: fra.gateway.copies.prefetch.failed > 0, "the fetch to fail")
         assert await fra.status("DELETE", other["self"], user="root") == 204
         await fra.gone(other)
-        await until(lambda: fra.gateway.cache_management.queued() == [image["id"]], "the deleted one to be forgotten")
+        await until(
+            lambda: fra.gateway.copies.cache_management.queued() == [image["id"]], "the deleted one to be forgotten"
+        )
     async with ams_of(tmp_path, cluster), running(tmp_path / "fra", registry=cluster) as fra:
         await cached(fra, image)
-        await until(lambda: fra.gateway.cache_management.queued() == [], "the queue to be empty")
+        await until(lambda: fra.gateway.copies.cache_management.queued() == [], "the queue to be empty")
 
 
 @pytest.mark.slow
@@ -131,13 +133,13 @@ async def test_a_crash_between_a_delete_and_its_effect_on_the_cache_is_made_up_f
         async with running(tmp_path / "fra", registry=cluster) as fra:
             for one in (image, other):
                 await fra.seen(one, status="active")
-                fra.gateway.cache.pin(one["id"], 1, "operator")
-            fra.gateway.prefetch.scan()
+                fra.gateway.blobs.cache.pin(one["id"], 1, "operator")
+            fra.gateway.copies.prefetch.scan()
             for one in (image, other):
                 await cached(fra, one)
-            fra.gateway.cache.forget = lambda *arguments: None  # type: ignore[method-assign]
+            fra.gateway.blobs.cache.forget = lambda *arguments: None  # type: ignore[method-assign]
             await deleted(fra, ams, image)
         async with running(tmp_path / "fra", registry=cluster) as fra:
-            await until(lambda: len(fra.gateway.cached.all()) == 1, "the deleted image's pin to go")
-            assert len(fra.gateway.cache.files()) == 1
+            await until(lambda: len(fra.gateway.machine.blobs.cached.all()) == 1, "the deleted image's pin to go")
+            assert len(fra.gateway.blobs.cache.files()) == 1
             assert await fra.data(other) == b"x"

@@ -39,7 +39,7 @@ class Link:
 
     def lead(self, gateway):
         url = f"https://127.0.0.1:{self.server.sockets[0].getsockname()[1]}"
-        gateway.machine.interzone._endpoints = lambda _zone: [url]
+        gateway.machine.blobs.link.client.endpoints = lambda _zone: [url]
 
     async def serve(self, reader, writer):
         if self.bytes >= self.down_at:
@@ -111,7 +111,7 @@ async def test_images_that_do_not_fit_alone_or_together_are_served_by_a_busy_zon
     datas = [DATA[:400_000], *(DATA[n : n + 200_000] for n in range(3))]
     images = [await remote(fra, ams, data) for data in datas]
     assert await asyncio.gather(*map(fra.data, images * 3)) == datas * 3
-    assert fra.gateway.cache.used_bytes <= 300_000
+    assert fra.gateway.blobs.cache.used_bytes <= 300_000
     chance = random.Random(1)
     for _ in range(5):
         first, last = sorted(chance.sample(range(400_000), 2))
@@ -133,7 +133,7 @@ async def test_a_zone_that_is_cut_off_evicts_nothing_for_data_that_it_can_not_ge
 
 @pytest.mark.slow
 async def test_zeros_are_holes_and_damaged_pinned_data_are_fetched_again(fra, ams):
-    data, cache = (b"x" + bytes(2 << 20)) * 2, fra.gateway.cache
+    data, cache = (b"x" + bytes(2 << 20)) * 2, fra.gateway.blobs.cache
     image = await remote(fra, ams, data)
     cache.pin(image["id"], len(data), "operator")
     assert await fra.data(image) == data
@@ -147,8 +147,8 @@ async def test_zeros_are_holes_and_damaged_pinned_data_are_fetched_again(fra, am
 
 
 async def test_what_is_known_of_a_location_is_checked(fra, ams):
-    image, cache = await remote(fra, ams, b"data"), fra.gateway.cache
-    (location,) = fra.gateway.catalogue.get(fra.gateway.store.read(), image["id"])["locations"]
+    image, cache = await remote(fra, ams, b"data"), fra.gateway.blobs.cache
+    (location,) = fra.gateway.db.catalogue.get(fra.gateway.store.read(), image["id"])["locations"]
     for unknown in (["sha512"], ["sha512", "md5"], ["sha512", "md5", "size"]):
         vague = location | dict.fromkeys(unknown)
         await cache.open(image["id"], [vague])
@@ -181,7 +181,7 @@ async def test_an_image_crosses_the_link_once_for_three_gateways(cluster, tmp_pa
         link.bytes, link.down_at = 0, 0.8 * len(DATA)
         downloads = asyncio.gather(*(fra[name].data(second) for name in "abc" if name != dying))
         await link.outage()
-        caches = [fra.gateway(name).machine.cache for name in "abc"]
+        caches = [fra.gateway(name).machine.blobs.cache for name in "abc"]
         await until(lambda: all(f.received > len(DATA) / 4 for c in caches for f in c.fetching().values()), "bytes")
         await fra.crash(dying)
         link.down_at = 1.7 * len(DATA)

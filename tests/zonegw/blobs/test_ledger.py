@@ -58,15 +58,15 @@ class Clients:
 
     async def leave_trash(self, zone):
         gateway = zone.gateway
-        for uuid in [row["image"]["uuid"] for row in gateway.trash.all(gateway.store.read())][:1]:
+        for uuid in [row["image"]["uuid"] for row in gateway.blobs.ledger.trash.all(gateway.store.read())][:1]:
             with suppress(GatewayError):
                 if self.chance.random() < 0.5:
-                    await gateway.undelete.purge(uuid)
+                    await gateway.data.undelete.purge(uuid)
                 else:
-                    self.data[(await gateway.undelete.undelete(uuid))["uuid"]] = self.data[uuid]
+                    self.data[(await gateway.data.undelete.undelete(uuid))["uuid"]] = self.data[uuid]
 
     async def release(self, zone):
-        await zone.gateway.held.release(lambda held: held.is_safe)
+        await zone.gateway.blobs.unconfirmed.release(lambda held: held.is_safe)
 
     async def step(self, zone):
         steps = (self.upload, self.delete) * 2 + (self.stage, self.begin_import, self.never_finish, self.leave_trash)
@@ -122,14 +122,14 @@ async def test_no_image_loses_its_data_and_no_data_are_forgotten(tmp_path, clust
         gateway = zone.gateway
         await until(lambda: not gateway.activity.jobs.unfinished(), "the imports")
         await zone.drained_but_parked()
-        await gateway.feed.confirmed()
+        await gateway.sync.feed.confirmed()
         await until(lambda: not gateway.store.committed().count("garbage"), "the collector")
         shown = {image["id"] for image in await zone.all_pages("?status=active")}
         assert (clients.registered if restores else clients.active) - clients.deleted <= shown
         for uuid in shown - clients.deleted:
             assert await zone.data({"self": f"/v2/images/{uuid}"}) == clients.data[uuid]
-        files, known = {name async for name, _, _ in gateway.own_stores.local.names()}, states(zone)
-        orphans = {orphan.key for orphan in (await gateway.orphans.find())[0]}
+        files, known = {name async for name, _, _ in gateway.blobs.own_stores.local.names()}, states(zone)
+        orphans = {orphan.key for orphan in (await gateway.blobs.orphans.find())[0]}
         assert max(known.values()) == 1
         assert files <= known.keys() | orphans if restores else (files, orphans) == (known.keys(), set())
         assert not orphans & {at["key"] for uuid in shown for at in zone.known({"id": uuid})["locations"]}

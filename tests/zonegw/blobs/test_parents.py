@@ -45,7 +45,7 @@ async def test_a_sweep_restores_the_series_of_a_server(tmp_path):
                 txn.delete("meta", key)
             manifests.count(txn, "default", chores=1)
         await zone.gateway.store.durable()
-        await until(lambda: zone.gateway.upkeep.document()["dedup_images"] == 4, "a sweep")
+        await until(lambda: zone.gateway.blobs.upkeep.document()["dedup_images"] == 4, "a sweep")
         await back_up(zone, 0)
         assert size_of(tmp_path) < 1.05 * SIZE
 
@@ -115,7 +115,7 @@ async def test_a_restored_servers_backup_outlives_a_parent_that_is_deleted_durin
     monkeypatch.setattr(writer, "_BATCH_MAX_BYTES", 128 << 10)
     async with group(tmp_path, registry=cluster, more=STORE) as zone:
         await upgraded(zone)
-        core, go_on = zone.gateway("a").roles.current.core, asyncio.Event()
+        role, go_on = zone.gateway("a").roles.current, asyncio.Event()
         parent = await back_up(zone["c"], 0)
         others = [await zone["c"].create_active(b"%d" % number) for number in range(3)]
         await zone["b"].data(others[-1])
@@ -126,13 +126,13 @@ async def test_a_restored_servers_backup_outlives_a_parent_that_is_deleted_durin
             yield day(0)[SIZE // 2 :]
 
         upload = asyncio.create_task(zone["b"].create_active(slowly(), instance_uuid="restored"))
-        await until(lambda: len(manifests.pinned(core.store.committed())) == 4, "the further parent")
+        await until(lambda: len(manifests.pinned(role.store.committed())) == 4, "the further parent")
         other = await zone["a"].create_active(bytes(range(256)), user="bob")
-        before = core.upkeep.document()["dedup_stored_bytes"]
+        before = role.blobs.upkeep.document()["dedup_stored_bytes"]
         for image in (parent, other):
             assert await zone["c"].status("DELETE", image["self"], user="root") == 204
-        await until(lambda: core.upkeep.document()["dedup_stored_bytes"] < before, "a sweep")
+        await until(lambda: role.blobs.upkeep.document()["dedup_stored_bytes"] < before, "a sweep")
         go_on.set()
         image = await upload
-        assert await swept(core, 4) < 1.1 * SIZE
+        assert await swept(role, 4) < 1.1 * SIZE
         assert [await zone[name].data(image) for name in "abc"] == [day(0)] * 3

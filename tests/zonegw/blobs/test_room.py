@@ -18,15 +18,15 @@ from zonegw.stores.sparse import BLOCK_BYTES, write_sparse
 
 async def test_objects_that_a_store_refuses_to_delete_hold_up_no_others_and_are_shown(tmp_path, monkeypatch):
     async with running(tmp_path, far_garbage_retry_s=0.05) as zone:
-        images, store = [await zone.create_active(b"x") for _ in range(8)], zone.gateway.own_stores.local
+        images, store = [await zone.create_active(b"x") for _ in range(8)], zone.gateway.blobs.own_stores.local
         refused, remove = sorted(zone.known(image)["locations"][0]["key"] for image in images)[:5], store._remove
         monkeypatch.setattr(store, "_remove", lambda key: os.rmdir(store.path(key)) if key in refused else remove(key))
         for image in images:
             assert await zone.status("DELETE", image["self"]) == 204
-        await until(lambda: len(files(zone)) == zone.gateway.collector.refused == 5, "the others to go")
+        await until(lambda: len(files(zone)) == zone.gateway.blobs.collector.refused == 5, "the others to go")
         assert "5 pieces of data can't be deleted" in (await zone.get("/zonegw/v1/status"))["errors"]["removal"]
         refused.clear()
-        await until(lambda: not files(zone) and zone.gateway.collector.problem is None, "all to go")
+        await until(lambda: not files(zone) and zone.gateway.blobs.collector.problem is None, "all to go")
 
 
 @pytest.mark.parametrize("by", ["command", "setting"])
@@ -40,7 +40,7 @@ async def test_a_cut_off_zone_releases_last_copies_only_if_the_operator_says_so(
         await zone.drained()
         alive, last, copied = [await zone.create_active(b"x" * 100) for _ in range(3)]
         await ams.seen(copied, status="active")
-        await ams.gateway.zones.refresh()
+        await ams.gateway.sync.zones.refresh()
         await imported(ams, copied, method("copy-image"))
         await zone.seen(copied, stores={"fra", "ams"})
         await zone.drained()
@@ -50,9 +50,11 @@ async def test_a_cut_off_zone_releases_last_copies_only_if_the_operator_says_so(
     async with running(tmp_path / "fra", more=more) as zone:
         for image in (last, copied, unsent):
             assert await zone.status("DELETE", image["self"]) == 204
-        zone.gateway.own_stores.local.max_bytes = 100
+        zone.gateway.blobs.own_stores.local.max_bytes = 100
         if by == "command":
-            await until(lambda: len(files(zone)) == 2 and zone.gateway.held.size == 100, "what is safe to go")
+            await until(
+                lambda: len(files(zone)) == 2 and zone.gateway.blobs.unconfirmed.size == 100, "what is safe to go"
+            )
             assert "data deleted release" in (await zone.get("/zonegw/v1/status"))["errors"]["held data"]
             for verb in ("list", "release"):
                 assert [row["image"] for row in (await command(zone, verb))["held"]] == [last["id"]]
@@ -75,7 +77,7 @@ async def command(zone, *words):
 async def test_the_zeros_of_an_upload_take_no_room(zone):
     data = b"head" + bytes(4 << 20) + b"middle" + bytes(4 << 20)
     image = await zone.create_active(data)
-    path = zone.gateway.own_stores.local.path(zone.known(image)["locations"][0]["key"])
+    path = zone.gateway.blobs.own_stores.local.path(zone.known(image)["locations"][0]["key"])
     assert (await zone.data(image) == data, path.stat().st_blocks * 512 <= 3 * BLOCK_BYTES) == (True, True)
 
 

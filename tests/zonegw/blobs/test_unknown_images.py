@@ -10,8 +10,8 @@ async def test_only_an_image_that_is_not_being_sent_again_gets_a_warning(tmp_pat
     async with running(tmp_path) as zone:
         gateway, created = zone.gateway, await zone.create_active(b"data")
         with gateway.store.transaction() as txn:
-            pending = gateway.catalogue.get(txn, created["id"])
+            pending = gateway.db.catalogue.get(txn, created["id"])
             for image in (pending, pending | {"uuid": LOST}):
-                gateway.deletions.image_missing(txn, image)
-                gateway.deletions._settle(txn, key_of(image["uuid"]), "unknown")
+                gateway.blobs.deletions.image_missing(txn, image)
+                gateway.blobs.deletions._settle(txn, key_of(image["uuid"]), "unknown")
     assert [f"does not know image {uuid}" in caplog.text for uuid in (created["id"], LOST)] == [False, True]

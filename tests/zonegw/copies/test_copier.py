@@ -21,7 +21,7 @@ class Gate:
 
     def __init__(self, zone, after):
         self.taken, self.after, self.is_reached, self.is_open = 0, after, asyncio.Event(), asyncio.Event()
-        zone.gateway.machine.copying.link.bandwidth.take = self.take
+        zone.gateway.machine.blobs.link.bandwidth.take = self.take
 
     async def take(self, size, *, urgent):
         self.taken += size
@@ -41,14 +41,14 @@ def journals(zone):
 async def known_to(zone, home, data, **attributes):
     image = await home.create_active(data, **attributes)
     await zone.seen(image, status="active")
-    await zone.gateway.zones.refresh()
+    await zone.gateway.sync.zones.refresh()
     return image
 
 
 async def test_simultaneous_callers_share_one_copy_and_holes_do_not_cross_the_link(fra, ams):
     data = bytes(MIB + 5) + NOISE[:400_000] + bytes(2 * MIB)
     image, gate = await known_to(ams, fra, data), Gate(ams, 100_000)
-    background = asyncio.create_task(ams.gateway.copier.bring(image["id"]))
+    background = asyncio.create_task(ams.gateway.copies.copier.bring(image["id"]))
     await gate.is_reached.wait()
     assert set(await asyncio.gather(*(start(ams, image, COPY | {"stores": ["ams"]}) for _ in range(20)))) == {202}
     background.cancel()
@@ -61,11 +61,11 @@ async def test_simultaneous_callers_share_one_copy_and_holes_do_not_cross_the_li
     assert 400_000 < gate.taken == received(ams) == fra.gateway.machine.traffic.sent["ams"] < 404_000
     assert totals(ams.gateway.store.committed()).link_bytes == gate.taken
     assert not journals(ams)
-    assert not ams.gateway.cache.has(ams.known(image)["locations"])
+    assert not ams.gateway.blobs.cache.has(ams.known(image)["locations"])
 
     downloaded, pushed = [await known_to(ams, fra, data) for _ in range(2)]
     assert await ams.data(downloaded) == data
-    await ams.gateway.copier.bring(downloaded["id"])  # from the cache
+    await ams.gateway.copies.copier.bring(downloaded["id"])  # from the cache
     await imported(fra, pushed, COPY | {"stores": ["ams"]})
     assert [file.read_bytes() for file in files(ams)] == [data] * 3
     assert received(ams) < 3 * 404_000
@@ -90,16 +90,16 @@ async def test_wrong_bytes_and_a_delete_leave_nothing_behind(fra, ams, monkeypat
     async def admits(*_):
         return True
 
-    monkeypatch.setattr(fra.gateway.checks, "admits", admits)  # as for a large file, until its check has ended
+    monkeypatch.setattr(fra.gateway.blobs.checks, "admits", admits)  # as for a large file, until its check has ended
     image = await known_to(ams, fra, NOISE[:MIB])
     files(fra)[0].write_bytes(NOISE[1 : MIB + 1])
     with pytest.raises(DataUnavailable, match="sha512"):
-        await ams.gateway.copier.bring(image["id"])
+        await ams.gateway.copies.copier.bring(image["id"])
     assert len(ams.known(image)["locations"]) == 1
     assert not journals(ams)
 
     gate = Gate(ams, MIB // 2)
-    copying = asyncio.create_task(ams.gateway.copier.bring(image["id"]))
+    copying = asyncio.create_task(ams.gateway.copies.copier.bring(image["id"]))
     await gate.is_reached.wait()
     assert await fra.status("DELETE", image["self"]) == 204
     await ams.gone(image)
@@ -117,7 +117,7 @@ async def test_prefetch_fills_the_store_that_it_names(tmp_path, cluster, fra):
         image = await fra.create_active(b"public", user="root", visibility="public")
         await fra.seen(image, stores={"fra", "ams"})
         assert [file.read_bytes() for file in files(ams)] == [b"public"]
-        assert not ams.gateway.cached.all()
+        assert not ams.gateway.machine.blobs.cached.all()
 
 
 @pytest.mark.slow
@@ -128,11 +128,11 @@ async def test_the_gateways_of_a_group_make_one_copy_while_its_leader_changes(tm
     async with group(tmp_path / "ams", registry=cluster, zone="ams") as zone:
 
         def bring(name):
-            return asyncio.create_task(zone.gateway(name).roles.current.core.copier.bring(image["id"]))
+            return asyncio.create_task(zone.gateway(name).roles.current.copies.copier.bring(image["id"]))
 
         def knows(name):
-            core = zone.gateway(name).roles.current.core
-            return core.catalogue.get(core.store.committed(), image["id"]) and core.zones.endpoints("fra")
+            role = zone.gateway(name).roles.current
+            return role.db.catalogue.get(role.store.committed(), image["id"]) and role.sync.zones.endpoints("fra")
 
         await until(lambda: all(map(knows, "abc")), "the image and its zone")
         gate, first = Gate(zone["a"], MIB), bring("a")

@@ -12,7 +12,8 @@ from zonegw.blobs.remote import chunk_lists, frames, ranges
 from zonegw.blobs.remote.bandwidth import Bandwidth
 from zonegw.blobs.remote.expected import Copy, Expected
 from zonegw.blobs.remote.journal import Journals
-from zonegw.blobs.remote.pull import Link, Pull
+from zonegw.blobs.remote.link import Link
+from zonegw.blobs.remote.pull import Pull
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, DataUnavailable, ZoneDown
 
@@ -64,6 +65,9 @@ class BreakingLink:
     def __init__(self, chance):
         self.chance, self.has_sent = chance, False
 
+    def read(self, zone, key, offset):
+        return self.read_ranges(zone, key, [(offset, len(DATA))])
+
     async def read_ranges(self, zone, key, wanted):
         async def read(start, end, step):
             for at in range(start, end, step):
@@ -80,7 +84,7 @@ class BreakingLink:
 async def attempt(journals, chance, wanted):
     """The bytes that crossed the link."""
     journal = journals.open(EXPECTED, "store")
-    pull = Pull(Link(BreakingLink(chance), {}, Bandwidth(0), LIMITS), SOURCES, journal, bool, bool)
+    pull = Pull(Link(BreakingLink(chance), {}, Bandwidth(0), LIMITS), SOURCES, len(DATA), bool, journal=journal)
     assert b"".join([piece async for piece in pull.read(wanted)]) == b"".join(DATA[a:b] for a, b in wanted)
     await journal.flush()
     return pull.received.total()

@@ -43,7 +43,7 @@ async def test_images_of_a_zone_with_an_empty_disk_are_lost_until_a_cache_has_th
 async def lose_all_but_what_is_cached(cluster: Registry, client: Client, ams: Zone, directory: Path) -> None:
     async with running(directory, registry=cluster) as fra:
         await fra.drained()
-        await ams.gateway.zones.refresh()
+        await ams.gateway.sync.zones.refresh()
         cached = await fra.create_active(BLOB, name="cached", visibility="community", **FORMATS)
         alone = await fra.create_active(BLOB, name="alone", **FORMATS)
         await fra.drained()
@@ -106,7 +106,7 @@ async def test_a_file_system_that_is_not_mounted_loses_no_image(
     directory.rename(tmp_path / "unmounted")
     async with running(tmp_path / "fra", registry=cluster, upload_wait_max_s=0.1, **PROMPT) as fra:
         await fra.drained()
-        await fra.gateway.lost_data.check()
+        await fra.gateway.copies.lost_data.check()
         assert "mount its file system" in (await fra.get("/zonegw/v1/status"))["errors"]["data"]
         new = await fra.create(name="new", **FORMATS)
         assert await fra.status("PUT", f"{new['self']}/file", data=BLOB) in (415, 503)
@@ -114,11 +114,11 @@ async def test_a_file_system_that_is_not_mounted_loses_no_image(
         assert await lost(client) == []
         shutil.rmtree(directory)
         (tmp_path / "unmounted").rename(directory)
-        await until(lambda: fra.gateway.lost_data.problem is None, "the mount to be noticed")
+        await until(lambda: fra.gateway.copies.lost_data.problem is None, "the mount to be noticed")
         assert await fra.data(image) == BLOB
         # One file of many.
         (location,) = fra.known(image)["locations"]
-        path = fra.gateway.own_stores.local.path(location["key"])
+        path = fra.gateway.blobs.own_stores.local.path(location["key"])
         path.rename(tmp_path / "file")
         await until(lambda: status_of(fra, image) == ["pending"], "the report of the loss")
         assert status_of(fra, other) == ["active"]
@@ -134,8 +134,8 @@ async def test_the_check_of_a_large_catalogue_rests_although_no_image_has_data_h
     monkeypatch.setattr(lost_data, "_BUSY_PART", 1e-9)  # a rest lasts for hours
     async with running(tmp_path, list_chunk_rows=5) as fra:
         await asyncio.gather(*(fra.create(name="n") for _ in range(5)))
-        await fra.gateway.lost_data.check()
+        await fra.gateway.copies.lost_data.check()
         await asyncio.gather(*(fra.create(name="n") for _ in range(5)))
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.1):
-                await fra.gateway.lost_data.check()
+                await fra.gateway.copies.lost_data.check()

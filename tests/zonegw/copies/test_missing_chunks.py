@@ -36,7 +36,7 @@ async def cost(ams, fra, data, *, asked=None, user="alice", server="server"):
     """The bytes in both directions of one copy from fra to ams."""
     traffic = ams.gateway.machine.traffic
     image = await known_to(ams, fra, data, user=user, instance_uuid=server)
-    await fra.gateway.zones.refresh()
+    await fra.gateway.sync.zones.refresh()
     before = received(ams) + traffic.sent.total()
     assert not (await imported(asked or ams, image, COPY | {"stores": ["ams"]}, user=user))["os_glance_failed_import"]
     await ams.seen(image, stores={"fra", "ams"})

@@ -35,9 +35,9 @@ async def test_data_of_a_new_public_image_are_prefetched_and_pinned(cluster: Reg
         empty = await ams.create_active(b"", name="empty", **PUBLIC)
         for image in (base, empty):
             await cached(fra, image)
-        await until(lambda: fra.gateway.cached.is_pinned(base["id"]), "the pin")
+        await until(lambda: fra.gateway.machine.blobs.cached.is_pinned(base["id"]), "the pin")
         await fra.seen(large, status="active")
-        await until(lambda: fra.gateway.prefetch._queue.empty(), "nothing to wait")
+        await until(lambda: fra.gateway.copies.prefetch._queue.empty(), "nothing to wait")
         assert not is_cached(fra, private)
         assert not is_cached(fra, large)
         # The zone is offline now, and can still boot the image.
@@ -51,7 +51,7 @@ async def test_a_prefetch_that_was_due_before_a_restart_is_done_after_it(cluster
     async with ams_of(tmp_path, cluster) as ams:
         async with fra_of(tmp_path, cluster) as fra:
             gate = asyncio.Event()
-            fra.gateway.cache.open = _never(gate)  # type: ignore[method-assign]
+            fra.gateway.blobs.cache.open = _never(gate)  # type: ignore[method-assign]
             first = await ams.create_active(b"x", name="first", **PUBLIC)
             await asyncio.wait_for(gate.wait(), 20)
             assert not is_cached(fra, first)
@@ -77,7 +77,7 @@ async def test_a_prefetch_from_an_unreachable_zone_is_retried(cluster: Registry,
             for runner in ams.gateway.listeners.runners[1:]:
                 await runner.cleanup()
             images = [await ams.create_active(b"x", name=f"{n}", **PUBLIC) for n in range(3)]
-            await until(lambda: fra.gateway.prefetch.failed >= 3, "all of them to be tried")
+            await until(lambda: fra.gateway.copies.prefetch.failed >= 3, "all of them to be tried")
             assert not any(is_cached(fra, image) for image in images)
         async with ams_of(tmp_path, cluster):
             for image in images:
@@ -93,8 +93,8 @@ async def test_evicted_images_are_prefetched_again_only_if_the_policy_says_so(
     async with ams_of(tmp_path, cluster) as ams, fra_of(tmp_path, cluster, policy, data_cache_max_bytes=1500) as fra:
         image = await ams.create_active(b"x" * 900, name="n", **PUBLIC)
         await cached(fra, image)
-        await until(lambda: any(known.prefetched for known in fra.gateway.cached.all()), "the note of it")
-        assert not fra.gateway.cached.is_pinned(image["id"])
+        await until(lambda: any(known.prefetched for known in fra.gateway.machine.blobs.cached.all()), "the note of it")
+        assert not fra.gateway.machine.blobs.cached.is_pinned(image["id"])
         assert await operator(fra, capsys, "cache", "evict", image["id"])
         other = await ams.create_active(b"y" * 500, name="other", **PUBLIC)
         await cached(fra, other)
@@ -107,7 +107,7 @@ async def test_evicted_images_are_prefetched_again_only_if_the_policy_says_so(
 
 async def looked(zone: Zone) -> None:
     """Wait for a complete scan of the catalogue."""
-    prefetch, find_all, done = zone.gateway.prefetch, zone.gateway.prefetch._find_all, asyncio.Event()
+    prefetch, find_all, done = zone.gateway.copies.prefetch, zone.gateway.copies.prefetch._find_all, asyncio.Event()
 
     async def counted() -> None:
         await find_all()
@@ -131,17 +131,17 @@ async def test_prefetching_evicts_nothing_and_respects_the_limit_of_pinned_data(
         await fra.data(used, user="root")
         await cached(fra, used)
         image = await ams.create_active(b"x" * 600, name="n", **PUBLIC)
-        await until(lambda: fra.gateway.prefetch.refused > 0, "no room to be found for it")
+        await until(lambda: fra.gateway.copies.prefetch.refused > 0, "no room to be found for it")
         assert is_cached(fra, used)
         assert not is_cached(fra, image)
     async with registry(tmp_path / "2") as cluster, ams_of(tmp_path / "2", cluster) as ams:
         async with fra_of(tmp_path / "2", cluster, data_pinned_max_bytes=1000) as fra:
             images = [await ams.create_active(bytes([n]) * 600, name=f"{n}", **PUBLIC) for n in range(2)]
-            await until(lambda: fra.gateway.prefetch.refused > 0, "the second one to be refused")
-            assert sum(fra.gateway.cached.is_pinned(image["id"]) for image in images) == 1
+            await until(lambda: fra.gateway.copies.prefetch.refused > 0, "the second one to be refused")
+            assert sum(fra.gateway.machine.blobs.cached.is_pinned(image["id"]) for image in images) == 1
         # Without the policy, its images are unpinned.
         async with fra_of(tmp_path / "2", cluster, "") as fra:
-            await until(lambda: fra.gateway.cached.pinned_bytes == 0, "the pin to end")
+            await until(lambda: fra.gateway.machine.blobs.cached.pinned_bytes == 0, "the pin to end")
 
 
 async def test_an_image_whose_size_the_registry_lacks_is_skipped(
@@ -152,9 +152,9 @@ async def test_an_image_whose_size_the_registry_lacks_is_skipped(
         at = {"zone": "ams", "store": "default", "key": "0" * 32}
         active = {"name": "n", "visibility": "public", "status": "active"}
         image = await client.create_image(attributes=active, locations=[at])
-        await until(lambda: fra.gateway.prefetch.refused > 0, "the image to be refused")
+        await until(lambda: fra.gateway.copies.prefetch.refused > 0, "the image to be refused")
         assert await operator(fra, capsys, "cache", "pin", image["uuid"]) is None
-        assert (fra.gateway.failed.done(), fra.gateway.cached.pinned_bytes) == (False, 0)
+        assert (fra.gateway.failed.done(), fra.gateway.machine.blobs.cached.pinned_bytes) == (False, 0)
 
 
 async def test_locations_without_a_zone_do_not_end_the_search_for_images_to_fetch(
@@ -169,5 +169,5 @@ async def test_locations_without_a_zone_do_not_end_the_search_for_images_to_fetc
                 for zone in (None, "ams")
             ]
             await client.create_image(attributes=active, locations=locations)
-        await until(lambda: fra.gateway.prefetch.failed >= 2, "both images to be tried")
+        await until(lambda: fra.gateway.copies.prefetch.failed >= 2, "both images to be tried")
         assert not fra.gateway.failed.done()

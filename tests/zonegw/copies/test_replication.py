@@ -118,9 +118,9 @@ async def test_a_delete_follows_after_the_delay_also_in_a_zone_of_other_tenants(
         for image in (kept, plain):
             assert await fra.status("DELETE", image["self"]) == 204
         await until(lambda: len(files(ams)) == len(files(fra)) == 1, "the removals")
-        (trashed,) = ams.gateway.trash.all(ams.gateway.store.read())
-        assert 3000 < ams.gateway.trash.left_s(trashed) <= 3600
-        back = await ams.gateway.undelete.undelete(kept["id"])
+        (trashed,) = ams.gateway.blobs.ledger.trash.all(ams.gateway.store.read())
+        assert 3000 < ams.gateway.blobs.ledger.trash.left_s(trashed) <= 3600
+        back = await ams.gateway.data.undelete.undelete(kept["id"])
         image = {"id": back["uuid"], "self": f"/v2/images/{back['uuid']}"}
         await fra.seen(image, status="active")
         assert await fra.data(image) == disk(0)
@@ -133,12 +133,12 @@ async def test_a_lost_copy_is_made_again_and_a_failing_one_holds_up_no_other(cli
     await backup(fra, 0, tags=["t"])
     image = await backup(fra, 1)
     await reported(client, 2, missing=1)
-    assert "nowhere" in ams.gateway.replicator.problem
+    assert "nowhere" in ams.gateway.copies.replicator.problem
 
     await ams.drained()
     (lost,) = files(ams)
     lost.unlink()
-    await ams.gateway.lost_data.check()
+    await ams.gateway.copies.lost_data.check()
     await client.set_rule("wrong", None)
     await reported(client, 2)
     assert sorted(file.read_bytes() for file in files(ams)) == sorted([disk(0), disk(1)])
@@ -147,7 +147,7 @@ async def test_a_lost_copy_is_made_again_and_a_failing_one_holds_up_no_other(cli
 
     await fra.seen(image, version=(await client.get_image(image["id"]))["version"])
     next(file for file in files(fra) if file.read_bytes() == disk(1)).unlink()
-    await fra.gateway.lost_data.check()
+    await fra.gateway.copies.lost_data.check()
     await until(lambda: fra.gateway.status.document()["copied_image_bytes"] == len(disk(1)), "the original")
     await fra.drained()
     assert [at["status"] for at in fra.known(image)["locations"]] == ["active"] * 2

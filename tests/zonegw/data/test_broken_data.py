@@ -42,14 +42,14 @@ async def nothing_is_left(zone: Zone, image: dict[str, Any]) -> None:
     read = zone.gateway.store.read
     await until(lambda: not files(zone), "the bytes to go")
     await until(lambda: read().count("uploads") == read().count("garbage") == 0, "the notes to go")
-    assert zone.gateway.own_stores.local.used_bytes == 0
+    assert zone.gateway.blobs.own_stores.local.used_bytes == 0
     assert (await zone.get(image["self"]))["status"] == "queued"
 
 
 async def a_retry_works(zone: Zone, image: dict[str, Any]) -> None:
     await zone.upload(image, BLOB)
     assert await zone.data(image) == BLOB
-    assert zone.gateway.own_stores.local.used_bytes == len(BLOB)
+    assert zone.gateway.blobs.own_stores.local.used_bytes == len(BLOB)
 
 
 @pytest.mark.parametrize("framing", [f"Content-Length: {len(BLOB)}", "Transfer-Encoding: chunked"])
@@ -95,7 +95,7 @@ async def test_data_with_another_size_or_checksum_than_announced_are_not_kept(
 async def test_staged_data_and_v1_uploads_must_match_their_checksum(zone: Zone) -> None:
     wrong = hashlib.md5(b"other").hexdigest()
     with zone.gateway.store.transaction() as txn:
-        zone.gateway.ids.add(txn, 1, 10, 1)
+        zone.gateway.db.ids.add(txn, 1, 10, 1)
     image = await zone.create(name="n", **FORMATS)
     headers = OCTETS | {"Content-MD5": wrong}
     assert await zone.status("PUT", f"{image['self']}/stage", data=BLOB, headers=headers) == 400
@@ -241,7 +241,7 @@ async def test_a_source_zone_that_dies_during_a_download_breaks_the_transfer_and
     fra: Zone, ams: Zone, tmp_path: Path
 ) -> None:
     async with way_to(ams) as (way, url):
-        fra.gateway.interzone._endpoints = lambda zone: [url]
+        fra.gateway.machine.blobs.link.client.endpoints = lambda zone: [url]
         image = await ams.create_active(BLOB, user="root", visibility="public")
         await fra.seen(image, status="active")
         way.bytes_max = 2 * MIB
@@ -250,7 +250,7 @@ async def test_a_source_zone_that_dies_during_a_download_breaks_the_transfer_and
         assert 0 < len(got) < len(BLOB)
         directory = tmp_path / "fra/data/cache"
         (part,) = (directory / "incoming").iterdir()
-        assert fra.gateway.cache.used_bytes == part.stat().st_size >= len(got)
+        assert fra.gateway.blobs.cache.used_bytes == part.stat().st_size >= len(got)
         assert await fra.status("GET", f"{image['self']}/file") == 503
         way.bytes_max = None
         got += await fra.data(image, headers={"Range": f"bytes={len(got)}-"})

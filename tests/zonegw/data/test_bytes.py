@@ -33,7 +33,7 @@ async def test_data_are_removed_only_after_their_delete_is_durable(zone: Zone, m
 
     def discard(row: Location) -> None:
         with store.transaction() as txn:
-            gateway.garbage.discard(txn, [row])
+            gateway.blobs.ledger.garbage.discard(txn, [row])
 
     with monkeypatch.context() as held:
 
@@ -44,12 +44,12 @@ async def test_data_are_removed_only_after_their_delete_is_durable(zone: Zone, m
 
         discard(early)
         store.on_commit(committed)
-        gateway.garbage.listed.set()
-        await until(lambda: not gateway.own_stores.local.exists(early["key"]), "the bytes to go")
-        assert gateway.own_stores.local.exists(late["key"]), "removed before anything on the disk says so"
+        gateway.blobs.ledger.garbage.listed.set()
+        await until(lambda: not gateway.blobs.own_stores.local.exists(early["key"]), "the bytes to go")
+        assert gateway.blobs.own_stores.local.exists(late["key"]), "removed before anything on the disk says so"
     gateway.machine.store.commit()
-    gateway.garbage.listed.set()
-    await until(lambda: not gateway.own_stores.local.exists(late["key"]), "the bytes to go")
+    gateway.blobs.ledger.garbage.listed.set()
+    await until(lambda: not gateway.blobs.own_stores.local.exists(late["key"]), "the bytes to go")
 
 
 async def test_an_upload_that_the_registry_refuses_leaves_no_data(fra: Zone, client: Client) -> None:
@@ -61,11 +61,11 @@ async def test_an_upload_that_the_registry_refuses_leaves_no_data(fra: Zone, cli
     gate = hold(fra)
     headers = {"Content-Type": "application/octet-stream"}
     upload = asyncio.create_task(fra.status("PUT", f"{image['self']}/file", data=b"x", headers=headers, user="root"))
-    await until(lambda: fra.gateway.queue.depth(fra.gateway.store.read()) == 1, "the upload to be queued")
+    await until(lambda: fra.gateway.db.queue.depth(fra.gateway.store.read()) == 1, "the upload to be queued")
     await client.delete_image(made["uuid"])
     gate.set()
     assert await upload == 404
-    await until(lambda: fra.gateway.own_stores.local.used_bytes == 0, "the bytes to go")
+    await until(lambda: fra.gateway.blobs.own_stores.local.used_bytes == 0, "the bytes to go")
 
 
 async def test_a_slower_upload_to_another_gateway_does_not_replace_the_data_of_an_active_image(
@@ -144,7 +144,7 @@ async def test_a_cached_file_that_was_deleted_by_hand_is_fetched_again(
     await fra.seen(image, status="active")
     assert await fra.data(image) == b"base"
     key = location(fra, image)["key"]
-    await until(lambda: key in fra.gateway.cache._files, "the copy to be kept")
+    await until(lambda: key in fra.gateway.blobs.cache._files, "the copy to be kept")
     (tmp_path / "fra/data/cache" / key).unlink()
     assert await fra.data(image) == b"base"
     made = await client.create_image(

@@ -102,7 +102,7 @@ async def test_a_zone_that_was_down_during_a_delete_removes_the_data_when_it_is_
         assert await fra.data(stays) == b"stays"
         assert await fra.status("GET", gone["self"]) == 404
         assert rows(fra, "unseen") == 0
-        assert fra.gateway.feed.resyncs == int(compacted)
+        assert fra.gateway.sync.feed.resyncs == int(compacted)
 
 
 @pytest.mark.slow
@@ -118,8 +118,8 @@ async def test_data_stay_for_a_day_if_a_resync_says_that_their_image_was_deleted
     async with running(tmp_path / "fra", registry=cluster, **PROMPT) as fra:
         await fra.drained()
         await until(lambda: rows(fra, "graves") == 1, "the image to be in the trash")
-        assert (fra.gateway.feed.resyncs, rows(fra, "unseen"), rows(fra, "garbage")) == (1, 0, 0)
-        again = await fra.gateway.undelete.undelete(image["id"])
+        assert (fra.gateway.sync.feed.resyncs, rows(fra, "unseen"), rows(fra, "garbage")) == (1, 0, 0)
+        again = await fra.gateway.data.undelete.undelete(image["id"])
         assert await fra.data({"self": f"/v2/images/{again['uuid']}"}) == b"precious"
 
 
@@ -148,7 +148,7 @@ async def test_data_are_removed_even_if_the_feed_never_showed_their_upload(
         await fra.drained()
         fra.gateway.background._tasks[1].cancel()  # the feed
         image = await fra.create_active(b"bytes", name="n")
-        await until(lambda: fra.gateway.queue.depth(fra.gateway.store.read()) == 0, "the upload to be acked")
+        await until(lambda: fra.gateway.db.queue.depth(fra.gateway.store.read()) == 0, "the upload to be acked")
     await client.delete_image(image["id"], force=True)
     await forgotten(cluster)
     async with running(tmp_path / "fra", registry=cluster, **AT_ONCE) as fra:
@@ -165,7 +165,7 @@ async def test_a_copy_removed_while_the_zone_was_down_is_deleted_after_a_resync_
         async with running(tmp_path / "ams", registry=cluster, zone="ams", **AT_ONCE) as ams:
             await ams.drained()
             await fra.drained()
-            await fra.gateway.zones.refresh()
+            await fra.gateway.sync.zones.refresh()
             image = await fra.create(name="n", **FORMATS)
             assert await fra.status("PUT", f"{image['self']}/file", data=b"x", headers=TO_AMS) == 204
             await imported(fra, image, method("copy-image") | {"stores": ["fra"]})
@@ -200,7 +200,7 @@ async def test_data_of_images_unknown_to_the_registry_are_kept_and_checked_again
             again = {name: image[name] for name in ("name",)}
             location = fra.gateway.store.committed().row("unseen", key)["image"]["locations"][0]
             await client.create_image(uuid=image["id"], attributes=again, locations=[location])
-            fra.gateway.deletions.ask()
+            fra.gateway.blobs.deletions.ask()
             await until(lambda: fra.known(image) is not None, "it")
             # The same UUID under another number: this may be another image.
             assert fra.gateway.store.committed().row("unseen", key)["fate"] == "unknown"
@@ -244,7 +244,7 @@ async def test_an_image_that_was_protected_before_its_delete_arrived_can_be_down
     await fra.create(name="what is in flight")
     image = await fra.create_active(b"precious", name="n")
     assert await fra.status("DELETE", image["self"]) == 204
-    drainer = fra.gateway.drainer
+    drainer = fra.gateway.sync.drainer
     drainer._link = ProtectingLink(drainer._link, client, image)
     gate.set()
     await until(lambda: [row["reason"]["code"] for row in fra.parked()] == ["protected"], "the delete to be refused")
@@ -302,12 +302,12 @@ async def test_data_of_an_image_that_the_registry_may_have_are_kept_until_it_acc
         image = await fra.create_active(b"precious", name="n")
         await until(lambda: link.lost > 0, "the create to be applied")
     async with running(tmp_path / "fra", **AT_ONCE) as fra:
-        fra.gateway.drainer._sessions.lose("session_diverged: test")
+        fra.gateway.sync.drainer._sessions.lose("session_diverged: test")
         await until(lambda: len(fra.parked()) == 2, "all to be parked")
-        await until(lambda: fra.gateway.sessions.parking.step() is None, "the end of the parking")
+        await until(lambda: fra.gateway.sync.sessions.parking.step() is None, "the end of the parking")
         with fra.gateway.store.transaction() as txn:
-            fra.gateway.catalogue.forget(txn, UUID(image["id"]).bytes)  # as if the feed had been late
-        await fra.gateway.retries.retry(fra.parked()[0], image["id"])
+            fra.gateway.db.catalogue.forget(txn, UUID(image["id"]).bytes)  # as if the feed had been late
+        await fra.gateway.sync.retries.retry(fra.parked()[0], image["id"])
         assert await fra.status("DELETE", image["self"]) == 204
         assert rows(fra, "garbage") == 0
         assert len(files(fra)) == 1
@@ -342,12 +342,12 @@ async def test_data_of_an_image_outside_the_tenant_set_are_removed_only_after_it
         await fra.drained()
         await client.update_image(image["id"], {"owner": "other"}, force=True)
         await until(lambda: rows(fra, "unseen") == 1, "the image to leave the catalogue")
-        fra.gateway.deletions.ask()
+        fra.gateway.blobs.deletions.ask()
         key = UUID(image["id"]).bytes
         await until(lambda: fra.gateway.store.committed().row("unseen", key)["fate"] == "live", "the registry's word")
         assert await fra.status("GET", image["self"]) == 404
         assert len(files(fra)) == 1
         await client.delete_image(image["id"], force=True)
-        fra.gateway.deletions.ask()
+        fra.gateway.blobs.deletions.ask()
         await no_bytes(fra)
         await confirmed(client, image)

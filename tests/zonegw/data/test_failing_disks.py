@@ -20,19 +20,19 @@ async def test_data_in_a_directory_that_fails_count_as_lost(fra: Zone) -> None:
     await fra.drained()
     spoil(files(fra)[0].parent)
     assert await fra.status("GET", f"{image['self']}/file") == 503
-    await fra.gateway.lost_data.check()
-    assert fra.gateway.lost_data.count == 1
+    await fra.gateway.copies.lost_data.check()
+    assert fra.gateway.copies.lost_data.count == 1
 
 
 async def test_a_store_whose_identity_can_not_be_read_has_lost_nothing(fra: Zone) -> None:
     await fra.create_active(b"good", name="n")
     await fra.drained()
     spoil(files(fra)[0].parent)
-    identity = fra.gateway.own_stores.local.directory / "store.id"
+    identity = fra.gateway.blobs.own_stores.local.directory / "store.id"
     identity.unlink()
     identity.mkdir()
-    await fra.gateway.lost_data.check()
-    assert fra.gateway.lost_data.count == 0
+    await fra.gateway.copies.lost_data.check()
+    assert fra.gateway.copies.lost_data.count == 0
 
 
 async def test_data_of_other_zones_stream_past_a_cache_that_fails(fra: Zone, ams: Zone) -> None:

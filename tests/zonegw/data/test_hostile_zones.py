@@ -56,7 +56,7 @@ class Attacker:
 
     async def advertise(self, endpoint: str) -> None:
         await self.registry.register_gateway("ams", "ams-1", endpoint=endpoint)
-        await self._fra.gateway.zones.refresh()
+        await self._fra.gateway.sync.zones.refresh()
 
     async def answer(self, handler: Handler) -> None:
         await self.advertise(await self.serve(handler, self._ams))
@@ -97,13 +97,13 @@ async def test_invalid_answers_make_a_zone_unreachable_and_nothing_else(fra: Zon
     stores = (b"5", b"[5]", b'["a\\r\\nb"]', b'["\xff"]', b'["%s"]' % (b"a" * 100))
     invalid = [b"", b"[]", b"{", b'{"x":' + b"[" * 60_000, *(b'{"zone":"ams","stores":%s}' % one for one in stores)]
     for answers["GET"] in [*invalid, READY.encode() + b" " * ANSWER_BYTES_MAX]:
-        assert not await fra.gateway.interzone.reaches("ams"), answers["GET"][:40]
+        assert not await fra.gateway.machine.blobs.link.client.reaches("ams"), answers["GET"][:40]
     assert await fra.status("GET", "/v2/info/stores") == 200
     await fra.create(name="n")
 
     answers["GET"] = b'{"zone":"ams","stores":[%s]}' % b",".join(b'"s%d"' % number for number in range(5000))
-    assert await fra.gateway.interzone.reaches("ams")
-    assert len(fra.gateway.interzone.store_names["ams"]) == STORE_NAMES_MAX
+    assert await fra.gateway.machine.blobs.link.client.reaches("ams")
+    assert len(fra.gateway.machine.blobs.link.client.store_names["ams"]) == STORE_NAMES_MAX
     place = described("ams", "", b"abc")
     digests = b'"size":3,"md5":"%s","sha512":"%s"' % (place["md5"].encode(), place["sha512"].encode())
     for answers["PUT"] in [*invalid[:4], b"{}", b'{%s,"store":5}' % digests, b'{%s,"store":"a b"}' % digests]:
@@ -124,9 +124,9 @@ async def test_an_answer_that_drips_is_given_up(fra: Zone, attacker: Attacker) -
 
     await attacker.answer(handler)
     with pytest.raises(DataUnavailable, match="no answer in time"):
-        await fra.gateway.interzone.withdraw("ams", mint_key())
+        await fra.gateway.machine.blobs.link.client.withdraw("ams", mint_key())
     with pytest.raises(DataUnavailable, match="no answer in time"):
-        async for _ in fra.gateway.interzone.read("ams", mint_key(), 0):
+        async for _ in fra.gateway.machine.blobs.link.client.read("ams", mint_key(), 0):
             pass
 
 
@@ -151,7 +151,7 @@ async def test_requests_reach_gateways_of_the_zone_only(fra: Zone, attacker: Att
         await (attacker.advertise(endpoint) if endpoint else attacker.answer(redirect))
         assert await upload_to_ams(fra) == (400 if endpoint in unused else 503), endpoint
         with pytest.raises(DataUnavailable):
-            await anext(fra.gateway.interzone.read("ams", mint_key(), 0))
+            await anext(fra.gateway.machine.blobs.link.client.read("ams", mint_key(), 0))
     assert asked == []
 
 
@@ -169,7 +169,7 @@ async def test_no_more_of_lost_data_is_taken_than_the_image_has(
     caplog.set_level(logging.INFO, "zonegw.copies.lost_data")
     await attacker.answer(handler)
     await attacker.image(described("fra", mint_key(), b"tiny"))
-    await fra.gateway.lost_data.check()
+    await fra.gateway.copies.lost_data.check()
     assert "zone ams sent more bytes than the image has" in caplog.text
     assert files(fra) == []
 
@@ -183,7 +183,9 @@ async def test_a_key_of_one_store_is_refused_for_another(fra: Zone, ams: Zone) -
     image, thief = await fra.create_active(b"precious", name="n"), await ams.create(name="thief")
     await fra.drained()
     with pytest.raises(DataUnavailable, match="data under this key already"):
-        await ams.gateway.interzone.write("fra", location(fra, image)["key"], thief["id"], evil(), "two")
+        await ams.gateway.machine.blobs.link.client.write(
+            "fra", location(fra, image)["key"], thief["id"], evil(), "two"
+        )
     assert await fra.data(image) == b"precious"
 
 
@@ -222,11 +224,11 @@ async def test_data_that_are_registered_falsely_still_count_as_the_senders(
     """Deleting the image would not remove them."""
     key, image = mint_key(), await ams.create(name="n")
     await ams.drained()
-    await ams.gateway.interzone.write("fra", key, image["id"], evil())
+    await ams.gateway.machine.blobs.link.client.write("fra", key, image["id"], evil())
     await attacker.registry.update_image(image["id"], add_locations=[described("fra", key, b"EVIL") | lie])
     await fra.seen(image, stores={lie.get("zone", "fra")})
     with pytest.raises(StorageFull):
-        await ams.gateway.interzone.write("fra", mint_key(), image["id"], evil())
+        await ams.gateway.machine.blobs.link.client.write("fra", mint_key(), image["id"], evil())
     assert fra.gateway.store.read().row("deposits", key.encode())["size"] == 4
 
 

@@ -180,7 +180,7 @@ async def test_a_refused_upload_leaves_nothing_and_can_be_repeated_with_valid_da
             assert answer.status == 400
             assert said in await answer.text()
         await until(lambda: not files(zone), "the bytes to go")
-        assert zone.gateway.store.read().count("uploads") == zone.gateway.own_stores.local.used_bytes == 0
+        assert zone.gateway.store.read().count("uploads") == zone.gateway.blobs.own_stores.local.used_bytes == 0
         assert (await zone.get(image["self"]))["status"] == "queued"
     await zone.upload(image, disks.qcow2())
     shown = await zone.get(image["self"])

@@ -20,6 +20,7 @@ from tests.harness.parked import operator, places, retry, taken
 from tests.harness.registry import Registry, registry
 from tests.harness.restoring import restorable, zone_of
 from tests.zonegw.imports.test_imports import files, imported, method, no_bytes, staged
+from zonegw.database.feed_state import FeedState
 from zonegw.errors import Conflict, Degraded
 from zonegw.stores.interface import mint_key
 
@@ -45,7 +46,7 @@ async def active(zone: Zone) -> tuple[dict[str, object], Path]:
     image = await zone.create_active(BLOB, name="n", **FORMATS)
     await zone.drained()
     (location,) = zone.known(image)["locations"]
-    return image, zone.gateway.own_stores.local.path(location["key"])
+    return image, zone.gateway.blobs.own_stores.local.path(location["key"])
 
 
 @pytest.mark.slow
@@ -58,17 +59,17 @@ async def test_a_report_that_the_registry_refuses_removes_no_data(tmp_path: Path
         async with running(tmp_path / "fra", registry=cluster) as fra:
             for zone in (fra, ams):
                 await zone.drained()
-                await zone.gateway.zones.refresh()
+                await zone.gateway.sync.zones.refresh()
             image = await fra.create(name="n", visibility="community", **FORMATS)
             headers = {"X-Image-Meta-Store": "ams", "Content-Type": "application/octet-stream"}
             assert await fra.status("PUT", f"{image['self']}/file", data=BLOB, headers=headers) == 204
             await fra.drained()
             await ams.seen(image, status="active")
-            path = ams.gateway.own_stores.local.path(ams.known(image)["locations"][0]["key"])
+            path = ams.gateway.blobs.own_stores.local.path(ams.known(image)["locations"][0]["key"])
             path.rename(tmp_path / "file")
             await until(lambda: ams.known(image)["locations"][0]["status"] == "pending", "the loss to be known")
         await zone_is_away(cluster, "fra")
-        refused = ams.gateway.metrics.drained.labels("refused")
+        refused = ams.gateway.machine.metrics.drained.labels("refused")
         before = refused._value.get()
         (tmp_path / "file").rename(path)
         await until(lambda: refused._value.get() > before, "a refused report")
@@ -85,17 +86,17 @@ async def test_damaged_and_restored_files_stay(cluster: Registry, tmp_path: Path
     ):
         for zone in (fra, ams):
             await zone.drained()
-            await zone.gateway.zones.refresh()
+            await zone.gateway.sync.zones.refresh()
         _, path = await active(fra)
         path.write_bytes(BLOB[:-1])
-        await fra.gateway.lost_data.check()
+        await fra.gateway.copies.lost_data.check()
         assert path.read_bytes() == BLOB[:-1]
 
         image, path = await active(fra)
         path.rename(tmp_path / "backup")
-        copies, found = await fra.gateway.lost_data._compare()
+        copies, found = await fra.gateway.copies.lost_data._compare()
         (tmp_path / "backup").rename(path)  # the operator restores it while others are fetched
-        await fra.gateway.lost_data._settle("files", copies, found)
+        await fra.gateway.copies.lost_data._settle("files", copies, found)
         assert await fra.data(image) == BLOB
 
 
@@ -130,7 +131,7 @@ async def undeleted(fra: Zone, copy: Callable[[], object]) -> dict[str, Any]:
     assert await fra.status("DELETE", image["self"]) == 204
     await fra.drained()
     copy()
-    made = await fra.gateway.undelete.undelete(image["id"])
+    made = await fra.gateway.data.undelete.undelete(image["id"])
     return {"id": made["uuid"], "self": f"/v2/images/{made['uuid']}"}
 
 
@@ -139,7 +140,7 @@ async def undeleted_twice(fra: Zone, copy: Callable[[], object]) -> dict[str, An
     await fra.drained()
     assert await fra.status("DELETE", image["self"]) == 204
     await fra.drained()
-    made = await fra.gateway.undelete.undelete(image["id"])
+    made = await fra.gateway.data.undelete.undelete(image["id"])
     return {"id": made["uuid"], "self": f"/v2/images/{made['uuid']}"}
 
 
@@ -158,17 +159,17 @@ async def test_data_that_an_image_got_after_the_copy_of_a_restored_database_stay
         await fra.drained()
     shutil.copy(backup, database)
     async with running(tmp_path / "fra", more=more) as fra:
-        for trashed in list(fra.gateway.trash.all(fra.gateway.store.read())):
+        for trashed in list(fra.gateway.blobs.ledger.trash.all(fra.gateway.store.read())):
             with pytest.raises(Degraded, match="has not reached the registry"):
-                await fra.gateway.undelete.undelete(trashed["image"]["uuid"])
+                await fra.gateway.data.undelete.undelete(trashed["image"]["uuid"])
     async with running(tmp_path / "fra", registry=cluster, more=more, staged_keep_h=1e-9) as fra:
         await fra.seen(image, status="active")
         assert await fra.data(image) == BLOB
-        await until(lambda: fra.gateway.feed.has_caught_up, "the rest of the feed")
-        for trashed in list(fra.gateway.trash.all(fra.gateway.store.read())):
+        await until(lambda: fra.gateway.db.feed_state.has_caught_up, "the rest of the feed")
+        for trashed in list(fra.gateway.blobs.ledger.trash.all(fra.gateway.store.read())):
             with pytest.raises(Conflict, match="another image has them"):
-                await fra.gateway.undelete.undelete(trashed["image"]["uuid"])
-            await fra.gateway.undelete.purge(trashed["image"]["uuid"])
+                await fra.gateway.data.undelete.undelete(trashed["image"]["uuid"])
+            await fra.gateway.data.undelete.purge(trashed["image"]["uuid"])
         rows = fra.gateway.store.committed
         await until(lambda: not rows().count("garbage") + rows().count("staged"), "the garbage to be looked at")
         assert await fra.data(image) == BLOB
@@ -218,16 +219,16 @@ async def test_data_that_another_zone_was_putting_into_a_restored_one_stay_until
         async with running(tmp_path / "fra", registry=cluster, more=more) as fra:
             for zone in (fra, ams):
                 await zone.drained()
-                await zone.gateway.zones.refresh()
-            await ams.gateway.interzone.write("fra", key, str(uuid4()), body())
+                await zone.gateway.sync.zones.refresh()
+            await ams.gateway.machine.blobs.link.client.write("fra", key, str(uuid4()), body())
         shutil.copy(backup, database)
         async with running(tmp_path / "fra", registry=cluster, more=more) as fra:
             await fra.drained()
-            await fra.gateway.feed.confirmed()
+            await fra.gateway.sync.feed.confirmed()
             assert fra.gateway.store.read().count("garbage") == 0
-            await ams.gateway.zones.refresh()
+            await ams.gateway.sync.zones.refresh()
             assert [path.read_bytes() for path in files(fra)] == [BLOB]
-            await ams.gateway.interzone.withdraw("fra", key)
+            await ams.gateway.machine.blobs.link.client.withdraw("fra", key)
             await no_bytes(fra)
 
 
@@ -240,8 +241,8 @@ async def test_the_trash_takes_data_that_become_known_after_the_delete(cluster: 
         second = known["locations"][0] | {"key": "a" * 32}
         with gateway.store.transaction() as txn:
             for locations in (known["locations"], [*known["locations"], second]):
-                gateway.deletions.image_deleted(txn, known | {"locations": locations})
-            trashed = gateway.trash.get(txn, str(image["id"]))
+                gateway.blobs.deletions.image_deleted(txn, known | {"locations": locations})
+            trashed = gateway.blobs.ledger.trash.get(txn, str(image["id"]))
         assert trashed is not None
         assert trashed["locations"][1:] == [second]
 
@@ -265,7 +266,7 @@ async def test_the_trash_is_emptied_although_a_full_disk_stops_the_feed(
     async with running(tmp_path / "fra", registry=cluster, more=delay, deletions_look_s=0.1) as fra:
         image = await fra.create_active(BLOB, name="n", **FORMATS)
         await fra.drained()
-        monkeypatch.setattr(fra.gateway.deletions, "_is_current", lambda: False)
+        monkeypatch.setattr(fra.gateway.blobs.deletions, "_feed", FeedState())
         assert await fra.status("DELETE", image["self"]) == 204
         await fra.drained()
         monkeypatch.setattr(fra.gateway.store, "problem", lambda: "the disk is nearly full")
@@ -305,17 +306,17 @@ async def test_a_restore_of_the_registry_that_undoes_a_delete_takes_no_data_from
             for _ in range(2):
                 assert await fra.status("DELETE", image["self"]) == 204
                 await fra.drained()
-                uuid = (await fra.gateway.undelete.undelete(image["id"]))["uuid"]
+                uuid = (await fra.gateway.data.undelete.undelete(image["id"]))["uuid"]
                 image = {"id": uuid, "self": f"/v2/images/{uuid}"}
                 assert await fra.patch(image, {"op": "remove", "path": "/undeleted_from"}) == 200
                 await fra.drained()
         await reg.stop()
         await reg.start_from(file)
         async with zone_of(reg, tmp_path, more=more) as fra:
-            await until(lambda: fra.gateway.feed.has_caught_up, "the feed")
+            await until(lambda: fra.gateway.db.feed_state.has_caught_up, "the feed")
             await fra.drained_but_parked()
-            for trashed in list(fra.gateway.trash.all(fra.gateway.store.read())):
-                await fra.gateway.undelete.purge(trashed["image"]["uuid"])
+            for trashed in list(fra.gateway.blobs.ledger.trash.all(fra.gateway.store.read())):
+                await fra.gateway.data.undelete.purge(trashed["image"]["uuid"])
             await until(lambda: fra.gateway.store.committed().count("garbage") == 0, "the removal of garbage")
             assert [path.read_bytes() for path in files(fra)] == [BLOB]
 
@@ -331,13 +332,13 @@ async def test_data_that_wait_for_their_removal_stay_if_a_restore_of_the_registr
         file, rows = await reg.save(), fra.gateway.store.committed
         with monkeypatch.context() as away:
             failing = AsyncMock(side_effect=OSError("away"))
-            away.setattr(fra.gateway.own_stores.local, "delete", failing)
+            away.setattr(fra.gateway.blobs.own_stores.local, "delete", failing)
             async with reg.cluster.client() as client:
                 await client.delete_image(str(image["id"]), force=True)
             await until(lambda: failing.await_count > 0, "the removal to be tried")
             await reg.restore(file, fra)
             await fra.seen(image, status="active")
-        fra.gateway.garbage.listed.set()
+        fra.gateway.blobs.ledger.garbage.listed.set()
         await until(lambda: rows().count("garbage") == 0, "the garbage to be looked at")
         assert await fra.data(image) == BLOB
 
@@ -353,9 +354,9 @@ async def test_data_that_an_image_had_before_stay_when_the_undeleted_one_is_with
             await client.delete_image(str(image["id"]), force=True)
         await fra.gone(image)
         await reg.stop(fra)
-        made = await fra.gateway.undelete.undelete(str(image["id"]))
+        made = await fra.gateway.data.undelete.undelete(str(image["id"]))
         assert await fra.status("DELETE", f"/v2/images/{made['uuid']}") == 204
-        await fra.gateway.undelete.purge(made["uuid"])
+        await fra.gateway.data.undelete.purge(made["uuid"])
         await reg.start_from(file)
         await fra.seen(image, status="active")
         await until(lambda: fra.gateway.store.committed().count("garbage") == 0, "the garbage to be looked at")
@@ -374,7 +375,7 @@ async def test_an_image_that_a_restore_of_the_registry_revives_is_not_undeleted(
         await reg.restore(file, fra)
         await fra.seen(image, status="active")
         with pytest.raises(Conflict, match="exists"):
-            await fra.gateway.undelete.undelete(str(image["id"]))
+            await fra.gateway.data.undelete.undelete(str(image["id"]))
 
 
 async def test_a_copy_whose_disk_died_does_not_count_when_the_other_one_is_removed(

@@ -38,7 +38,7 @@ def test_the_registry_only_fills_gaps_and_only_for_the_zone_with_the_data(tmp_pa
 async def borrowed(zone, client, **known):
     """An image that reaches its zone by the changefeed."""
     uuid = str(uuid4())
-    (zone.gateway.own_stores.local.directory / uuid).write_bytes(b"data")
+    (zone.gateway.blobs.own_stores.local.directory / uuid).write_bytes(b"data")
     at = {"zone": "fra", "store": "default", "key": keys.adopted(uuid, is_borrowed=True), "size": 4}
     attributes = {"status": "active", "size": 4, "owner": "demo", **FORMATS, **known}
     await client.create_image(attributes=attributes, uuid=uuid, locations=[at | {"md5": known.get("checksum")}])
@@ -61,8 +61,8 @@ async def test_images_with_any_hash_or_none_are_served_everywhere_and_get_the_mi
         copy = {"method": {"name": "copy-image"}, "stores": ["ams"]}
         assert await ams.status("POST", f"{image['self']}/import", json=copy) == 202
         await fra.seen(image, stores={"fra", "ams"}, **ALL | known)
-    await until(fra.gateway.scrub.damaged, "the wrong data to be withheld")
-    checks, copy = fra.gateway.checks, Copy("default", wrong["key"])
+    await until(fra.gateway.blobs.scrub.damaged, "the wrong data to be withheld")
+    checks, copy = fra.gateway.blobs.checks, Copy("default", wrong["key"])
     await checks.check(copy, await checks.data_of(copy))
     assert (await fra.status("GET", f"{wrong['self']}/file"), fra.known(wrong)["os_hash_value"]) == (503, None)
 
@@ -74,7 +74,7 @@ async def test_a_zone_that_starts_cut_off_adds_them_and_parks_none_of_a_deleted_
         await zone.drained()
         await zone.seen((await adopted(zone, False))[0], **ALL)
         doomed = await borrowed(zone, client)
-        (path := zone.gateway.own_stores.local.directory / doomed["id"]).unlink()
+        (path := zone.gateway.blobs.own_stores.local.directory / doomed["id"]).unlink()
         await zone.seen(doomed)
     path.write_bytes(b"data")
     async with running(tmp_path) as zone:

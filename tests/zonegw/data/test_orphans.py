@@ -28,7 +28,7 @@ DELAY = "[deletion]\ndelay_h = 1000"
 def lost_bytes(zone: Zone, data: bytes = b"lost", age_s: float = 2 * DAY_S) -> str:
     """Write data that no row mentions."""
     key = mint_key()
-    path = zone.gateway.own_stores.local.path(key)
+    path = zone.gateway.blobs.own_stores.local.path(key)
     path.parent.mkdir(exist_ok=True)
     path.write_bytes(data)
     at = time.time() - age_s
@@ -55,12 +55,12 @@ async def test_data_with_any_owner_are_not_listed_as_orphans(
         assert await fra.status("DELETE", buried["self"]) == 204
         await fra.drained()
         gate, goes_on = asyncio.Event(), asyncio.Event()
-        fra.gateway.drainer._link = HeldLink(fra.gateway.uplink, gate)
+        fra.gateway.sync.drainer._link = HeldLink(fra.gateway.uplink, gate)
         taken = await fra.create_active(b"3", name="parked")
         await client.create_image(uuid=taken["id"], attributes={"name": "theirs"})
         gate.set()
         await fra.drained_but_parked()
-        await until(lambda: fra.gateway.queue.parked_count(fra.gateway.store.read()) > 0, "the create to be parked")
+        await until(lambda: fra.gateway.db.queue.parked_count(fra.gateway.store.read()) > 0, "the create to be parked")
         hold(fra)
         await fra.create_active(b"4", name="pending")
         staged = await fra.create(name="staged", disk_format="raw", container_format="bare")
@@ -86,7 +86,7 @@ async def test_data_with_any_owner_are_not_listed_as_orphans(
 async def test_only_named_or_old_orphans_are_deleted(fra: Zone, capsys: pytest.CaptureFixture[str]) -> None:
     image = await fra.create_active(b"owned", name="n")
     owned = fra.known(image)["locations"][0]["key"]
-    os.utime(fra.gateway.own_stores.local.path(owned), (0, 0))
+    os.utime(fra.gateway.blobs.own_stores.local.path(owned), (0, 0))
     young, old, older = lost_bytes(fra, age_s=0), lost_bytes(fra), lost_bytes(fra, age_s=4 * DAY_S)
     assert await keys(fra, capsys) == {old, older}
     assert await keys(fra, capsys, "--older-than", "72") == {older}
@@ -121,7 +121,7 @@ async def test_orphans_of_an_image_unknown_to_the_registry_are_listed_with_the_i
         await until(lambda: fra.gateway.store.committed().count("retained") == 0, "the writes to be forgotten")
         await registry.restore(file, fra)
         await in_epoch(fra, 3)
-        await until(lambda: not fra.gateway.deletions._ask_due, "the registry to be asked")
+        await until(lambda: not fra.gateway.blobs.deletions._ask_due, "the registry to be asked")
         listed: list[dict[str, Any]] = []
 
         async def notified() -> None:

@@ -59,13 +59,13 @@ async def test_other_data_that_a_zone_put_under_an_image_are_not_shown(fra: Zone
     await fra.drained()
     place = location(fra, image)
     key = mint_key()
-    await fra.gateway.interzone.write("ams", key, image["id"], evil())
+    await fra.gateway.machine.blobs.link.client.write("ams", key, image["id"], evil())
     await client.update_image(image["id"], add_locations=[{**place, "zone": "ams", "key": key}])
     await ams.seen(image, stores={"fra", "ams"})
     await until(lambda: len(files(ams)) == 1, "the other data")
     async with ams.ask("GET", f"{image['self']}/file") as answer:
         assert await answer.read() != b"EVIL"
-    (shown,) = ams.gateway.image_data.by_reference(ams.known(image))
+    (shown,) = ams.gateway.data.image_data.by_reference(ams.known(image))
     assert shown["metadata"]["store"] == "fra"
 
 
@@ -86,19 +86,19 @@ async def test_other_data_that_a_gateway_registers_with_the_true_digest_are_not_
 
     async def shows_the_true_data(ams: Zone) -> None:
         await ams.seen(image, stores={"fra", "ams"})
-        await ams.gateway.zones.refresh()
+        await ams.gateway.sync.zones.refresh()
         assert await ams.data(image) == b"good"
 
     async with running(tmp_path / "ams", registry=cluster, zone="ams") as ams:
         await ams.drained()
-        await fra.gateway.zones.refresh()
-        await fra.gateway.interzone.write("ams", key, image["id"], evil())
+        await fra.gateway.sync.zones.refresh()
+        await fra.gateway.machine.blobs.link.client.write("ams", key, image["id"], evil())
         if meanwhile != "restart":
             await register()
             await shows_the_true_data(ams)
         if meanwhile == "garbage":
             with ams.gateway.store.transaction() as txn:
-                ams.gateway.garbage.add(txn, key, "default", placed_by="fra")
+                ams.gateway.blobs.ledger.garbage.add(txn, key, "default", placed_by="fra")
                 assert not owners.owns(txn, ams.known(image), ams.known(image)["locations"][1])
             await until(lambda: ams.gateway.store.read().count("garbage") == 0, "the registry's answer")
             await ams.gateway.store.durable()
@@ -122,7 +122,7 @@ async def test_a_copy_with_wrong_data_does_not_hide_a_good_one(fra: Zone, ams: Z
     place = location(fra, image)
     keys = {data: mint_key() for data in (b"EVIL", b"good")}
     for data, key in keys.items():
-        await fra.gateway.own_stores.local.write(key, body(data))
+        await fra.gateway.blobs.own_stores.local.write(key, body(data))
         await client.update_image(image["id"], add_locations=[{**place, "key": key}])
     await client.update_image(image["id"], remove_locations=[place["key"]])
     found = await ams.seen(image, stores={"fra"}, version=5)
@@ -143,7 +143,7 @@ async def test_data_that_another_zone_deletes_can_be_undeleted(fra: Zone, ams: Z
     assert await ams.status("DELETE", image["self"]) == 204
     await fra.gone(image)
     assert [path.read_bytes() for path in files(fra)] == [b"precious"]
-    again = await fra.gateway.undelete.undelete(image["id"])
+    again = await fra.gateway.data.undelete.undelete(image["id"])
     assert await fra.data({"self": f"/v2/images/{again['uuid']}"}) == b"precious"
 
 

@@ -251,7 +251,7 @@ async def test_uploads_wait_for_a_store_that_is_away_at_their_beginning_or_end(t
 async def test_an_upload_waits_for_a_store_that_was_found_unmounted(tmp_path):
     async with running(tmp_path) as zone:
         with away(tmp_path / "data" / "data"):
-            await zone.gateway.machine.mounts.identify()
+            await zone.gateway.machine.blobs.mounts.identify()
             held = await HeldUpload.begun(zone, DATA)
         assert await held.finish() == 204
 

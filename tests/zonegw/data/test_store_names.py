@@ -42,7 +42,7 @@ async def test_zones_are_listed_as_stores_and_the_own_zone_is_the_default(fra: Z
     assert await fra.status("GET", "/v2/info/stores/detail") == 403
     details = (await fra.get("/v2/info/stores/detail", user="root"))["stores"]
     assert [row["type"] for row in details] == ["file", "zone"]
-    assert details[0]["properties"]["data_dir"] == str(fra.gateway.own_stores.local.directory)
+    assert details[0]["properties"]["data_dir"] == str(fra.gateway.blobs.own_stores.local.directory)
     await ams.close()
     rows = (await fra.get("/v2/info/stores"))["stores"]
     assert [row["reachable"] for row in rows] == ["true", "false"]
@@ -115,9 +115,9 @@ async def test_remote_uploads_that_a_crash_left_unregistered_are_withdrawn(clust
         await ams.drained()
         async with running(tmp_path / "fra", registry=cluster) as fra:
             await fra.drained()
-            await fra.gateway.zones.refresh()
+            await fra.gateway.sync.zones.refresh()
             placed = await written(fra, BLOB, "ams")
-            assert ams.gateway.own_stores.local.exists(placed["key"])
+            assert ams.gateway.blobs.own_stores.local.exists(placed["key"])
         async with running(tmp_path / "fra", registry=cluster):
             await no_bytes(ams)
 
@@ -130,12 +130,12 @@ async def test_only_the_sender_can_withdraw_a_remote_upload_and_only_before_an_i
     assert await fra.status("PUT", f"{image['self']}/file", data=BLOB, headers=TO_AMS) == 204
     shown = await ams.seen(image, stores={"ams"})
     key = shown["locations"][0]["key"]
-    await fra.gateway.interzone.withdraw("ams", key)
+    await fra.gateway.machine.blobs.link.client.withdraw("ams", key)
     own = await ams.create_active(b"x")
     own_key = (await ams.seen(own))["locations"][0]["key"]
-    await fra.gateway.interzone.withdraw("ams", own_key)
-    assert ams.gateway.own_stores.local.exists(key)
-    assert ams.gateway.own_stores.local.exists(own_key)
+    await fra.gateway.machine.blobs.link.client.withdraw("ams", own_key)
+    assert ams.gateway.blobs.own_stores.local.exists(key)
+    assert ams.gateway.blobs.own_stores.local.exists(own_key)
 
 
 @pytest.mark.slow
@@ -145,7 +145,7 @@ async def test_a_staged_image_is_imported_to_all_stores_at_once(fra: Zone, ams: 
     assert (shown["status"], shown["stores"]) == ("active", "ams,fra")
     await ams.seen(image, stores={"fra", "ams"})
     assert await ams.data(image) == BLOB
-    assert ams.gateway.cache.misses == 0
+    assert ams.gateway.blobs.cache.misses == 0
     await fra.drained()
     assert (await client.get_image(image["id"]))["version"] == 2
 
@@ -244,7 +244,7 @@ async def test_locations_are_shown_where_configured_to_clients_whose_policy_allo
     ):
         for zone in (ams, fra):
             await zone.drained()
-            await zone.gateway.zones.refresh()
+            await zone.gateway.sync.zones.refresh()
         image = await fra.create_active(BLOB, name="n", visibility="community")
         await imported(fra, image, method("copy-image") | {"stores": ["ams"]})
         for user in ("alice", "root"):
@@ -264,9 +264,9 @@ async def test_data_that_arrive_after_their_withdrawal_are_not_kept(fra: Zone, a
         yield b"late"
 
     image, key = await fra.create(name="n"), mint_key()
-    await fra.gateway.interzone.withdraw("ams", key)
+    await fra.gateway.machine.blobs.link.client.withdraw("ams", key)
     with pytest.raises(DataUnavailable):
-        await fra.gateway.interzone.write("ams", key, image["id"], body())
+        await fra.gateway.machine.blobs.link.client.write("ams", key, image["id"], body())
     await no_bytes(ams)
 
 
@@ -280,14 +280,14 @@ async def test_data_that_are_still_arriving_are_withdrawn_later(fra: Zone, ams: 
         yield b"last"
 
     image, key = await fra.create(name="n"), mint_key()
-    writing = asyncio.create_task(fra.gateway.interzone.write("ams", key, image["id"], body()))
+    writing = asyncio.create_task(fra.gateway.machine.blobs.link.client.write("ams", key, image["id"], body()))
     await begun.wait()
     await until(lambda: ams.gateway.store.committed().count("uploads") == 1, "the data to come in")
     with pytest.raises(DataUnavailable):
-        await fra.gateway.interzone.withdraw("ams", key)
+        await fra.gateway.machine.blobs.link.client.withdraw("ams", key)
     goes_on.set()
     assert (await writing).size == len(b"firstlast")
-    await fra.gateway.interzone.withdraw("ams", key)
+    await fra.gateway.machine.blobs.link.client.withdraw("ams", key)
     await no_bytes(ams)
 
 
@@ -322,7 +322,7 @@ async def test_a_late_withdrawal_takes_no_data_from_an_image_that_was_undeleted(
     ):
         for zone in (ams, fra):
             await zone.drained()
-            await zone.gateway.zones.refresh()
+            await zone.gateway.sync.zones.refresh()
         image = await fra.create(name="n", visibility="community", **FORMATS)
         assert await fra.status("PUT", f"{image['self']}/file", data=BLOB, headers=TO_AMS) == 204
         await ams.seen(image, status="active")
@@ -330,10 +330,10 @@ async def test_a_late_withdrawal_takes_no_data_from_an_image_that_was_undeleted(
         async with cluster.client() as client:
             await client.delete_image(image["id"], force=True)
         await ams.gone(image)
-        made = await ams.gateway.undelete.undelete(image["id"])
+        made = await ams.gateway.data.undelete.undelete(image["id"])
         await ams.drained()
         with contextlib.suppress(GatewayError):
-            await fra.gateway.interzone.withdraw("ams", key)
+            await fra.gateway.machine.blobs.link.client.withdraw("ams", key)
         await until(lambda: ams.gateway.store.committed().count("garbage") == 0, "the garbage to be looked at")
         assert await ams.data({"self": f"/v2/images/{made['uuid']}"}) == BLOB
 
@@ -351,8 +351,8 @@ async def test_data_of_images_that_a_zone_does_not_see_count_as_owned_and_are_re
     ):
         for zone in (ams, fra):
             await zone.drained()
-            await zone.gateway.zones.refresh()
-        uploads, ids = ams.gateway.remote_uploads, []
+            await zone.gateway.sync.zones.refresh()
+        uploads, ids = ams.gateway.copies.remote_uploads, []
         for _ in range(3):
             image = await fra.create(name="n", **FORMATS)
             assert await fra.status("PUT", f"{image['self']}/file", data=BLOB, headers=TO_AMS) == 204
@@ -368,7 +368,7 @@ async def test_data_of_images_that_a_zone_does_not_see_count_as_owned_and_are_re
 @pytest.mark.slow
 async def test_a_copy_for_an_image_that_was_deleted_meanwhile_is_withdrawn(fra: Zone, ams: Zone) -> None:
     begun, goes_on = asyncio.Event(), asyncio.Event()
-    write = ams.gateway.own_stores.local.write
+    write = ams.gateway.blobs.own_stores.local.write
 
     async def held(key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
         stored = await write(key, body)
@@ -376,7 +376,7 @@ async def test_a_copy_for_an_image_that_was_deleted_meanwhile_is_withdrawn(fra: 
         await goes_on.wait()
         return stored
 
-    ams.gateway.own_stores.local.write = held  # type: ignore[method-assign]
+    ams.gateway.blobs.own_stores.local.write = held  # type: ignore[method-assign]
     image = await fra.create_active(b"x", name="n")
     assert await start(fra, image, method("copy-image") | {"stores": ["ams"]}) == 202
     await begun.wait()
@@ -400,7 +400,7 @@ async def test_an_import_to_zones_that_do_not_answer_is_refused_at_once(fra: Zon
 
 @pytest.mark.slow
 async def test_a_remote_upload_that_was_altered_on_the_way_is_not_used(fra: Zone, ams: Zone) -> None:
-    write = ams.gateway.own_stores.local.write
+    write = ams.gateway.blobs.own_stores.local.write
 
     async def spoiled(key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
         async def zeroed() -> AsyncIterator[bytes]:
@@ -409,7 +409,7 @@ async def test_a_remote_upload_that_was_altered_on_the_way_is_not_used(fra: Zone
 
         return await write(key, zeroed())
 
-    ams.gateway.own_stores.local.write = spoiled  # type: ignore[method-assign]
+    ams.gateway.blobs.own_stores.local.write = spoiled  # type: ignore[method-assign]
     image = await fra.create(name="n", **FORMATS)
     assert await fra.status("PUT", f"{image['self']}/file", data=BLOB, headers=TO_AMS) == 503
     assert (await fra.get(image["self"]))["status"] == "queued"
@@ -444,7 +444,7 @@ async def test_rows_of_remote_uploads_are_deleted_in_bounded_steps_after_an_imag
         assert await fra.status("PUT", f"{image['self']}/file", data=b"x", headers=TO_AMS) == 204
     await ams.seen(image, stores={"ams"})
     for _ in range(3):
-        ams.gateway.remote_uploads.settle()
+        ams.gateway.copies.remote_uploads.settle()
     assert ams.gateway.store.read().count("deposits") == 0
     assert len(files(ams)) == 3
 
@@ -461,7 +461,7 @@ async def test_a_zone_takes_a_bounded_amount_of_data_that_no_image_owns(
             yield b"x"
 
     image = await fra.create(name="n", **FORMATS)
-    write = fra.gateway.interzone.write
+    write = fra.gateway.machine.blobs.link.client.write
     await write("ams", mint_key(), image["id"], body(60))
     with pytest.raises(StorageFull):
         await write("ams", mint_key(), image["id"], body(60))
@@ -485,7 +485,7 @@ async def test_uploads_of_a_zone_that_run_at_the_same_time_have_one_bound(fra: Z
         yield b"x" * 39
 
     image = await fra.create(name="n", **FORMATS)
-    write = fra.gateway.interzone.write
+    write = fra.gateway.machine.blobs.link.client.write
     uploads = [asyncio.create_task(write("ams", mint_key(), image["id"], body(number))) for number in range(5)]
     await until(lambda: len(begun) == 5, "all uploads to begin")
     go_on.set()

@@ -110,7 +110,7 @@ async def test_trashed_data_are_removed_after_the_delay_in_running_time(
         await fra.drained()
         image = await fra.create_active(b"bytes", name="n")
         await fra.drained()
-        fra.gateway.catalogue.now_us = lambda: 1 << 60
+        fra.gateway.db.catalogue.now_us = lambda: 1 << 60
         assert await fra.status("DELETE", image["self"]) == 204
         await fra.drained()
         await passes(fra, 1.5)
@@ -128,10 +128,10 @@ async def test_trashed_data_are_removed_after_the_delay_in_running_time(
 
 async def passes(zone: Zone, hours: float) -> None:
     """Let the gateway's running time advance."""
-    clock = zone.gateway.trash.clock
+    clock = zone.gateway.blobs.ledger.trash.clock
     clock._started -= hours * HOUR_S
-    zone.gateway.deletions.ask()
-    await until(lambda: not zone.gateway.deletions._ask_due, "a look at what is due")
+    zone.gateway.blobs.deletions.ask()
+    await until(lambda: not zone.gateway.blobs.deletions._ask_due, "a look at what is due")
     with zone.gateway.store.transaction() as txn:
         clock.save(txn)
 

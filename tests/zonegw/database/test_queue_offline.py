@@ -116,7 +116,7 @@ class Clock:
 
     def set(self, zone: Zone) -> None:
         gateway = zone.gateway
-        gateway.catalogue.now_us = gateway.queue._now_us = self.now_us
+        gateway.db.catalogue.now_us = gateway.db.queue._now_us = self.now_us
 
     def now_us(self) -> int:
         return int((time.time() + self.offset_s) * 1e6)
@@ -153,9 +153,9 @@ async def test_a_step_of_the_clock_changes_neither_order_nor_staleness_nor_what_
         assert (await client.get_image(image["id"]))["name"] == "3"
         assert (await client.get_image(drained["id"]))["name"] == "drained-3"
         read = zone.gateway.store.committed()
-        assert zone.gateway.queue.prunable(read) == []
+        assert zone.gateway.db.queue.prunable(read) == []
         assert read.count("retained") == 8
-        assert list(zone.gateway.queue.parked(read)) == []
+        assert list(zone.gateway.db.queue.parked(read)) == []
 
 
 async def test_a_full_disk_refuses_writes_loses_nothing_and_recovers(

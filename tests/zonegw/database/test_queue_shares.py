@@ -63,7 +63,7 @@ async def test_a_project_leaves_the_last_bytes_to_others_and_can_still_upload_an
     async with running(tmp_path, store_soft_limit_bytes=4_000_000) as zone:
         image = await zone.create(**FORMATS)
         if parked:
-            zone.gateway.drainer._sessions.lose("session_diverged: test")
+            zone.gateway.sync.drainer._sessions.lose("session_diverged: test")
             await until(lambda: len(zone.parked()) == 1, "the create to be parked")
         others = [await zone.create(user="bob") for _ in range(2)]
         statuses = [await zone.patch(image, {"op": "add", "path": "/p", "value": "v" * 60_000}) for _ in range(70)]
@@ -86,7 +86,7 @@ async def test_the_sums_follow_writes_that_are_withdrawn_parked_retried_and_sent
         withdrawn = await zone.create()
         assert await zone.status("DELETE", withdrawn["self"]) == 204
         assert kept(zone) == counted(zone)
-        zone.gateway.drainer._sessions.lose("session_diverged: test")
+        zone.gateway.sync.drainer._sessions.lose("session_diverged: test")
         await until(lambda: len(zone.parked()) == 4, "all to be parked")
         await zone.create()
         assert kept(zone) == counted(zone)
@@ -103,7 +103,7 @@ async def test_the_sums_follow_writes_that_are_withdrawn_parked_retried_and_sent
 async def test_a_write_that_was_set_aside_counts_no_longer_than_until_the_queue_is_empty(zone: Zone) -> None:
     await zone.create()
     with zone.gateway.store.transaction() as txn:
-        zone.gateway.quarantine.move(txn, "queue", u64(1), ValueError("damaged"))
+        zone.gateway.db.quarantine.move(txn, "queue", u64(1), ValueError("damaged"))
     other = await zone.create(user="bob")
     assert await zone.status("DELETE", other["self"], user="bob") == 204
     assert kept(zone) == [(0, 0), (0, 0)]

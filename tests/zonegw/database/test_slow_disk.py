@@ -143,7 +143,7 @@ async def test_clients_read_while_writes_and_feed_changes_wait_for_the_disk(
         await disk.holds()
         cursor = gateway.status.cursor()
         writes.append(asyncio.create_task(fra.create_active(BLOB, name="new")))
-        gateway.drainer.wake()
+        gateway.sync.drainer.wake()
         changed = await client.update_image(far["id"], {"name": "changed"}, force=True)
         await until(lambda: heard[-1] >= changed["revision"], "a heartbeat after the change")
 
@@ -287,14 +287,14 @@ async def test_a_repeated_write_that_changes_nothing_waits_for_the_commit_of_the
 @pytest.mark.slow
 async def test_a_withdrawal_of_another_zone_is_answered_after_its_commit(fra: Zone, ams: Zone) -> None:
     key, store = mint_key(), fra.gateway.machine.store
-    await ams.gateway.interzone.write("fra", key, str(uuid4()), pieces(BLOB), None)
+    await ams.gateway.machine.blobs.link.client.write("fra", key, str(uuid4()), pieces(BLOB), None)
 
     async def look() -> tuple[int, bool]:
         await fra.get("/v2/images")  # an answer that was sent before has arrived by now
         return store.committed().count("deposits"), withdrawing.done()
 
     async with slow(store) as disk:
-        withdrawing = asyncio.create_task(ams.gateway.interzone.withdraw("fra", key))
+        withdrawing = asyncio.create_task(ams.gateway.machine.blobs.link.client.withdraw("fra", key))
         seen = await disk.watch(asyncio.wait([withdrawing]), look)
     assert (seen[0], (1, True) in seen, seen[-1]) == ((1, False), False, (0, True))
 
@@ -329,7 +329,9 @@ async def test_a_write_whose_client_stops_waiting_during_a_commit_is_parked_if_i
     async with slow(store) as disk:
         await hold(store, disk)
         go_on.set()
-        await until(lambda: all(verdict.done() for verdict in gateway.drainer._verdicts.values()), "its time to end")
+        await until(
+            lambda: all(verdict.done() for verdict in gateway.sync.drainer._verdicts.values()), "its time to end"
+        )
     assert await creating == 504
     await until(lambda: len(fra.parked()) == 1, "the write to be parked")
 

@@ -70,7 +70,7 @@ async def test_a_follower_that_lags_answers_no_write_with_an_earlier_revision(tm
         await three["c"].get(image["self"])
         link = three.gateway("c").replica.links._peers["a"].inbound
         link.transport.pause_reading()
-        lagging, leader = (three.gateway(name).roles.current.core.status for name in "ca")
+        lagging, leader = (three.gateway(name).roles.current.status for name in "ca")
         await three["a"].create()
         await until(lambda: leader.cursor() != lagging.cursor(), "the leader to be ahead")
         for method, path, status, options in (
@@ -160,7 +160,7 @@ async def test_staged_data_are_imported_after_the_death_of_the_gateway_that_took
         staged = image["id"].encode() + DATA[:100_000]
         assert await three["a"].status("PUT", f"{image['self']}/stage", data=staged, headers=OCTETS) == 204
         assert (await three["c"].get(image["self"]))["status"] == "uploading"
-    await three.gateway("a").roles.current.core.background.stop()  # the imports are acknowledged, and not begun
+    await three.gateway("a").roles.current.background.stop()  # the imports are acknowledged, and not begun
     for image in images:
         assert await three["b"].status("POST", f"{image['self']}/import", json=DIRECT) == 202
         assert (await three["c"].get(image["self"]))["status"] == "importing"
@@ -199,14 +199,14 @@ async def test_the_group_is_one_gateway_for_the_registry_and_for_other_zones(tmp
         await ams.drained()
         await status_becomes_visible(fra["b"], theirs)
         assert await fra["b"].data(theirs) == DATA
-        await until(lambda: bool(fra.gateway("b").machine.cache.files()), "the data to be cached")
-        (key,) = fra.gateway("b").machine.cache.files()
-        await ams.gateway.zones.refresh()  # that zone can have them back, through the leader c
-        assert b"".join([piece async for piece in ams.gateway.interzone.read("fra", key, 0)]) == DATA
+        await until(lambda: bool(fra.gateway("b").machine.blobs.cache.files()), "the data to be cached")
+        (key,) = fra.gateway("b").machine.blobs.cache.files()
+        await ams.gateway.sync.zones.refresh()  # that zone can have them back, through the leader c
+        assert b"".join([piece async for piece in ams.gateway.machine.blobs.link.client.read("fra", key, 0)]) == DATA
         await ams.gateway.listeners.runners[1].cleanup()
         assert await fra["a"].data(theirs) == DATA
         assert await ams.status("DELETE", theirs["self"]) == 204
-        await until(lambda: not any(fra.gateway(name).machine.cache.used_bytes for name in "abc"), "empty caches")
+        await until(lambda: not any(fra.gateway(name).machine.blobs.cache.used_bytes for name in "abc"), "empty caches")
 
 
 async def status_becomes_visible(zone: Zone, image: dict[str, Any]) -> None:

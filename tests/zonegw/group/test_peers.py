@@ -308,7 +308,7 @@ async def test_a_write_that_waits_for_the_registry_holds_up_no_other_during_a_tr
     await until(lambda: leader.holds, "the transfer to begin")
     await three["b"].create(user="bob")
     assert not transfer.done()
-    (verdict,) = leader.current.core.drainer._verdicts.values()
+    (verdict,) = leader.current.sync.drainer._verdicts.values()
     verdict.set_result(None)
     assert (await waiting, await transfer) == (201, "c")
 
@@ -360,7 +360,7 @@ async def test_a_row_that_is_damaged_on_the_leaders_disk_stays_intact_at_the_oth
     key, row = next(view.scan(state.CODES[table], state.PARTS))
     view.put(key, row[:-1] + b"\xc1")
     with pytest.raises(DiskDamaged):
-        leader.roles.current.core.quarantine.sweep(table, lambda _row: None)
+        leader.roles.current.db.quarantine.sweep(table, lambda _row: None)
     await until(lambda: bool(ended), "the gateway to stop")
     assert "`zonegw rejoin`" in ended[0]
     await three.crash("a")

@@ -63,7 +63,7 @@ async def test_steps_whose_answers_are_lost_and_whose_copies_come_late_take_effe
         v1 = {f"x-image-meta-{name}": value for name, value in FORMATS.items()}
         assert await zone["b"].status("POST", "/v1/images", data=b"data", headers=OCTETS | v1) == 201
         await status_becomes(zone["b"], staged, "active")
-        await zone.gateway("b").machine.transfers.imports_ended()
+        await zone.gateway("b").machine.blobs.transfers.imports_ended()
         for step in sent:
             await send(zone.gateway("b")._leader, step, "a")
         images, rows = await zone["a"].all_pages(""), zone.gateway("a").replica.rows
@@ -112,7 +112,7 @@ async def test_the_import_of_a_gateway_that_stops_goes_on_at_the_leader(tmp_path
         image, body = await zone["c"].create(**FORMATS), {"name": "web-download", "uri": source.url("/held")}
         assert await zone["c"].status("POST", f"{image['self']}/import", json={"method": body}) == 202
         await source.half_sent.wait()
-        assert [bool(zone.gateway(name).machine.transfers.imports) for name in "abc"] == [False, False, True]
+        assert [bool(zone.gateway(name).machine.blobs.transfers.imports) for name in "abc"] == [False, False, True]
         await zone.away("c")
         source.released.set()
         await status_becomes(zone["a"], image, "active")
@@ -156,7 +156,7 @@ async def test_beside_an_earlier_release_uploads_pass_the_leader_whose_transfer_
         monkeypatch.setattr("zonegw.group.app.TAKES_STEPS", "unknown to it")
         await until(lambda: not any(zone.gateway(name).peers.all_take_steps() for name in "ab"), "the probes")
         beside = await HeldUpload.begun(zone["b"], b"beside")
-        assert [len(zone.gateway(name).machine.transfers.arrivals) for name in "ab"] == [1, 1]
+        assert [len(zone.gateway(name).machine.blobs.transfers.arrivals) for name in "ab"] == [1, 1]
         transfer = asyncio.ensure_future(zone.gateway("a").roles.hand_over("b"))
         for held in (beside, before):
             await zone["b"].create()

@@ -62,7 +62,7 @@ async def test_the_gateway_logs_in_again_when_its_own_token_has_ended(users: Key
     bob, _ = users.log_in("bob", PASSWORD, "other")
     async with zone_with(users, tmp_path) as zone:
         assert await status(zone, alice) == 200
-        tokens = zone.gateway.keystone_tokens
+        tokens = zone.gateway.machine.keystone_tokens
         assert tokens is not None
         own = tokens.keystone._own
         assert own is not None
@@ -90,7 +90,7 @@ async def test_a_token_without_a_project_is_refused(users: Keystone, tmp_path: P
 async def test_a_revoked_token_is_refused_once_the_answer_about_it_is_old(users: Keystone, tmp_path: Path) -> None:
     token, _ = users.log_in("alice", PASSWORD, "demo")
     async with zone_with(users, tmp_path) as zone:
-        tokens = zone.gateway.keystone_tokens
+        tokens = zone.gateway.machine.keystone_tokens
         assert tokens is not None
         assert await status(zone, token) == 200
         users.revoke(token)
@@ -117,7 +117,7 @@ async def test_without_keystone_only_the_tokens_that_it_has_confirmed_stay_good(
             async with zone.http.get(f"{zone.url}/v2/images", headers={"X-Auth-Token": unseen}) as answer:
                 assert (answer.status, answer.headers["Retry-After"]) == (503, "1")
             assert await status(zone, zone.tokens["alice"]) == 200, "static tokens don't need Keystone"
-            tokens = zone.gateway.keystone_tokens
+            tokens = zone.gateway.machine.keystone_tokens
             assert tokens is not None
             now_us = tokens._now_us()
             tokens._now_us = lambda: now_us + 2 * 3600 * 1_000_000
@@ -172,7 +172,7 @@ async def test_access_rules_of_an_application_credential_hold(users: Keystone, t
 async def test_requests_that_arrive_together_ask_keystone_once(users: Keystone, tmp_path: Path) -> None:
     token, _ = users.log_in("alice", PASSWORD, "demo")
     async with zone_with(users, tmp_path) as zone:
-        tokens = zone.gateway.keystone_tokens
+        tokens = zone.gateway.machine.keystone_tokens
         assert tokens is not None
         asked, ask = [], tokens.keystone.ask
 

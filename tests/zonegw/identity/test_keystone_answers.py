@@ -144,7 +144,7 @@ async def test_a_gateway_whose_clock_has_started_at_1970_accepts_tokens(tmp_path
     keystone = Keystone()
     keystone.tokens["new"] = ["reader"]
     async with serving(tmp_path, keystone) as zone:
-        tokens = zone.gateway.keystone_tokens
+        tokens = zone.gateway.machine.keystone_tokens
         assert tokens is not None
         tokens._now_us = lambda: 60_000_000
         assert await status(zone, "new") == 200

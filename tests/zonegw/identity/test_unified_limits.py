@@ -55,14 +55,14 @@ async def test_limits_of_keystone_replace_those_of_the_file(server: Keystone, tm
         """The gateway asks at start too, and a Keystone on SQLite refuses one of two logins at the same time."""
 
         async def are_shown() -> bool:
-            await zone.gateway.unified_limits.refresh()
+            await zone.gateway.identity.unified_limits.refresh()
             return await limits(zone) == wanted
 
         await until(are_shown)
 
     async with zone_with(server, tmp_path / "zone", *quotas) as zone:
         await fetched(zone, [7, 3, 1, -1])  # of size, stage, count and uploading
-        assert zone.gateway.unified_limits.bound(project, "image_count_total") == 2
+        assert zone.gateway.identity.unified_limits.bound(project, "image_count_total") == 2
         await zone.create()
         assert await zone.status("POST", "/v2/images", json={}) == 413
     async with zone_with(server, tmp_path / "zone", *quotas, 'keystone_region = "ams"') as zone:
@@ -71,5 +71,5 @@ async def test_limits_of_keystone_replace_those_of_the_file(server: Keystone, tm
         await fetched(zone, [7, 3, 1, -1])
     server.stop()
     async with zone_with(server, tmp_path / "zone", *quotas) as zone:
-        await zone.gateway.unified_limits.refresh()
+        await zone.gateway.identity.unified_limits.refresh()
         assert await limits(zone) == [7, 3, 1, -1], "the last known ones hold, also after a restart"

@@ -19,8 +19,8 @@ from zonegw.config.gateway import Auth, Config
 from zonegw.config.limits import Limits
 from zonegw.database.catalogue import key_of
 from zonegw.database.listing import SORT_CODES
-from zonegw.gateway.process import Machine, open_store
-from zonegw.gateway.role import Core
+from zonegw.gateway.machine import Machine, open_store
+from zonegw.gateway.role import Role
 from zonegw.identity.static_tokens import with_implied
 from zonegw.images import pages
 from zonegw.images.attributes import DEFAULTS
@@ -173,9 +173,9 @@ def images(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Images]:
         zone="fra", gateway="fra-1", data_dir=tmp_path_factory.mktemp("lists"), listen=("127.0.0.1", 0),
         endpoints=("http://127.0.0.1:1",), auth=Auth(("none",)), limits=LIMITS,
     )  # fmt: skip
-    core = Core(config, Uplink(config), Machine(config, open_store(config, sync=False)))
-    yield core.images
-    core.machine.store.close()
+    role = Role(config, Uplink(config), Machine(config, open_store(config, sync=False)))
+    yield role.images
+    role.machine.store.close()
 
 
 def test_a_community_image_of_others_is_found_by_its_number_only_among_community_images(images: Images) -> None:

@@ -33,7 +33,7 @@ async def usage_shown(zone: Zone, **options: Any) -> dict[str, tuple[int, int]]:
 def counted(zone: Zone) -> dict[str, usage.Usage]:
     """Sums over all images, made anew."""
     found: dict[str, usage.Usage] = {}
-    for image in zone.gateway.catalogue.all(zone.gateway.store.committed()):
+    for image in zone.gateway.db.catalogue.all(zone.gateway.store.committed()):
         owner = image["owner"]
         assert owner is not None
         was = found.get(owner, usage.Usage())

@@ -118,7 +118,7 @@ async def test_each_zone_lists_its_own_until_one_command_makes_them_global(tmp_p
     ):
         for zone in (fra, ams):
             await zone.drained()
-        await ams.gateway.zones.refresh()
+        await ams.gateway.sync.zones.refresh()
         ubuntu = {"name": "ubuntu", "visibility": "public"}
         own = await put(ams, "own", **ubuntu, created_at=0)
         far = [await put(fra, str(n), **ubuntu) for n in range(6)]
@@ -132,16 +132,16 @@ async def test_each_zone_lists_its_own_until_one_command_makes_them_global(tmp_p
         named = await ams.all_pages(f"?id=in:{far[0]['id']},nothing,{new['id']}&limit=1")
         assert [one["id"] for one in named] == [new["id"], far[0]["id"]]
         assert len((await ams.get("/v1/images"))["images"]) == 1
-        assert not ams.gateway.prefetch._is_wanted(ams.known(new))
+        assert not ams.gateway.copies.prefetch._is_wanted(ams.known(new))
 
         assert await raftreg(cluster, "image", "globalize", "--zone", "fra") == 0
         await until(lambda: not any("listed_in" in ams.known(one) for one in (*far, new)), "global images")
         assert (len(await ams.all_pages("?name=ubuntu")), len(await fra.names())) == (8, 7)
-        await until(lambda: ams.gateway.cache.has(ams.known(new)["locations"]), "the prefetch")
+        await until(lambda: ams.gateway.blobs.cache.has(ams.known(new)["locations"]), "the prefetch")
 
 
 async def test_undo_deletes_no_data_and_gateways_take_the_next_import(tmp_path, fra):
-    takeover, catalogue, store = fra.gateway.uplink.takeover, fra.gateway.catalogue, fra.gateway.store
+    takeover, catalogue, store = fra.gateway.uplink.takeover, fra.gateway.db.catalogue, fra.gateway.store
     empty = {"status": "queued", "size": None, "checksum": None, "disk_format": "raw", "container_format": "bare"}
     filled, deleted = await put(fra, "a", **empty), await put(fra, "b")
     await fra.upload(filled, b"since the switch")
@@ -155,7 +155,7 @@ async def test_undo_deletes_no_data_and_gateways_take_the_next_import(tmp_path, 
     for alias in "ab":
         await put(fra, alias, **empty)
     # After a bootstrap the feed repeats changes.
-    fra.gateway.intake.change(old | {"deleted": True}, lambda txn: None)
+    fra.gateway.sync.intake.change(old | {"deleted": True}, lambda txn: None)
     await store.durable()
     assert sorted(await fra.names()) == ["a", "b"]
     assert (store.read().count("garbage"), store.read().count("unseen")) == (0, 1)
@@ -184,8 +184,10 @@ async def test_small_changes_of_large_images_drain_in_small_batches(fra, monkeyp
     gateway, request = fra.gateway, Request(Identity("alice", "demo", frozenset()))
     with gateway.store.transaction() as txn:
         for image in large:
-            gateway.images.append_update(txn, request, gateway.catalogue.get(txn, image["id"]), Changes({"name": "n"}))
-        assert len(gateway.drainer._batches.pick(txn).writes) == 2
+            gateway.images.append_update(
+                txn, request, gateway.db.catalogue.get(txn, image["id"]), Changes({"name": "n"})
+            )
+        assert len(gateway.sync.drainer._batches.pick(txn).writes) == 2
     await fra.drained()
     assert await fra.names() == ["n"] * 3
 

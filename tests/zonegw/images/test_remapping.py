@@ -41,7 +41,7 @@ async def of_ams(registry: Client, name: str, owner: str, **members: Any) -> dic
 
 async def problem(zone: Zone, text: str) -> str:
     await until(lambda: text in zone.gateway.status.document()["errors"].get("project map", ""), text)
-    return str(zone.gateway.remapping.problem)
+    return str(zone.gateway.metadata.remapping.problem)
 
 
 @pytest.mark.slow
@@ -86,8 +86,8 @@ async def test_it_keeps_them_in_a_group_that_is_cut_off(tmp_path: Path) -> None:
         roles = zone.gateway("a").roles
 
         def owner() -> str:
-            core = roles.current.core
-            return str(core.catalogue.get(core.store.committed(), image["id"])["owner"])
+            role = roles.current
+            return str(role.db.catalogue.get(role.store.committed(), image["id"])["owner"])
 
         await until(lambda: owner() == "D", "the new owner")
         assert await zone["a"].names() == ["own"]

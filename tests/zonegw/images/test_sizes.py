@@ -26,7 +26,7 @@ ALICE = Request(Identity("alice", "demo", frozenset({"member", "reader"})))
 def append(zone: Zone, image: dict[str, Any], changes: Changes, **options: Any) -> None:
     """Queue an update as uploads and imports do, without the checks of a request."""
     with zone.gateway.store.transaction() as txn:
-        found: Any = zone.gateway.catalogue.get(txn, image["id"])
+        found: Any = zone.gateway.db.catalogue.get(txn, image["id"])
         zone.gateway.images.append_update(txn, ALICE, found, changes, **options)
 
 

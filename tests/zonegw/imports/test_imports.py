@@ -58,7 +58,7 @@ async def last_message(zone: Zone, image: dict[str, Any]) -> str:
 
 def files(zone: Zone) -> list[Path]:
     """All files with data in the data store, complete and incomplete."""
-    return data_files(zone.gateway.own_stores.local.directory)
+    return data_files(zone.gateway.blobs.own_stores.local.directory)
 
 
 def data_files(directory: Path) -> list[Path]:
@@ -66,7 +66,7 @@ def data_files(directory: Path) -> list[Path]:
 
 
 async def no_bytes(zone: Zone) -> None:
-    await until(lambda: not files(zone) and zone.gateway.own_stores.local.used_bytes == 0, "all bytes to go")
+    await until(lambda: not files(zone) and zone.gateway.blobs.own_stores.local.used_bytes == 0, "all bytes to go")
 
 
 async def test_staged_data_can_be_imported_while_the_zone_is_offline(zone: Zone) -> None:

@@ -107,14 +107,14 @@ async def test_an_import_killed_between_two_stores_ends_with_one_copy_in_each(
     begun, goes_on = asyncio.Event(), asyncio.Event()
     async with running(tmp_path / "ams", registry=cluster, zone="ams") as ams:
         await ams.drained()
-        write = ams.gateway.own_stores.local.write
+        write = ams.gateway.blobs.own_stores.local.write
 
         async def held(key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
             begun.set()
             await goes_on.wait()
             return await write(key, body, size)
 
-        ams.gateway.own_stores.local.write = held  # type: ignore[method-assign]
+        ams.gateway.blobs.own_stores.local.write = held  # type: ignore[method-assign]
         async with killed(tmp_path / "fra", registry=cluster) as (http, url):
             await knows_store(http, url, "ams")
             image = await created(http, url)

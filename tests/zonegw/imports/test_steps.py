@@ -218,7 +218,7 @@ async def test_steps_show_progress_end_with_their_image_and_pass_to_another_gate
     packed = gzip.compress(converted(tmp_path, "qcow2"))
     async with group(tmp_path, more=STEPS, rules="drain_max_s = 0.01") as zone:
         deleted, kept = images = [await staged(zone["b"], packed, "qcow2") for _ in range(2)]
-        jobs = zone.gateway("a").roles.current.core.activity.jobs
+        jobs = zone.gateway("a").roles.current.activity.jobs
         for image in images:
             assert await start(zone["c"], image, DIRECT) == 202
             await until(lambda: all("42" in job.progress for job in jobs.committed()), "progress")

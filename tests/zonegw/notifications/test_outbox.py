@@ -26,7 +26,7 @@ def down(tmp_path):
 
 
 def due(zone):
-    return [event.type for _, event in zone.gateway.notifier.outbox.due(zone.gateway.store.committed())]
+    return [event.type for _, event in zone.gateway.notifications.notifier.outbox.due(zone.gateway.store.committed())]
 
 
 async def test_without_notifications_nothing_is_stored_or_run_for_them(zone):
@@ -49,7 +49,7 @@ async def test_events_outlast_a_restart_and_a_full_outbox_keeps_room_for_deletes
             await zone.data(image)
     async with running(tmp_path, more=down) as zone:
         assert await zone.status("DELETE", image["self"]) == 204
-        await until(lambda: "takes no" in zone.gateway.notifier.publisher.problem, "a failed attempt")
+        await until(lambda: "takes no" in zone.gateway.notifications.notifier.publisher.problem, "a failed attempt")
         status = zone.gateway.status.document()
         sends = ["image.send"] * (12 - status["notifications_dropped"])
         assert due(zone) == ["image.create", "image.upload", "image.activate", *sends, "image.delete"]
@@ -99,7 +99,7 @@ async def test_an_event_waits_a_while_for_the_answer_that_its_client_waits_for(t
 async def test_events_have_the_project_ids_of_the_zone_s_keystone(tmp_path, down):
     async with running(tmp_path, more=down + '[auth.projects]\ndemo = "global"') as zone:
         assert zone.known(await zone.create())["owner"] == "global"
-        [(_, event)] = zone.gateway.notifier.outbox.due(zone.gateway.store.committed())
+        [(_, event)] = zone.gateway.notifications.notifier.outbox.due(zone.gateway.store.committed())
         assert event.payload["owner"] == "demo"
 
 
@@ -108,7 +108,7 @@ async def test_a_download_from_a_store_without_files_is_reported_too(tmp_path, d
     async with running(tmp_path, more=down) as zone:
         await zone.data(await zone.create_active(b"data"), headers={"Range": "bytes=1-"})
         await until(lambda: "image.send" in due(zone), "the report")
-        *_, (_, event) = zone.gateway.notifier.outbox.due(zone.gateway.store.committed())
+        *_, (_, event) = zone.gateway.notifications.notifier.outbox.due(zone.gateway.store.committed())
         assert event.payload["bytes_sent"] == 3
 
 

@@ -132,7 +132,9 @@ async def test_quorum_queues_of_several_topics_get_events_over_tls_also_after_th
                     assert image["id"] in (await link._channel.basic_get(queue)).body.decode()
                     await link._channel.queue_delete(queue)
     async with running(tmp_path, more=table(tmp_path, rabbit.url(rabbit.tls_port), "tls = true")) as zone:
-        await until(lambda: "certificate" in str(zone.gateway.notifier.publisher.problem), "an unknown authority")
+        await until(
+            lambda: "certificate" in str(zone.gateway.notifications.notifier.publisher.problem), "an unknown authority"
+        )
 
 
 @pytest.mark.release

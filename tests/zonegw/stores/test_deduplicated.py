@@ -6,7 +6,8 @@ from tests.harness.gateway import running
 from tests.zonegw.blobs.test_dedup import command, day, quick_and_small, rotation, swept  # noqa: F401
 from tests.zonegw.stores.test_contract import case
 from tests.zonegw.stores.test_in_gateways import entry
-from zonegw.blobs.stores import Origins
+from zonegw.blobs.remote.expected import Copy
+from zonegw.blobs.remote.link import from_shared_store
 from zonegw.stores.interface import is_container, mint_key
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -26,9 +27,9 @@ async def test_backups_are_rotated_read_without_their_gateway_and_leave_nothing(
         image = await rotation(zone)
         await command("extract", "--config", alone, "--store", "far", image["id"], "--output", tmp_path / "disk")
         assert (tmp_path / "disk").read_bytes() == day(3)
-        from_ams = Origins({"fra": [zone.gateway.own_stores.get("far")]}, None)
-        key = zone.known(image)["locations"][0]["key"]
-        assert b"".join([piece async for piece in from_ams.read("fra", key, 7)]) == day(3)[7:]
+        far, size = zone.gateway.blobs.own_stores.get("far"), len(day(3))
+        pieces = from_shared_store(far, Copy("fra", zone.known(image)["locations"][0]["key"]), size, [(7, size)])
+        assert b"".join([piece async for piece in pieces]) == day(3)[7:]
         assert await zone.status("DELETE", image["self"]) == 204
         assert await swept(zone.gateway, 0) == 0
         assert not any(map(is_container, await server.names(container)))

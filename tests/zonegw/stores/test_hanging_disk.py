@@ -73,7 +73,7 @@ async def test_a_store_that_hangs_fails_only_its_own_requests_and_loses_nothing(
         image, doomed = await zone.create_active(BLOB), await zone.create_active(BLOB)
         new, elsewhere = await zone.create(**FORMATS), await zone.create(**FORMATS)
         await zone.drained()
-        with hanging(gateway.own_stores.local, *CALLS) as stuck:
+        with hanging(gateway.blobs.own_stores.local, *CALLS) as stuck:
             downloads = [zone.status("GET", f"{image['self']}/file") for _ in range(40)]
             assert set(await asyncio.gather(*downloads, put(zone, new, BLOB, "fra"))) == {503}
             assert await put(zone, elsewhere, BLOB, "fra.other") == 204
@@ -81,23 +81,23 @@ async def test_a_store_that_hangs_fails_only_its_own_requests_and_loses_nothing(
             assert await zone.status("DELETE", doomed["self"]) == 204
             assert await zone.status("GET", "/v2/info/stores") == 200
             assert "data store default does not respond" in (await zone.get("/zonegw/v1/status"))["errors"]["data"]
-            await gateway.lost_data.check()
-            assert (gateway.lost_data.count, zone.known(image)["locations"][0]["status"]) == (0, "active")
+            await gateway.copies.lost_data.check()
+            assert (gateway.copies.lost_data.count, zone.known(image)["locations"][0]["status"]) == (0, "active")
             with pytest.raises(DataUnavailable):
-                await gateway.orphans.find()
+                await gateway.blobs.orphans.find()
             assert len(stuck) <= LIMITS["file_threads_max"] + 1  # and the one that measures the free space
-        await until(lambda: gateway.lost_data.problem is None, "the store to be back")
+        await until(lambda: gateway.copies.lost_data.problem is None, "the store to be back")
         await until(lambda: len(files(directory)) == 1, "the data of the deleted image to go")
         assert await put(zone, new, BLOB, "fra") == 204
         assert [await zone.data(image), await zone.data(new)] == [BLOB, BLOB]
-        assert gateway.own_stores.local.used_bytes == 2 * len(BLOB)
+        assert gateway.blobs.own_stores.local.used_bytes == 2 * len(BLOB)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("call", ["statvfs", "open", "writev", "fsync", "close", "rename"])
 async def test_an_upload_that_hangs_at_any_step_gets_503_and_leaves_nothing(tmp_path: Path, call: str) -> None:
     async with running(tmp_path, more=STORES, **LIMITS) as zone:
-        image, store = await zone.create(**FORMATS), zone.gateway.own_stores.local
+        image, store = await zone.create(**FORMATS), zone.gateway.blobs.own_stores.local
         with hanging(store, call):
             assert await put(zone, image, BLOB, "fra") == 503
         await until(lambda: not store.disk.problem and not store._discarding, "the store to be back")
@@ -114,13 +114,13 @@ async def test_a_download_that_hangs_at_any_step_ends_and_leaves_no_open_file(tm
     async with running(tmp_path, more=STORES, **LIMITS) as zone:
         image = await zone.create_active(BLOB)
         (file,) = files(tmp_path / "default")
-        with hanging(zone.gateway.own_stores.local, call):
+        with hanging(zone.gateway.blobs.own_stores.local, call):
             if call == "sendfile":
                 with pytest.raises(aiohttp.ClientPayloadError):
                     await zone.data(image)
             else:
                 assert await zone.status("GET", f"{image['self']}/file") == 503
-        await until(lambda: not zone.gateway.lost_data.problem and not is_open(), "the file to be closed")
+        await until(lambda: not zone.gateway.copies.lost_data.problem and not is_open(), "the file to be closed")
         assert await zone.data(image) == BLOB
 
 

@@ -167,7 +167,7 @@ async def test_remains_of_an_upload_that_a_crash_interrupted_are_removed_at_the_
 
     begun, key, more = asyncio.Event(), mint_key(), place.entry("far", default=True)
     async with running(tmp_path, more=more, **LIMITS) as zone:
-        writing = asyncio.create_task(zone.gateway.own_stores.get("far").write(key, body()))
+        writing = asyncio.create_task(zone.gateway.blobs.own_stores.get("far").write(key, body()))
         await begun.wait()
         async with asyncio.timeout(20):
             while not await place.names():  # noqa: ASYNC110
@@ -181,7 +181,7 @@ async def test_remains_of_an_upload_that_a_crash_interrupted_are_removed_at_the_
     store.close()
     assert await place.names()
     async with running(tmp_path, more=more, **LIMITS) as zone:
-        zone.gateway.garbage.note_new(key)  # as if the registry had confirmed that no image has the data
+        zone.gateway.blobs.ledger.garbage.note_new(key)  # as if the registry had confirmed that no image has the data
         await place.empty()
 
 
@@ -199,7 +199,7 @@ async def test_staged_data_are_local_files_until_their_import(place: Place, tmp_
 @only_swift
 async def test_a_token_that_is_refused_is_renewed_before_the_body_is_sent(place: Place, tmp_path: Path) -> None:
     async with running(tmp_path, more=place.entry("default"), **LIMITS) as zone:
-        store = zone.gateway.own_stores.get("default")
+        store = zone.gateway.blobs.own_stores.get("default")
         assert isinstance(store, SwiftStore)
         image = await zone.create_active(BLOB)
         for again in (BLOB, b"small"):
@@ -247,7 +247,7 @@ async def test_a_zone_reads_another_zones_shared_store_while_its_gateways_and_th
         await cluster.stop_all()
         assert await ams.data(images[0]) == BLOB
         assert await ams.data(images[0], headers={"Range": "bytes=3000000-3000099"}) == BLOB[3000000:3000100]
-        assert ams.gateway.cache.misses == 1
+        assert ams.gateway.blobs.cache.misses == 1
         assert await ams.data(images[1]) == BLOB
 
 
@@ -265,8 +265,8 @@ async def test_altered_data_in_a_shared_store_are_not_used(cluster: Registry, pl
                 async with ams.ask("GET", f"{image['self']}/file") as answer:
                     await answer.read()
                     assert answer.status == 503, "what came was taken for complete"
-            await until(lambda: not ams.gateway.cache._fetches, "the fetch to end")
-            assert ams.gateway.cache._files == {}
+            await until(lambda: not ams.gateway.blobs.cache._fetches, "the fetch to end")
+            assert ams.gateway.blobs.cache._files == {}
 
 
 @only_swift
@@ -286,7 +286,7 @@ async def test_a_zone_never_deletes_data_of_a_shared_store_that_it_reads(
         assert await ams.data(image) == BLOB
         async with cluster.client() as client:
             await client.delete_image(image["id"])
-        await until(lambda: ams.gateway.cache._files == {}, "the cached copy to go")
+        await until(lambda: ams.gateway.blobs.cache._files == {}, "the cached copy to go")
         assert await place.names() == before
         async with running(tmp_path / "fra", **chosen):
             await place.empty()
@@ -297,7 +297,7 @@ async def test_a_zone_never_deletes_data_of_a_shared_store_that_it_reads(
 
 async def checked(zone: Zone, image: dict[str, Any]) -> str:
     """The status of the image's data here after a check of the remote stores."""
-    await zone.gateway.lost_data.check_remote()
+    await zone.gateway.copies.lost_data.check_remote()
     (location,) = zone.known(image)["locations"]
     return str(location["status"])
 
@@ -310,7 +310,7 @@ async def test_an_image_whose_data_a_store_lost_is_reported_until_they_are_back(
         gone, stays = await zone.create_active(b"gone"), await zone.create_active(BLOB)
         await zone.drained()
         (location,) = zone.known(gone)["locations"]
-        store = zone.gateway.own_stores.get("default")
+        store = zone.gateway.blobs.own_stores.get("default")
         await store.delete(location["key"])
         assert (await checked(zone, gone), await checked(zone, stays)) == ("pending", "active")
         assert [image["uuid"] for image in (await client.list_images(lost=True))["images"]] == [gone["id"]]

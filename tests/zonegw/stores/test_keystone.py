@@ -40,7 +40,7 @@ async def test_a_gateway_keeps_images_in_the_account_of_its_project_and_renews_i
     async with running(tmp_path, more=more) as zone:
         image = await zone.create_active(BLOB)
         assert await zone.data(image) == BLOB
-        store = zone.gateway.own_stores.get("default")
+        store = zone.gateway.blobs.own_stores.get("default")
         assert isinstance(store, SwiftStore)
         access = store._swift._access
         assert access is not None

@@ -18,7 +18,7 @@ async def written(zone, image):
     async def body():
         yield b"disk"
 
-    store = zone.gateway.machine.own_stores.get("ceph")
+    store = zone.gateway.machine.blobs.own_stores.get("ceph")
     await store.write(image["id"], body())
     return store.url(image["id"])
 
@@ -80,12 +80,12 @@ async def test_that_of_a_shared_image_is_shown_for_clones(images, policy, knowin
 async def test_any_gateway_of_a_group_takes_a_snapshot_and_the_leader_hashes_it(ceph, cluster, client, tmp_path):
     await client.raise_level()
     async with group(tmp_path, "ab", registry=cluster, more=to_toml({"stores": [ceph.store()]})) as gateways:
-        core = gateways.gateway(leader := await gateways.leader()).roles.current.core
-        await until(lambda: core.feed.current, "the catalogue")
+        role = gateways.gateway(leader := await gateways.leader()).roles.current
+        await until(lambda: role.db.feed_state.is_current, "the catalogue")
         zone = with_nova_of_alice(gateways["ab".replace(leader, "")])
         for way, status in ((add, 202), (add_by_patch, 200)):
             url = await written(zone, image := await zone.create(**FORMATS))
             assert [await way(zone, image, url), await way(zone, image, url)] == [status] * 2
             assert (await zone.get(image["self"], user="nova"))["direct_url"] == url
-        await until(lambda: all(one["checksum"] for one in core.catalogue.all(core.store.committed())), "hashes")
+        await until(lambda: all(one["checksum"] for one in role.db.catalogue.all(role.store.committed())), "hashes")
         assert (await zone.get(image["self"]))["os_hash_value"] == hashlib.sha512(b"disk").hexdigest()

@@ -74,7 +74,7 @@ async def test_a_deleted_parent_is_purged_after_its_last_clone_also_by_a_later_p
     async with gateway(tmp_path, ceph, pool) as zone:
         image = await zone.create_active(SMALL)
         key = zone.known(image)["locations"][0]["key"]
-        assert zone.gateway.own_stores.url("default", key) == f"rbd://{ceph.fsid}/{pool}/{key}/snap"
+        assert zone.gateway.blobs.own_stores.url("default", key) == f"rbd://{ceph.fsid}/{pool}/{key}/snap"
         first, last = (clone(ceph, f"{pool}/{key}@snap", clone_format) for _ in range(2))
         assert await zone.status("DELETE", image["self"]) == 204
         await soon(lambda: not ceph.rbd("ls", pool))
@@ -111,8 +111,8 @@ async def test_only_what_a_gateway_has_written_can_be_an_orphan(ceph, pool, stor
         await zone.drained()
         for name in theirs:
             with pytest.raises(NotFound, match="is no orphan"):
-                await zone.gateway.orphans.delete([name])
-        assert {orphan.key for orphan in await zone.gateway.orphans.delete(None)} == {lost, unfinished}
+                await zone.gateway.blobs.orphans.delete([name])
+        assert {orphan.key for orphan in await zone.gateway.blobs.orphans.delete(None)} == {lost, unfinished}
         await soon(lambda: set(ceph.rbd("ls", pool).split()) == {used, *theirs})
 
 

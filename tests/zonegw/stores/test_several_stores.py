@@ -116,7 +116,7 @@ async def test_a_remote_upload_goes_to_the_chosen_store(cluster: Registry, tmp_p
     ):
         for zone in (ams, fra):
             await zone.drained()
-            await zone.gateway.zones.refresh()
+            await zone.gateway.sync.zones.refresh()
         await fra.get("/v2/info/stores")
         rows = (await fra.get("/v2/info/stores"))["stores"]
         assert [row["id"] for row in rows] == ["fra", "ams", "ams.fast"]

@@ -430,10 +430,10 @@ async def test_a_killed_import_of_an_older_glance_with_other_project_ids_ends_as
         assert catalogue() == whole
 
         [borrowed] = [at["key"] for at in zone.known({"id": TWIN})["locations"]]
-        assert await zone.gateway.reader.for_zone(keys.owned(borrowed)), "for a zone that is ahead"
+        assert await zone.gateway.blobs.reader.for_zone(keys.owned(borrowed)), "for a zone that is ahead"
         await run("finish", "--force")
         assert [at["key"] for at in zone.known({"id": TWIN})["locations"]] == [keys.owned(borrowed)]
-        assert await zone.gateway.reader.for_zone(borrowed), "for a zone that lags"
+        assert await zone.gateway.blobs.reader.for_zone(borrowed), "for a zone that lags"
 
 
 async def test_a_follower_without_glances_store_copies_whole_and_true_data_once(site, tmp_path):
@@ -443,9 +443,9 @@ async def test_a_follower_without_glances_store_copies_whole_and_true_data_once(
         group(tmp_path, "ab", registry=cluster) as zone,
         older(site.lon) as proxy,
     ):
-        leader = zone.gateway("a").roles.current.core
+        leader = zone.gateway("a").roles.current
         await until(lambda: leader.status.state == "online", "the link")
-        arriving = zone.gateway("b").machine.transfers.arrivals
+        arriving = zone.gateway("b").machine.blobs.transfers.arrivals
         proxy.spoils = TWIN
         report = await run("import", *proxy.login, status=1)
         assert (report["images"], leader.catalogue.get(leader.store.read(), TWIN)) == (
@@ -476,6 +476,6 @@ async def test_copies_are_orphans_once_their_images_are_imported_in_place(site, 
                 os.utime(copy, (0, 0))
 
                 async def is_listed_so(wanted=[] if kind == "copied" else [copy.name]):
-                    return [one.key for one in (await zone.gateway.orphans.find())[0]] == wanted
+                    return [one.key for one in (await zone.gateway.blobs.orphans.find())[0]] == wanted
 
                 await processes.until(is_listed_so, WAIT_S)

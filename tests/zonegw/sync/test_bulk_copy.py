@@ -68,7 +68,7 @@ async def fill(client):
 
 async def assert_is_copy(zone, client):
     await zone.drained()
-    await zone.gateway.feed.reached(await zone.gateway.uplink.confirmed_position())
+    await zone.gateway.sync.feed.reached(await zone.gateway.uplink.confirmed_position())
     images = [image async for chunk in client.bootstrap() for image in chunk["images"]]
     read = zone.gateway.store.committed()
     assert [zone.known({"id": image["uuid"]}) for image in images] == images
@@ -149,7 +149,7 @@ async def test_a_copy_outlasts_a_restart_and_the_compaction_of_the_feed(
         await assert_is_copy(zone, client)
         if not loses_files:  # what was missing, and then the two that have changed
             assert sum(batches) == max(0, 39 - progress["fetched"]) + 2
-            assert zone.gateway.catalogue.present_pass(zone.gateway.store.committed()) == 1
+            assert zone.gateway.db.catalogue.present_pass(zone.gateway.store.committed()) == 1
 
 
 @pytest.mark.slow
@@ -159,7 +159,7 @@ async def test_a_zone_takes_writes_during_its_copy(cluster, client, tmp_path, mo
     async with running(tmp_path / "fra", registry=cluster) as zone:
         await hold.reached.wait()
         renamed, deleted, _ = [await zone.create(name="old") for _ in range(3)]
-        await until(lambda: not zone.gateway.queue.depth(zone.gateway.store.committed()), "an empty queue")
+        await until(lambda: not zone.gateway.db.queue.depth(zone.gateway.store.committed()), "an empty queue")
         hold.released.set()
         hold.when, hold.reached, hold.released = in_table(0), asyncio.Event(), asyncio.Event()
         await hold.reached.wait()
@@ -196,7 +196,7 @@ async def test_a_copy_from_an_earlier_epoch_is_read_again(cluster, client, tmp_p
         await cluster.leader()
         await client.delete_image(uuids[0])
         await zone.create(name="in the new epoch")
-        await until(lambda: not zone.gateway.queue.depth(zone.gateway.store.committed()), "an empty queue")
+        await until(lambda: not zone.gateway.db.queue.depth(zone.gateway.store.committed()), "an empty queue")
         hold.released.set()
         await assert_is_copy(zone, client)
 
@@ -214,9 +214,9 @@ async def test_a_catch_up_drops_an_image_that_a_pending_delete_hides(cluster, cl
     await client.compact(age_s=0)
     batches.clear()
     async with running(tmp_path / "fra", registry=cluster) as zone:
-        await until(lambda: not zone.gateway.queue.depth(zone.gateway.store.committed()), "an empty queue")
-        await until(lambda: zone.gateway.feed.current, "a current feed")
-        assert zone.gateway.catalogue.count(zone.gateway.store.committed()) == 40
+        await until(lambda: not zone.gateway.db.queue.depth(zone.gateway.store.committed()), "an empty queue")
+        await until(lambda: zone.gateway.db.feed_state.is_current, "a current feed")
+        assert zone.gateway.db.catalogue.count(zone.gateway.store.committed()) == 40
     assert set(batches) == {0}
 
 

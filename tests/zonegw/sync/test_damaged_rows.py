@@ -35,7 +35,7 @@ def spoil(directory: Path, table: str, key: bytes | None, data: bytes = NO_MSGPA
 
 
 def set_aside(zone: Zone) -> list[tuple[str, bytes]]:
-    return [(row["source"], row["key"]) for row in zone.gateway.quarantine.listed(zone.gateway.store.read())]
+    return [(row["source"], row["key"]) for row in zone.gateway.db.quarantine.listed(zone.gateway.store.read())]
 
 
 async def repaired(zone):
@@ -55,7 +55,7 @@ async def test_a_damaged_drained_write_keeps_no_new_one_back(
     async with running(tmp_path / "fra", registry=cluster, queue_retain_max_writes=retained_max, **QUICK) as zone:
         await zone.create(name="new")
         await zone.drained()
-        await until(lambda: zone.gateway.drainer.caught_up, "the drainer to catch up")
+        await until(lambda: zone.gateway.sync.drainer.caught_up, "the drainer to catch up")
         assert set_aside(zone) == [("retained", key)]
 
 
@@ -93,7 +93,7 @@ async def test_only_the_damaged_image_is_read_again(cluster, client, tmp_path, m
     await (client.delete_image(image["id"]) if is_deleted else client.update_image(image["id"], set={"name": "new"}))
     monkeypatch.delattr(FeedConsumer, "_bootstrap")
     async with running(tmp_path / "fra", registry=cluster, **QUICK) as zone:
-        await until(lambda: zone.gateway.feed.current and not set_aside(zone), "the changefeed to go on")
+        await until(lambda: zone.gateway.db.feed_state.is_current and not set_aside(zone), "the changefeed to go on")
         names = ["intact"] if is_deleted else ["intact", "new"]
         assert await zone.names("?sort=name:asc") == names
         await repaired(zone)
@@ -159,7 +159,7 @@ async def test_a_damaged_overlay_shows_no_parked_write_of_an_image_that_the_regi
     async with running(directory) as zone:
         assert await zone.rename(image, "parked") == 200
         gateway = zone.gateway
-        parking = Parking(gateway.store, gateway.queue, gateway.catalogue, settings(directory).limits)
+        parking = Parking(gateway.store, gateway.db.queue, gateway.db.catalogue, settings(directory).limits)
         with gateway.store.transaction() as txn:
             parking.lose(txn, {"code": "session_lost", "message": "lost", "session": "lost"})
         await until(lambda: parking.step() is None, "both writes to be parked")
@@ -197,7 +197,7 @@ async def test_a_resync_passes_a_damaged_row_of_no_image(cluster: Registry, tmp_
         await zone.drained()
     key = spoil(tmp_path / "fra", table, (b"registry\x00" if table == "quarantine" else b"") + uuid4().bytes)
     async with running(tmp_path / "fra", registry=cluster, **QUICK) as zone:
-        zone.gateway.feed.resync_soon()
+        zone.gateway.sync.feed.resync_soon()
         await zone.create(name="new")
         await until(lambda: zone.gateway.store.read().get(table, key) is None, "the row to go")
         await zone.drained()
@@ -225,7 +225,7 @@ async def test_a_damaged_session_is_named_and_the_queue_stays(cluster: Registry,
     async with running(tmp_path / "fra", registry=cluster) as zone:
         background = zone.gateway.background
         await until(lambda: "the row session of the table meta" in background.failures().get("drainer", ""), "its name")
-        assert zone.gateway.queue.depth(zone.gateway.store.read()) == 1
+        assert zone.gateway.db.queue.depth(zone.gateway.store.read()) == 1
         assert not set_aside(zone)
 
 

@@ -79,13 +79,13 @@ class BusyLink(LossyLink):
         return await super().session_operations(session, operations)
 
     async def end(self) -> None:
-        self._zone.gateway.drainer._link = self._uplink
+        self._zone.gateway.sync.drainer._link = self._uplink
         await self._zone.drained()
 
 
 def lose(zone: Zone, loses: Callable[[list[SessionOperation]], bool]) -> LossyLink:
     """Put a lossy link between the drainer and the registry."""
-    drainer = zone.gateway.drainer
+    drainer = zone.gateway.sync.drainer
     link = LossyLink(zone.gateway.uplink, loses)
     drainer._link = link
     return link
@@ -94,7 +94,7 @@ def lose(zone: Zone, loses: Callable[[list[SessionOperation]], bool]) -> LossyLi
 def hold(zone: Zone) -> asyncio.Event:
     """The drainer sends nothing until the returned event is set."""
     gate = asyncio.Event()
-    zone.gateway.drainer._link = HeldLink(zone.gateway.uplink, gate)
+    zone.gateway.sync.drainer._link = HeldLink(zone.gateway.uplink, gate)
     return gate
 
 
@@ -150,8 +150,8 @@ async def test_a_zone_whose_queue_is_never_empty_gets_online(cluster: Registry, 
     async with running(tmp_path / "fra") as zone:
         await zone.create(name="pending")
     async with running(tmp_path / "fra", registry=cluster) as zone:
-        link = zone.gateway.drainer._link = BusyLink(zone)
-        zone.gateway.drainer.last_error = "an earlier attempt failed"
+        link = zone.gateway.sync.drainer._link = BusyLink(zone)
+        zone.gateway.sync.drainer.last_error = "an earlier attempt failed"
         await until(lambda: zone.gateway.status.state == "online", "the state online")
         assert "drain" not in zone.gateway.status.document()["errors"]
         await link.end()
@@ -159,7 +159,7 @@ async def test_a_zone_whose_queue_is_never_empty_gets_online(cluster: Registry, 
 
 async def test_a_zone_whose_queue_is_never_empty_deletes_old_drained_writes(cluster: Registry, tmp_path: Path) -> None:
     async with running(tmp_path / "fra", registry=cluster, queue_retain_h=1e-6) as zone:
-        link = zone.gateway.drainer._link = BusyLink(zone)
+        link = zone.gateway.sync.drainer._link = BusyLink(zone)
         await zone.create(name="first")
         await until(lambda: zone.gateway.store.read().row("meta", PRUNED) is not None, "a drained write to be deleted")
         await link.end()
@@ -178,7 +178,7 @@ async def test_deletes_reach_a_registry_that_has_no_room_also_after_a_restart(
     for peer in cluster.peers.values():
         monkeypatch.setattr(peer.proposer, "_full", lambda: "the disk is full")
     async with running(tmp_path / "fra", registry=cluster, retry_delay_max_s=0.1) as zone:
-        await until(lambda: zone.gateway.queue.depth(zone.gateway.store.read()) == 1, "the delete to be sent")
+        await until(lambda: zone.gateway.db.queue.depth(zone.gateway.store.read()) == 1, "the delete to be sent")
         with pytest.raises(errors.NotFound):
             await client.get_image(image["id"])
         with pytest.raises(errors.NotFound):
@@ -209,8 +209,8 @@ async def test_a_delete_that_another_client_made_first_leaves_no_overlay(fra: Zo
     gate = hold(fra)
     assert await fra.status("DELETE", image["self"]) == 204
     deleted = await client.delete_image(image["id"], force=True)
-    feed, store = fra.gateway.feed, fra.gateway.store
-    position = fra.gateway.catalogue.position(store.committed()) or (0, 0)
+    feed, store = fra.gateway.sync.feed, fra.gateway.store
+    position = fra.gateway.db.catalogue.position(store.committed()) or (0, 0)
     async with asyncio.timeout(20):
         await feed.reached((position[0], deleted["revision"]))
     gate.set()
@@ -230,7 +230,7 @@ async def test_images_whose_creates_were_applied_before_the_session_was_lost_can
     await until(lambda: link.lost > 0, "the create to be applied")
     await fence(client)
     await until(lambda: len(fra.parked()) == 1, "the create to be parked")
-    fra.gateway.drainer._link = fra.gateway.uplink
+    fra.gateway.sync.drainer._link = fra.gateway.uplink
     await fra.drained()
     assert (await fra.get(image["self"]))["os_glance_parked"] is False
     assert await fra.rename(image, "renamed") == 200
@@ -241,7 +241,7 @@ async def test_images_whose_creates_were_applied_before_the_session_was_lost_can
 
 @pytest.mark.slow
 async def test_an_applied_write_is_not_parked_after_an_unreadable_response(fra: Zone, client: Client) -> None:
-    link = fra.gateway.drainer._link = GarblingLink(fra.gateway.uplink, lambda operations: False)
+    link = fra.gateway.sync.drainer._link = GarblingLink(fra.gateway.uplink, lambda operations: False)
     image = await fra.create(name="backup")
     later = await fra.create(name="later")
     await fra.drained()
@@ -254,7 +254,7 @@ async def test_an_applied_write_is_not_parked_after_an_unreadable_response(fra: 
 
 @pytest.mark.slow
 async def test_a_response_without_results_is_reported_as_an_error(fra: Zone) -> None:
-    drainer = fra.gateway.drainer
+    drainer = fra.gateway.sync.drainer
     drainer._link = MuteLink(fra.gateway.uplink, lambda operations: False)
     await fra.create(name="backup")
     await until(lambda: "0 of 1 results" in (drainer.last_error or ""), "the drainer to complain")
@@ -273,7 +273,7 @@ async def test_clients_are_served_while_the_results_of_a_batch_are_applied(tmp_p
         depths: set[int] = set()
 
         def look() -> bool:
-            depths.add(zone.gateway.queue.depth(zone.gateway.store.read()))
+            depths.add(zone.gateway.db.queue.depth(zone.gateway.store.read()))
             return 0 in depths
 
         async with asyncio.timeout(20):

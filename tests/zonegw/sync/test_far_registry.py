@@ -100,13 +100,13 @@ async def test_a_gateway_behind_a_satellite_comes_online_and_drains(zone: Zone) 
 
 async def test_staleness_includes_the_delay_of_a_distant_registry(zone: Zone) -> None:
     ages_s: list[float] = []
-    moved = zone.gateway.feed._wake_waiters
+    moved = zone.gateway.sync.feed._wake_waiters
 
     def noting() -> None:
         moved()
         ages_s.append(zone.gateway.status.staleness_s() or 0)
 
-    zone.gateway.feed._wake_waiters = noting  # type: ignore[method-assign]
+    zone.gateway.sync.feed._wake_waiters = noting  # type: ignore[method-assign]
     await until(lambda: len(ages_s) > 6, "word of the registry, a few times")
     assert min(ages_s) >= ONE_WAY_S, "what came is that old at least"
     assert min(ages_s) < 5, "and not given up"

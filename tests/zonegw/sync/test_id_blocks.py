@@ -50,7 +50,7 @@ async def test_an_exhausted_block_stops_only_v1_creates_until_the_registry_is_ba
         await zone.drained()
     v1 = {"x-image-meta-name": "old client", "x-image-meta-disk_format": "raw", "x-image-meta-container_format": "bare"}
     async with running(tmp_path / "fra") as zone:
-        on_hand = zone.gateway.ids.on_hand(zone.gateway.store.committed())
+        on_hand = zone.gateway.db.ids.on_hand(zone.gateway.store.committed())
         assert await zone.status("POST", "/v1/images", headers=v1) == 201
         assert None not in await create(zone, on_hand - 1)
         assert await create(zone, 3) == [None, None, None]
@@ -73,7 +73,7 @@ async def test_writes_drain_while_the_registry_grants_no_block_and_the_status_sh
         image = await zone.create(name="kept")
     async with running(tmp_path / "fra", registry=cluster) as zone, cluster.client() as client:
         link = GrantlessLink(zone.gateway.uplink, lambda operations: False)
-        zone.gateway.drainer._sessions._link = link
+        zone.gateway.sync.drainer._sessions._link = link
         await zone.drained()
         assert link.lost > 0
         assert (await client.get_image(image["id"]))["name"] == "kept"
@@ -106,7 +106,7 @@ async def test_operators_see_the_queue_and_the_numbers_on_the_command_line(
     settings = ["--config", str(tmp_path / "zonegw.toml")]
     async with running(tmp_path) as zone:
         image = await zone.create(name="backup")
-        await until(lambda: zone.gateway.queue.depth(zone.gateway.store.read()) == 1, "one pending write")
+        await until(lambda: zone.gateway.db.queue.depth(zone.gateway.store.read()) == 1, "one pending write")
 
         async def said(*arguments: str) -> str:
             assert await asyncio.to_thread(cli.main, [*arguments, *settings]) == 0

@@ -29,7 +29,7 @@ async def create(zone, count):
 
 
 def queued(zone):
-    return [(write.command["op"], write.uuid) for write in zone.gateway.queue.pending(zone.gateway.store.read())]
+    return [(write.command["op"], write.uuid) for write in zone.gateway.db.queue.pending(zone.gateway.store.read())]
 
 
 def applied(cluster):
@@ -39,9 +39,11 @@ def applied(cluster):
 
 async def assert_same(zone, client):
     gateway = zone.gateway
-    await gateway.feed.reached(await gateway.uplink.confirmed_position())
+    await gateway.sync.feed.reached(await gateway.uplink.confirmed_position())
     there = {image["uuid"]: image async for chunk in client.bootstrap() for image in chunk["images"]}
-    assert {one["uuid"]: one for one in gateway.catalogue.all(gateway.store.read()) if not one.get("parked")} == there
+    assert {
+        one["uuid"]: one for one in gateway.db.catalogue.all(gateway.store.read()) if not one.get("parked")
+    } == there
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.exhaustive) for seed in range(1, 20))])

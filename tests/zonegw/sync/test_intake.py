@@ -18,8 +18,8 @@ from zonegw.access.identity import Identity
 from zonegw.access.visibility import may_see
 from zonegw.api.schema import present
 from zonegw.config.gateway import Config
-from zonegw.gateway.process import Machine, open_store
-from zonegw.gateway.role import Core
+from zonegw.gateway.machine import Machine, open_store
+from zonegw.gateway.role import Role
 from zonegw.records import Image
 from zonegw.sync import registry_images
 from zonegw.sync.uplink import Uplink
@@ -69,10 +69,10 @@ def damaged(draw: st.DrawFn) -> Any:
 class Feed:
     """Sends changes to a gateway without a registry link, by hand."""
 
-    def __init__(self, core: Core) -> None:
-        self.core, self.store = core, core.store
-        with core.store.transaction() as txn:
-            core.catalogue.advance(txn, (1, 1))
+    def __init__(self, role: Role) -> None:
+        self.role, self.store = role, role.store
+        with role.store.transaction() as txn:
+            role.db.catalogue.advance(txn, (1, 1))
         self.revision = 1
 
     def change(self, uuid: str, made: Any, **fields: Any) -> None:
@@ -82,20 +82,20 @@ class Feed:
             "type": "change", "kind": "image", "uuid": uuid, "revision": self.revision, "position": position,
             "number": 7, "version": 1, "time": 1, "changed": ["name", "locations"], "image": made, **fields,
         }  # fmt: skip
-        self.core.feed._take(message)
-        assert self.core.catalogue.position(self.core.store.read()) == position
+        self.role.sync.feed._take(message)
+        assert self.role.db.catalogue.position(self.role.store.read()) == position
 
     def bootstrap(self, *images: Any) -> None:
-        self.core.intake.images(list(images), self.revision)
+        self.role.sync.intake.images(list(images), self.revision)
 
     def shown(self, uuid: str) -> Image | None:
-        found = self.core.catalogue.get(self.core.store.read(), uuid)
+        found = self.role.db.catalogue.get(self.role.store.read(), uuid)
         if found is not None:
             present(found)
         return found
 
     def set_aside(self) -> int:
-        return self.core.quarantine.count(self.core.store.read())
+        return self.role.db.quarantine.count(self.role.store.read())
 
 
 def config(directory: Path) -> Config:
@@ -105,10 +105,10 @@ def config(directory: Path) -> Config:
 @pytest.fixture
 async def feed(tmp_path: Path) -> AsyncIterator[Feed]:
     chosen = config(tmp_path)
-    core = Core(chosen, Uplink(chosen), Machine(chosen, open_store(chosen, sync=False)))
-    yield Feed(core)
-    await core.uplink.close()
-    await core.machine.close()
+    role = Role(chosen, Uplink(chosen), Machine(chosen, open_store(chosen, sync=False)))
+    yield Feed(role)
+    await role.uplink.close()
+    await role.machine.close()
 
 
 @pytest.mark.slow
@@ -127,7 +127,7 @@ async def test_no_record_stops_the_feed_or_shows_an_image_to_more_projects(feed:
             feed.change(uuid, bad)
             feed.change(other["uuid"], other)
         assert feed.shown(other["uuid"]) is not None
-        for one in feed.core.catalogue.all(feed.core.store.read()):
+        for one in feed.role.db.catalogue.all(feed.role.store.read()):
             present(one)
         shown = feed.shown(uuid)
         if shown is not None and isinstance(bad, dict) and bad.get("uuid") == uuid and may_see(BOB, shown):
@@ -140,7 +140,9 @@ async def test_no_record_stops_the_feed_or_shows_an_image_to_more_projects(feed:
         for one in (uuid, other["uuid"]):
             feed.change(one, None, deleted=True)
             assert feed.shown(one) is None
-        assert b"deleted" not in b"".join(row["data"] or b"" for row in feed.core.quarantine.listed(feed.store.read()))
+        assert b"deleted" not in b"".join(
+            row["data"] or b"" for row in feed.role.db.quarantine.listed(feed.store.read())
+        )
 
     each()
 
@@ -184,16 +186,16 @@ async def test_a_good_version_a_delete_or_a_retry_ends_the_quarantine(feed: Feed
     feed.change(made[0]["uuid"], made[0] | {"version": 3, "size": 1})
     feed.change(made[1]["uuid"], None, deleted=True)
     assert feed.set_aside() == 1
-    assert feed.core.intake.retry() == 0
+    assert feed.role.sync.intake.retry() == 0
     # An upgrade can process what the release before could not.
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(registry_images, "check", lambda image: None)
         patched.setitem(made[2], "size", 0)
-        row = feed.core.quarantine.listed(feed.core.store.read())[0]
-        with feed.core.store.transaction() as txn:
+        row = feed.role.db.quarantine.listed(feed.role.store.read())[0]
+        with feed.role.store.transaction() as txn:
             record = {"image": made[2]}
-            feed.core.quarantine.put(txn, row["source"], row["key"], msgspec.msgpack.encode(record), ValueError("x"))
-        assert feed.core.intake.retry() == 1
+            feed.role.db.quarantine.put(txn, row["source"], row["key"], msgspec.msgpack.encode(record), ValueError("x"))
+        assert feed.role.sync.intake.retry() == 1
     assert feed.set_aside() == 0
     assert feed.shown(made[2]["uuid"]) is not None
 
@@ -201,7 +203,7 @@ async def test_a_good_version_a_delete_or_a_retry_ends_the_quarantine(feed: Feed
 async def test_the_quarantine_is_bounded_and_counts_what_it_could_not_keep(feed: Feed) -> None:
     for _ in range(60):
         feed.change((made := image(size=-1))["uuid"], made)
-    read = feed.core.store.read()
+    read = feed.role.store.read()
     assert (read.count("quarantine"), feed.set_aside()) == (50, 60)
 
 
@@ -239,8 +241,8 @@ class Registry:
 async def test_operators_see_what_is_set_aside(tmp_path: Path) -> None:
     async with running(tmp_path) as zone:
         source = Registry()
-        zone.gateway.feed._source = source  # type: ignore[assignment]
-        zone.gateway.feed._session = type("Session", (), {"may_enter": lambda *_: True, "wake": lambda *_: None})()
+        zone.gateway.sync.feed._source = source  # type: ignore[assignment]
+        zone.gateway.sync.feed._session = type("Session", (), {"may_enter": lambda *_: True, "wake": lambda *_: None})()
         await until(lambda: zone.known({"id": source.good["uuid"]}) is not None, "the good image")
         assert await zone.names(user="root") == ["good"]
         status = await zone.get("/zonegw/v1/status")
@@ -256,7 +258,7 @@ async def test_a_zone_of_another_form_hides_no_other_zone(feed: Feed) -> None:
             good = {"gateways": {"ams-1": {"endpoint": "https://ams"}, "ams-2": {"endpoint": None}}}
             return None, {"bad": 7, "worse": {"gateways": ["x"]}, "ams": good}
 
-    zones = Zones(feed.store, Source(), feed.core.config.limits)
+    zones = Zones(feed.store, Source(), feed.role.config.limits)
     await zones.refresh()
     assert zones.with_endpoints() == ["ams"]
 
@@ -278,6 +280,6 @@ async def test_of_another_zone_only_endpoints_with_tls_host_and_port_are_used(fe
                 "ams": {"gateways": {f"ams-{n}": {"endpoint": url} for n, url in enumerate([endpoint, *good])}}
             }
 
-    zones = Zones(feed.store, Source(), feed.core.config.limits)
+    zones = Zones(feed.store, Source(), feed.role.config.limits)
     await zones.refresh()
     assert zones.endpoints("ams") == good

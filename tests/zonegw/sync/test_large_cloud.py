@@ -32,7 +32,7 @@ async def test_a_backup_passes_a_follower_and_lives_its_life_in_the_other_zone(t
         await fra.rename(image, "second")
         await fra.drained()
         await ams.seen(image, name="second", status="active")
-        await until(lambda: bool(ams.gateway.zones.endpoints("fra")), "the directory")
+        await until(lambda: bool(ams.gateway.sync.zones.endpoints("fra")), "the directory")
         assert await ams.data(image) == b"backup"
 
         assert await fra.status("DELETE", image["self"]) == 204

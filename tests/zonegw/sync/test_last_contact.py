@@ -14,7 +14,7 @@ async def test_the_staleness_outlasts_restarts_and_counts_the_time_between_them(
     began = time.monotonic()
     async with restorable(tmp_path) as registry:
         async with zone_of(registry, tmp_path) as zone:
-            await until(lambda: zone.gateway.feed.has_caught_up, "a heartbeat")
+            await until(lambda: zone.gateway.db.feed_state.has_caught_up, "a heartbeat")
             await zone.create()
             await zone.drained()
             await registry.stop(zone)
@@ -24,7 +24,9 @@ async def test_the_staleness_outlasts_restarts_and_counts_the_time_between_them(
                 least_s = time.monotonic() - cut
                 async with zone.ask("GET", "/v2/images") as answer:
                     assert least_s <= float(answer.headers["X-Zonegw-Staleness"]) <= time.monotonic() - began
-                assert not zone.gateway.feed.has_caught_up, "data are removed only after a contact of this process"
+                assert not zone.gateway.db.feed_state.has_caught_up, (
+                    "data are removed only after a contact of this process"
+                )
 
 
 @pytest.mark.parametrize(

@@ -30,9 +30,9 @@ async def register(client, name, owner, visibility="private", **more):
 async def held(zone):
     """The names in the catalogue, once it is current."""
     gateway = zone.gateway
-    await until(lambda: gateway.feed.current, "a current feed")
-    await gateway.feed.reached(await gateway.uplink.confirmed_position())
-    return sorted(image["name"] for image in gateway.catalogue.all(gateway.store.committed()))
+    await until(lambda: gateway.db.feed_state.is_current, "a current feed")
+    await gateway.sync.feed.reached(await gateway.uplink.confirmed_position())
+    return sorted(image["name"] for image in gateway.db.catalogue.all(gateway.store.committed()))
 
 
 def here(key):
@@ -140,7 +140,7 @@ async def test_the_option_takes_effect_with_the_level_and_can_be_switched_off(cl
         image = await zone.create_active(b"bytes", name="here")
         await zone.drained()
         await client.raise_level()
-        await until(lambda: zone.gateway.catalogue.count(zone.gateway.store.committed()) == 1, "a smaller catalogue")
+        await until(lambda: zone.gateway.db.catalogue.count(zone.gateway.store.committed()) == 1, "a smaller catalogue")
         assert await zone.data(image) == b"bytes"
         monkeypatch.setattr(learning, "PROJECTS_MAX", 1)
         assert await zone.names() == ["here"]
@@ -165,7 +165,7 @@ async def test_hundreds_of_projects_are_learnt_at_once_while_their_images_change
 
     async with running(tmp_path / "fra", registry=cluster, learns=True) as zone:
         await zone.drained()
-        await asyncio.gather(change(), *(zone.gateway.held_projects.require([project]) for project in projects))
+        await asyncio.gather(change(), *(zone.gateway.sync.held_projects.require([project]) for project in projects))
         assert await held(zone) == sorted(image["name"] for image in images if image["owner"] in projects)
 
 

@@ -30,10 +30,10 @@ async def lost(cluster: Registry, directory: Path, client: Client) -> AsyncItera
         await until(lambda: link.lost > 0, "the creates to be applied")
         images.append(await zone.create(name="never sent"))
         await fence(client)
-        zone.gateway.drainer._link = zone.gateway.uplink
+        zone.gateway.sync.drainer._link = zone.gateway.uplink
         await until(lambda: len(zone.parked()) == 4, f"all to be parked: {zone.gateway.status.document()}")
         await zone.drained_but_parked()
-        await until(lambda: zone.gateway.catalogue.count(zone.gateway.store.committed()) == 2, "the feed to tell")
+        await until(lambda: zone.gateway.db.catalogue.count(zone.gateway.store.committed()) == 2, "the feed to tell")
         yield zone, images
 
 
@@ -44,7 +44,7 @@ async def test_writes_of_a_lost_session_are_retried_together_without_duplicates(
     async with lost(cluster, tmp_path / "fra", client) as (zone, images):
         before = {image["id"]: image["os_glance_v1_id"] for image in images}
         await operator(zone, "POST", "/parked/retry")
-        await until(lambda: zone.gateway.retries.under_way() is None, "the retry to end")
+        await until(lambda: zone.gateway.sync.retries.under_way() is None, "the retry to end")
         await zone.drained()
         assert zone.parked() == []
         after = {image["id"]: await client.get_image(image["id"]) for image in images}
@@ -60,7 +60,7 @@ async def test_writes_of_a_lost_session_are_retried_together_without_duplicates(
 async def retry_lost(zone: Zone) -> dict[str, str]:
     """Retry all writes of lost sessions; returns the reasons of what is parked then, by image."""
     await operator(zone, "POST", "/parked/retry")
-    await until(lambda: zone.gateway.retries.under_way() is None, "the retry to end")
+    await until(lambda: zone.gateway.sync.retries.under_way() is None, "the retry to end")
     await zone.drained_but_parked()
     return {row["write"]["uuid"]: row["reason"]["code"] for row in reversed(zone.parked())}
 
@@ -114,8 +114,8 @@ async def test_two_gateways_with_one_name_say_so_and_lose_nothing_once_one_is_re
         found = [await client.get_image(image["id"]) for image in images]
         assert [image["status"] for image in found] == ["active", "active"]
         assert found[0]["number"] != found[1]["number"]
-        await until(lambda: first.gateway.catalogue.count(first.gateway.store.committed()) == 2, "the feed to tell")
-        await first.gateway.zones.refresh()
+        await until(lambda: first.gateway.db.catalogue.count(first.gateway.store.committed()) == 2, "the feed to tell")
+        await first.gateway.sync.zones.refresh()
         assert [await first.data(image) for image in images] == [b"data", b"data"]
 
 
@@ -130,7 +130,7 @@ async def test_writes_retried_together_do_not_override_what_another_client_chang
         for image in images:
             assert await zone.rename(image, "ours") == 200
             assert await zone.rename(image, "ours again") == 200
-        zone.gateway.drainer._sessions.lose("session_diverged: test")
+        zone.gateway.sync.drainer._sessions.lose("session_diverged: test")
         await until(lambda: len(zone.parked()) == 6, "all to be parked")
     same, other, _ = images
     await client.update_image(same["id"], set={"name": "theirs"}, force=True)
@@ -143,7 +143,7 @@ async def test_writes_retried_together_do_not_override_what_another_client_chang
         # The operator has seen the conflict, but not what came after it.
         await client.update_image(same["id"], set={"name": "theirs again"}, force=True)
         await operator(zone, "POST", "/parked/retry", reason="conflict")
-        await until(lambda: zone.gateway.retries.under_way() is None, "the retry to end")
+        await until(lambda: zone.gateway.sync.retries.under_way() is None, "the retry to end")
         await zone.drained_but_parked()
         assert (await client.get_image(same["id"]))["name"] == "theirs again"
         assert (await retry(zone, places(zone)[0][0]))["retried"] == 2
@@ -160,7 +160,7 @@ async def test_writes_retried_together_do_not_override_newer_ones_of_this_zone(
         await fra.drained()
     async with running(tmp_path / "fra", **PROMPT) as fra:
         assert await fra.rename(image, "lost") == 200
-        fra.gateway.drainer._sessions.lose("session_diverged: test")
+        fra.gateway.sync.drainer._sessions.lose("session_diverged: test")
         await until(lambda: len(fra.parked()) == 1, "the write to be parked")
     async with running(tmp_path / "fra", registry=cluster, **PROMPT) as fra:
         await fra.drained()
@@ -170,7 +170,7 @@ async def test_writes_retried_together_do_not_override_newer_ones_of_this_zone(
             gate.set()
             await fra.drained()
         await operator(fra, "POST", "/parked/retry")
-        await until(lambda: fra.gateway.retries.under_way() is None, "the retry to end")
+        await until(lambda: fra.gateway.sync.retries.under_way() is None, "the retry to end")
         gate.set()
         await fra.drained_but_parked()
         assert [row["reason"]["code"] for row in fra.parked()] == ["session_lost" if pending else "conflict"]
@@ -187,7 +187,7 @@ async def test_writes_of_several_lost_sessions_are_retried_as_successive_changes
     async with running(tmp_path / "fra", **PROMPT) as fra:
         for count, name in enumerate(("first", "second"), 1):
             assert await fra.rename(image, name) == 200
-            fra.gateway.drainer._sessions.lose("session_diverged: test")
+            fra.gateway.sync.drainer._sessions.lose("session_diverged: test")
             await until(lambda count=count: len(fra.parked()) == count, "the write to be parked")  # type: ignore[misc]
         assert [behind for _, behind in places(fra)] == [None, None]
     async with running(tmp_path / "fra", registry=cluster, **PROMPT) as fra:
@@ -210,7 +210,7 @@ async def test_a_retried_chain_follows_its_own_writes_that_were_applied_before_t
     gate.set()
     await until(lambda: link.lost > 0, "the second to be applied")
     await fence(client)
-    fra.gateway.drainer._link = fra.gateway.uplink
+    fra.gateway.sync.drainer._link = fra.gateway.uplink
     await until(lambda: len(fra.parked()) == 3, "the others to be parked")
     await fra.seen(image, name="first", min_ram=7)
     await until(lambda: fra.gateway.store.committed().count("overlay") == 0, "own versions to be forgotten")
@@ -229,11 +229,11 @@ async def test_retrying_an_applied_create_makes_no_second_image_even_before_the_
         for image in (first, filled):
             forgotten = bytes.fromhex(image["id"].replace("-", ""))
             with zone.gateway.store.transaction() as txn:
-                zone.gateway.catalogue.forget(txn, forgotten)
+                zone.gateway.db.catalogue.forget(txn, forgotten)
             await retry(zone, rows[image["id"]]["write"]["position"])
             registered: Any = await client.get_image(image["id"])
             with zone.gateway.store.transaction() as txn:
-                zone.gateway.catalogue.put_bootstrapped(txn, cast("Image", registered))
+                zone.gateway.db.catalogue.put_bootstrapped(txn, cast("Image", registered))
             for row in [row for row in zone.parked() if row["behind"] is None and row["write"]["uuid"] == image["id"]]:
                 with pytest.raises(RuntimeError, match="has this image"):
                     await operator(zone, "POST", f"/parked/{row['write']['position']}/retry", new_uuid=True)
@@ -253,8 +253,8 @@ async def test_a_lost_session_is_parked_while_clients_are_served_and_a_restart_c
     async with running(directory, **small) as zone:
         images = [await zone.create(name=f"n{n}") for n in range(23)]
         assert await zone.rename(images[20], "renamed") == 200
-        zone.gateway.drainer._sessions.lose("session_diverged: test")
-        parking = zone.gateway.drainer._sessions.parking
+        zone.gateway.sync.drainer._sessions.lose("session_diverged: test")
+        parking = zone.gateway.sync.drainer._sessions.parking
         sizes = [len(parking.step() or []), len(parking.step() or [])]
         assert sizes == [5, 5]
         # They depend on a write that is still to be parked, and on one that is parked.
@@ -264,8 +264,8 @@ async def test_a_lost_session_is_parked_while_clients_are_served_and_a_restart_c
         for image in images:
             assert await zone.status("GET", image["self"]) == 200
     async with running(directory, **small) as zone:
-        await until(lambda: zone.gateway.queue.depth(zone.gateway.store.read()) == 1, "the rest to be parked")
-        assert [write.uuid for write in zone.gateway.queue.pending(zone.gateway.store.read())] == [fresh["id"]]
+        await until(lambda: zone.gateway.db.queue.depth(zone.gateway.store.read()) == 1, "the rest to be parked")
+        assert [write.uuid for write in zone.gateway.db.queue.pending(zone.gateway.store.read())] == [fresh["id"]]
         assert len(zone.parked()) == 26
         assert {row["behind"] for row in zone.parked() if row["write"]["uuid"] == images[20]["id"]} == {None, 21}
         heads = [row["write"]["position"] for row in zone.parked() if row["behind"] is None]

@@ -104,14 +104,14 @@ async def test_a_chain_waits_for_room_in_the_queue_and_is_retried_as_a_whole(clu
         image = await lost_chain(zone, 6)
     async with running(tmp_path / "fra", **small) as zone:
         await zone.create(name="other")
-        zone.gateway.retries.retry_all("session_lost")
+        zone.gateway.sync.retries.retry_all("session_lost")
         with pytest.raises(RuntimeError, match="session_lost are being retried"):
             await operator(zone, "POST", "/parked/retry", reason="conflict")
         with pytest.raises(RuntimeError, match="queue is full"):
             await retry(zone, places(zone)[0][0])
         assert len(zone.parked()) == 8
     async with running(tmp_path / "fra", registry=cluster, **small) as zone:
-        await until(lambda: zone.gateway.retries.under_way() is None, "the end of the retries")
+        await until(lambda: zone.gateway.sync.retries.under_way() is None, "the end of the retries")
         await zone.drained()
         assert zone.parked() == []
         assert await zone.data(image) == b"data"
@@ -128,18 +128,22 @@ async def test_a_chain_is_neither_retried_nor_discarded_before_all_of_it_is_park
         image, gateway = await zone.create(name="n"), zone.gateway
         for n in range(6):
             assert await zone.rename(image, f"n{n}") == 200
-        gateway.sessions.lose("test")
-        assert gateway.sessions.parking.step() is not None
+        gateway.sync.sessions.lose("test")
+        assert gateway.sync.sessions.parking.step() is not None
         head = zone.parked()[0]
         parked = ParkedWrites(
-            gateway.images, gateway.retries, gateway.activity, gateway.garbage, gateway.feed.confirmed
+            gateway.images,
+            gateway.sync.retries,
+            gateway.activity,
+            gateway.blobs.ledger.garbage,
+            gateway.sync.feed.confirmed,
         )
-        for attempt in (gateway.retries.retry(head, image["id"]), parked.discard(head["write"]["position"])):
+        for attempt in (gateway.sync.retries.retry(head, image["id"]), parked.discard(head["write"]["position"])):
             with pytest.raises(Conflict, match="still being parked"):
                 await attempt
         assert len(zone.parked()) < 7
-        gateway.retries.retry_all("session_lost")
-        await until(lambda: gateway.retries.under_way() is None, "the end of the retries")
+        gateway.sync.retries.retry_all("session_lost")
+        await until(lambda: gateway.sync.retries.under_way() is None, "the end of the retries")
         assert zone.parked() == []
         assert (await zone.get(image["self"]))["name"] == "n5"
 
@@ -170,7 +174,7 @@ async def test_a_create_is_not_discarded_while_its_upload_is_unanswered(
         with pytest.raises(RuntimeError, match="has yet to answer"):
             await operator(zone, "POST", f"/parked/{first}/discard")
         with pytest.raises(Conflict, match="has yet to answer"):
-            await zone.gateway.retries.retry(zone.parked()[0], str(uuid4()))
+            await zone.gateway.sync.retries.retry(zone.parked()[0], str(uuid4()))
     async with running(tmp_path, registry=cluster) as zone:
         await zone.drained_but_parked()
         assert places(zone) == [(first, None), (first + 1, first)]
@@ -220,14 +224,14 @@ async def test_writes_retried_together_delete_no_image_that_was_changed_since(
     async with running(tmp_path) as zone:
         for image in images:
             assert await zone.status("DELETE", image["self"]) == 204
-        zone.gateway.sessions.lose("test")
+        zone.gateway.sync.sessions.lose("test")
         await until(lambda: len(zone.parked()) == 2, "the parked deletes")
     async with running(tmp_path, registry=cluster) as zone:
         await zone.drained_but_parked()
         assert await zone.rename(images[0], "changed") == 200
         await zone.drained_but_parked()
-        zone.gateway.retries.retry_all("session_lost")
-        await until(lambda: zone.gateway.retries.under_way() is None, "the end of the retries")
+        zone.gateway.sync.retries.retry_all("session_lost")
+        await until(lambda: zone.gateway.sync.retries.under_way() is None, "the end of the retries")
         await zone.drained_but_parked()
         assert [image["name"] for image in (await client.list_images())["images"]] == ["changed"]
         await retry(zone, places(zone)[0][0])
@@ -254,9 +258,9 @@ async def test_discarding_an_image_with_data_needs_confirmation_and_removes_the_
         first = places(zone)[0][0]
         with pytest.raises(RuntimeError, match="--yes"):
             await operator(zone, "POST", f"/parked/{first}/discard")
-        assert zone.gateway.own_stores.local.used_bytes == len(b"second's")
+        assert zone.gateway.blobs.own_stores.local.used_bytes == len(b"second's")
         assert (await operator(zone, "POST", f"/parked/{first}/discard", yes=True))["discarded"] == 4
-        await until(lambda: zone.gateway.own_stores.local.used_bytes == 0, "the bytes to be removed")
+        await until(lambda: zone.gateway.blobs.own_stores.local.used_bytes == 0, "the bytes to be removed")
         assert zone.parked() == []
         await zone.drained()
         assert await zone.names() == ["first"]
@@ -273,9 +277,9 @@ async def test_data_that_a_registered_image_may_own_are_not_removed_while_the_re
     async with running(tmp_path / "fra") as zone:
         await operator(zone, "POST", f"/parked/{first}/discard", yes=True)
         assert zone.parked() == []
-        assert zone.gateway.own_stores.local.used_bytes == len(b"second's")
+        assert zone.gateway.blobs.own_stores.local.used_bytes == len(b"second's")
     async with running(tmp_path / "fra", registry=cluster) as zone:
-        await until(lambda: zone.gateway.own_stores.local.used_bytes == 0, "the bytes to be removed")
+        await until(lambda: zone.gateway.blobs.own_stores.local.used_bytes == 0, "the bytes to be removed")
 
 
 @pytest.mark.slow

@@ -75,8 +75,8 @@ async def test_no_part_of_a_long_chain_reaches_another_image_with_the_same_uuid(
         await lost_chain(zone, 6, id=uuid)
     await client.create_image(uuid=uuid, attributes={"name": "theirs", "owner": "other", **FORMATS})
     async with running(tmp_path / "fra", **small) as zone:
-        zone.gateway.retries.retry_all("session_lost")
-        await until(lambda: zone.gateway.retries.under_way() is None, "the end of the retries")
+        zone.gateway.sync.retries.retry_all("session_lost")
+        await until(lambda: zone.gateway.sync.retries.under_way() is None, "the end of the retries")
         assert zone.parked() == []
     async with running(tmp_path / "fra", registry=cluster, **small) as zone:
         for _ in range(2):
@@ -88,7 +88,7 @@ async def test_no_part_of_a_long_chain_reaches_another_image_with_the_same_uuid(
             retry_all = ["retry", "--all", "--reason", "uuid_taken", "--config", str(tmp_path / "fra" / "zonegw.toml")]
             assert await asyncio.to_thread(cli.main, ["parked", *retry_all]) == 0
             assert "1 creates stay parked" in capsys.readouterr().out
-            await until(lambda: zone.gateway.retries.under_way() is None, "the end of the retries")
+            await until(lambda: zone.gateway.sync.retries.under_way() is None, "the end of the retries")
 
 
 @pytest.mark.slow
@@ -106,7 +106,7 @@ async def test_a_parked_update_reaches_no_other_image_after_a_restore_of_the_reg
             await zone.drained()
             if created_in == "zone":
                 with zone.gateway.store.transaction() as txn:  # otherwise the zone creates the image again
-                    assert zone.gateway.queue.prune(txn, under_pressure=True)
+                    assert zone.gateway.db.queue.prune(txn, under_pressure=True)
         async with running(tmp_path / "fra") as zone:
             assert await zone.rename(image, "ours") == 200
         async with reg.cluster.client() as client:
@@ -130,8 +130,8 @@ async def test_a_parked_update_reaches_no_other_image_after_a_restore_of_the_reg
                 await operator(zone, "POST", f"/parked/{position}/retry")
         async with zone_of(reg, tmp_path) as zone, reg.cluster.client() as client:
             await zone.drained_but_parked()
-            zone.gateway.retries.retry_all("conflict")
-            await until(lambda: zone.gateway.retries.under_way() is None, "the end of the retries")
+            zone.gateway.sync.retries.retry_all("conflict")
+            await until(lambda: zone.gateway.sync.retries.under_way() is None, "the end of the retries")
             await zone.drained_but_parked()
             assert (await client.get_image(image["id"]))["name"] == "theirs"
 
@@ -203,8 +203,8 @@ async def test_staged_data_follow_an_image_that_is_created_again(
     await client.create_image(uuid=uuid, attributes=theirs, locations=[place])
     async with running(tmp_path, registry=cluster) as zone:
         await zone.drained_but_parked()
-        await until(lambda: zone.gateway.catalogue.has_namesake(zone.gateway.store.read(), uuid), "the other image")
-        zone.gateway.imports._discard_useless()
+        await until(lambda: zone.gateway.db.catalogue.has_namesake(zone.gateway.store.read(), uuid), "the other image")
+        zone.gateway.importing.imports._discard_useless()
         again = (await retry(zone, places(zone)[0][0], new_uuid=True))["uuid"]
         self = f"/v2/images/{again}"
         assert await zone.status("POST", f"{self}/import", json={"method": {"name": "glance-direct"}}) == 202
@@ -221,9 +221,9 @@ async def test_staged_data_of_an_image_that_vanished_are_not_those_of_a_new_one_
         headers = {"Content-Type": "application/octet-stream"}
         assert await zone.status("PUT", f"{image['self']}/stage", data=b"data", headers=headers) == 204
         await zone.drained()
-        await until(lambda: zone.gateway.catalogue.is_settled(zone.gateway.store.read(), image["id"]), "the feed")
+        await until(lambda: zone.gateway.db.catalogue.is_settled(zone.gateway.store.read(), image["id"]), "the feed")
         with zone.gateway.store.transaction() as txn:
-            assert zone.gateway.catalogue.forget(txn, UUID(image["id"]).bytes)  # as a resync does
+            assert zone.gateway.db.catalogue.forget(txn, UUID(image["id"]).bytes)  # as a resync does
         await zone.create(user="bob", id=image["id"], name="theirs", **FORMATS)
         assert image["id"] not in zone.gateway.activity.staged
 
@@ -240,15 +240,15 @@ async def test_writes_whose_create_is_damaged_reach_no_other_image(
         (first, _), *_ = places(zone)
         with zone.gateway.store.transaction() as txn:
             txn.put("parked", u64(first), b"damaged")
-        assert zone.gateway.quarantine.sweep("parked", zone.gateway.retries.check)
+        assert zone.gateway.db.quarantine.sweep("parked", zone.gateway.sync.retries.check)
     await client.create_image(uuid=uuid, attributes={"name": "theirs", "owner": "other", **FORMATS})
     async with running(tmp_path / "fra", registry=cluster) as zone:
         await zone.seen({"id": uuid})
         assert len(zone.parked()) == 2
         with pytest.raises(RuntimeError, match="another image with the UUID"):
             await retry(zone, places(zone)[0][0])
-        zone.gateway.retries.retry_all("session_lost")
-        await until(lambda: zone.gateway.retries.under_way() is None, "the end of the retries")
+        zone.gateway.sync.retries.retry_all("session_lost")
+        await until(lambda: zone.gateway.sync.retries.under_way() is None, "the end of the retries")
         await zone.drained_but_parked()
         other = await client.get_image(uuid)
         assert (other["name"], other["status"]) == ("theirs", "queued")

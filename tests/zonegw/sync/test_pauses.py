@@ -6,7 +6,7 @@ import itertools
 import pytest
 
 from tests.harness.gateway import WAIT_S, running
-from zonegw.gateway import role
+from zonegw.sync import subsystem
 from zonegw.sync.pauses import Pauses
 
 STEP_S = 1 / 1024
@@ -34,7 +34,7 @@ def busy(monkeypatch):
         loop = Loop(0.1, store)
         return Pauses(loop, loop.clock)
 
-    monkeypatch.setattr(role, "Pauses", pauses)
+    monkeypatch.setattr(subsystem, "Pauses", pauses)
 
 
 async def largest_advance(done, goal):
@@ -63,7 +63,7 @@ async def test_a_busy_gateway_takes_many_changes_in_an_iteration(busy, cluster, 
     await asyncio.gather(*(client.create_image(attributes={"name": "new"}) for _ in range(60)))
     async with running(tmp_path / "fra", registry=cluster) as zone:
         gateway = zone.gateway
-        assert await largest_advance(lambda: gateway.catalogue.count(gateway.store.read()), 60) >= 10
+        assert await largest_advance(lambda: gateway.db.catalogue.count(gateway.store.read()), 60) >= 10
 
 
 @pytest.mark.slow
@@ -72,4 +72,4 @@ async def test_a_busy_gateway_takes_the_rest_of_an_answer_after_one_pause(busy, 
         await asyncio.gather(*(zone.create() for _ in range(60)))
     async with running(tmp_path / "fra", registry=cluster) as zone:
         gateway = zone.gateway
-        assert await largest_advance(lambda: 60 - gateway.queue.depth(gateway.store.read()), 60) >= 60 - 16
+        assert await largest_advance(lambda: 60 - gateway.db.queue.depth(gateway.store.read()), 60) >= 60 - 16

@@ -66,17 +66,17 @@ async def test_a_registry_whose_disks_were_put_back_gets_no_writes_before_a_new_
     shutil.rmtree(store)
     shutil.copytree(cluster.directory / "snapshot", store)
     await cluster.start("a")
-    drainer = fra.gateway.drainer
+    drainer = fra.gateway.sync.drainer
     await until(lambda: "put back to an older state" in (drainer.last_error or ""), "the gateway to notice")
     await until(lambda: "lacks changes up to" in (drainer.last_error or ""), "the gateway to be sure")
-    seen = fra.gateway.catalogue.position(fra.gateway.store.committed())
+    seen = fra.gateway.db.catalogue.position(fra.gateway.store.committed())
     assert seen is not None
     async with cluster.client() as client:
         for number in range(seen[1]):
             await client.create_image(attributes={"name": f"other {number}"})
     await fra.create_active(BLOB, name="meanwhile")
     with pytest.raises(RegistryAway, match="lacks changes up to"):
-        await fra.gateway.sessions.compare(Session(str(uuid4()), 1))
+        await fra.gateway.sync.sessions.compare(Session(str(uuid4()), 1))
     await cluster.stop("a")
     recovery.from_survivor(stored_peer.below(cluster.directory / "a")[0], id_floor=None, now_us=1)
     await cluster.start("a")
@@ -101,15 +101,17 @@ async def test_a_zone_that_was_away_meanwhile_notices_it_as_well(tmp_path: Path,
         await cluster.start("a")
         await zone.create_active(BLOB, name="after the snapshot")
         await zone.drained()
-        seen = zone.gateway.catalogue.position(zone.gateway.store.committed()) or (0, 0)
+        seen = zone.gateway.db.catalogue.position(zone.gateway.store.committed()) or (0, 0)
     await put_back(cluster, snapshot)
     async with cluster.client() as client:
         for number in range(seen[1]):
             await client.create_image(attributes={"name": f"other {number}"})
     async with running(tmp_path / "fra", registry=cluster) as zone:
-        await until(lambda: "lacks changes up to" in (zone.gateway.drainer.last_error or ""), "the gateway to notice")
+        await until(
+            lambda: "lacks changes up to" in (zone.gateway.sync.drainer.last_error or ""), "the gateway to notice"
+        )
         assert zone.gateway.status.document()["sessions_lost"] == []
-        await until(lambda: not zone.gateway.feed.current, "the feed to stop")
+        await until(lambda: not zone.gateway.db.feed_state.is_current, "the feed to stop")
         await cluster.stop("a")
         recovery.from_survivor(stored_peer.below(cluster.directory / "a")[0], id_floor=None, now_us=1)
         await cluster.start("a")
@@ -132,9 +134,9 @@ async def test_an_open_session_takes_no_numbers_from_a_registry_that_was_put_bac
         await cluster.start("a")
         async with cluster.client() as client:
             lost = {(await client.create_image(attributes={}))["number"] for _ in range(20)}
-        await until(lambda: gateway.catalogue.count(gateway.store.committed()) == 21, "the feed")
+        await until(lambda: gateway.db.catalogue.count(gateway.store.committed()) == 21, "the feed")
         await put_back(cluster, cluster.directory / "snapshot")
-        await until(lambda: "lacks changes up to" in (gateway.drainer.last_error or ""), "the gateway to notice")
+        await until(lambda: "lacks changes up to" in (gateway.sync.drainer.last_error or ""), "the gateway to notice")
         own = [(await zone.create(name=f"own {number}"))["os_glance_v1_id"] for number in range(40)]
         assert None in own, "the zone has used up its numbers"
         assert not lost & {*own}
@@ -170,7 +172,7 @@ async def test_a_peer_that_has_not_applied_the_beginning_of_the_epoch_gives_no_i
     await fra.cut_off()
     recovery.from_survivor(stored_peer.below(cluster.directory / "a")[0], id_floor=None, now_us=1)
     await cluster.start("a")
-    await until(lambda: "this zone knows changes" in (fra.gateway.feed.last_error or ""), "the peer to be refused")
+    await until(lambda: "this zone knows changes" in (fra.gateway.sync.feed.last_error or ""), "the peer to be refused")
     assert await fra.data(image) == BLOB
     has_caught_up.set()
     await in_epoch(fra, 3)

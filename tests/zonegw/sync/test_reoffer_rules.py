@@ -40,7 +40,7 @@ def reoffered(zone: Zone) -> list[int]:
 
 
 async def drain_error(zone: Zone, words: str) -> None:
-    await until(lambda: words in (zone.gateway.drainer.last_error or ""), f"the drainer to say: {words}")
+    await until(lambda: words in (zone.gateway.sync.drainer.last_error or ""), f"the drainer to say: {words}")
 
 
 # -- changes of other clients --------------------------------------------------------------------------------------
@@ -150,7 +150,7 @@ async def test_refused_writes_are_not_rewound(zone: Zone, registry: Restorable) 
         created = await client.create_image(attributes={"name": "of nobody", "visibility": "public", "owner": "demo"})
         foreign = {"self": f"/v2/images/{created['uuid']}"}
         await until(
-            lambda: zone.gateway.catalogue.is_used(zone.gateway.store.committed(), created["uuid"]), "the image"
+            lambda: zone.gateway.db.catalogue.is_used(zone.gateway.store.committed(), created["uuid"]), "the image"
         )
         file = await registry.save()
         await registry.stop(zone)
@@ -256,10 +256,10 @@ async def test_the_catalogue_enters_an_epoch_only_after_missing_writes_are_in_th
     image = await zone.create_active(BLOB, name="lost")
     await zone.drained()
     gate = asyncio.Event()
-    zone.gateway.drainer._sessions._link = SilentLink(zone.gateway.uplink, gate)
+    zone.gateway.sync.drainer._sessions._link = SilentLink(zone.gateway.uplink, gate)
     await registry.restore(file, zone)
-    await until(lambda: "no handshake yet" in (zone.gateway.feed.last_error or ""), "the feed to wait")
-    assert zone.gateway.catalogue.epoch(zone.gateway.store.committed()) == 1
+    await until(lambda: "no handshake yet" in (zone.gateway.sync.feed.last_error or ""), "the feed to wait")
+    assert zone.gateway.db.catalogue.epoch(zone.gateway.store.committed()) == 1
     assert await zone.data(image) == BLOB
     gate.set()
     await in_epoch(zone, 3)
@@ -359,9 +359,9 @@ async def test_sessions_that_began_after_the_backup_are_rewound_completely(zone:
     await zone.drained()
     async with registry.cluster.client() as client:
         await fence(client)
-    zone.gateway.drainer._link_changed(True)
+    zone.gateway.sync.drainer._link_changed(True)
     await until(lambda: bool(zone.gateway.status.document()["sessions_lost"]), "the session to be lost")
-    await until(lambda: zone.gateway.ids.on_hand(zone.gateway.store.read()) > 0, "IDs of the next session")
+    await until(lambda: zone.gateway.db.ids.on_hand(zone.gateway.store.read()) > 0, "IDs of the next session")
     assert await zone.rename(image, "2") == 200
     newer = await zone.create(name="newer")
     await zone.drained()
@@ -383,7 +383,7 @@ async def test_an_image_numbered_by_the_lost_registry_keeps_its_number(zone: Zon
     file = await registry.save()
     await registry.stop(zone)
     with zone.gateway.store.transaction() as txn:
-        zone.gateway.ids.seal(txn, "for a test")
+        zone.gateway.db.ids.seal(txn, "for a test")
     image = await zone.create(name="without a number")
     assert image["os_glance_v1_id"] is None
     assert await zone.rename(image, "renamed") == 200
@@ -403,8 +403,8 @@ async def test_known_numbers_above_the_skipped_range_raise_the_next_number(zone:
     beyond = 30_000_000
     await registry.stop(zone)
     with zone.gateway.store.transaction() as txn:
-        zone.gateway.ids.seal(txn, "for a test")
-        zone.gateway.ids.add(txn, beyond, beyond + 9, 1)
+        zone.gateway.db.ids.seal(txn, "for a test")
+        zone.gateway.db.ids.add(txn, beyond, beyond + 9, 1)
     image = await zone.create(name="of a block that was lost")
     await registry.start_from(file)
     await in_epoch(zone, 3)
@@ -433,6 +433,6 @@ async def test_writes_no_longer_retained_are_reported_and_the_others_return(
         (reoffer,) = zone.gateway.status.document()["reoffers"]
         assert (reoffer["writes"], reoffer["missing"]) == (2, 3)
         for _ in range(2):  # a second scrape counts nothing again
-            metrics = zone.gateway.metrics.render(zone.gateway.status.gauges()).decode()
+            metrics = zone.gateway.machine.metrics.render(zone.gateway.status.gauges()).decode()
             assert "zonegw_reoffered_total 2.0" in metrics
             assert "zonegw_reoffers_missing_total 3.0" in metrics

@@ -10,7 +10,7 @@ import pytest
 
 from tests.harness.gateway import Zone, until
 from tests.harness.restoring import files, garbage, in_epoch, restorable, zone_of
-from zonegw.gateway.process import wall_clock_us
+from zonegw.gateway.machine import wall_clock_us
 
 CLIENTS = 8
 # Readers pause, so that the gateway in the same process can work.
@@ -164,7 +164,7 @@ async def test_the_date_of_an_image_survives_a_restore_if_its_gateway_s_clock_wa
     async with restorable(tmp_path) as registry, zone_of(registry, tmp_path) as zone:
         file = await registry.save()
         ahead_us = wall_clock_us() + 1_000_000
-        zone.gateway.catalogue.now_us = lambda: ahead_us
+        zone.gateway.db.catalogue.now_us = lambda: ahead_us
         image = await zone.create()
         await zone.drained()
         before = (await registry.images())[image["id"]]["created_at"]

@@ -66,13 +66,13 @@ async def test_an_image_that_leaves_the_tenant_set_leaves_the_catalogue_but_keep
         await reached(zone, client)
         assert await all_names(zone) == []
         assert await zone.status("GET", image["self"], user="root") == 404
-        assert zone.gateway.own_stores.local.used_bytes == len(b"bytes")
+        assert zone.gateway.blobs.own_stores.local.used_bytes == len(b"bytes")
     async with running(tmp_path / "fra", registry=cluster, tenants=["demo", "other"]) as zone:
         await until(lambda: zone.gateway.status.state == "online", "online")
         assert await zone.data(image, user="bob") == b"bytes"
         await client.delete_image(image["id"], force=True)
         await reached(zone, client)
-        await until(lambda: zone.gateway.own_stores.local.used_bytes == 0, "the tombstone to take the bytes")
+        await until(lambda: zone.gateway.blobs.own_stores.local.used_bytes == 0, "the tombstone to take the bytes")
 
 
 @pytest.mark.slow
@@ -92,11 +92,11 @@ async def test_added_tenants_are_back_filled_without_a_new_bootstrap(
         (None, ["old of other", "own", "third"]),
     ):
         async with running(tmp_path / "fra", registry=cluster, tenants=tenants) as zone:
-            await until(lambda: zone.gateway.feed.current, "a current feed")
+            await until(lambda: zone.gateway.db.feed_state.is_current, "a current feed")
             assert await all_names(zone) == names
             assert pass_of(zone) == passes
     async with running(tmp_path / "fra", registry=cluster) as zone:
-        await until(lambda: zone.gateway.feed.current, "a current feed")
+        await until(lambda: zone.gateway.db.feed_state.is_current, "a current feed")
         await register(client, "new of other", "other")
         await reached(zone, client)
         assert "new of other" in await all_names(zone)
@@ -115,10 +115,10 @@ async def test_a_smaller_tenant_set_drops_images_that_no_tenant_sees(
         await zone.drained()
         assert await all_names(zone) == ["made here", "of other", "own"]
     async with running(tmp_path / "fra", registry=cluster, tenants=["demo"]) as zone:
-        await until(lambda: zone.gateway.feed.current, "a current feed")
+        await until(lambda: zone.gateway.db.feed_state.is_current, "a current feed")
         assert await all_names(zone) == ["own"]
         assert await zone.status("GET", mine["self"], user="bob") == 404
-        assert zone.gateway.own_stores.local.used_bytes == len(b"kept")
+        assert zone.gateway.blobs.own_stores.local.used_bytes == len(b"kept")
 
 
 @pytest.mark.slow
@@ -139,7 +139,7 @@ async def test_images_outside_the_tenant_set_stay_while_own_writes_are_pending(
     async with running(directory, registry=cluster, tenants=["demo"]) as zone:
         assert await all_names(zone) == ["created", "new name"]
         await cluster.start("a")
-        await until(lambda: zone.gateway.queue.depth(zone.gateway.store.read()) == 0, "an empty queue")
+        await until(lambda: zone.gateway.db.queue.depth(zone.gateway.store.read()) == 0, "an empty queue")
         await register(client, "one more change", "demo")
         await reached(zone, client)
         assert await all_names(zone) == ["one more change"]

@@ -127,7 +127,7 @@ async def test_an_outage_parks_nothing_however_long_it_lasts(cluster: Registry, 
         await zone.create(name="n")
         await until(lambda: link.lost > 3 * TRIES["unreadable_answers_max"], "many tries")
         assert zone.parked() == []
-        zone.gateway.drainer._link = zone.gateway.uplink
+        zone.gateway.sync.drainer._link = zone.gateway.uplink
         await zone.drained()
         assert zone.parked() == []
 
@@ -141,7 +141,7 @@ async def test_data_that_the_registry_may_have_given_to_an_image_are_not_removed
         image = await zone.create(name="n", **FORMATS)
         await zone.drained()
         with monkeypatch.context() as late:
-            late.setattr(zone.gateway.feed, "_take", Mock(side_effect=RegistryAway("late")))
+            late.setattr(zone.gateway.sync.feed, "_take", Mock(side_effect=RegistryAway("late")))
             garbling(zone, "checksum", next(iter(ANSWERS.values())))
             await zone.upload(image, b"data")
             await until(lambda: len(zone.parked()) == 1, "the upload to be parked")

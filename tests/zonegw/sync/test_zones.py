@@ -59,22 +59,22 @@ async def test_a_gateway_learns_of_a_changed_zone_from_the_feed_and_reads_all_af
         cluster.client() as operator,
         running(tmp_path / "fra", registry=cluster) as fra,
     ):
-        await until(lambda: fra.gateway.feed.current, "the feed")
+        await until(lambda: fra.gateway.db.feed_state.is_current, "the feed")
         asked: list[Zones] = []
         monkeypatch.setattr(Zones, "refresh_soon", lambda zones: asked.append(zones))
         for endpoint in ("https://ams:1", "https://ams:2"):
             await operator.register_gateway("ams", "ams-1", endpoint)
-            await until(lambda: fra.gateway.zones.endpoints("ams") == [endpoint], endpoint)  # noqa: B023
+            await until(lambda: fra.gateway.sync.zones.endpoints("ams") == [endpoint], endpoint)  # noqa: B023
         assert not asked
-        fra.gateway.feed.resync_soon()
+        fra.gateway.sync.feed.resync_soon()
         await until(lambda: bool(asked), "the list to be asked for")
 
 
 async def test_a_feed_that_fails_in_any_way_is_not_current(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with registry(tmp_path) as cluster, running(tmp_path / "fra", registry=cluster) as fra:
-        await until(lambda: fra.gateway.feed.current, "the feed")
-        monkeypatch.setattr(fra.gateway.feed, "_take", lambda _message: 1 / 0)
-        await until(lambda: not fra.gateway.feed.current, "its failure")
+        await until(lambda: fra.gateway.db.feed_state.is_current, "the feed")
+        monkeypatch.setattr(fra.gateway.sync.feed, "_take", lambda _message: 1 / 0)
+        await until(lambda: not fra.gateway.db.feed_state.is_current, "its failure")
 
 
 @pytest.mark.parametrize(("fed", "in_list"), [(2, 3), (3, 2)])

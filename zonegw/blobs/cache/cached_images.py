@@ -40,7 +40,7 @@ class CachedImages:
         self, store: Store, find: Callable[[str], Image | None], quarantine: Quarantine, now_us: Callable[[], int]
     ) -> None:
         self._store = store
-        self._find = find
+        self.find = find
         self._now_us = now_us
         self._by_uuid = {image.uuid: image for _, image in quarantine.readable("cache", CachedImage)}
         self._by_key = {image.key: image for image in self._by_uuid.values() if image.key is not None}
@@ -63,12 +63,12 @@ class CachedImages:
 
     def has_data(self, uuid: str, key: str) -> bool:
         """Whether the image exists and the data with this key are its own."""
-        image = self._find(uuid)
+        image = self.find(uuid)
         return image is not None and any(location["key"] == key for location in image["locations"])
 
     def image_size(self, uuid: str) -> int | None:
         """According to the catalogue; None for an image that is gone."""
-        image = self._find(uuid)
+        image = self.find(uuid)
         return None if image is None else image["size"]
 
     def all(self) -> list[CachedImage]:

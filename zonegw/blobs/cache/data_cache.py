@@ -19,12 +19,10 @@ from functools import partial
 from pathlib import Path
 
 from zonegw.blobs.cache.cached_images import CachedImages
-from zonegw.blobs.cache.fetch import FETCHES_MAX, Origin, Receiver, Siblings, as_unavailable
-from zonegw.blobs.cache.fetch import Stream as Stream
-from zonegw.blobs.cache.incoming import Fetch as Fetch
-from zonegw.blobs.cache.incoming import Part, found_parts, remove
+from zonegw.blobs.cache.fetch import FETCHES_MAX, Receiver
+from zonegw.blobs.cache.incoming import Fetch, Part, found_parts, remove
 from zonegw.blobs.cache.passing import Passing
-from zonegw.blobs.remote.bandwidth import Bandwidth
+from zonegw.blobs.data import Stream
 from zonegw.blobs.remote.expected import INCOMING, Expected, WrongData, expected_of, is_plain_key
 from zonegw.config.limits import Limits
 from zonegw.database.store import free_bytes
@@ -40,15 +38,11 @@ class DataCache:
     """Files under `directory`: at most `data_cache_max_bytes` together, and `data_pinned_max_bytes` of pinned images
     beside that."""
 
-    def __init__(
-        self, directory: Path, origin: Origin, images: CachedImages, bandwidth: Bandwidth, limits: Limits,
-        siblings: Siblings | None = None,
-    ) -> None:  # fmt: skip
-        self._siblings = siblings
+    def __init__(self, directory: Path, receiver: Receiver, images: CachedImages, limits: Limits) -> None:
         self._directory = directory
         self._incoming = directory / INCOMING
         self._images = images
-        self._receiver = Receiver(origin, bandwidth, limits, siblings)
+        self._receiver = receiver
         self._passing = FairQueue(2 * FETCHES_MAX, "downloads past the cache")
         self._limits = limits
         self.disk = Disk("the data cache", limits)
@@ -172,7 +166,7 @@ class DataCache:
         """The complete data with this key, in the cache of any gateway of this zone. Their zone may have lost them."""
         if (path := self.path(key)) is not None:
             return self._use(path)
-        return await self._siblings.find(key) if self._siblings else None
+        return await siblings.find(key) if (siblings := self._receiver.siblings) else None
 
     def _under_way(self, expected: Expected) -> Fetch | None:
         running = (self._fetches[copy.key] for copy in expected.copies if copy.key in self._fetches)
@@ -347,7 +341,8 @@ class DataCache:
             try:
                 await self._set_aside(fetch, error)
             finally:
-                fetch.fail(as_unavailable(error))
+                other = DataUnavailable("the image data can't be fetched now", cause=error)
+                fetch.fail(error if isinstance(error, DataUnavailable) else other)
             if not isinstance(error, Exception):
                 raise
             logger.warning("data %s of image %s were not fetched: %s", expected.key, fetch.uuid, error)

@@ -1,13 +1,13 @@
 """Data for which the cache has no room: they stream past it, from their zone to one client."""
 
-import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass
+from functools import partial
 
 from zonegw.blobs.cache.fetch import Progress, Receiver
 from zonegw.blobs.cache.incoming import Fetch
-from zonegw.blobs.remote.expected import Check, Expected, WrongData
+from zonegw.blobs.remote.expected import Expected, WrongData
 from zonegw.errors import DataUnavailable
 from zonegw.fair_queue import PROJECT, FairQueue
 from zonegw.stores.disk import File
@@ -44,18 +44,13 @@ class Passing:
 
     async def _pieces(self, start: int, end: int) -> AsyncGenerator[bytes]:
         progress, has_failed = Progress(self.expected, start, wanted=True), False
-        check = Check(self.expected) if end - start == self.size else None
+        is_whole, body = end - start == self.size, self._from_any(progress, end)
         try:
-            for source in (self.receiver.from_siblings, self.receiver.from_zones):
-                async with aclosing(source(progress)) as pieces:
-                    async for piece in pieces:
-                        if check is not None:
-                            await asyncio.to_thread(check.add, piece)
-                            if progress.is_complete:
-                                check.verified()
-                        yield piece[: len(piece) + end - progress.offset]
-                        if progress.offset >= end and not progress.is_complete:
-                            return
+            async with aclosing(self.expected.verified(body) if is_whole else body) as pieces:
+                async for piece in pieces:
+                    yield piece[: len(piece) + end - progress.offset]
+                    if progress.offset >= end and not progress.is_complete:
+                        return
         except DataUnavailable as error:
             has_failed = True
             if isinstance(error, WrongData):
@@ -63,3 +58,9 @@ class Passing:
             raise
         finally:
             self.report(self.expected.copies[0].zone, progress.offset - start, has_failed)
+
+    async def _from_any(self, progress: Progress, end: int) -> AsyncGenerator[bytes]:
+        for source in (self.receiver.from_siblings, partial(self.receiver.from_zones, needs_all=end == self.size)):
+            async with aclosing(source(progress)) as pieces:
+                async for piece in pieces:
+                    yield piece

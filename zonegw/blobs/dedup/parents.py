@@ -38,8 +38,14 @@ def parents_of(read: Txn, zone: str, store: str, image: Mapping[str, Any]) -> li
     owner, properties = image.get("owner"), image.get("properties") or {}
 
     def nearest(count: int, server: str | None) -> list[tuple[str, str]]:
-        near = islice(series.around(read, series.name(store, owner, server), image["created_at"]), _SEARCHED_MAX)
-        return list(islice((found for found in near if may_build_on(read, zone, store, owner, *found)), count))
+        """Images with lost data don't count: some of their chunks may be left, or none."""
+        chosen = []
+        for found in islice(series.around(read, series.name(store, owner, server), image["created_at"]), _SEARCHED_MAX):
+            if may_build_on(read, zone, store, owner, *found):
+                chosen.append(found)
+                if not (count := count - (not _is_lost(read, owner, *found))):
+                    break
+        return chosen
 
     base_ref = properties.get("base_image_ref") or ""
     base: list[str] = []
@@ -47,7 +53,11 @@ def parents_of(read: Txn, zone: str, store: str, image: Mapping[str, Any]) -> li
         base = _stored(read, zone, store, owner, base_ref)
     if (server := properties.get("instance_uuid")) and (near := nearest(_OF_SERVER, server)):
         last = _usable(read, near[0][0], owner)
-        if last is not None and last["properties"].get("base_image_ref") == base_ref:
+        if (
+            last is not None
+            and last["properties"].get("base_image_ref") == base_ref
+            and not _is_lost(read, owner, *near[0])
+        ):
             base = []
     else:
         near = nearest(_OF_PROJECT, None)
@@ -72,6 +82,11 @@ def relatives_of(
 def may_build_on(read: Txn, zone: str, store: str, project: str | None, uuid: str, key: str) -> bool:
     """Whether an image of the project may have the one of this entry as a parent."""
     return key in _stored(read, zone, store, project, owners.owner(read, key) or uuid)
+
+
+def _is_lost(read: Txn, project: str | None, uuid: str, key: str) -> bool:
+    image = _usable(read, uuid, project)
+    return image is not None and any((at["key"], at["status"]) == (key, "pending") for at in image["locations"])
 
 
 def _stored(read: Txn, zone: str, store: str, project: str | None, uuid: str) -> list[str]:

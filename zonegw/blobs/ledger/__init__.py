@@ -5,12 +5,12 @@
 Every change is part of the caller's transaction, so it commits together with the metadata that cause it.
 """
 
-from dataclasses import dataclass
-
 from zonegw.blobs.ledger.arrivals import Arrivals
 from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.blobs.ledger.staged import StagedData
 from zonegw.blobs.ledger.trash import Trash
+from zonegw.database.running_clock import RunningClock
+from zonegw.database.subsystem import Database
 
 TABLES = (
     "uploads", "staged", "deposits", "owners", "unseen", "graves", "graves_due", "garbage", "far_garbage",
@@ -18,11 +18,11 @@ TABLES = (
 )  # fmt: skip
 
 
-@dataclass(frozen=True, slots=True)
 class Ledger:
     """The parts that keep something in memory. `owners`, `deposits` and `fates` are functions on a transaction."""
 
-    arrivals: Arrivals
-    staged: StagedData
-    trash: Trash
-    garbage: Garbage
+    def __init__(self, db: Database) -> None:
+        self.garbage = Garbage(db.config.zone, db.now_us, lambda: db.feed_state.has_caught_up)
+        self.trash = Trash(RunningClock(db.store, clock=db.clock), db.config.deletion)
+        self.arrivals = Arrivals(db.config.zone, self.garbage, db.quarantine)
+        self.staged = StagedData(db.quarantine, self.garbage, db.config.limits)

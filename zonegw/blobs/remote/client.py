@@ -20,7 +20,6 @@ from raftreg.credentials.holder import Holder
 from raftreg.listeners import request_log
 from raftreg.listeners.pace import incoming
 from raftreg.service.causes import cause_of
-from zonegw.blobs.cache.fetch import ZoneBusy, ZoneFails
 from zonegw.blobs.remote import frames, tls
 from zonegw.blobs.remote.bandwidth import link_bytes
 from zonegw.blobs.remote.protocol import (
@@ -54,6 +53,14 @@ _TEXT_CHARS_MAX = 500
 STORE_NAMES_MAX = 32
 
 
+class ZoneFails(DataUnavailable):
+    """The zone can't send the data now, and may be able to soon."""
+
+
+class ZoneBusy(DataUnavailable):
+    """The zone sends as many streams to this one as it allows."""
+
+
 class NotThere(DataUnavailable):
     """The gateway lacks the data, or has an earlier release that lacks the route."""
 
@@ -83,7 +90,7 @@ class InterzoneClient:
     """Connections to other zones' gateways; `endpoints` returns the URLs of a zone."""
 
     def __init__(self, endpoints: Callable[[str], list[str]], holder: Holder | None, limits: Limits) -> None:
-        self._endpoints = endpoints
+        self.endpoints = endpoints
         self._limits = limits
         self._ssl = holder.client_context() if holder else None
         # One for each zone, so that no zone can take the connections that the others need.
@@ -112,7 +119,7 @@ class InterzoneClient:
 
     async def _read(self, zone: str, path: str, offset: int = 0, body: bytes | None = None) -> AsyncGenerator[bytes]:
         problem = DataUnavailable(f"zone {zone} has registered no endpoint for its data")
-        endpoints, limits = self._endpoints(zone), self._limits
+        endpoints, limits = self.endpoints(zone), self._limits
         for endpoint in endpoints:
             try:
                 # If another gateway can be tried, do not wait long for this one.
@@ -251,7 +258,7 @@ class InterzoneClient:
 
     async def _first_ready(self, zone: str) -> tuple[str, _Ready]:
         problem = DataUnavailable(f"zone {zone} has registered no endpoint for its data")
-        for endpoint in self._endpoints(zone):
+        for endpoint in self.endpoints(zone):
             try:
                 return await self._ready(endpoint.rstrip("/"), zone)
             except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable) as error:

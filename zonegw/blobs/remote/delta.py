@@ -1,6 +1,6 @@
 """Puts an image together from the chunks that this zone has, and the ranges that it must fetch.
 
-The result is written like an upload, so the image's own digest covers every step.
+The result is checked against the image's own digest, which so covers every step.
 """
 
 from collections.abc import AsyncGenerator, Iterator
@@ -25,11 +25,16 @@ class _Run:
     entries: list[Entry]
 
 
-async def rebuilt(pull: Pull, known: Known, size: int) -> AsyncGenerator[bytes]:
-    """All bytes of the image. What its source can't list is fetched as a whole. Raises DataUnavailable."""
-    offset = 0
+def rest(pull: Pull, known: Known | None, offset: int = 0) -> AsyncGenerator[bytes]:
+    """The image from `offset` on. Only what is not `known` crosses the link. Raises DataUnavailable."""
+    return pull.read([(offset, pull.size)]) if known is None else _rebuilt(pull, known, offset, pull.size)
+
+
+async def _rebuilt(pull: Pull, known: Known, offset: int, size: int) -> AsyncGenerator[bytes]:
+    """What the source can't list is fetched as a whole."""
+    await known.advance(offset)
     while offset < size:
-        entries = await pull.chunks(offset, size)
+        entries = await pull.chunks(offset)
         runs = list(_runs(offset, entries, await known.has(entries))) if entries else [_Run(False, offset, size, [])]
         async with aclosing(pull.read([(run.start, run.end) for run in runs if not run.is_here])) as missing:
             for run in runs:

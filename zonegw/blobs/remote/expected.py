@@ -1,8 +1,10 @@
 """What the catalogue says about an image's data, and the check of received bytes against it."""
 
+import asyncio
 import hashlib
 import re
-from collections.abc import Sequence
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
 
 import msgspec
 
@@ -49,6 +51,22 @@ class Expected(msgspec.Struct, frozen=True):
         known = self.sha512 or f"{self.uuid} {self.md5 or self.key}"
         return hashlib.blake2b(f"{self.size} {known}".encode(), digest_size=16).hexdigest()
 
+    def check(self, size: int | None, sha512: str | None, md5: str | None) -> None:
+        """Raises WrongData unless data have the size and the strongest digest that is known."""
+        if size != self.size or not (sha512 == self.sha512 if self.sha512 else self.md5 in (None, md5)):
+            raise WrongData(f"the source's bytes do not match their {'sha512' if self.sha512 else 'md5'}: dropped")
+
+    async def verified(self, body: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
+        """All the data. In place of the last piece of wrong ones comes WrongData, so that nobody keeps them."""
+        check = Check(self)
+        async with aclosing(body):
+            async for piece in body:
+                await asyncio.to_thread(check.add, piece)
+                if check.size >= self.size:
+                    check.verified()
+                yield piece
+        check.verified()
+
 
 def expected_of(uuid: str, locations: Sequence[Location], image_size: int | None = None) -> Expected:
     """All that is known from the first usable location, and from those that don't contradict it. Raises
@@ -74,11 +92,12 @@ class Check:
     """Digests of received bytes. The md5 is computed only if no sha512 is known."""
 
     def __init__(self, expected: Expected) -> None:
-        self._expected = expected
+        self._expected, self.size = expected, 0
         self._sha512 = hashlib.sha512()
         self._md5 = None if expected.sha512 else hashlib.md5(usedforsecurity=False)
 
     def add(self, piece: bytes) -> None:
+        self.size += len(piece)
         self._sha512.update(piece)
         if self._md5 is not None:
             self._md5.update(piece)
@@ -86,6 +105,5 @@ class Check:
     def verified(self) -> tuple[str, str | None]:
         """sha512 and md5 of all bytes. Raises WrongData."""
         sha512, md5 = self._sha512.hexdigest(), None if self._md5 is None else self._md5.hexdigest()
-        if self._expected.sha512 not in (None, sha512) or (md5 and self._expected.md5 not in (None, md5)):
-            raise WrongData(f"the bytes that came do not match the image's {'md5' if md5 else 'sha512'}; dropped")
+        self._expected.check(self.size, sha512, md5)
         return sha512, md5

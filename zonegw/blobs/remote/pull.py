@@ -1,60 +1,61 @@
-"""A pull: the requests of one copy to the zones that have its image. It continues wherever one of them stops."""
+"""The pull: the only reader of image data in other zones. Downloads, copies, orders and repair differ by urgency alone.
+
+All copies of an image have the same bytes, so a pull continues at any source where another one stops. It asks them in
+*rounds*. A source that is slow to answer is left for the next one, and waited for at the end of the round.
+"""
 
 import asyncio
 import time
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import aclosing
-from dataclasses import dataclass
 
 from raftreg.service.backoff import Backoff
-from zonegw.blobs.cache.fetch import ZoneBusy, ZoneFails
 from zonegw.blobs.dedup.chunks import Entry
 from zonegw.blobs.remote import chunk_lists, ranges
-from zonegw.blobs.remote.bandwidth import Bandwidth, link_bytes
-from zonegw.blobs.remote.client import InterzoneClient, NotThere
+from zonegw.blobs.remote.bandwidth import link_bytes
+from zonegw.blobs.remote.client import NotThere, ZoneBusy, ZoneFails
 from zonegw.blobs.remote.expected import Copy
 from zonegw.blobs.remote.journal import Journal
+from zonegw.blobs.remote.link import Link, from_shared_store
 from zonegw.blobs.remote.ranges import Range
-from zonegw.blobs.stores import Origins
-from zonegw.config.limits import Limits
-from zonegw.errors import DataUnavailable, ZoneDown
-from zonegw.stores.interface import DataStore
+from zonegw.errors import DataUnavailable, ZoneAway, ZoneDown
 
 
-@dataclass(frozen=True, slots=True)
-class Link:
-    """The ways to other zones: their gateways, and by zone the stores that they share."""
-
-    client: InterzoneClient
-    shared: dict[str, list[DataStore]]
-    bandwidth: Bandwidth
-    limits: Limits
+class _Slow(ZoneAway):
+    """The source has not answered soon, and another one can be asked."""
 
 
 class Pull:
-    """`sources` are tried in turn. `check_wanted` raises once there is no point in waiting for them. `received` has the
-    bytes that crossed the link, by zone."""
+    """Reads one image of `size` bytes from its `sources`. Its methods raise DataUnavailable.
+
+    It gets bandwidth first while it `is_urgent`, and keeps what arrives in the `journal`. `check_wanted` raises once
+    there is no point in waiting. A pull that continues a transfer which `has_begun` waits for its sources from the
+    start. `received` has the bytes that crossed the link, by source.
+    """
 
     def __init__(
-        self, link: Link, sources: Sequence[Copy], journal: Journal, is_urgent: Callable[[], bool],
-        check_wanted: Callable[[], object],
+        self, link: Link, sources: Sequence[Copy], size: int, is_urgent: Callable[[], bool], *,
+        journal: Journal | None = None, check_wanted: Callable[[], object] = lambda: None, has_begun: bool = False,
     ) -> None:  # fmt: skip
-        self._link, self._sources, self._journal = link, deque(sources), journal
+        self._link, self._sources, self.size, self._journal = link, sources, size, journal
         self._is_urgent, self._check_wanted = is_urgent, check_wanted
         self._backoff = Backoff(link.limits.retry_delay_min_s, link.limits.retry_delay_max_s)
-        # Of the sources that have failed in this round; and the rounds since the last byte.
-        self._errors: list[DataUnavailable] = []
+        # The sources that are left of this round, and the errors of the others; the rounds since the last byte.
+        self._round: deque[Copy] = deque()
+        self._errors: dict[Copy, DataUnavailable] = {}
         self._rounds = 0
-        self._moved_at: float | None = None
-        self.received: Counter[str] = Counter()
+        self._slow: set[Copy] = set()
+        self._has_lists = False
+        self._moved_at = time.monotonic() if has_begun else None
+        self.received: Counter[Copy] = Counter()
 
     async def read(self, wanted: Sequence[Range]) -> AsyncGenerator[bytes]:
-        """The bytes of these ranges, from the journal if it has them. No piece spans two. Raises DataUnavailable."""
-        left = deque((start, end) for start, end in wanted if start < end)
+        """The bytes of these ranges, from the journal if it has them. No piece spans two ranges."""
+        left, journal = deque((start, end) for start, end in wanted if start < end), self._journal
         while left:
             start, end = left[0]
-            record = await self._journal.first_from(start)
+            record = await journal.first_from(start) if journal else None
             if record is not None and record[0] <= start:
                 self._moved()  # a transfer that has begun waits for its source
                 piece = record[1][start - record[0] : end - record[0]]
@@ -64,7 +65,8 @@ class Pull:
             lacking = list(left) if record is None else [(a, min(b, record[0])) for a, b in left if a < record[0]]
             async with aclosing(self.fetch(lacking)) as pieces:
                 async for piece in pieces:
-                    await self._journal.keep(left[0][0], piece)
+                    if journal:
+                        await journal.keep(left[0][0], piece)
                     ranges.advance(left, len(piece))
                     yield piece
 
@@ -72,85 +74,123 @@ class Pull:
         """The same without the journal."""
         left = deque(wanted)
         while left:
-            source = self._sources[0]
+            source = self._source()
             try:
                 async with aclosing(self._from(source, list(left))) as pieces:
                     async for piece in pieces:
-                        self._moved()
                         for part in _split(piece, left):
                             yield part
+                        self._moved()  # only now: a client's pause is no outage
                 if left:
                     raise DataUnavailable(f"zone {source.zone} sent fewer bytes than the image has")
             except DataUnavailable as error:
                 if left:
-                    await self._failed(error)
+                    await self._failed(source, error)
 
-    async def chunks(self, start: int, size: int) -> list[Entry]:
-        """The next chunks of an image of this size; none if the source can't list them. Raises DataUnavailable."""
+    async def chunks(self, start: int) -> list[Entry]:
+        """The next chunks of the image. None at all if the source can't list them: it has an earlier release, or only
+        its shared store answers."""
         while True:
-            source, rows = self._sources[0], bytearray()
+            source, rows, link = self._source(), bytearray(), self._link
+            if source.zone in link.shared and link.was_slow(source.zone):
+                return []
             try:
-                body = self._link.client.read_chunks(source.zone, source.key, start)
+                body = link.client.read_chunks(source.zone, source.key, start)
                 async with aclosing(self._metered(source, body)) as pieces:
                     while len(rows) <= chunk_lists.LIST_BYTES_MAX and (piece := await anext(pieces, None)):
                         rows += piece
-                entries = chunk_lists.parsed(bytes(rows), size - start)
+                entries = chunk_lists.parsed(bytes(rows), self.size - start)
             except DataUnavailable as error:
-                if self._needs_other_way(source, error):
+                if source.zone in link.shared and not isinstance(error, ZoneBusy):
                     return []
-                await self._failed(error)
+                errors = [error, *self._errors.values()]
+                if len(self._round) == 1 and not self._has_lists and any(isinstance(one, NotThere) for one in errors):
+                    self._round.extendleft(at for at, one in self._errors.items() if isinstance(one, NotThere))
+                    return []
+                await self._failed(source, error)
             else:
+                self._has_lists = True
                 self._moved()
                 return entries
 
-    def _needs_other_way(self, source: Copy, error: DataUnavailable) -> bool:
-        """Whether the zone may have an earlier release, or is down and shares a store."""
-        return isinstance(error, NotThere) or (source.zone in self._link.shared and not isinstance(error, ZoneBusy))
+    # One source.
 
     async def _from(self, source: Copy, wanted: list[Range]) -> AsyncGenerator[bytes]:
-        """From the zone's gateway. Those of earlier releases, and a store that the zone shares, send the gaps too."""
-        link, has_begun = self._link, False
-        try:
-            body = link.client.read_ranges(source.zone, source.key, wanted)
-            async with aclosing(self._metered(source, body)) as pieces:
-                async for piece in pieces:
-                    has_begun = True
-                    yield piece
-            return
-        except DataUnavailable as error:
-            if has_begun or not self._needs_other_way(source, error):
-                raise
-        rest = Origins(link.shared, link.client).read(source.zone, source.key, wanted[0][0])
-        async with aclosing(ranges.selected(self._metered(source, rest), wanted)) as pieces:
-            async for piece in pieces:
-                yield piece
+        """By the first of its ways that has the data."""
+        has_begun = False
+        for way in self._ways(source, wanted):
+            try:
+                async with aclosing(way) as pieces:
+                    async for piece in pieces:
+                        has_begun = True
+                        yield piece
+                return
+            except NotThere as error:
+                problem = error
+                if has_begun:
+                    break
+        raise problem
+
+    def _ways(self, source: Copy, wanted: list[Range]) -> Iterator[AsyncGenerator[bytes]]:
+        """The stores that the zone shares, and then its gateways. Those of release 0.1.0 send the gaps too."""
+        client, start = self._link.client, wanted[0][0]
+        for store in self._link.shared.get(source.zone, ()):
+            yield self._metered(source, from_shared_store(store, source, self.size, wanted))
+        if wanted == [(start, self.size)]:
+            yield self._metered(source, client.read(source.zone, source.key, start))
+        else:
+            yield self._metered(source, client.read_ranges(source.zone, source.key, wanted))
+            yield ranges.selected(self._metered(source, client.read(source.zone, source.key, start)), wanted)
 
     async def _metered(self, source: Copy, body: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
+        link = self._link
+        is_patient = source in self._slow or len(self._round) == 1
         async with aclosing(body):
-            async for piece in body:
-                self.received[source.zone] += link_bytes(piece)
-                await self._link.bandwidth.take(link_bytes(piece), urgent=self._is_urgent)
+            while True:
+                try:
+                    async with asyncio.timeout(None if is_patient else link.limits.store_probe_max_s):
+                        if (piece := await anext(body, None)) is None:
+                            return
+                except (TimeoutError, ZoneAway) as error:
+                    link.note_slow(source.zone)
+                    raise error if isinstance(error, ZoneAway) else _Slow(f"zone {source.zone} is slow") from None
+                link.note_answer(source.zone)
+                self.received[source] += link_bytes(piece)
+                await link.bandwidth.take(link_bytes(piece), urgent=self._is_urgent)
                 yield piece
 
+    # Rounds.
+
+    def _source(self) -> Copy:
+        if not self._round:
+            self._round.extend(self._link.in_order(self._sources, is_new=self._moved_at is None))
+        return self._round[0]
+
     def _moved(self) -> None:
-        self._errors, self._rounds, self._moved_at = [], 0, time.monotonic()
+        self._rounds, self._moved_at = 0, time.monotonic()
         self._backoff.reset()
 
-    async def _failed(self, error: DataUnavailable) -> None:
-        """Turn to the next source, and pause after the last one. Raises the error if none has ever answered, or if they
-        fail for too long."""
-        self._sources.rotate(-1)
-        self._errors.append(error)
-        if len(self._errors) < len(self._sources):
+    async def _failed(self, source: Copy, error: DataUnavailable) -> None:
+        """Turn to the next source, and pause after the last one. Raises the error if none has ever answered, since a
+        client can still get it then; later only if they fail for too long."""
+        if source in self._round:
+            self._round.remove(source)
+        if isinstance(error, _Slow):
+            self._slow.add(source)
+            self._round.append(source)
+        self._errors[source] = error
+        if self._round:
             return
-        errors, self._errors, limits = self._errors, [], self._link.limits
-        await self._journal.flush()
+        errors, self._errors, limits = self._errors, {}, self._link.limits
+        self._link.note_silent(at.zone for at, one in errors.items() if isinstance(one, ZoneAway))
+        if self._journal:
+            await self._journal.flush()
         self._check_wanted()
-        if not any(isinstance(one, ZoneBusy) for one in errors):
+        if not any(isinstance(one, ZoneBusy) for one in errors.values()):
             if self._moved_at is None:
                 raise error
             self._rounds += 1
-            is_outage = any(isinstance(one, ZoneDown | ZoneFails) for one in errors)
+            is_outage = any(isinstance(one, ZoneDown | ZoneFails) for one in errors.values())
             may_end = is_outage and time.monotonic() - self._moved_at < limits.fetch_outage_max_s
             if self._rounds >= limits.fetch_attempts_max and not may_end:
                 raise error

@@ -9,23 +9,15 @@ from collections.abc import Callable
 
 from raftreg.credentials.holder import Holder
 from raftreg.listeners.metrics import AtScrape
-from zonegw.blobs.cache.cached_images import CachedImages
-from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.blobs.cache.fetch import Siblings
-from zonegw.blobs.checks import Findings
-from zonegw.blobs.ingest import RunningTransfers
-from zonegw.blobs.mounts import Mounts
-from zonegw.blobs.remote.bandwidth import Bandwidth
 from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.blobs.remote.journal import Journals
-from zonegw.blobs.remote.pull import Link
 from zonegw.blobs.steps import Ask
-from zonegw.blobs.stores import Origins, OwnStores
+from zonegw.blobs.stores import OwnStores
+from zonegw.blobs.subsystem import MachineBlobs
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.copies.copier import Copying
-from zonegw.database.catalogue import Catalogue
 from zonegw.database.local_store import LocalStore
-from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Txn
 from zonegw.errors import ConfigError
 from zonegw.identity.authenticator import Authenticator, KeystoneTokens
@@ -69,46 +61,27 @@ class Machine:
         siblings: Siblings | None = None,
         name: str = "", ask: Ask | None = None,
     ) -> None:  # fmt: skip
-        limits, rows, catalogue = config.limits, zone_rows or store.committed, Catalogue(now_us=now_us)
-        self.store = store
+        limits, rows = config.limits, zone_rows or store.committed
+        self.store, self.ask = store, ask
         self.zone_rows = rows
         self.metrics = GatewayMetrics()
         self.reports = Reports(config.notifications, config.projects, now_us) if config.notifications else None
         self.holder = Holder(config.tls) if config.tls else None
 
-        # Clients.
         keystone, seen = config.auth.keystone, seen or SeenTokens(store, limits.tokens_max)
         self.keystone_tokens = KeystoneTokens(keystone, seen, limits, now_us=now_us, clock=clock) if keystone else None
         self.authenticator = Authenticator(config.auth, self.keystone_tokens)
 
-        # Image data: this zone's data stores, those of other zones, and the cache of their data.
-        self.own_stores = own_stores or OwnStores(config)
-        self.own_stores.follow(rows)
-        self.mounts = Mounts(store, self.own_stores.files(), limits)
-        self.interzone = InterzoneClient(lambda zone: known_zones(rows()).get(zone, []), self.holder, limits)
-        self.ask = ask
-        self.transfers = RunningTransfers(name, self.own_stores, self.interzone, limits)
-        self.findings = Findings(config.scrub.bytes_per_s)
-        self.cached = CachedImages(
-            store, lambda uuid: catalogue.get(rows(), uuid), Quarantine(store, limits, now_us), now_us
-        )
-        self.traffic, bandwidth = self.interzone.traffic, Bandwidth(config.cache.bandwidth_max_bytes_per_s)
+        client = InterzoneClient(lambda zone: known_zones(rows()).get(zone, []), self.holder, limits)
+        self.blobs = MachineBlobs(config, store, rows, own_stores or OwnStores(config), client, siblings, name, now_us)
+        self.copying = Copying(self.blobs.link, Journals(config.data_dir / "copies", limits))
+        self.traffic = client.traffic
         self.metrics.registry.register(AtScrape(self.traffic.metrics))
-        link = Link(self.interzone, self.own_stores.shared, bandwidth, limits)
-        self.copying = Copying(link, Journals(config.data_dir / "copies", limits))
-        self.cache = DataCache(
-            config.data_dir / "cache", Origins(self.own_stores.shared, self.interzone), self.cached,
-            bandwidth, limits, siblings,
-        )  # fmt: skip
-        self.cache.on_fetch(self.metrics.count_fetch)
-        for files in self.own_stores.files():
-            files.on_lack(self.cache.give_way_to_upload)
+        self.blobs.cache.on_fetch(self.metrics.count_fetch)
 
     async def close(self) -> None:
         """Close links and stores, the database last. All background tasks must have ended."""
-        await self.cache.close()
-        await self.interzone.close()
-        await self.own_stores.close()
+        await self.blobs.close()
         if self.keystone_tokens is not None:
             await self.keystone_tokens.close()
         self.store.close()

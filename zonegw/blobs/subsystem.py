@@ -1,0 +1,137 @@
+"""Image data: the parts that last as long as the process, and those that work on the zone's database."""
+
+from collections.abc import Callable
+from typing import Any
+
+from raftreg.service.capacity.forecast import RoomForecast
+from zonegw.blobs.audit import Audit
+from zonegw.blobs.cache.cached_images import CachedImages
+from zonegw.blobs.cache.data_cache import DataCache
+from zonegw.blobs.cache.fetch import Receiver, Siblings
+from zonegw.blobs.checks import Checks, Findings
+from zonegw.blobs.collector import Collector
+from zonegw.blobs.dedup.steps import ManifestSteps
+from zonegw.blobs.dedup.upkeep import Upkeep
+from zonegw.blobs.deletions import Deletions, Registry
+from zonegw.blobs.ingest import Ingest, RunningTransfers
+from zonegw.blobs.leases import Jobs, Leases
+from zonegw.blobs.ledger import Ledger
+from zonegw.blobs.mounts import Mounts
+from zonegw.blobs.reader import Reader
+from zonegw.blobs.remote.bandwidth import Bandwidth
+from zonegw.blobs.remote.client import InterzoneClient
+from zonegw.blobs.remote.link import Link
+from zonegw.blobs.scrub import Scrub
+from zonegw.blobs.steps import Ask, Steps
+from zonegw.blobs.stores import OwnStores
+from zonegw.blobs.unconfirmed_deletes import UnconfirmedDeletes
+from zonegw.config.gateway import Config
+from zonegw.database.catalogue import Catalogue
+from zonegw.database.quarantine import Quarantine
+from zonegw.database.store import Store, Txn, free_bytes
+from zonegw.database.subsystem import Database
+from zonegw.subsystem import Problems, Subsystem, Tasks
+
+
+class MachineBlobs:
+    """Stores, link and cache of one process. `store` is the machine's own database, `rows()` that of the zone."""
+
+    def __init__(
+        self, config: Config, store: Store, rows: Callable[[], Txn], own: OwnStores, client: InterzoneClient,
+        siblings: Siblings | None, name: str, now_us: Callable[[], int],
+    ) -> None:  # fmt: skip
+        limits, catalogue = config.limits, Catalogue(now_us=now_us)
+        self.store, self.own_stores = store, own
+        own.follow(rows)
+        self.mounts = Mounts(store, own.files(), limits)
+        self.link = Link(client, own.shared, Bandwidth(config.cache.bandwidth_max_bytes_per_s), limits)
+        self.transfers = RunningTransfers(name, own, client, limits)
+        self.findings = Findings(config.scrub.bytes_per_s)
+        self.cached = CachedImages(
+            store, lambda uuid: catalogue.get(rows(), uuid), Quarantine(store, limits, now_us), now_us
+        )
+        receiver = Receiver(self.link, own, self.cached.find, siblings)
+        self.cache = DataCache(config.data_dir / "cache", receiver, self.cached, limits)
+        for files in own.files():
+            files.on_lack(self.cache.give_way_to_upload)
+
+    async def close(self) -> None:
+        await self.cache.close()
+        await self.link.client.close()
+        await self.own_stores.close()
+
+
+class Blobs(Subsystem):
+    """Later subsystems add the steps that they take to `steps`. Without another way to `ask`, this gateway leads."""
+
+    def __init__(self, db: Database, machine: MachineBlobs, registry: Registry, jobs: Jobs, ask: Ask | None) -> None:
+        config, store, catalogue, own = db.config, db.store, db.catalogue, machine.own_stores
+        zone, limits, client = config.zone, config.limits, machine.link.client
+        self._db, self.machine, self.own_stores, self.cache = db, machine, own, machine.cache
+        store.on_lack(self.cache.give_way)
+        self.steps = Steps(store, zone)
+        ask = ask or self.steps.take
+        self.ledger = ledger = Ledger(db)
+        self.leases = Leases(store, ledger.arrivals, jobs, machine.transfers.name)
+        self.ingest = Ingest(machine.transfers, ask, lambda: self.leases.holders(store.committed()))
+        self.checks = Checks(store, catalogue, own, self.cache, machine.findings, ask)
+        self.reader = Reader(store, own, self.cache, self.checks)
+        self.scrub = Scrub(store, machine.store, own, self.checks, ask, config.scrub, db.now_us)
+        self.upkeep = Upkeep(store, own, machine.findings, ask, lambda: len(client.endpoints(zone)) > 1)
+        self.deletions = Deletions(db, ledger, registry)
+        self.collector = Collector(db, ledger.garbage, own, client, registry, self.deletions)
+        self.unconfirmed = UnconfirmedDeletes(db, ledger, self.deletions, own, registry, ask)
+        self.orphans = Audit(store, catalogue, own.listing(), ledger.garbage, limits)
+        self.forecast = RoomForecast(self.room_left)
+        self.steps.add(self.leases, self.checks, self.scrub, self.unconfirmed, ManifestSteps(store, catalogue, zone))
+
+    def tasks(self) -> Tasks:
+        mounts = self.machine.mounts
+        everywhere: Tasks = {
+            "data stores": self.own_stores.watch, "lease": self.ingest.run, "absent stores": mounts.await_returns,
+            "deduplication": self.upkeep.run, "scrub": self.scrub.run, "forecast": self.forecast.run,
+            "room": self.unconfirmed.watch,
+        }  # fmt: skip
+        writers: Tasks = {
+            "garbage": self.collector.remove, "far garbage": self.collector.withdraw, "leases": self.leases.run,
+            "receipts": self.leases.drop_receipts, "held data": self.unconfirmed.run, "deletions": self.deletions.run,
+        }  # fmt: skip
+        return everywhere | (self._db.at_leader(writers) or {"mounts": mounts.watch})
+
+    def document(self) -> dict[str, Any]:
+        read, full = self._db.store.committed(), self.forecast.full()
+        return self.scrub.document() | self.upkeep.document() | {
+            "data_used_bytes": sum(files.used_bytes for files in self.own_stores.files()),
+            "full_first": full.first, "full_in_s": full.in_s, "cache_used_bytes": self.cache.used_bytes,
+            "cache_pinned_bytes": self.cache.pinned_bytes, "staged_images": read.count("staged"),
+            "deposits": read.count("deposits"), "far_garbage": read.count("far_garbage"),
+            "unseen_images": read.count("unseen"), "deletions_to_confirm": read.count("confirmations"),
+            "deleted_images_kept": read.count("graves"), "deleted_data_held_bytes": self.unconfirmed.size,
+            "data_removals_refused": self.collector.refused,
+        }  # fmt: skip
+
+    def problems(self) -> Problems:
+        own = self.own_stores
+        return {
+            "data room": own.full(),
+            "deduplication": self.upkeep.problem,
+            "damage": self.scrub.problem,
+            **own.checks.problems,
+        }
+
+    def zone_problems(self) -> Problems:
+        return {"removal": self.collector.problem, "held data": self.unconfirmed.problem}
+
+    def room_left(self) -> dict[str, int]:
+        """Bytes until writes are refused, by what is full then. The cache gives way, so it counts as free."""
+        store, limits = self._db.store, self._db.config.limits
+        device, evictable = store.directory.stat().st_dev, max(0, self.cache.used_bytes - self.cache.pinned_bytes)
+        room = {
+            "limits.store_soft_limit_bytes": limits.store_soft_limit_bytes - store.used_bytes(),
+            "disk": free_bytes(store.directory) + evictable - limits.disk_reserve_bytes,
+        }
+        for files in self.own_stores.files():
+            room[f"max_bytes of store {files.name}"] = files.max_bytes - files.used_bytes
+            if files.device != device:
+                room[f"disk of store {files.name}"] = files.free_bytes - limits.disk_reserve_bytes
+        return room

@@ -1,0 +1,59 @@
+"""The copier, and all that gives it work."""
+
+from functools import partial
+from typing import Any
+
+from zonegw.blobs.subsystem import Blobs
+from zonegw.copies.cache_management import CacheManagement
+from zonegw.copies.conversion import Conversion
+from zonegw.copies.copier import Copier, Copying
+from zonegw.copies.lifecycle import DataLifecycle
+from zonegw.copies.lost_data import LostData
+from zonegw.copies.orders import Orders
+from zonegw.copies.remote_uploads import RemoteUploads
+from zonegw.copies.steps import CopySteps, totals
+from zonegw.database.subsystem import Database
+from zonegw.images.images import Images
+from zonegw.subsystem import Problems, Subsystem, Tasks
+from zonegw.sync.subsystem import Sync
+
+
+class Copies(Subsystem):
+    """The `lifecycle` has noted the wanted copies since before there was a copier to make them."""
+
+    def __init__(
+        self, db: Database, blobs: Blobs, sync: Sync, images: Images, lifecycle: DataLifecycle, copying: Copying
+    ) -> None:
+        self._db, self.prefetch, self.replicator = db, lifecycle.prefetch, lifecycle.replicator
+        self.copier = Copier(images, blobs.ingest, blobs.reader, copying)
+        self.remote_uploads = RemoteUploads(db, blobs, sync.uplink)
+        self.orders = Orders(self.copier, self.remote_uploads)
+        self.conversion = Conversion(images, blobs.ingest, blobs.ledger.arrivals, blobs.reader)
+        self.lost_data = LostData(
+            images, blobs.own_stores, blobs.machine.mounts, self.copier, sync.zones, db.feed_state
+        )
+        self.cache_management = CacheManagement(images, blobs.cache, blobs.machine.cached, self.prefetch)
+        blobs.steps.add(self.remote_uploads, CopySteps(images, blobs.ledger.arrivals))
+
+    def tasks(self) -> Tasks:
+        prefetch = self._db.writers({"prefetch": partial(self.prefetch.run, self.copier)})
+        writers: Tasks = {
+            "replicator": partial(self.replicator.run, self.copier), "remote uploads": self.remote_uploads.run,
+            "conversion": self.conversion.run, "lost data": self.lost_data.run,
+            "lost data in remote stores": self.lost_data.run_remote,
+        }  # fmt: skip
+        return {"journals": self.copier.sweep, **prefetch, **self._db.at_leader(writers)}
+
+    def document(self) -> dict[str, Any]:
+        copied, lacking = totals(self._db.store.committed()), self.lost_data.count
+        return {
+            "copied_image_bytes": copied.image_bytes,
+            "copied_link_bytes": copied.link_bytes,
+            "images_lacking_data": lacking,
+        }
+
+    def problems(self) -> Problems:
+        return {"data": self.lost_data.problem}
+
+    def zone_problems(self) -> Problems:
+        return {"replication": self.replicator.problem}

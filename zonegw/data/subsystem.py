@@ -1,0 +1,27 @@
+"""The use cases on image data: upload, download, adoption and undelete."""
+
+from zonegw.blobs.subsystem import Blobs
+from zonegw.data.image_data import ImageData
+from zonegw.data.late_hashes import LateHashes
+from zonegw.data.store_names import StoreNames
+from zonegw.data.undelete import Undelete
+from zonegw.data.upload_steps import UploadSteps
+from zonegw.database.subsystem import Database
+from zonegw.images.images import Images
+from zonegw.subsystem import Subsystem, Tasks
+from zonegw.sync.zones import Zones
+
+
+class DataUseCases(Subsystem):
+    """`adopted` is that of `Reclaim`."""
+
+    def __init__(self, db: Database, blobs: Blobs, images: Images, zones: Zones, adopted: set[str]) -> None:
+        config, own, ledger, self._db = db.config, blobs.own_stores, blobs.ledger, db
+        self.stores = StoreNames(own, zones.with_endpoints, blobs.machine.link.client, config.limits)
+        self.image_data = ImageData(images, blobs, self.stores, config.inspection)
+        self.undelete = Undelete(images, ledger.trash, blobs.deletions, own, ledger.garbage)
+        self.late_hashes = LateHashes(images, own, blobs.machine.findings, adopted)
+        blobs.steps.add(self.image_data, UploadSteps(images, ledger, blobs.leases, self.stores, config.inspection))
+
+    def tasks(self) -> Tasks:
+        return self._db.at_leader({"late hashes": self.late_hashes.run})

@@ -1,0 +1,29 @@
+"""What a gateway asks Keystone in the background, and what is wrong with tokens."""
+
+from zonegw.database.subsystem import Database
+from zonegw.identity.authenticator import Authenticator, KeystoneTokens
+from zonegw.identity.copy_owners import CopyOwners
+from zonegw.identity.unified_limits import UnifiedLimits
+from zonegw.subsystem import Problems, Subsystem, Tasks
+
+
+class Identities(Subsystem):
+    def __init__(self, db: Database, authenticator: Authenticator, tokens: KeystoneTokens | None) -> None:
+        config, keystone = db.config, tokens.keystone if tokens else None
+        self._db, self._authenticator, self._keystone = db, authenticator, keystone
+        service_type = config.auth.keystone.service_type if config.auth.keystone else ""
+        self.unified_limits = UnifiedLimits(config.quotas, keystone, service_type, db.store, config.projects)
+        self.copy_owners = CopyOwners(db.store, db.catalogue, keystone, config.projects, config.zone)
+
+    def tasks(self) -> Tasks:
+        db, rules = self._db, self._db.config.auth.keystone
+        tasks: Tasks = {"keystone": self._keystone.keep_logged_in} if self._keystone else {}
+        if rules is not None and rules.check_owners and db.store.is_writable:
+            tasks["check of owners"] = self.copy_owners.run
+        return tasks | db.at_leader({"unified limits": self.unified_limits.run} if db.config.quotas.keystone else {})
+
+    def problems(self) -> Problems:
+        return {"keystone": self._authenticator.problem, "tokens file": self._authenticator.tokens_file_problem()}
+
+    def zone_problems(self) -> Problems:
+        return {"unified limits": self.unified_limits.problem, "owners": self.copy_owners.problem}

@@ -1,0 +1,34 @@
+"""The use cases on metadata: images, quotas and metadata definitions."""
+
+from zonegw.database.subsystem import Database
+from zonegw.images import images, metadefs
+from zonegw.images.activity import Activity
+from zonegw.images.events import Events
+from zonegw.images.quotas import Bounds, Quotas
+from zonegw.images.remapping import Remapping
+from zonegw.subsystem import Problems, Subsystem, Tasks
+from zonegw.sync.subsystem import Sync
+
+
+class Metadata(Subsystem):
+    def __init__(
+        self,
+        db: Database,
+        sync: Sync,
+        data: images.DataLifecycle,
+        activity: Activity,
+        bounds: Bounds,
+        events: Events | None,
+    ) -> None:
+        config, self._db = db.config, db
+        self.images = images.Images(
+            db, sync.drainer, data, activity, Quotas(bounds, db.catalogue, activity, db.store), events
+        )
+        self.remapping = Remapping(self.images, config.auth.projects)
+        self.metadefs = metadefs.Metadefs(db, sync.uplink, sync.feed.reached, self.images.turns, events)
+
+    def tasks(self) -> Tasks:
+        return self._db.at_leader({"remapping": self.remapping.run} if self._db.config.auth.projects else {})
+
+    def zone_problems(self) -> Problems:
+        return {"project map": self.remapping.problem}

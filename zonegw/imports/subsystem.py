@@ -1,0 +1,28 @@
+"""Imports: their use cases, their steps at the leader, and the runner of their jobs."""
+
+from zonegw.blobs.subsystem import Blobs
+from zonegw.copies.copier import Copier
+from zonegw.data.subsystem import DataUseCases
+from zonegw.database.subsystem import Database
+from zonegw.images.images import Images
+from zonegw.imports.imports import Imports
+from zonegw.imports.job_steps import JobSteps
+from zonegw.imports.runner import Runner
+from zonegw.imports.web_download import WebDownload
+from zonegw.imports.workspace import ImportEnvironment
+from zonegw.subsystem import Subsystem, Tasks
+
+
+class Importing(Subsystem):
+    def __init__(self, db: Database, blobs: Blobs, images: Images, data: DataUseCases, copier: Copier) -> None:
+        config, rules, limits, jobs, self._db = db.config, db.config.imports, db.config.limits, images.activity.jobs, db
+        web = WebDownload(rules.web, limits)
+        place = ImportEnvironment(rules, config.inspection, limits, config.data_dir, blobs.cache.give_way)
+        self.imports = Imports(images, data.image_data, blobs.ingest, data.stores, web, rules)
+        self.runner = Runner(
+            db.store, images, jobs, blobs.ingest, blobs.reader, data.image_data, web, limits, copier, place
+        )
+        blobs.steps.add(self.imports, JobSteps(images, blobs.ledger, data.stores, rules))
+
+    def tasks(self) -> Tasks:
+        return {"imports": self.runner.run, **self._db.at_leader({"staged data": self.imports.sweep})}

@@ -14,6 +14,5 @@ etcd         runs etcd, and the requests to it
 glance       runs Glance on PostgreSQL
 programs     finds, installs and runs their programs
 empty_server a server that does nothing, as the bound for aiohttp
-ceilings     the most that changes of the state machine could save
-scale        how the system grows
+distance     latency and throughput with delay between the peers
 """

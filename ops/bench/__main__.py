@@ -5,8 +5,8 @@
     make bench ARGS=ceph           a Ceph store beside Glance's, and what a nearly empty disk costs
     make bench ARGS=data           one upload and download beside sha512 alone, Glance and nginx
     make bench ARGS=dedup          30 daily backups in deduplicating stores, beside restic; needs 12 GB of disk
-    make bench ARGS=scale          how the system grows; further arguments are those of ops.bench.scale
-    make bench ARGS=ceilings       the most that changes of the state machine could save
+    make bench ARGS=state          the bytes of a live and of a deleted image at a peer
+    make bench ARGS=distance       latency and throughput with delay between the peers
 
 The exit status is 1 after an error or a wrong answer. Missed targets are counted in the last line. The method is
 described in docs/performance.md.
@@ -17,7 +17,6 @@ from __future__ import annotations
 import argparse
 import dataclasses
 import math
-import os
 import shlex
 import sys
 import time
@@ -25,15 +24,11 @@ from collections.abc import Sequence
 from functools import partial
 
 from chaos.checkout import commit
-from chaos.cluster.processes import python_command
 from ops.bench import baseline, data, etcd, glance, parts, report, targets
 from ops.bench.load import Missing
 from ops.bench.parts import PARTS, Plan
 from ops.bench.targets import Figures
-from ops.measure import runner
-
-# Measurements with a program and a report of their own.
-PROGRAMS = ("scale", "ceilings")
+from ops.measure import retired, runner
 
 
 def _positive(text: str) -> float:
@@ -66,22 +61,23 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--days", type=partial(_at_least, 2), help="backups in the part dedup (default 30)")
     parser.add_argument("--disk-mib", type=partial(_at_least, 32), help="size of their disk (default 1024)")
     parser.add_argument("--compression", choices=("zstd", "zlib"), help="of their compressed qcow2 (default zstd)")
+    parser.add_argument("--images", type=partial(_at_least, 1000), help="images in the part state (default 20000)")
     parser.add_argument("--write", action="store_true", help="write the figures and plots into docs/performance.md")
     parser.add_argument("--install", action="store_true", help="install the systems to compare with, and end")
     return parser
 
 
 def main(arguments: Sequence[str]) -> int:
-    if arguments and arguments[0] in PROGRAMS:
-        os.execv(sys.executable, python_command(f"ops.bench.{arguments[0]}", *arguments[1:]))
     parser = _parser()
     options = parser.parse_intermixed_args(arguments)
-    if unknown := [name for name in options.parts if name not in PARTS]:
-        parser.error(
-            f"{unknown[0]} is not one of {', '.join(PARTS)}; {' or '.join(PROGRAMS)} must be the first argument"
-        )
+    try:
+        names = retired.resolve("bench", options.parts, PARTS)
+    except ValueError as error:
+        parser.error(str(error))
     if options.install:
         return _install()
+    if not names:
+        return 0
     if options.write:
         try:
             report.around_generated(report.RESULTS)
@@ -92,11 +88,12 @@ def main(arguments: Sequence[str]) -> int:
     plan = dataclasses.replace(
         plan, turn_s=options.seconds or plan.turn_s, steady_s=options.steady, compares=not options.only_ours,
         has_rivals=not options.no_rivals, works=tuple(options.work), series=dataclasses.replace(plan.series, **series),
+        state_images=options.images or plan.state_images,
     )  # fmt: skip
     command = f"make bench ARGS={shlex.quote(' '.join(arguments))}" if arguments else "make bench"
     run = f"`{command}` on commit {commit()}; {report.machine()}"
     print(run, flush=True)
-    figures = _measure(options.parts or list(PARTS), plan)
+    figures = _measure(names, plan)
     report.show(figures)
     if options.write:
         report.write(figures, run)

@@ -21,6 +21,7 @@ from ops.bench import (
     ceph,
     data,
     dedup,
+    distance,
     drain,
     empty_server,
     etcd,
@@ -63,6 +64,7 @@ class Plan:
     kills: int
     data_mib: int
     state_images: int = 20_000
+    round_trips_ms: tuple[int, ...] = (1, 20, 100)
     steady_s: float = 0.0
     compares: bool = True
     has_rivals: bool = True
@@ -80,6 +82,7 @@ QUICK = Plan(
     kills=3,
     data_mib=128,
     state_images=10_000,
+    round_trips_ms=(20,),
     series=dedup.Size(days=9, disk_mib=64, at_once=30),
 )
 
@@ -201,6 +204,14 @@ async def state(plan: Plan, figures: Figures) -> None:
     ]
 
 
+async def distant_peers(plan: Plan, _figures: Figures) -> None:
+    """These figures have no target and no other system, so they are only printed."""
+    distances, create_bytes = await distance.measure(plan.round_trips_ms, plan.turn_s)
+    for one in distances:
+        print(f"  {one.describe()}")
+    print(f"  a create adds {rounded(create_bytes)} bytes to the log", flush=True)
+
+
 async def slow_disk(plan: Plan, figures: Figures) -> None:
     """Read images at a gateway while others are created there, and each of its syncs is delayed."""
     what = f"longest GET while each sync takes {targets.SLOW_SYNC_MS} ms, ms"
@@ -259,6 +270,7 @@ PARTS: dict[str, Callable[[Plan, Figures], Awaitable[None]]] = {
     "dedup": deduplication,
     "drain": drain_after_outage,
     "state": state,
+    "distance": distant_peers,
     "ceph": data_in_ceph,
     "slow-disk": slow_disk,
     "backups": backups,

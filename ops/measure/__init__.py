@@ -6,5 +6,7 @@ connections    HTTP and gRPC clients that cost little
 stream_client  the same for image data
 bare_server    a server that does nothing, as the bound for aiohttp
 latencies      quantiles
+processor      processor time of the peers
 worker         processes that are controlled by JSON lines
+retired        former names of runs, and what took their place
 """

@@ -1,6 +1,6 @@
 """`python -m ops.soak [NAME ...] [--count N]` (`make soak`): measure real processes.
 
-N is the number of kills, rounds, transfers, reads, images, writes, gateways, consumers or operations. The figures are
+N is the number of kills, rounds, transfers, reads, images, writes, zones, consumers or inputs. The figures are
 also appended to .run/soak/results.jsonl.
 """
 
@@ -13,11 +13,9 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from chaos.checkout import RUN_DIR
-from ops.measure import runner
+from ops.measure import retired, runner
 from ops.soak.outcome import Outcome
 from ops.soak.runs import (
-    checker,
-    console,
     feed,
     first_hour,
     fuzz,
@@ -25,10 +23,8 @@ from ops.soak.runs import (
     group_outages,
     group_speed,
     hostile,
-    identity,
     kills,
     long_queue,
-    many_gateways,
     many_zones,
     millions,
     near_observer,
@@ -60,8 +56,6 @@ RUNS: dict[str, Callable[..., Awaitable[Outcome]]] = {
     "group-outages": group_outages.run,
     "group-speed": group_speed.run,
     "hostile": hostile.run,
-    "identity": identity.run,
-    "gateways": many_gateways.run,
     "zones": many_zones.run,
     "offline": offline.run,
     "queue": long_queue.run,
@@ -72,15 +66,12 @@ RUNS: dict[str, Callable[..., Awaitable[Outcome]]] = {
     "uplink": uplink.run,
     "uplink-traffic": uplink_traffic.run,
     "voters": voters.run,
-    "console": console.run,
-    "checker": checker.run,
     "fuzz": fuzz.run,
 }
 # Limits for runs that hang. Some runs first create a million images.
 RUN_MAX_S = 240.0
 LONG_RUN_MAX_S = {
-    "console": 600.0, "zones": 600.0,
-    "feed": 600.0, "fuzz": 7200.0, "gateway-lists": 1800.0, "gateways": 900.0, "hostile": 600.0, "offline": 3600.0,
+    "feed": 600.0, "fuzz": 7200.0, "gateway-lists": 1800.0, "zones": 600.0, "hostile": 600.0, "offline": 3600.0,
     "queue": 3600.0, "rejoin": 1800.0, "scale": 2400.0, "streams": 2400.0, "uplink": 900.0, "uplink-traffic": 600.0,
     "first-hour": 3600.0, "upgrade": 1200.0, "takeover": 900.0, "takeover-memory": 3600.0, "millions": 21_600.0,
 }  # fmt: skip
@@ -98,9 +89,11 @@ def main() -> int:
         RUNS["millions"] = functools.partial(millions.run, directory=options.directory.resolve())
     if options.previous:
         RUNS["upgrade"] = functools.partial(upgrade.run, previous=options.previous)
-    if unknown := [name for name in options.names if name not in RUNS]:
-        parser.error(f"{unknown[0]} is not one of {', '.join(RUNS)}")
-    outcomes = [_measured(name, options.count) for name in options.names or RUNS]
+    try:
+        names = retired.resolve("soak", options.names, RUNS)
+    except ValueError as error:
+        parser.error(str(error))
+    outcomes = [_measured(name, options.count) for name in names]
     return 1 if any(outcome.problems or (outcome.slow and not options.any_speed) for outcome in outcomes) else 0
 
 

@@ -13,8 +13,8 @@ from chaos import config
 from chaos.checker.history import FAIL, INFO, OK, Operation
 from chaos.checker.linearizability import LINEARIZABLE, UNKNOWN, VIOLATION, Finding, check, check_one
 from chaos.checker.models import IdAllocation, ImageLifecycle, Model, Register
-from ops.soak.runs.checker import register_history, with_stale_read
 from tests.chaos.history_builder import HistoryBuilder
+from tests.chaos.register_histories import register_history, with_stale_read
 
 
 def finding(history: HistoryBuilder, model: Model | None = None) -> Finding:

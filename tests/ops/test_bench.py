@@ -15,7 +15,7 @@ import pytest
 
 from chaos.cluster.processes import Process, wait_until
 from chaos.cluster.readout import registry_images
-from ops.bench import ceilings, data, empty_server, etcd, images_api, load, programs, registry, report, wrk
+from ops.bench import data, distance, empty_server, etcd, images_api, load, programs, registry, report, wrk
 from ops.bench.load import Missing, Numbers, Turn
 from ops.bench.targets import Comparison, Figures, Target
 from ops.measure.connections import C, Grpc, Http, WrongAnswer
@@ -209,8 +209,10 @@ async def test_an_upload_is_held_against_sha512_and_against_no_other_system_in_p
     assert list(download) == ["zonegw"]
 
 
-def test_each_way_of_the_ceilings_leaves_the_rows_that_it_should(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert len(ceilings.measure(entries=2, turns=1)) == 4
-    monkeypatch.setattr(ceilings, "_decode_rows", lambda _packed: [])
-    with pytest.raises(RuntimeError, match="only putting rows"):
-        ceilings.measure(entries=2, turns=1)
+@pytest.mark.release
+@pytest.mark.slow
+async def test_a_write_and_a_linearizable_read_wait_for_the_round_trip_between_the_peers() -> None:
+    (found,), create_bytes = await distance.measure([20], 0.2)
+    assert min(found.write_s, found.leader_read_s, found.follower_read_s) >= 0.02
+    assert found.describe().startswith("20 ms between peers: a create takes ")
+    assert create_bytes > 0

@@ -1,6 +1,6 @@
 """The console in a real Chromium, on one cluster of real processes. Each test repairs what it breaks.
 
-Times are printed here; `make soak ARGS=console` measures them.
+The time from a fault to its appearance on the page is printed.
 """
 
 from __future__ import annotations

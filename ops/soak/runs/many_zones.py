@@ -15,19 +15,21 @@ from collections.abc import Sequence
 from typing import Any
 
 from chaos.cluster.cluster import Cluster
-from ops.bench.scale.model import GATEWAY, RATE
-from ops.bench.scale.processor import Meter
 from ops.bench.targets import LEADER_CORES_MAX
 from ops.measure.driver import drive
+from ops.measure.processor import Meter
 from ops.measure.worker import Worker, ready
 from ops.soak import peers
 from ops.soak.images import client
 from ops.soak.load.uplink_crowd import CHANGES_PER_BACKUP, names_of
 from ops.soak.outcome import Outcome
+from zonegw.config.limits import Limits
 from zonegw.sync.zones import FEED_TRUSTED_PERIODS
 
 ZONES, COMPUTED_ZONES, PROCESSES = 1000, 5000, 2
 BACKUPS_S, REST_S = 30.0, 20.0
+RATE = 12.0
+"""Backups per second: a daily one of a million servers."""
 DEGRADED_MAX_S = 15.0
 """After the loss of a follower: less than a lease."""
 _STEP_MAX_S = 150.0
@@ -132,7 +134,7 @@ class _Steps:
         check_s = meter.seconds()[self._leader] / (_CHECKS * len(self._crowds))
         # Backups cost the same with more zones. All else is taken to grow with them, which errs on the high side.
         more = max(0.0, resting - self._idle_cores) * (COMPUTED_ZONES / zones - 1)
-        checks = COMPUTED_ZONES * check_s / (FEED_TRUSTED_PERIODS * GATEWAY.zones_refresh_s)
+        checks = COMPUTED_ZONES * check_s / (FEED_TRUSTED_PERIODS * Limits().zones_refresh_s)
         self._note(
             leader_cores_without_zones=self._idle_cores, leader_cores_at_rest=resting,
             follower_cores_at_rest=follower_resting, backups_per_s=rate, leader_cores=leader, follower_cores=follower,

@@ -3,15 +3,10 @@
 from __future__ import annotations
 
 import time
-from typing import Any
 
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.processes import Process, ProcessError
 
-PATIENT: dict[str, Any] = {
-    "raft_min_timeout_s": 1.5, "raft_max_timeout_s": 2.0, "leader_fallback_s": 3.0, "link_silence_s": 3.0,
-}  # fmt: skip
-"""Timing that keeps the leader on a busy machine. It changes no cost."""
 _PROCESS_CLOCK = 2
 
 

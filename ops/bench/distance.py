@@ -6,11 +6,11 @@ import asyncio
 import statistics
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from chaos.cluster.cluster import Cluster
-from ops.bench.scale.model import Distance
-from ops.bench.scale.processor import PATIENT
+from ops.bench.targets import rounded
 from ops.measure.driver import Answers, drive, lasting
 from ops.soak import peers
 from ops.soak.images import BATCH, BATCHES_AT_ONCE, ZONES, image, load
@@ -19,8 +19,34 @@ from raftreg.client.client import Client
 CLIENTS = 64
 # Batches are repeated for as long as there is no leader.
 _ALL_MAX_S = 600.0
+# Timing that keeps the leader on a busy machine. It changes no cost.
+_PATIENT_PEERS: dict[str, Any] = {
+    "raft_min_timeout_s": 1.5, "raft_max_timeout_s": 2.0, "leader_fallback_s": 3.0, "link_silence_s": 3.0,
+}  # fmt: skip
 # On a busy machine, a client that gives up early only adds TLS handshakes.
 _PATIENT_CLIENT: dict[str, Any] = {"connect_s": 20, "attempt_s": 20, "deadline_s": 60}
+
+
+@dataclass(frozen=True)
+class Distance:
+    """Peers with this round trip between them. Seconds are the median latency of one client, beside its peer."""
+
+    round_trip_ms: int
+    write_s: float
+    leader_read_s: float
+    follower_read_s: float
+    writes_per_s: float
+    reads_per_s: float
+    batched_per_s: float
+
+    def describe(self) -> str:
+        return (
+            f"{self.round_trip_ms} ms between peers: a create takes {rounded(1000 * self.write_s)} ms, "
+            f"a linearizable read {rounded(1000 * self.leader_read_s)} ms at the leader "
+            f"and {rounded(1000 * self.follower_read_s)} ms at a follower; "
+            f"{CLIENTS} clients: {rounded(self.writes_per_s)} creates/s, {rounded(self.reads_per_s)} reads/s; "
+            f"in batches: {rounded(self.batched_per_s)} creates/s"
+        )
 
 
 async def measure(round_trips_ms: Sequence[int], seconds: float) -> tuple[list[Distance], float]:
@@ -30,7 +56,7 @@ async def measure(round_trips_ms: Sequence[int], seconds: float) -> tuple[list[D
     throughput is measured for `seconds`, each latency for half of that.
     """
     async with (
-        peers.running(proxied=True, peer_timing=PATIENT) as cluster,
+        peers.running(proxied=True, peer_timing=_PATIENT_PEERS) as cluster,
         Client(cluster.registry_urls, ssl=cluster.client_context(), **_PATIENT_CLIENT) as registry,
     ):
         for zone in ZONES:

@@ -17,7 +17,7 @@ from chaos.cluster.processes import Process, wait_until
 from chaos.cluster.readout import registry_images
 from ops.bench import data, distance, empty_server, etcd, images_api, load, programs, registry, report, wrk
 from ops.bench.load import Missing, Numbers, Turn
-from ops.bench.targets import Comparison, Figures, Target
+from ops.bench.targets import BASELINE, Comparison, Figures, Target
 from ops.measure.connections import C, Grpc, Http, WrongAnswer
 from ops.soak import peers
 
@@ -86,13 +86,36 @@ def test_writing_replaces_only_the_generated_part_of_the_page(tmp_path: Path) ->
     report.write(compared([turn(1234)], [turn(617)]), "this run", page)
     assert report.around_generated(page) == (before, after)
     assert "old figures" not in page.read_text()
-    assert "| create; etcd | 16 | 1,234 | 617 | 2 | 1 |" in page.read_text()
+    assert "| create | 16 | 1,234 | etcd | 617 | 2 |" in page.read_text()
     _, ours, theirs = ElementTree.parse(tmp_path / "throughput.svg").findall("{*}rect")
     assert int(ours.attrib["width"]) == 2 * int(theirs.attrib["width"])
     page.write_text("only prose")
     with pytest.raises(ValueError, match="no generated part"):
         report.write(Figures(), "this run", page)
     assert page.read_text() == "only prose"
+
+
+def test_the_earlier_release_and_the_targets_are_on_the_screen_but_not_on_the_page(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    figures = Figures(versions={"ours": "new", BASELINE: "old"}, targets=[Target("failover", 0.2, 0.3, False)])
+    rates = {"ours": 600, BASELINE: 500, "etcd": 300, empty_server.NAME: 1200}
+    figures.add(Comparison(load.READ, 1, {name: [turn(rate)] for name, rate in rates.items()}, {BASELINE: 1.5}))
+    figures.add(Comparison(load.DRAIN, 1, {"ours": [turn(70)], BASELINE: [turn(35)]}, {BASELINE: 2.5}))
+    page = tmp_path / "performance.md"
+    page.write_text(f"{report.BEGIN}{report.END}")
+    report.write(figures, "this run", page)
+    assert [line for line in page.read_text().splitlines() if line.startswith("|") and "---" not in line] == [
+        "| per second | clients | ours | compared with | theirs | ratio |",
+        "| linearizable read | 1 | 600 | etcd | 300 | 2 |",
+        "|  |  |  | empty aiohttp | 1,200 | 0.5 |",
+        "| drain after an outage | 1 | 70 |  |  |  |",
+        "| what | figure |",
+        "| failover | 0.2 |",
+    ]
+    assert not [file for file in tmp_path.iterdir() if BASELINE in file.read_text()]
+    report.show(figures)
+    assert f"÷ {BASELINE}" in capsys.readouterr().out
 
 
 async def test_wrong_answers_are_counted_and_are_no_operations() -> None:

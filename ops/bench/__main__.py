@@ -61,7 +61,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--days", type=partial(_at_least, 2), help="backups in the part dedup (default 30)")
     parser.add_argument("--disk-mib", type=partial(_at_least, 32), help="size of their disk (default 1024)")
     parser.add_argument("--compression", choices=("zstd", "zlib"), help="of their compressed qcow2 (default zstd)")
-    parser.add_argument("--images", type=partial(_at_least, 1000), help="images in the part state (default 20000)")
+    parser.add_argument("--images", type=partial(_at_least, 10_000), help="in the part state (default 20000)")
     parser.add_argument("--write", action="store_true", help="write the figures and plots into docs/performance.md")
     parser.add_argument("--install", action="store_true", help="install the systems to compare with, and end")
     return parser

@@ -1,0 +1,9 @@
+"""Types of the replicated state: its rows, the commands that change them, and the results of commands.
+
+They describe plain msgpack maps; only images are converted (`image_rows`). `commands.validate` checks that a
+command has its type; rows have theirs because apply alone writes them. Times are microseconds since 1970.
+"""
+
+from raftreg.state.schema.commands import *
+from raftreg.state.schema.outcomes import *
+from raftreg.state.schema.rows import *

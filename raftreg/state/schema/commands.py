@@ -1,0 +1,341 @@
+"""The commands that change the replicated state."""
+
+from __future__ import annotations
+
+from typing import Any, Literal, NotRequired, TypedDict, final
+
+from raftreg.state.schema.rows import (
+    Capability,
+    ImageRef,
+    ImageStatus,
+    LocationStatus,
+    MemberStatus,
+    Revocation,
+    Rule,
+    Visibility,
+)
+
+
+class Actor(TypedDict, total=False):
+    """On whose behalf a command is proposed. `zone`, `gateway` and `certificate` (its role and name) come from the
+    sender's certificate; `peer` has forwarded the command to the leader, which believes its word for the others."""
+
+    certificate: str | None
+    user: str | None
+    project: str | None
+    zone: str | None
+    gateway: str | None
+    peer: str | None
+    request_id: str | None
+    roles: list[str] | None
+    admin: bool | None
+
+
+class _Command(TypedDict):
+    actor: NotRequired[Actor | None]
+    key: NotRequired[str]
+
+
+@final
+class NewAttributes(TypedDict, total=False):
+    """Attributes of an image to be created; those that are missing get their defaults."""
+
+    owner: str | None
+    name: str | None
+    status: ImageStatus
+    visibility: Visibility
+    disk_format: str | None
+    container_format: str | None
+    min_disk: int
+    min_ram: int
+    size: int | None
+    virtual_size: int | None
+    checksum: str | None
+    os_hash_algo: str | None
+    os_hash_value: str | None
+    protected: bool
+    os_hidden: bool
+
+
+class NewLocation(TypedDict):
+    """A location to be added."""
+
+    zone: str | None
+    store: str
+    key: str
+    size: NotRequired[int | None]
+    md5: NotRequired[str | None]
+    sha512: NotRequired[str | None]
+    status: NotRequired[LocationStatus]
+    placed_by: NotRequired[str]
+
+
+class NewMember(TypedDict, total=False):
+    """What to set of a member."""
+
+    status: MemberStatus
+    can_share: bool
+
+
+class CreateImage(_Command):
+    op: Literal["create_image"]
+    uuid: str
+    attributes: NewAttributes
+    properties: NotRequired[dict[str, str]]
+    tags: NotRequired[list[str]]
+    home_zone: NotRequired[str | None]
+    number: NotRequired[int | None]
+    locations: NotRequired[list[NewLocation]]
+    created_at: NotRequired[int]
+    listed_in: NotRequired[list[str] | None]
+
+
+class UpdateImage(_Command):
+    """`set` has core attributes, `tags`, `listed_in` and `properties.NAME`; `unset` has `properties.NAME`."""
+
+    op: Literal["update_image"]
+    image: ImageRef
+    base_version: NotRequired[int | None]
+    force: NotRequired[bool]
+    set: NotRequired[dict[str, Any]]
+    unset: NotRequired[list[str]]
+    add_locations: NotRequired[list[NewLocation]]
+    remove_locations: NotRequired[list[str]]
+    set_members: NotRequired[dict[str, NewMember]]
+    remove_members: NotRequired[list[str]]
+    late_hashes: NotRequired[bool]
+
+
+class DeleteImage(_Command):
+    op: Literal["delete_image"]
+    image: ImageRef
+    base_version: NotRequired[int | None]
+    force: NotRequired[bool]
+
+
+class ImportImage(_Command):
+    """`image` is a record of the zone's Glance (`image_rules.check_record`). `mark` changes whenever that does."""
+
+    op: Literal["import_image"]
+    zone: str
+    image: dict[str, Any]
+    mark: str
+
+
+class WithdrawImport(_Command):
+    """`force`: also if a user has changed or deleted the image."""
+
+    op: Literal["withdraw_import"]
+    zone: str
+    uuid: str
+    force: NotRequired[bool]
+
+
+class FinishImport(_Command):
+    """`keys` maps those of borrowed data to their new ones."""
+
+    op: Literal["finish_import"]
+    zone: str
+    uuid: str
+    keys: NotRequired[dict[str, str]]
+
+
+class ConfirmDeletions(_Command):
+    op: Literal["confirm_deletions"]
+    zone: str
+    numbers: list[int]
+
+
+class AllocateIds(_Command):
+    op: Literal["allocate_ids"]
+    count: int
+
+
+class OpenSession(_Command):
+    op: Literal["open_session"]
+    gateway: str
+    session: str
+    zone: str
+    highest_sequence: int
+    acked_sequence: int
+    acked_hash: bytes
+    epoch: NotRequired[int]
+    epoch_began: NotRequired[int]
+    highest_number: NotRequired[int]
+
+
+class GrantBlock(_Command):
+    op: Literal["grant_block"]
+    gateway: str
+    session: str
+    size: int
+    token: int
+
+
+class SealBlocks(_Command):
+    op: Literal["seal_blocks"]
+    gateway: str
+    session: NotRequired[str | None]
+
+
+class SessionOperation(_Command):
+    op: Literal["session_operation"]
+    gateway: str
+    session: str
+    sequence: int
+    previous_hash: bytes
+    payload: bytes
+    ahead: NotRequired[bool]
+
+
+class RegisterZone(_Command):
+    op: Literal["register_zone"]
+    zone: str
+    endpoint: NotRequired[str | None]
+    capabilities: NotRequired[dict[str, Capability] | None]
+
+
+class RegisterGateway(_Command):
+    op: Literal["register_gateway"]
+    zone: str
+    gateway: str
+    endpoint: NotRequired[str | None]
+
+
+class SetZoneLease(_Command):
+    op: Literal["set_zone_lease"]
+    zone: str
+    live: bool
+    if_version: NotRequired[int | None]
+
+
+class RetireZone(_Command):
+    """One step of a zone's retirement. `force`: begin it even if the zone is live."""
+
+    op: Literal["retire_zone"]
+    zone: str
+    new_home: str
+    force: NotRequired[bool]
+
+
+class RevokeCertificates(_Command, Revocation):
+    """Record a revocation."""
+
+    op: Literal["revoke_certificates"]
+
+
+class CompactChanges(_Command):
+    """With `history_keep_s`, older histories of deleted images are removed too."""
+
+    op: Literal["compact_changes"]
+    floor: int
+    history_keep_s: NotRequired[int]
+
+
+class AddArchiveFile(_Command):
+    op: Literal["add_archive_file"]
+    digest: bytes
+    size: int
+
+
+class ArchiveImages(_Command):
+    """`checksums` belong to `numbers`, in their order."""
+
+    op: Literal["archive_images"]
+    serial: int
+    numbers: list[int]
+    checksums: NotRequired[list[int]]
+
+
+class ExpireArchive(_Command):
+    op: Literal["expire_archive"]
+    serials: list[int]
+    history_keep_s: int
+
+
+class SetQuota(_Command):
+    op: Literal["set_quota"]
+    project: str
+    images_max: NotRequired[int | None]
+    bytes_max: NotRequired[int | None]
+
+
+class SetMetadef(_Command):
+    """Replace a namespace of metadata definitions, or delete it with `definition` None.
+
+    `base_revision`: only if this is the revision of its last change; 0: only if there is no such namespace.
+    """
+
+    op: Literal["set_metadef"]
+    namespace: str
+    definition: dict[str, Any] | None
+    base_revision: NotRequired[int | None]
+
+
+class SetRule(_Command):
+    """Replace a replication rule, or delete it with `rule` None."""
+
+    op: Literal["set_rule"]
+    name: str
+    rule: Rule | None
+
+
+class ApplyRules(_Command):
+    """One step of applying the rules to existing images."""
+
+    op: Literal["apply_rules"]
+
+
+class BeginEpoch(_Command):
+    """Image numbers continue at `id_floor`, or by default at `id_offset` in the epoch's own range."""
+
+    op: Literal["begin_epoch"]
+    epoch: int
+    id_floor: NotRequired[int | None]
+    id_offset: NotRequired[int]
+
+
+class RaiseLevel(_Command):
+    op: Literal["raise_level"]
+    level: int
+
+
+class Atomic(_Command):
+    op: Literal["atomic"]
+    operations: list[AtomicOperation]
+
+
+AtomicOperation = CreateImage | UpdateImage | DeleteImage | AllocateIds | RegisterZone
+SessionCommand = CreateImage | UpdateImage | DeleteImage
+"""What the payload of a session operation holds."""
+
+Command = (
+    CreateImage
+    | UpdateImage
+    | DeleteImage
+    | ImportImage
+    | WithdrawImport
+    | FinishImport
+    | ConfirmDeletions
+    | AllocateIds
+    | OpenSession
+    | GrantBlock
+    | SealBlocks
+    | SessionOperation
+    | RegisterZone
+    | RegisterGateway
+    | SetZoneLease
+    | RetireZone
+    | RevokeCertificates
+    | CompactChanges
+    | AddArchiveFile
+    | ArchiveImages
+    | ExpireArchive
+    | SetQuota
+    | SetMetadef
+    | SetRule
+    | ApplyRules
+    | BeginEpoch
+    | RaiseLevel
+    | Atomic
+)

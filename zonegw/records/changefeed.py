@@ -1,0 +1,102 @@
+"""Messages of the registry's changefeed."""
+
+from __future__ import annotations
+
+from typing import Any, Literal, NotRequired, TypedDict
+
+from zonegw.records.images import Image
+from zonegw.records.writes import Actor
+
+Position = tuple[int, int]
+"""Of the changefeed: epoch and revision."""
+
+
+class BootstrapChunk(TypedDict):
+    images: list[Image]
+    start: Position
+    total: NotRequired[int]  # of all images; 0 with a filter, and from a registry without bulk reads
+
+
+class ImageChange(TypedDict):
+    """A change of an image; `deleted` stands in place of `image` for a tombstone."""
+
+    type: Literal["change"]
+    kind: Literal["image"]
+    position: Position
+    number: int
+    uuid: str
+    version: int
+    revision: int
+    time: NotRequired[int]
+    changed: list[str]
+    image: NotRequired[Image]
+    deleted: NotRequired[Literal[True]]
+    # With `deleted`: its import was undone, and it has no tombstone.
+    withdrawn: NotRequired[Literal[True]]
+    actor: NotRequired[Actor]
+
+
+class Metadef(TypedDict):
+    """A namespace of metadata definitions. `definition` has the fields of the Images API that clients set; those that
+    are missing have no value."""
+
+    namespace: str
+    revision: int
+    created_at: int
+    updated_at: int
+    definition: dict[str, Any]
+
+
+class MetadefChange(TypedDict):
+    """`metadef` is None for a namespace that was deleted."""
+
+    type: Literal["change"]
+    kind: Literal["metadef"]
+    position: Position
+    namespace: str
+    metadef: Metadef | None
+
+
+class OtherChange(TypedDict):
+    type: Literal["change"]
+    kind: Literal["zone", "block", "session", "epoch", "level", "project"]
+    position: Position
+
+
+class ImageGone(TypedDict):
+    """The image is no longer in the tenant set."""
+
+    type: Literal["gone"]
+    position: Position
+    uuid: str
+
+
+class FeedHeartbeat(TypedDict):
+    type: Literal["heartbeat"]
+    position: Position
+
+
+class ImageFilled(TypedDict):
+    """An image that is new with a wider tenant set."""
+
+    type: Literal["image"]
+    position: Position
+    image: Image
+
+
+class Filled(TypedDict):
+    """All images that are new with a wider tenant set were sent."""
+
+    type: Literal["filled"]
+    position: Position
+
+
+class OwnRun(TypedDict):
+    """In place of the `count` changes up to `position`, which this gateway has made."""
+
+    type: Literal["own"]
+    position: Position
+    count: int
+
+
+FeedMessage = ImageChange | OwnRun | MetadefChange | OtherChange | ImageGone | FeedHeartbeat | ImageFilled | Filled

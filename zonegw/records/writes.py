@@ -1,0 +1,315 @@
+"""Writes of this zone: their commands, the overlay, the write-ahead queue, and the session that delivers them."""
+
+from __future__ import annotations
+
+from typing import Any, Literal, NotRequired, TypedDict, final
+
+from zonegw.records.images import Attributes, Image, Location, MemberChange
+
+# Commands, as the write-ahead queue holds them and the registry gets them.
+
+
+class Actor(TypedDict, total=False):
+    """Who caused a command. In changes, `zone`, `gateway` and `admin` are those of the certificate."""
+
+    user: str
+    project: str
+    zone: str
+    gateway: str
+    request_id: str | None
+    roles: list[str]
+    admin: bool
+
+
+class ImageReference(TypedDict, total=False):
+    """Names an image by number, by UUID or by both; or by the session sequence of its create."""
+
+    number: int | None
+    uuid: str
+    sequence: int | None
+
+
+class CreateImage(TypedDict):
+    op: Literal["create_image"]
+    actor: Actor
+    uuid: str
+    attributes: Attributes
+    properties: dict[str, str]
+    tags: list[str]
+    home_zone: str
+    created_at: int
+    number: NotRequired[int]
+    listed_in: NotRequired[list[str]]
+
+
+class UpdateImage(TypedDict):
+    """`set` and `unset` name attributes, `tags` and `properties.NAME`. With `base_version` the registry refuses the
+    command where another client has changed one of them since."""
+
+    op: Literal["update_image"]
+    actor: Actor
+    image: ImageReference
+    set: dict[str, Any]
+    unset: list[str]
+    add_locations: list[Location]
+    remove_locations: list[str]
+    set_members: NotRequired[dict[str, MemberChange]]
+    remove_members: NotRequired[list[str]]
+    base_version: NotRequired[int]
+    late_hashes: NotRequired[bool]
+
+
+class DeleteImage(TypedDict):
+    op: Literal["delete_image"]
+    actor: Actor
+    image: ImageReference
+
+
+Command = CreateImage | UpdateImage | DeleteImage
+
+# Overlay: pending writes of this zone, laid over the catalogue's image.
+
+PatchState = Literal["pending", "parked", "acked"]
+
+
+class _Patch(TypedDict):
+    position: int
+    state: PatchState
+    time: int
+    # Of a folded patch, which stands for some `updates` from `first` to `position`.
+    first: NotRequired[int]
+    updates: NotRequired[int]
+    # Of the ack.
+    revision: NotRequired[int]
+
+
+class CreatePatch(_Patch):
+    kind: Literal["create"]
+    image: Image
+
+
+class Writers(TypedDict):
+    """For each name that a folded patch touches, the position of the update that wrote it last."""
+
+    attributes: dict[str, int]
+    locations: dict[str, int]
+    members: dict[str, int]
+
+
+class UpdatePatch(_Patch):
+    kind: Literal["update"]
+    set: dict[str, Any]
+    unset: list[str]
+    add_locations: list[Location]
+    remove_locations: list[str]
+    set_members: NotRequired[dict[str, MemberChange]]
+    remove_members: NotRequired[list[str]]
+    # Of a folded patch.
+    fresh_members: NotRequired[list[str]]
+    writers: NotRequired[Writers]
+
+
+class DeletePatch(_Patch):
+    kind: Literal["delete"]
+
+
+Patch = CreatePatch | UpdatePatch | DeletePatch
+
+
+class OverlayRow(TypedDict):
+    """`base` is the image as the last ack returned it, `acked` the highest revision of an ack. `own_versions` are the
+    image's versions that acks of this zone made, `own_before` those of earlier epochs. `own_run` is the start and the
+    end (exclusive) of a range of such versions, which are older than `own_versions`."""
+
+    base: Image | None
+    acked: int
+    deleted: bool
+    patches: list[Patch]
+    own_versions: list[int]
+    own_before: list[int]
+    own_run: NotRequired[list[int]]
+
+
+# Write-ahead queue.
+
+
+class PendingWriteRow(TypedDict):
+    """Stored form of a `PendingWrite`."""
+
+    position: int
+    uuid: str
+    command: Command
+    enqueued_us: int
+    create_position: int | None
+    sequence: int | None
+    payload: bytes | None
+    previous_hash: bytes | None
+    epoch: NotRequired[int]
+    reoffered: NotRequired[bool]
+
+
+class Refusal(TypedDict):
+    """Why the registry refused a command; what is not required depends on `code`."""
+
+    code: str
+    message: str
+    number: NotRequired[int | None]
+    uuid: NotRequired[str | None]
+    version: NotRequired[int]
+    revision: NotRequired[int]
+    attributes: NotRequired[list[str]]
+    home_zone: NotRequired[str]
+    image: NotRequired[Image]
+    # Of a lost session.
+    session: NotRequired[str]
+    # The version of the image when the write was parked.
+    seen: NotRequired[int]
+
+
+class ParkedRow(TypedDict):
+    """A write in the dead-letter queue. `behind` is the position of the parked write that it depends on, `session` the
+    one in which the registry refused it."""
+
+    write: PendingWriteRow
+    reason: Refusal
+    behind: int | None
+    parked_us: int
+    session: NotRequired[str | None]
+
+
+class Ack(TypedDict):
+    """What is retained of the registry's answer to a command that it applied."""
+
+    number: int | None
+    version: int | None
+    revision: int | None
+
+
+class RetainedOperation(TypedDict):
+    """A session operation on which the registry has decided."""
+
+    session: str
+    ordinal: int
+    sequence: int
+
+
+class RetainedRow(RetainedOperation):
+    """Such an operation with its write; `result` and `write` are None if the registry refused it."""
+
+    hash: bytes
+    acked_us: int
+    result: Ack | None
+    write: PendingWriteRow | None
+
+
+# Session with the registry.
+
+
+class IdBlock(TypedDict):
+    """Image numbers that the registry granted; `next` is the first free one. From a `sealed` block, which names the
+    reason, no number is taken."""
+
+    first: int
+    last: int
+    next: int
+    token: int
+    sealed: str | None
+
+
+class BlockGrant(TypedDict):
+    first: int
+    last: int
+    token: int
+
+
+class Handshake(TypedDict):
+    gateway: str
+    zone: str
+    session: str
+    highest_sequence: int
+    acked_sequence: int
+    acked_hash: bytes
+    epoch: int
+    epoch_began: int
+    highest_number: int
+
+
+class EarlierSession(TypedDict):
+    session: str
+    last_sequence: int
+
+
+class HandshakeAnswer(TypedDict):
+    """How much of the session the registry has; `follows` is the gateway's session before this one."""
+
+    last_sequence: int
+    last_hash: bytes
+    token: int
+    diverged: bool
+    follows: EarlierSession | None
+    epoch: int
+    epoch_revision: int
+    epoch_began: int
+    revision: int
+    window: NotRequired[int]
+
+
+class SessionOperation(TypedDict):
+    """A queued write as it is sent; `payload` is the packed command. `ahead`: earlier batches are unanswered."""
+
+    sequence: int | None
+    previous_hash: bytes | None
+    payload: bytes | None
+    ahead: NotRequired[bool]
+
+
+class Applied(TypedDict):
+    """The registry's answer to a command that it applied; `image` is None if the image was deleted since."""
+
+    number: int | None
+    uuid: str
+    revision: int
+    version: NotRequired[int]
+    image: NotRequired[Image | None]
+
+
+@final
+class Succeeded(TypedDict):
+    ok: Applied
+
+
+@final
+class Refused(TypedDict):
+    error: Refusal
+
+
+class OperationOutcome(TypedDict):
+    result: Succeeded | Refused
+
+
+@final
+class OperationTaken(TypedDict):
+    ok: OperationOutcome
+
+
+OperationResult = OperationTaken | Refused
+"""`Refused` is a refusal of the session, `OperationTaken` has the result of the command."""
+
+
+class SessionLoss(TypedDict):
+    session: str
+    ordinal: int
+    reason: str
+    at_us: int
+    parked: int
+    ids_given_up: int
+
+
+class Reoffer(TypedDict):
+    """Writes that a restored registry lacked and got again; `missing` ones were no longer retained."""
+
+    epoch: int
+    session: str
+    writes: int
+    missing: int
+    at_us: int

@@ -21,6 +21,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
+from urllib.parse import quote
 
 import aiohttp
 
@@ -194,6 +195,17 @@ class Requests:
         answer = await self._persist(attempt, repeatable, near, deadline_s)
         self.misses_voters &= near
         return answer
+
+    async def _all(self, name: str, params: Document) -> dict[str, Any]:
+        """Return the rows of all pages."""
+        found: dict[str, Any] = {}
+        after: str | None = None
+        while True:
+            page = await self.request("GET", name, params={**params, "after": after})
+            found |= page[name]
+            after = page["next"]
+            if after is None:
+                return found
 
     async def _persist(self, attempt: Attempt, repeatable: bool, near: bool, deadline_s: float) -> Document:
         """Try until the request succeeds, is refused, must not be repeated, or the deadline is near."""
@@ -405,6 +417,14 @@ def _decoded(data: bytes, answer: aiohttp.ClientResponse, attempt: Attempt) -> D
         attempt.sent = True
         raise errors.InternalError(f"{answer.url.origin()} sent an answer that can't be decoded: {error}") from None
     return document
+
+
+def path_of(*parts: int | str) -> str:
+    """Return the path of these names, quoted. Raises BadRequest for names that would change the path."""
+    for part in parts:
+        if part in ("", ".", ".."):
+            raise errors.BadRequest(f"{part!r} is not a valid name")
+    return "/".join(quote(str(part), safe="") for part in parts)
 
 
 def query_of(params: Mapping[str, Any] | None) -> list[tuple[str, str]] | None:

@@ -1,0 +1,95 @@
+"""Requests about what is defined for the whole cloud: quotas, replication rules and metadata definitions."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping
+from typing import Any, TypedDict, cast
+
+from raftreg.client.requests import Requests, new_key, path_of
+from raftreg.state.schema import (
+    Image,
+    Metadef,
+    MetadefSet,
+    Project,
+    Rule,
+    RuleSet,
+    RulesReport,
+)
+
+
+class ProjectPage(TypedDict):
+    """`next` is the `after` of the next page, or None at the end."""
+
+    projects: list[Project]
+    next: str | None
+
+
+class DefinitionRequests(Requests):
+    """The methods of `Client` for projects, rules and namespaces."""
+
+    async def projects(self, *, after: str | None = None, limit: int | None = None) -> ProjectPage:
+        """Return a page of projects that own images or have a quota."""
+        return cast(ProjectPage, await self.request("GET", "projects", params={"after": after, "limit": limit}))
+
+    async def project(self, project: str) -> Project:
+        """Return what a project owns, and its quota."""
+        answer = await self.request("GET", path_of("projects", project))
+        found: Project = answer["project"]
+        return found
+
+    async def set_quota(
+        self, project: str, *, images_max: int | None = None, bytes_max: int | None = None, key: str | None = None
+    ) -> Project:
+        """Replace a project's quota; None: no limit. For operators."""
+        body = {"images_max": images_max, "bytes_max": bytes_max}
+        answer = await self.request("PUT", path_of("projects", project), body=body, key=key)
+        found: Project = answer["project"]
+        return found
+
+    async def rules(self) -> RulesReport:
+        """Return the replication rules, each with the sums of its images."""
+        return cast(RulesReport, await self.request("GET", "rules"))
+
+    async def set_rule(self, name: str, rule: Rule | None, *, key: str | None = None) -> RuleSet:
+        """Replace a replication rule, or delete it with None. For operators."""
+        method, body = ("DELETE", None) if rule is None else ("PUT", {"rule": rule})
+        return cast(RuleSet, await self.request(method, path_of("rules", name), body=body, key=key or new_key()))
+
+    async def missing_copies(self, rule: str) -> AsyncIterator[Image]:
+        """Yield the images that lack a copy of this rule, those that have waited longest first. Raises NotFound."""
+        after = None
+        while True:
+            page = await self.request("GET", f"{path_of('rules', rule)}/missing", params={"after": after})
+            for image in page["images"]:
+                yield image
+            if (after := page["next"]) is None:
+                return
+
+    async def metadefs(self) -> dict[str, Metadef]:
+        """Return all namespaces of metadata definitions by name."""
+        return await self._all("metadefs", {})
+
+    async def metadef(self, namespace: str) -> Metadef:
+        """Return a namespace of metadata definitions. Raises NotFound."""
+        answer = await self.request("GET", path_of("metadefs", namespace))
+        found: Metadef = answer["metadef"]
+        return found
+
+    async def set_metadef(
+        self,
+        namespace: str,
+        definition: Mapping[str, Any] | None,
+        *,
+        base_revision: int | None = None,
+        key: str | None = None,
+    ) -> MetadefSet:
+        """Replace a namespace of metadata definitions, or delete it with None.
+
+        Raises Conflict if its last change is not `base_revision`, if that is given; 0 is for a new namespace.
+        """
+        path, key = path_of("metadefs", namespace), key or new_key()
+        if definition is None:
+            params = {"base_revision": base_revision}
+            return cast(MetadefSet, await self.request("DELETE", path, params=params, key=key))
+        body = {"definition": definition, "base_revision": base_revision}
+        return cast(MetadefSet, await self.request("PUT", path, body=body, key=key))

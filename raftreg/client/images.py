@@ -1,0 +1,200 @@
+"""Requests about images: reads, writes, deletions, batches and imports."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping, Sequence
+from typing import Any, TypedDict, cast
+
+from raftreg import errors
+from raftreg.client.requests import Document, Requests, new_key, path_of
+from raftreg.moved import deprecated
+from raftreg.protocol import wire
+from raftreg.state.schema import (
+    Act,
+    DataOwner,
+    DeletionStatus,
+    Image,
+    ImageRemoved,
+    Result,
+    UnfinishedImport,
+)
+
+# Of one request: few enough to delay other writes by some milliseconds only, and room for the largest image.
+_IMPORTS_MAX, _IMPORTS_BYTES_MAX = 256, 640 * 1024
+
+Ref = int | str | Mapping[str, int | str]
+"""Names an image by number, by UUID, or by {"number", "uuid"}, which must belong to the same image."""
+
+
+class History(TypedDict):
+    """The acts on an image, oldest first. `is_kept`: whether they outlast the changefeed at this feature level."""
+
+    number: int
+    uuid: str
+    is_kept: bool
+    acts: list[Act]
+
+
+class ImagePage(TypedDict):
+    """`next` is the `marker` of the next page, or None at the end."""
+
+    images: list[Image]
+    next: int | None
+
+
+class ImageRequests(Requests):
+    """The methods of `Client` for images."""
+
+    async def create_image(self, *, key: str | None = None, **fields: Any) -> Image:
+        """Create an image from `uuid`, `attributes`, `properties`, `tags`, `home_zone`, `number` and `locations`."""
+        return _written(await self.request("POST", "images", body=fields, key=key or new_key()))
+
+    async def get_image(
+        self, ref: Ref, *, consistency: str = "linearizable", max_staleness: float | None = None
+    ) -> Image:
+        """Return an image. `max_staleness`, in seconds, is for "bounded". Raises ImageNotFound, ImageDeleted."""
+        path, params = _image(ref)
+        asked = {**params, "consistency": consistency, "max_staleness": max_staleness}
+        answer = await self.request("GET", path, params=asked)
+        image: Image = answer["image"]
+        return image
+
+    async def image_history(self, ref: Ref) -> History:
+        """Return who did what to an image, also to a deleted one. Raises ImageNotFound."""
+        path, params = _image(ref)
+        acts: list[Act] = []
+        after: int | None = 0
+        while after is not None:
+            page = await self.request("GET", f"{path}/history", params={**params, "after": after})
+            acts += page["acts"]
+            after = page["next"]
+        return {"number": page["number"], "uuid": page["uuid"], "is_kept": page["is_kept"], "acts": acts}
+
+    async def list_images(self, **parameters: Any) -> ImagePage:
+        """Return a page of images. `parameters` are those of GET images; pass `next` as `marker` for the next page."""
+        return cast(ImagePage, await self.request("GET", "images", params=parameters))
+
+    async def update_image(
+        self,
+        ref: Ref,
+        set: Mapping[str, Any] | None = None,
+        *,
+        unset: Sequence[str] = (),
+        base_version: int | None = None,
+        key: str | None = None,
+        **more: Any,
+    ) -> Image:
+        """Change attributes, such as "name", "properties.os_distro" or "tags".
+
+        Raises Conflict if one of them has changed since `base_version`.
+        """
+        path, params = _image(ref)
+        body = {"set": dict(set or {}), "unset": list(unset), **more}
+        if base_version is not None:
+            body["base_version"] = base_version
+        return _written(await self.request("PATCH", path, params=params, body=body, key=key or new_key()))
+
+    async def delete_image(
+        self, ref: Ref, *, base_version: int | None = None, force: bool = False, key: str | None = None
+    ) -> ImageRemoved:
+        """Delete an image. Its number and UUID are never used again."""
+        path, params = _image(ref)
+        headers = {} if base_version is None else {"If-Match": str(base_version)}
+        if force:
+            params["force"] = "true"
+        answer = await self.request("DELETE", path, params=params, headers=headers, key=key or new_key())
+        return cast(ImageRemoved, answer)
+
+    async def deletion_statuses(self, images: Sequence[Mapping[str, Any]]) -> list[DeletionStatus]:
+        """Return for each image, named by both number and UUID, whether it exists or was deleted."""
+        answer = await self.request("POST", "images/fates", body={"images": list(images)}, safe=True)
+        statuses: list[DeletionStatus] = answer["fates"]
+        return statuses
+
+    async def fates(self, images: Sequence[Mapping[str, Any]]) -> list[DeletionStatus]:
+        """The former name of `deletion_statuses`."""
+        deprecated("Client.fates", "Client.deletion_statuses")
+        return await self.deletion_statuses(images)
+
+    async def images_with_data(self, keys: Sequence[str]) -> list[DataOwner | None]:
+        """Return for each data key the image that has data under it."""
+        answer = await self.request("POST", "images/by-data", body={"keys": list(keys)}, safe=True)
+        images: list[DataOwner | None] = answer["images"]
+        return images
+
+    async def confirm_deletions(self, zone: str, numbers: Sequence[int]) -> int:
+        """Confirm that the zone has removed the data of these deleted images. Returns for how many this was new."""
+        path = path_of("zones", zone, "deletions")
+        answer = await self.request("POST", path, body={"numbers": list(numbers)}, safe=True)
+        return int(answer["confirmed"])
+
+    async def allocate_ids(self, count: int = 1, *, key: str | None = None) -> tuple[int, int]:
+        """Issue image numbers to the caller only; return the first and the last."""
+        ok = await self.request("POST", "ids", body={"count": count}, key=key or new_key())
+        return ok["first"], ok["last"]
+
+    async def batch(
+        self, operations: Sequence[Mapping[str, Any]], *, atomic: bool = False, key: str | None = None
+    ) -> list[Result]:
+        """Apply several operations; return a result for each. An atomic batch raises AtomicRefused if one is refused.
+
+        Without `atomic`, a batch is repeated only if all its operations have a `key`.
+        """
+        body = {"operations": list(operations), "atomic": atomic}
+        safe = atomic or all("key" in operation for operation in operations)
+        answer = await self.request("POST", "batch", body=body, key=(key or new_key()) if atomic else None, safe=safe)
+        results: list[Result] = answer["results"]
+        return results
+
+    async def import_batch(
+        self, zone: str, operations: Sequence[Mapping[str, Any]], *, dry_run: bool = False
+    ) -> list[Result]:
+        """Apply any number of `import_image`, `withdraw_import` and `finish_import` for a zone; return a result for
+        each. All can be repeated. Raises LevelNotInForce."""
+        if not operations:
+            return []
+        body = {"operations": list(operations), "dry_run": dry_run}
+        try:
+            if len(operations) > _IMPORTS_MAX or len(wire.pack(body)) > _IMPORTS_BYTES_MAX:
+                raise errors.TooLarge(f"the record is larger than {_IMPORTS_BYTES_MAX} bytes; remove properties")
+            answer = await self.request("POST", path_of("zones", zone, "imports"), body=body, safe=True)
+        except (errors.TooLarge, UnicodeEncodeError, OverflowError) as error:
+            if len(operations) == 1:
+                return [{"error": {"code": "invalid", "message": str(error)}}]
+            halves = operations[: len(operations) // 2], operations[len(operations) // 2 :]
+            return [result for half in halves for result in await self.import_batch(zone, half, dry_run=dry_run)]
+        results: list[Result] = answer["results"]
+        return results
+
+    async def unfinished_imports(self, zone: str, after: str | None = None) -> AsyncIterator[UnfinishedImport]:
+        """Yield the images whose import the zone has neither finished nor withdrawn, by UUID."""
+        params = {"limit": _IMPORTS_MAX, "after": after}
+        while True:
+            page = await self.request("GET", path_of("zones", zone, "imports"), params=params)
+            for one in page["imports"]:
+                yield one
+            if page["next"] is None:
+                return
+            params["after"] = page["next"]
+
+
+def _written(ok: Document) -> Image:
+    """Return the image after a write. The answer to a retry has none if the image was deleted since."""
+    image: Image | None = ok["image"]
+    if image is None:
+        raise errors.ImageDeleted(
+            f"the write was applied, but image {ok['number']} was deleted since",
+            **{name: ok[name] for name in ("number", "uuid", "version", "revision")},
+        )
+    return image
+
+
+def _image(ref: Ref) -> tuple[str, dict[str, Any]]:
+    """Return the path and the parameters that name an image."""
+    if not isinstance(ref, Mapping):
+        return path_of("images", ref), {}
+    names = {kind: ref[kind] for kind in ("number", "uuid") if ref.get(kind) is not None}
+    if not names:
+        raise errors.BadRequest("name an image by number, uuid or both")
+    first = next(iter(names.values()))
+    return path_of("images", first), names

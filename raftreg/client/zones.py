@@ -1,0 +1,245 @@
+"""Requests about zones and their gateways: registration, heartbeats, sessions and ID blocks."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any, NotRequired, TypedDict, cast
+
+import msgspec
+
+from raftreg import errors
+from raftreg.client.relays import Directory, directory_of, relayed
+from raftreg.client.requests import Attempt, Document, Requests, new_key, path_of, query_of
+from raftreg.protocol import wire
+from raftreg.protocol.zone_report import ZoneReport
+from raftreg.state.schema import (
+    Block,
+    BlockGranted,
+    BlocksSealed,
+    Capability,
+    Result,
+    RetirementReport,
+    Session,
+    SessionOpened,
+    Zone,
+)
+
+
+class BlockPage(TypedDict):
+    """`next` is the `after` of the next page, or None at the end."""
+
+    blocks: list[Block]
+    next: int | None
+
+
+class AppliedState(TypedDict):
+    """The state of the peer that answered."""
+
+    epoch: int
+    revision: int
+    staleness_s: float
+
+
+class Lease(TypedDict):
+    """A zone's lease. `level` is the feature level in force; `state` is None if the peer's staleness is unknown.
+
+    `zones` is how many are registered; older releases, which relay nothing, leave it out. `relay` is "follower" or
+    "observer" if the leader did not answer itself.
+    """
+
+    zone: str
+    gateway: str
+    live: bool
+    lease_s: float
+    level: int
+    state: AppliedState | None
+    zones: NotRequired[int]
+    relay: NotRequired[str]
+
+
+class ZoneRequests(Requests):
+    """The methods of `Client` for zones, gateways and sessions."""
+
+    async def zones(self, *, consistency: str = "linearizable", max_staleness: float | None = None) -> dict[str, Zone]:
+        """Return all registered zones by name."""
+        return await self._all("zones", {"consistency": consistency, "max_staleness": max_staleness})
+
+    async def directory(self, known: str | None = None) -> Directory:
+        """Return the gateways of all zones and whether these are retired, unless `known` is still their digest."""
+        try:
+            return directory_of(await self.request("GET", "directory", params={"known": known}))
+        except errors.NotFound:  # a registry of an older release
+            return Directory(None, await self.zones())
+
+    async def zone(self, zone: str) -> Zone:
+        """Return a registered zone. Raises NotFound."""
+        answer = await self.request("GET", path_of("zones", zone))
+        found: Zone = answer["zone"]
+        return found
+
+    async def retire_zone(self, zone: str, new_home: str, *, force: bool = False) -> Zone:
+        """Take one step of a zone's retirement and return the zone. Repeat it until `retired.next_number` is None.
+
+        The first step only ends the zone, and changes no image. Raises ZoneLive unless `force`, NotFound, ZoneRetired,
+        LevelNotInForce. For operators.
+        """
+        body = {"new_home": new_home, "force": force}
+        found: Zone = (await self.request("POST", path_of("zones", zone, "retirement"), body=body, safe=True))["zone"]
+        return found
+
+    async def retirement_report(self, zone: str, new_home: str, first: int = 1) -> RetirementReport:
+        """Return what retiring a zone does to a part of the images, from number `first` on. For operators."""
+        params = {"new_home": new_home, "first": first}
+        return cast("RetirementReport", await self.request("GET", path_of("zones", zone, "retirement"), params=params))
+
+    async def register_zone(
+        self,
+        zone: str,
+        *,
+        endpoint: str | None = None,
+        capabilities: Mapping[str, Capability] | None = None,
+        key: str | None = None,
+    ) -> Zone:
+        """Register a zone, or change the values that are not None."""
+        body = {"endpoint": endpoint, "capabilities": capabilities}
+        replaces_nothing = endpoint is None and capabilities is None
+        answer = await self.request("PUT", path_of("zones", zone), body=body, key=key, safe=replaces_nothing or None)
+        found: Zone = answer["zone"]
+        return found
+
+    async def register_gateway(self, zone: str, gateway: str, endpoint: str) -> Zone:
+        """Register a gateway with the URL at which the gateways of other zones reach it.
+
+        This has no idempotency key: a gateway registers only itself, and must be able to while keys are refused,
+        because its clock is wrong or the registry remembers too many.
+        """
+        path = path_of("zones", zone, "gateways", gateway)
+        answer = await self.request("PUT", path, body={"endpoint": endpoint}, safe=True)
+        found: Zone = answer["zone"]
+        return found
+
+    async def heartbeat(
+        self,
+        zone: str,
+        gateway: str,
+        *,
+        level: int = 1,
+        deadline_s: float | None = None,
+        report: ZoneReport | None = None,
+        is_regular: bool = False,
+        relay: bool = False,
+    ) -> Lease:
+        """Renew the zone's lease. `level` is the highest feature level that the gateway supports.
+
+        Heartbeats with `is_regular` share a WebSocket, which stays open. With `relay`, a follower or observer answers
+        if one can. Raises GatewayTooOld if the level in force is higher.
+        """
+        body, answered = {"gateway": gateway, "level": level}, dict[str, str]()
+        fields, path = msgspec.to_builtins(report), path_of("zones", zone, "heartbeat")
+        if relay:
+            began, deadline_s = time.monotonic(), self._deadline_s if deadline_s is None else deadline_s
+            attempt = Attempt(
+                "POST", f"{wire.PREFIX}/{path}", query_of({**(fields or {}), "relay": True}),
+                wire.pack(body), {**self.headers, "Content-Type": wire.MSGPACK}, answered,
+                wire.pack(body | {"report": fields, "relay": True}) if is_regular else None,
+            )  # fmt: skip
+            if (lease := await relayed(self, attempt, deadline_s)) is not None:
+                return cast(Lease, lease | {"state": _state(answered)})
+            if (deadline_s := deadline_s - (time.monotonic() - began)) <= 0:
+                raise errors.Unreachable("no answer in time")
+        document = await self.request(
+            "POST", path, params=fields, body=body, safe=True, deadline_s=deadline_s,
+            answered=answered, message=wire.pack(body | {"report": fields}) if is_regular else None,
+        )  # fmt: skip
+        return cast(Lease, document | {"state": _state(answered)})
+
+    async def open_session(
+        self,
+        *,
+        gateway: str,
+        zone: str,
+        session: str,
+        highest_sequence: int,
+        acked_sequence: int,
+        acked_hash: bytes,
+        epoch: int = 0,
+        epoch_began: int = 0,
+        highest_number: int = 0,
+    ) -> SessionOpened:
+        """Open a session, or return how far a known one got.
+
+        `epoch` and `epoch_began` are those of the last answer, 0 before the first one. `highest_number` is the highest
+        image number that the gateway knows.
+        """
+        body = {
+            "gateway": gateway,
+            "zone": zone,
+            "session": session,
+            "highest_sequence": highest_sequence,
+            "acked_sequence": acked_sequence,
+            "acked_hash": acked_hash,
+            "epoch": epoch,
+            "epoch_began": epoch_began,
+            "highest_number": highest_number,
+        }
+        return cast(SessionOpened, await self.request("POST", "sessions", body=body, safe=True))
+
+    async def sessions(self) -> dict[str, Session]:
+        """Return all sessions by UUID, fenced ones included. For operators."""
+        return await self._all("sessions", {})
+
+    async def session(self, session: str) -> Session:
+        """Return a session. Raises NotFound. For operators."""
+        answer = await self.request("GET", path_of("sessions", session))
+        found: Session = answer["session"]
+        return found
+
+    async def list_blocks(
+        self, *, gateway: str | None = None, after: int | None = None, limit: int | None = None
+    ) -> BlockPage:
+        """Return a page of ID blocks; with `gateway` it may be short before the end. For operators."""
+        params = {"gateway": gateway, "after": after, "limit": limit}
+        return cast(BlockPage, await self.request("GET", "blocks", params=params))
+
+    async def seal_blocks(self, gateway: str, session: str | None = None, *, key: str | None = None) -> BlocksSealed:
+        """Seal the live blocks of a gateway's session, by default the one in force."""
+        body = {"gateway": gateway, "session": session}
+        return cast(BlocksSealed, await self.request("POST", "blocks/seal", body=body, key=key or new_key()))
+
+    async def grant_block(
+        self, *, gateway: str, session: str, size: int, token: int, key: str | None = None
+    ) -> BlockGranted:
+        """Grant an ID block to a session of a gateway."""
+        body = {"gateway": gateway, "session": session, "size": size, "token": token}
+        return cast(BlockGranted, await self.request("POST", "blocks", body=body, key=key or new_key()))
+
+    async def session_operations(
+        self,
+        session: str,
+        operations: Sequence[Mapping[str, Any]],
+        *,
+        gateway: str | None = None,
+        deadline_s: float | None = None,
+    ) -> list[Result]:
+        """Apply operations {"sequence", "previous_hash", "payload"} in order; return a result for each.
+
+        This is safe to repeat, since each sequence number is applied once.
+        """
+        body: Document = {"operations": list(operations)}
+        if gateway is not None:
+            body["gateway"] = gateway
+        path = path_of("sessions", session, "operations")
+        answer = await self.request("POST", path, body=body, safe=True, deadline_s=deadline_s)
+        results: list[Result] = answer["results"]
+        return results
+
+
+def _state(answered: Mapping[str, str]) -> AppliedState | None:
+    """Return the state that an answer is from, by its headers."""
+    staleness = answered.get(wire.HEADER_STALENESS)
+    if staleness is None:
+        return None
+    epoch, revision = int(answered[wire.HEADER_EPOCH]), int(answered[wire.HEADER_REVISION])
+    # The header is rounded to milliseconds. The staleness may be too high, but not too low.
+    return {"epoch": epoch, "revision": revision, "staleness_s": float(staleness) + 0.0005}

@@ -19,7 +19,7 @@ from raftreg.cli.connection import (
     add_command,
     add_noun,
     config_path,
-    print_json,
+    print_result,
 )
 from raftreg.cli.progress import bar
 
@@ -57,19 +57,13 @@ def add(commands: Commands) -> None:
 def _create(arguments: argparse.Namespace) -> int:
     with bar(f"backup to {arguments.file}") as progress:
         label = backup.create(config.load(config_path(arguments)), arguments.file, progress=progress)
-    if arguments.json:
-        print_json(vars(label))
-    else:
-        print(f"{arguments.file} has {described(label)}")
-    return DONE
+    return print_result(arguments, vars(label), f"{arguments.file} has {described(label)}")
 
 
 def _verify(arguments: argparse.Namespace) -> int:
     label, rows, lacking = verified(arguments.file)
-    if arguments.json:
-        print_json({**vars(label), "rows": rows, "archive_not_found": lacking})
-    else:
-        print(verdict(arguments.file, label, rows, lacking))
+    document = {**vars(label), "rows": rows, "archive_not_found": lacking}
+    print_result(arguments, document, verdict(arguments.file, label, rows, lacking))
     return FAILED if lacking else DONE
 
 

@@ -8,15 +8,15 @@ from __future__ import annotations
 import argparse
 
 from raftreg.cli.connection import (
-    DONE,
     Commands,
     add_command,
     add_key,
     add_noun,
     ask,
     count,
-    print_json,
-    print_rows,
+    more_line,
+    print_result,
+    rows_table,
 )
 from raftreg.client.client import BlockPage, Client
 from raftreg.state.schema import Block
@@ -50,13 +50,7 @@ def add(commands: Commands) -> None:
 
 def _list(arguments: argparse.Namespace) -> int:
     page = ask(arguments, lambda client: _page(client, arguments))
-    if arguments.json:
-        print_json(page)
-        return DONE
-    print_rows(_COLUMNS, page["blocks"])
-    if page["next"] is not None:
-        print(f"more: --after {page['next']}")
-    return DONE
+    return print_result(arguments, page, rows_table(_COLUMNS, page["blocks"]), more_line("--after", page["next"]))
 
 
 async def _page(client: Client, arguments: argparse.Namespace) -> BlockPage:
@@ -73,8 +67,4 @@ async def _page(client: Client, arguments: argparse.Namespace) -> BlockPage:
 
 def _seal(arguments: argparse.Namespace) -> int:
     done = ask(arguments, lambda client: client.seal_blocks(arguments.gateway, arguments.session, key=arguments.key))
-    if arguments.json:
-        print_json(done)
-    else:
-        print(f"{done['sealed']} blocks of gateway {arguments.gateway} were sealed")
-    return DONE
+    return print_result(arguments, done, f"{done['sealed']} blocks of gateway {arguments.gateway} were sealed")

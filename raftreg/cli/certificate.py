@@ -21,7 +21,8 @@ from raftreg.cli.connection import (
     config_path,
     moment,
     print_json,
-    print_rows,
+    print_result,
+    rows_table,
     tls_directory,
 )
 from raftreg.cli.voters import authority_of
@@ -153,14 +154,10 @@ def _revoke(arguments: argparse.Namespace) -> int:
 
 def _list(arguments: argparse.Namespace) -> int:
     found = ask(arguments, lambda registry: registry.revocations())
-    if arguments.json:
-        print_json({"revocations": [{"role": r.role, "name": r.name, "issued_until": r.issued_until} for r in found]})
-    elif not found:
-        print("no certificate is revoked")
-    else:
-        rows = [{"role": one.role, "name": one.name, "revoked": moment(one.issued_until)} for one in found]
-        print_rows(("role", "name", "revoked"), rows)
-    return DONE
+    document = {"revocations": [{"role": r.role, "name": r.name, "issued_until": r.issued_until} for r in found]}
+    rows = [{"role": one.role, "name": one.name, "revoked": moment(one.issued_until)} for one in found]
+    table = rows_table(("role", "name", "revoked"), rows)
+    return print_result(arguments, document, table if found else "no certificate is revoked")
 
 
 def _renew(arguments: argparse.Namespace) -> int:
@@ -178,11 +175,7 @@ def _renew(arguments: argparse.Namespace) -> int:
     except ValueError as error:
         raise InitError(f"{files.cert} can't be renewed: {cause_of(error)}") from None
     end = datetime.datetime.fromtimestamp(holder.ends()[0], datetime.UTC).date()
-    if arguments.json:
-        print_json({"end": str(end)})
-    else:
-        print(f"{files.cert} ends on {end} now")
-    return DONE
+    return print_result(arguments, {"end": str(end)}, f"{files.cert} ends on {end} now")
 
 
 def _extend(arguments: argparse.Namespace) -> int:

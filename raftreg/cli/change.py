@@ -20,6 +20,7 @@ from raftreg.client.client import Client
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import KINDS, FeedFilter
 from raftreg.protocol.feed_messages import Changed, ImageGone
+from raftreg.service.printing import printable
 from raftreg.state.commands import VISIBILITIES
 
 _EXAMPLES = """\
@@ -190,9 +191,7 @@ def _line(change: Changed | ImageGone) -> str:
     actor: Mapping[str, Any] = change["actor"]
     by = [f"{name} {actor[name]}" for name in ("user", "project", "gateway", "peer") if actor.get(name)]
     words = [change["cursor"], moment(change["time"]), change["op"], *subject, *changed]
-    # Names come from users: a line feed or escape sequence in one must not reach the terminal.
-    text = " ".join([*words, *(["by", *by] if by else [])])
-    return "".join(character if character.isprintable() else "�" for character in text)
+    return printable(" ".join([*words, *(["by", *by] if by else [])]))
 
 
 def _named(value: Any) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from raftreg.cli.connection import DONE, Commands, add_command, ask, count, duration_s, print_json
+from raftreg.cli.connection import Commands, add_command, ask, count, duration_s, print_result
 from raftreg.cli.progress import bar
 
 _EXAMPLES = """\
@@ -33,8 +33,4 @@ def _compact(arguments: argparse.Namespace) -> int:
         floor = ask(
             arguments, lambda client: client.compact(floor=arguments.floor, age_s=arguments.age, progress=progress)
         )
-    if arguments.json:
-        print_json({"floor": floor})
-    else:
-        print(f"the changefeed starts at revision {floor}")
-    return DONE
+    return print_result(arguments, {"floor": floor}, f"the changefeed starts at revision {floor}")

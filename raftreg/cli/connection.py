@@ -203,22 +203,38 @@ def print_json(value: Any) -> None:
     sys.stdout.write(f"{text}\n")
 
 
-def print_rows(columns: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> None:
-    """Print these columns of all rows as a table."""
-    table = Table()
-    for column in columns:
-        table.add_column(column.replace("_", " "))
+def print_result(arguments: argparse.Namespace, document: Any, *parts: Table | str | None) -> int:
+    """Print `document` with --json; otherwise the tables and lines in `parts` that are not None. Returns DONE."""
+    if arguments.json:
+        print_json(document)
+        return DONE
+    for part in parts:
+        if isinstance(part, Table):
+            print_table(part)
+        elif part is not None:
+            print(part)
+    return DONE
+
+
+def more_line(option: str, following: int | str | None) -> str | None:
+    """Return the line that says how to get the next page, if there is one."""
+    return None if following is None else f"more: {option} {following}"
+
+
+def rows_table(columns: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> Table:
+    """Return a table with these columns of all rows."""
+    table = Table(*(column.replace("_", " ") for column in columns))
     for row in rows:
         table.add_row(*(shown(row[column]) for column in columns))
-    print_table(table)
+    return table
 
 
-def print_fields(row: Mapping[str, Any]) -> None:
-    """Print a row as a table with a line for each field."""
+def fields_table(row: Mapping[str, Any]) -> Table:
+    """Return a table with a line for each field of a row."""
     table = Table(show_header=False)
     for name, value in row.items():
         table.add_row(name, shown(value))
-    print_table(table)
+    return table
 
 
 def shown(value: Any) -> str:

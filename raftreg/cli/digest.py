@@ -51,9 +51,7 @@ def _document(answer: dict[str, Any] | errors.RegistryError) -> dict[str, Any]:
 
 
 def _show(answers: dict[str, dict[str, Any] | errors.RegistryError]) -> None:
-    table = Table()
-    for column in _COLUMNS:
-        table.add_column(column)
+    table = Table(*_COLUMNS)
     for url, answer in answers.items():
         if isinstance(answer, errors.RegistryError):
             table.add_row(escape(url), "[red]away[/]", "", "", "")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 
-from raftreg.cli.connection import DONE, Commands, add_command, add_noun, ask, print_json
+from raftreg.cli.connection import Commands, add_command, add_noun, ask, print_result
 from raftreg.cli.voters import authority_of
 from raftreg.client.client import Client
 from raftreg.credentials import certificates
@@ -41,11 +41,10 @@ def _add(arguments: argparse.Namespace) -> int:
         raise InitError(str(error)) from None
     authority = authority_of(arguments)
     token = ask(arguments, lambda registry: _invite(registry, authority, name, zone))
-    if arguments.json:
-        print_json({"name": name, "zone": zone, "token": str(token), "valid_s": joining.VALID_S})
-    else:
-        print(f"on the machine of {name}, within an hour:\n\n  zonegw init --join {token}\n")
-    return DONE
+    document = {"name": name, "zone": zone, "token": str(token), "valid_s": joining.VALID_S}
+    return print_result(
+        arguments, document, f"on the machine of {name}, within an hour:\n\n  zonegw init --join {token}\n"
+    )
 
 
 async def _invite(registry: Client, authority: certificates.Authority, name: str, zone: str) -> Token:

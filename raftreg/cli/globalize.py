@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from raftreg import errors
-from raftreg.cli.connection import DONE, Commands, WrongUsage, add_command, ask, print_json
+from raftreg.cli.connection import Commands, WrongUsage, add_command, ask, print_result
 from raftreg.client.client import Client, new_key
 from raftreg.state.commands import VISIBILITIES
 from raftreg.state.schema import Image
@@ -37,11 +37,8 @@ def _run(arguments: argparse.Namespace) -> int:
     if arguments.images and (arguments.owner or arguments.visibility):
         raise WrongUsage("--owner and --visibility go with --zone")
     count = ask(arguments, lambda client: _globalize(client, arguments))
-    if arguments.json:
-        print_json({"images": count})
-    else:
-        print(f"{count} more {'image is' if count == 1 else 'images are'} listed in all zones")
-    return DONE
+    line = f"{count} more {'image is' if count == 1 else 'images are'} listed in all zones"
+    return print_result(arguments, {"images": count}, line)
 
 
 async def _globalize(client: Client, arguments: argparse.Namespace) -> int:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import argparse
 
-from raftreg.cli.connection import DONE, Commands, add_command, ask, moment, print_json
+from raftreg.cli.connection import Commands, add_command, ask, moment, print_result
+from raftreg.service.printing import printable
 from raftreg.state import history
 from raftreg.state.schema import Act
 
@@ -29,9 +30,6 @@ def add(verbs: Commands) -> None:
 
 def _history(arguments: argparse.Namespace) -> int:
     found = ask(arguments, lambda client: client.image_history(arguments.image))
-    if arguments.json:
-        print_json(found)
-        return DONE
     lines = [f"image {found['number']} ({found['uuid'] or 'deleted'})"]
     if not found["acts"] or found["acts"][0]["act"] != "created":
         lines.append(f"Earlier acts have expired, or were compacted before feature level {history.LEVEL}.")
@@ -39,10 +37,7 @@ def _history(arguments: argparse.Namespace) -> int:
         lines += ["", *_lines(act)]
     if not found["is_kept"]:
         lines += ["", "Acts are forgotten with the changefeed until you run `raftreg level raise`."]
-    for line in lines:
-        # Names come from users: a line feed or escape sequence in one must not reach the terminal.
-        print("".join(character if character.isprintable() else "�" for character in line))
-    return DONE
+    return print_result(arguments, found, *map(printable, lines))
 
 
 def _lines(act: Act) -> list[str]:

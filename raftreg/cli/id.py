@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from raftreg.cli.connection import DONE, Commands, add_command, add_key, add_noun, ask, count, print_json
+from raftreg.cli.connection import Commands, add_command, add_key, add_noun, ask, count, print_result
 
 _EXAMPLES = """\
   raftreg id allocate
@@ -27,8 +27,4 @@ def add(commands: Commands) -> None:
 
 def _allocate(arguments: argparse.Namespace) -> int:
     first, last = ask(arguments, lambda client: client.allocate_ids(arguments.count, key=arguments.key))
-    if arguments.json:
-        print_json({"first": first, "last": last})
-    else:
-        print(first if first == last else f"{first} {last}")
-    return DONE
+    return print_result(arguments, {"first": first, "last": last}, str(first) if first == last else f"{first} {last}")

@@ -8,7 +8,6 @@ from typing import Any
 from raftreg import errors
 from raftreg.cli import globalize, history
 from raftreg.cli.connection import (
-    DONE,
     Commands,
     WrongUsage,
     add_command,
@@ -16,11 +15,12 @@ from raftreg.cli.connection import (
     add_noun,
     ask,
     count,
+    fields_table,
     moment,
+    more_line,
     pair,
-    print_fields,
-    print_json,
-    print_rows,
+    print_result,
+    rows_table,
 )
 from raftreg.client.client import Client, ImagePage
 from raftreg.state.commands import CONTAINER_FORMATS, DISK_FORMATS, PROPERTY_PREFIX, VISIBILITIES
@@ -169,24 +169,13 @@ def _list(arguments: argparse.Namespace) -> int:
     for name, value in arguments.filter:
         filters[name] = [*filters.get(name, []), value] if name == "tag" else value
     page = ask(arguments, lambda client: client.list_images(**filters))
-    if arguments.json:
-        print_json(page)
-        return DONE
-    print_rows(_COLUMNS, page["images"])
-    if page["next"] is not None:
-        print(f"more: --marker {page['next']}")
-    return DONE
+    return print_result(arguments, page, rows_table(_COLUMNS, page["images"]), more_line("--marker", page["next"]))
 
 
 def _lost(arguments: argparse.Namespace) -> int:
     page = ask(arguments, lambda client: _lost_page(client, arguments))
-    if arguments.json:
-        print_json(page)
-        return DONE
-    print_rows(_LOST_COLUMNS, ({**image, "held_by": ", ".join(_holders(image))} for image in page["images"]))
-    if page["next"] is not None:
-        print(f"more: --marker {page['next']}")
-    return DONE
+    table = rows_table(_LOST_COLUMNS, ({**image, "held_by": ", ".join(_holders(image))} for image in page["images"]))
+    return print_result(arguments, page, table, more_line("--marker", page["next"]))
 
 
 async def _lost_page(client: Client, arguments: argparse.Namespace) -> ImagePage:
@@ -262,11 +251,7 @@ def _delete(arguments: argparse.Namespace) -> int:
     deleted = ask(
         arguments, lambda client: client.delete_image(arguments.image, force=arguments.force, key=arguments.key)
     )
-    if arguments.json:
-        print_json(deleted)
-    else:
-        print(f"image {deleted['number']} ({deleted['uuid']}) was deleted")
-    return DONE
+    return print_result(arguments, deleted, f"image {deleted['number']} ({deleted['uuid']}) was deleted")
 
 
 def _attributes(arguments: argparse.Namespace) -> dict[str, Any]:
@@ -276,8 +261,5 @@ def _attributes(arguments: argparse.Namespace) -> dict[str, Any]:
 
 
 def _print(arguments: argparse.Namespace, image: Image) -> int:
-    if arguments.json:
-        print_json(image)
-    else:
-        print_fields({**image, "created_at": moment(image["created_at"]), "updated_at": moment(image["updated_at"])})
-    return DONE
+    times = {"created_at": moment(image["created_at"]), "updated_at": moment(image["updated_at"])}
+    return print_result(arguments, image, fields_table({**image, **times}))

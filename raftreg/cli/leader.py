@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from raftreg.cli.connection import DONE, Commands, add_command, add_noun, ask, print_json
+from raftreg.cli.connection import Commands, add_command, add_noun, ask, print_result
 
 _EXAMPLES = """\
   raftreg leader transfer
@@ -26,10 +26,5 @@ def add(commands: Commands) -> None:
 
 def _transfer(arguments: argparse.Namespace) -> int:
     done = ask(arguments, lambda client: client.transfer_leadership(arguments.to))
-    if arguments.json:
-        print_json(done)
-    elif done["from"] == done["to"]:
-        print(f"{done['to']} is the leader already")
-    else:
-        print(f"leadership was transferred from {done['from']} to {done['to']} in {done['took_s'] * 1000:.0f} ms")
-    return DONE
+    moved = f"leadership was transferred from {done['from']} to {done['to']} in {done['took_s'] * 1000:.0f} ms"
+    return print_result(arguments, done, f"{done['to']} is the leader already" if done["from"] == done["to"] else moved)

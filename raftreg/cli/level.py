@@ -6,7 +6,7 @@ import argparse
 from typing import Any
 
 from raftreg import errors
-from raftreg.cli.connection import DONE, FAILED, Commands, add_command, add_noun, ask, count, print_json, print_rows
+from raftreg.cli.connection import FAILED, Commands, add_command, add_noun, ask, count, print_result, rows_table
 from raftreg.cli.progress import bar
 
 _EXAMPLES = """\
@@ -44,24 +44,16 @@ def _show(arguments: argparse.Namespace) -> int:
     if levels is None:
         print("no leader answers")
         return FAILED
-    if arguments.json:
-        print_json({**levels, "held_back_by": held_back_by(levels)})
-        return DONE
-    print(f"feature level {levels['in_force']} is in force")
-    print_rows(_COLUMNS, ({**member, "supports": _supported(member)} for member in levels["members"]))
-    for line in next_step(levels):
-        print(line)
-    return DONE
+    in_force = f"feature level {levels['in_force']} is in force"
+    table = rows_table(_COLUMNS, ({**member, "supports": _supported(member)} for member in levels["members"]))
+    document = {**levels, "held_back_by": held_back_by(levels)}
+    return print_result(arguments, document, in_force, table, *next_step(levels))
 
 
 def _raise(arguments: argparse.Namespace) -> int:
     with bar("raising the feature level"):
         level = ask(arguments, lambda client: client.raise_level(arguments.to))
-    if arguments.json:
-        print_json({"level": level})
-    else:
-        print(f"feature level {level} is in force")
-    return DONE
+    return print_result(arguments, {"level": level}, f"feature level {level} is in force")
 
 
 def of_leader(answers: Answers) -> dict[str, Any] | None:

@@ -15,7 +15,8 @@ from raftreg.cli.connection import (
     add_noun,
     ask,
     print_json,
-    print_rows,
+    print_result,
+    rows_table,
 )
 from raftreg.client.client import Client
 from raftreg.service import mistakes, property_schemas, typed_files
@@ -56,9 +57,6 @@ def add(commands: Commands) -> None:
 
 def _list(arguments: argparse.Namespace) -> int:
     found = ask(arguments, lambda client: client.metadefs())
-    if arguments.json:
-        print_json(found)
-        return DONE
     counted = ("properties", "objects", "tags")
     rows = [
         {
@@ -68,8 +66,7 @@ def _list(arguments: argparse.Namespace) -> int:
         }
         for name, metadef in found.items()
     ]
-    print_rows(_COLUMNS, rows)
-    return DONE
+    return print_result(arguments, found, rows_table(_COLUMNS, rows))
 
 
 def _show(arguments: argparse.Namespace) -> int:
@@ -80,11 +77,8 @@ def _show(arguments: argparse.Namespace) -> int:
 
 def _delete(arguments: argparse.Namespace) -> int:
     result = ask(arguments, lambda client: client.set_metadef(arguments.namespace, None, key=arguments.key))
-    if arguments.json:
-        print_json(result)
-    else:
-        print(f"{arguments.namespace}: {'deleted' if result['changed'] else 'there is no such namespace'}")
-    return DONE
+    line = f"{arguments.namespace}: {'deleted' if result['changed'] else 'there is no such namespace'}"
+    return print_result(arguments, result, line)
 
 
 # -- load ---------------------------------------------------------------------------------------------------------
@@ -94,14 +88,9 @@ def _load(arguments: argparse.Namespace) -> int:
     with mistakes.printed("raftreg"):
         definitions = _read(arguments.paths)
     done = ask(arguments, lambda client: _loaded(client, definitions, replace=arguments.replace))
-    if arguments.json:
-        print_json(done)
-        return DONE
-    for name, outcome in done.items():
-        print(f"{name}: {outcome}")
-    if "kept" in done.values():
-        print("namespaces that were kept differ from their files; --replace replaces them")
-    return DONE
+    outcomes = [f"{name}: {outcome}" for name, outcome in done.items()]
+    kept = "namespaces that were kept differ from their files; --replace replaces them"
+    return print_result(arguments, done, *outcomes, kept if "kept" in done.values() else None)
 
 
 async def _loaded(client: Client, definitions: dict[str, dict[str, Any]], *, replace: bool) -> dict[str, str]:

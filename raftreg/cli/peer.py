@@ -103,9 +103,7 @@ def _list(arguments: argparse.Namespace) -> int:
     if arguments.json:
         print_json({"peers": rows})
     else:
-        table = Table()
-        for column in _COLUMNS:
-            table.add_column(column)
+        table = Table(*_COLUMNS)
         for row in rows:
             table.add_row(*("-" if row[column] is None else str(row[column]) for column in _COLUMNS))
         print_table(table)

@@ -7,7 +7,6 @@ from collections import Counter
 from typing import Any
 
 from raftreg.cli.connection import (
-    DONE,
     Commands,
     WrongUsage,
     add_command,
@@ -15,9 +14,10 @@ from raftreg.cli.connection import (
     add_noun,
     ask,
     count,
-    print_fields,
-    print_json,
-    print_rows,
+    fields_table,
+    more_line,
+    print_result,
+    rows_table,
 )
 from raftreg.client.client import Client
 from raftreg.state.schema import Project
@@ -76,24 +76,14 @@ def _limit(text: str) -> int | str:
 
 def _list(arguments: argparse.Namespace) -> int:
     page = ask(arguments, lambda client: client.projects(after=arguments.after, limit=arguments.limit))
-    if arguments.json:
-        print_json(page)
-        return DONE
-    print_rows(_COLUMNS, page["projects"])
-    if page["next"] is not None:
-        print(f"more: --after {page['next']}")
-    return DONE
+    return print_result(arguments, page, rows_table(_COLUMNS, page["projects"]), more_line("--after", page["next"]))
 
 
 def _usage(arguments: argparse.Namespace) -> int:
     zone = arguments.zone
     rows = ask(arguments, lambda client: _of_all_zones(client) if zone is None else _of_zone(client, zone))
     largest = sorted(rows, key=lambda row: (-row["bytes"], -row["images"]))[: arguments.limit]
-    if arguments.json:
-        print_json({"projects": largest})
-    else:
-        print_rows(("project", "images", "bytes"), largest)
-    return DONE
+    return print_result(arguments, {"projects": largest}, rows_table(("project", "images", "bytes"), largest))
 
 
 async def _of_all_zones(client: Client) -> list[dict[str, Any]]:
@@ -149,8 +139,5 @@ def _chosen(limit: int | str | None, before: int | None) -> int | None:
 
 
 def _print(arguments: argparse.Namespace, project: Project) -> int:
-    if arguments.json:
-        print_json(project)
-    else:
-        print_fields({name: "no limit" if value is None else value for name, value in project.items()})
-    return DONE
+    table = fields_table({name: "no limit" if value is None else value for name, value in project.items()})
+    return print_result(arguments, project, table)

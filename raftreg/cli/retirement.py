@@ -5,9 +5,10 @@ from __future__ import annotations
 import argparse
 from typing import TypedDict
 
-from raftreg.cli.connection import DONE, Commands, add_command, ask, print_json, print_rows
+from raftreg.cli.connection import DONE, Commands, add_command, ask, print_json, rows_table
 from raftreg.cli.progress import bar
 from raftreg.client.client import Client
+from raftreg.service.printing import print_table
 from raftreg.state.schema import LostImage
 
 # A longer table takes minutes to print. --json has all images.
@@ -94,7 +95,7 @@ def _print(report: Report) -> None:
     print(f"copies in {zone} that are removed from images: {report['copies_removed']}")
     print(f"images without a copy in another zone: {len(lost)}")
     if lost:
-        print_rows(_LOST_COLUMNS, lost[:LOST_SHOWN_MAX])
+        print_table(rows_table(_LOST_COLUMNS, lost[:LOST_SHOWN_MAX]))
         if len(lost) > LOST_SHOWN_MAX:
             print(f"and {len(lost) - LOST_SHOWN_MAX} more: use --json, or `raftreg image lost`")
         print(f"They are not deleted. If the disks of {zone} still work, `zonegw queue export` there saves their data.")

@@ -11,7 +11,6 @@ from rich.filesize import decimal
 
 from raftreg import errors
 from raftreg.cli.connection import (
-    DONE,
     UNITS_S,
     Commands,
     WrongUsage,
@@ -23,8 +22,8 @@ from raftreg.cli.connection import (
     duration_s,
     moment,
     pair,
-    print_json,
-    print_rows,
+    print_result,
+    rows_table,
 )
 from raftreg.client.client import Client
 from raftreg.state.rule_format import FIELDS
@@ -102,29 +101,19 @@ def _set(arguments: argparse.Namespace) -> int:
                 f"warning: copies will be missing until there are {rule['copies']} zones, not {zones}", file=sys.stderr
             )
     done = ask(arguments, lambda client: client.set_rule(arguments.name, cast(Rule, rule), key=arguments.key))
-    if arguments.json:
-        print_json(done)
-    else:
-        print(f"rule {done['name']} is {'set' if done['changed'] else 'unchanged'}; see `raftreg rule list`")
-    return DONE
+    line = f"rule {done['name']} is {'set' if done['changed'] else 'unchanged'}; see `raftreg rule list`"
+    return print_result(arguments, done, line)
 
 
 def _delete(arguments: argparse.Namespace) -> int:
     done = ask(arguments, lambda client: client.set_rule(arguments.name, None, key=arguments.key))
     if not done["changed"]:
         raise errors.NotFound(f"there is no rule {done['name']}; see `raftreg rule list`", code="rule_not_found")
-    if arguments.json:
-        print_json(done)
-    else:
-        print(f"rule {done['name']} is deleted; its copies stay as long as their images")
-    return DONE
+    return print_result(arguments, done, f"rule {done['name']} is deleted; its copies stay as long as their images")
 
 
 def _list(arguments: argparse.Namespace) -> int:
     report = ask(arguments, lambda client: client.rules())
-    if arguments.json:
-        print_json(report)
-        return DONE
     rows = [
         {
             **sums, "rule": name, "size": decimal(sums["bytes"]), "their_size": decimal(sums["missing_bytes"]),
@@ -132,12 +121,9 @@ def _list(arguments: argparse.Namespace) -> int:
         }
         for name, sums in report["rules"].items()
     ]  # fmt: skip
-    print_rows(("rule", "images", "size", "missing", "their_size", "oldest"), rows)
-    for name, sums in report["rules"].items():
-        print(f"{name}: {_options(sums['rule'])}")
-    if report["applying"]:
-        print(_APPLYING)
-    return DONE
+    table = rows_table(("rule", "images", "size", "missing", "their_size", "oldest"), rows)
+    options = [f"{name}: {_options(sums['rule'])}" for name, sums in report["rules"].items()]
+    return print_result(arguments, report, table, *options, _APPLYING if report["applying"] else None)
 
 
 def _age(seconds: float) -> str:
@@ -161,20 +147,14 @@ def _options(rule: Rule) -> str:
 
 def _missing(arguments: argparse.Namespace) -> int:
     found = ask(arguments, lambda client: _first_missing(client, arguments.name, arguments.limit))
-    if arguments.json:
-        print_json(found)
-        return DONE
     rows = [
         row | {"since": moment(row["since"]), "is_in": " ".join(row["is_in"]) or "no zone"}
         | {"waits_for": " ".join(row["waits_for"]) or "a further zone"}
         for row in found["images"]
     ]  # fmt: skip
-    print_rows(("uuid", "name", "owner", "since", "is_in", "waits_for"), rows)
-    if found["more"]:
-        print("There are more: raise --limit.")
-    if found["applying"]:
-        print(_APPLYING)
-    return DONE
+    table = rows_table(("uuid", "name", "owner", "since", "is_in", "waits_for"), rows)
+    more = "There are more: raise --limit." if found["more"] else None
+    return print_result(arguments, found, table, more, _APPLYING if found["applying"] else None)
 
 
 async def _first_missing(client: Client, name: str, limit: int) -> dict[str, Any]:
@@ -205,14 +185,10 @@ def _cost(arguments: argparse.Namespace) -> int:
         for zone in activity["zones"]
         if not zone["retired"]
     }
-    if arguments.json:
-        print_json({"zones": costs})
-        return DONE
     rows = [
         {"zone": zone} | {name: "unknown" if size is None else decimal(size) for name, size in sizes.items()}
         for zone, sizes in costs.items()
     ]
-    print_rows(("zone", *_COSTS), rows)
-    if activity["zones_registered"] > len(activity["zones"]):
-        print(f"These are the first {len(activity['zones'])} zones; the gateways' metrics have all.")
-    return DONE
+    more = f"These are the first {len(activity['zones'])} zones; the gateways' metrics have all."
+    is_cut = activity["zones_registered"] > len(activity["zones"])
+    return print_result(arguments, {"zones": costs}, rows_table(("zone", *_COSTS), rows), more if is_cut else None)

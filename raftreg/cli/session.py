@@ -5,17 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from raftreg.cli.connection import (
-    DONE,
-    Commands,
-    add_command,
-    add_noun,
-    ask,
-    moment,
-    print_fields,
-    print_json,
-    print_rows,
-)
+from raftreg.cli.connection import Commands, add_command, add_noun, ask, fields_table, moment, print_result, rows_table
 from raftreg.state.schema import Session
 
 _EXAMPLES = """\
@@ -41,20 +31,13 @@ def _list(arguments: argparse.Namespace) -> int:
         for session in sorted(found.values(), key=lambda session: (session["gateway"], session["opened_at"]))
         if arguments.gateway in (None, session["gateway"]) and not (arguments.live and session["fenced"])
     ]
-    if arguments.json:
-        print_json({"sessions": sessions})
-    else:
-        print_rows(_COLUMNS, ({**_readable(session), "blocks": len(session["blocks"])} for session in sessions))
-    return DONE
+    table = rows_table(_COLUMNS, ({**_readable(session), "blocks": len(session["blocks"])} for session in sessions))
+    return print_result(arguments, {"sessions": sessions}, table)
 
 
 def _show(arguments: argparse.Namespace) -> int:
     session = ask(arguments, lambda client: client.session(arguments.session))
-    if arguments.json:
-        print_json(session)
-    else:
-        print_fields(_readable(session))
-    return DONE
+    return print_result(arguments, session, fields_table(_readable(session)))
 
 
 def _readable(session: Session) -> dict[str, Any]:

@@ -96,9 +96,7 @@ def _failed(answer: object) -> bool:
 
 
 def _table(answers: dict[str, Any]) -> Table:
-    table = Table(title=_title(answers))
-    for heading in _COLUMNS:
-        table.add_column(heading)
+    table = Table(*_COLUMNS, title=_title(answers))
     for url, answer in answers.items():
         if _failed(answer):
             table.add_row(url, "[red]away[/]", *[""] * (len(_COLUMNS) - 2))

@@ -221,9 +221,7 @@ def _document(found: Verification) -> dict[str, Any]:
 def _show(found: Verification) -> None:
     verdicts = found.verdicts()
     title = "no digests to compare" if found.index is None else f"digests at index {found.index}"
-    table = Table(title=title)
-    for heading in _COLUMNS:
-        table.add_column(heading)
+    table = Table(*_COLUMNS, title=title)
     for url, answer in found.answers.items():
         verdict = f"[{_STYLES[verdicts[url]]}]{verdicts[url]}[/]"
         if isinstance(answer, errors.RegistryError):

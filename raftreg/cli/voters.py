@@ -10,7 +10,7 @@ from collections.abc import Awaitable
 from typing import Any, TypeVar
 
 from raftreg import errors
-from raftreg.cli.connection import DONE, Commands, add_command, ask, config_path, print_json
+from raftreg.cli.connection import DONE, Commands, add_command, ask, config_path, print_json, print_result
 from raftreg.cli.progress import bar
 from raftreg.client.client import Client
 from raftreg.config import ConfigError, split_address
@@ -249,9 +249,5 @@ def _do(arguments: argparse.Namespace, change: Any, done: str) -> int:
         return await registry.voters()
 
     voters = ask(arguments, changed)
-    if arguments.json:
-        print_json({"voters": voters})
-    else:
-        names = ", ".join(name for name, voter in voters.items() if voter["votes"])
-        print(f"{arguments.name} {done}; the voters are {names}")
-    return DONE
+    names = ", ".join(name for name, voter in voters.items() if voter["votes"])
+    return print_result(arguments, {"voters": voters}, f"{arguments.name} {done}; the voters are {names}")

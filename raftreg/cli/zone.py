@@ -13,12 +13,14 @@ from raftreg.cli.connection import (
     add_key,
     add_noun,
     ask,
+    fields_table,
     moment,
     pair,
-    print_fields,
     print_json,
-    print_rows,
+    print_result,
+    rows_table,
 )
+from raftreg.service.printing import print_table
 from raftreg.state.schema import Zone
 
 _EXAMPLES = """\
@@ -66,7 +68,7 @@ def _list(arguments: argparse.Namespace) -> int:
     else:
         levels = level.of_leader(ask(arguments, lambda client: client.peer_status()))
         heard = None if levels is None else {one["name"] for one in levels["members"] if one["kind"] == "gateway"}
-        print_rows(_COLUMNS, (_readable(zone, heard) for zone in zones.values()))
+        print_table(rows_table(_COLUMNS, (_readable(zone, heard) for zone in zones.values())))
     return DONE
 
 
@@ -86,11 +88,8 @@ def _add(arguments: argparse.Namespace) -> int:
 
 
 def _print(arguments: argparse.Namespace, zone: Zone) -> int:
-    if arguments.json:
-        print_json(zone)
-    else:
-        print_fields({**zone, "since": moment(zone["since"]), "retired": _retired(zone)})
-    return DONE
+    table = fields_table({**zone, "since": moment(zone["since"]), "retired": _retired(zone)})
+    return print_result(arguments, zone, table)
 
 
 def _readable(zone: Zone, heard: set[str] | None) -> dict[str, Any]:

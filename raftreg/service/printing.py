@@ -45,9 +45,14 @@ def grouped_help(*, repair: Collection[str], debugging: Collection[str]) -> type
     return Grouped
 
 
+def printable(text: str) -> str:
+    """Text from users for a line: no line feed or escape sequence in it reaches the terminal."""
+    return "".join(character if character.isprintable() else "�" for character in text)
+
+
 def plain(text: str) -> str:
     """Text from users for a cell of a table: it neither formats the table nor controls the terminal."""
-    return escape("".join(character if character.isprintable() else "�" for character in text))
+    return escape(printable(text))
 
 
 class PlainTable(Table):

@@ -18,6 +18,7 @@ from prometheus_client.metrics_core import Metric
 
 from raftreg.api import app as api
 from raftreg.api.changefeed import Feed
+from raftreg.api.context import Context
 from raftreg.api.drain import drain
 from raftreg.api.metrics import PeerMetrics, named, of_census, of_rules, of_status
 from raftreg.api.status import Status
@@ -143,8 +144,7 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
     metrics.at_scrape(lambda: of_census(zones.latest(), lost.latest()))
     metrics.at_scrape(lambda: of_rules(replication.report(peer.reads.view(), peer.time.now_us())))
     checks = readiness(peer)
-    app = api.build_app(
-        checks=checks,
+    context = Context(
         proposer=proposer,
         reads=peer.reads,
         leadership=peer.leadership,
@@ -157,20 +157,24 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
         metrics=metrics,
         feed=feed,
         leases=leases,
+        now_us=peer.time.now_us,
+        holder=peer.holder,
+    )
+    app = api.build_app(
+        context,
+        checks=checks,
         integrity=peer.integrity,
         levels=levels,
         archive=archive,
         voters=GuardedVoterChanges(peer, archive),
         answers=Answers(peer.connections, config.limits),
-        now_us=peer.time.now_us,
-        holder=peer.holder,
     )
     await peer.start()
     tls = peer.holder.server_context(admits_revoked=True) if config.api_tls else None
     runner = await api.serve(app, config, tls, peer.connections)
     monitoring = None
     if config.monitoring_listen:
-        routes = Status(app[api.CONTEXT], checks).monitoring_routes()
+        routes = Status(context, checks).monitoring_routes()
         monitoring = await serve_monitoring(routes, split_address(config.monitoring_listen), peer.connections)
     # An observer never leads, and only a leader has anything to do there.
     duties = () if config.observer else (proposer, leases, compactor, archiver, RulePass(peer))
@@ -193,7 +197,7 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         await peer.leadership.leave()
-        await drain(runner, app[api.CONTEXT])
+        await drain(runner, context)
         await runner.cleanup()
         await archive.close()
         if monitoring is not None:

@@ -7,7 +7,7 @@ request passes `admission` first.
 from __future__ import annotations
 
 import ssl
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 
 from aiohttp import web
 from prometheus_client.metrics_core import Metric
@@ -17,10 +17,9 @@ from raftreg.api.admission import RegistryAdmission
 from raftreg.api.archive import Archive
 from raftreg.api.bulk import Bulk
 from raftreg.api.certificates import Certificates
-from raftreg.api.changefeed import Feed
 from raftreg.api.changes import Changes
 from raftreg.api.console import Console
-from raftreg.api.context import Context, Document, Leadership, Proposer, Reads
+from raftreg.api.context import Context
 from raftreg.api.deletions import Deletions
 from raftreg.api.forward import Forwarder
 from raftreg.api.heartbeats import Heartbeats
@@ -31,7 +30,7 @@ from raftreg.api.joins import Joins
 from raftreg.api.leader import Leader
 from raftreg.api.level import Level, Raising
 from raftreg.api.metadefs import Metadefs
-from raftreg.api.metrics import PeerMetrics, named
+from raftreg.api.metrics import named
 from raftreg.api.openapi import OpenApi
 from raftreg.api.projects import Projects
 from raftreg.api.relay import Relay
@@ -42,67 +41,33 @@ from raftreg.api.voters import Changes as VoterChanges
 from raftreg.api.voters import Voters
 from raftreg.api.zones import Zones
 from raftreg.config import PeerConfig
-from raftreg.credentials.holder import Holder
-from raftreg.links.addresses import Addresses
 from raftreg.listeners.answers import Answers
 from raftreg.listeners.connections import Connections, Site
 from raftreg.listeners.monitoring import Check
 from raftreg.peer.archive_keeper import ArchiveKeeper
-from raftreg.peer.leases import LeaseKeeper
 
 # How long a stopping peer waits for running requests; changefeeds end at once.
 _SHUTDOWN_S = 2.0
-CONTEXT = web.AppKey("context", Context)
 
 
 def build_app(
+    context: Context,
     *,
-    proposer: Proposer,
-    reads: Reads,
-    leadership: Leadership,
-    status: Callable[[], Document],
     checks: Mapping[str, Check],
-    cluster_id: str,
-    epoch: int,
-    peer_name: str,
-    config: PeerConfig,
-    addresses: Addresses,
-    metrics: PeerMetrics,
-    feed: Feed,
-    leases: LeaseKeeper,
     integrity: StateChecks,
     archive: ArchiveKeeper,
     levels: Raising,
     voters: VoterChanges,
     answers: Answers,
-    now_us: Callable[[], int],
-    holder: Holder,
 ) -> web.Application:
-    """Return the application of one peer; its services are at `app[CONTEXT]`.
+    """Return the application of one peer.
 
-    `now_us` is the registry's time, by which the age of idempotency keys and changes is judged.
-    The caller runs `leases.run()` as a task and calls `feed.notify` when something was applied. The application closes
-    the feed when it shuts down.
+    The caller runs `context.leases.run()` as a task and calls `context.feed.notify` when something was applied. The
+    application closes the feed when it shuts down.
     """
-    context = Context(
-        proposer,
-        reads,
-        leadership,
-        status,
-        cluster_id,
-        epoch,
-        peer_name,
-        config,
-        addresses,
-        metrics,
-        feed,
-        leases,
-        now_us,
-        holder,
-    )
+    config, holder = context.config, context.holder
     forwarder = Forwarder(context, holder.api_client_context(observers=False) if config.api_tls else None)
     app = RegistryAdmission(context, forwarder, answers).application(body_max_bytes=config.limits.body_bytes_max)
-    app[CONTEXT] = context
     console = Console(context, holder.api_client_context(observers=False) if config.api_tls else None)
     archived = Archive(context, archive)
     relay = Relay(context, holder.api_client_context(observers=False) if config.api_tls else None)
@@ -115,7 +80,7 @@ def build_app(
         Rules(context), console,
     ):  # fmt: skip
         app.add_routes(handlers.routes())
-    metrics.at_scrape(lambda: _metrics_of(context))
+    context.metrics.at_scrape(lambda: _metrics_of(context))
 
     async def end_streams(_app: web.Application) -> None:
         context.stop()

@@ -13,7 +13,7 @@ from msgspec import Meta
 
 from raftreg import errors
 from raftreg.api.bodies import Body
-from raftreg.api.context import Context, number_parameter, refuse_unknown, wants_msgpack
+from raftreg.api.context import Handlers, number_parameter, refuse_unknown, wants_msgpack
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import PARTS_MAX, ZONE_LEVEL
 from raftreg.state import queries
@@ -45,11 +45,8 @@ class SelectionBody(Body):
     parts: Annotated[list[Part], Meta(max_length=PARTS_MAX)]
 
 
-class Bulk:
+class Bulk(Handlers):
     """Handlers of /registry/v1/copy and selection."""
-
-    def __init__(self, context: Context) -> None:
-        self._context = context
 
     def routes(self) -> list[web.RouteDef]:
         return [

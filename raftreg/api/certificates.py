@@ -7,7 +7,7 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.bodies import Binary, Body
-from raftreg.api.context import Context, connection_of
+from raftreg.api.context import Handlers, connection_of
 from raftreg.credentials.revocations import Revocation
 from raftreg.protocol import wire
 from raftreg.state import revocations
@@ -26,11 +26,8 @@ class RevocationBody(Body):
     signature: Binary
 
 
-class Certificates:
+class Certificates(Handlers):
     """Handlers of /registry/v1/renewal and revocations."""
-
-    def __init__(self, context: Context) -> None:
-        self._context = context
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -75,4 +72,4 @@ class Certificates:
         await context.view(request)  # an earlier one must not replace a later one
         latest = context.holder.revocation(body.role, body.name, body.issued_until) or wanted
         command = {"op": "revoke_certificates", **msgspec.structs.asdict(latest)}
-        return context.answer(request, await context.propose(request, context.caller(request), command))
+        return await context.write(request, command)

@@ -15,7 +15,14 @@ from msgspec import Meta
 from raftreg import errors
 from raftreg.api.bodies import Body
 from raftreg.api.bulk import Name
-from raftreg.api.context import Context, fill_page, flag_parameter, number_parameter, refuse_unknown, wants_msgpack
+from raftreg.api.context import (
+    Handlers,
+    fill_page,
+    flag_parameter,
+    number_parameter,
+    refuse_unknown,
+    wants_msgpack,
+)
 from raftreg.listeners import transports
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import ALL, FILTERS, PROJECTS_MAX, FeedFilter, parse_filter
@@ -47,11 +54,8 @@ class CompactBody(Body):
     age_s: int | None = None
 
 
-class Changes:
+class Changes(Handlers):
     """Handlers of /registry/v1/changes, bootstrap and compact."""
-
-    def __init__(self, context: Context) -> None:
-        self._context = context
 
     def routes(self) -> list[web.RouteDef]:
         return [

@@ -117,7 +117,10 @@ _ROOM = web.RequestKey("room", tuple[str, int])
 
 @dataclass
 class Context:
-    """The services of one peer. While it is `stopping`, connections are closed after their next answer."""
+    """The services of one peer. While it is `stopping`, connections are closed after their next answer.
+
+    `now_us` is the registry's time, by which the age of idempotency keys and changes is judged.
+    """
 
     proposer: Proposer
     reads: Reads
@@ -338,12 +341,16 @@ class Context:
 
     # -- writes ---------------------------------------------------------------------------------------------------
 
-    async def propose(self, request: web.Request, caller: Caller, command: Unchecked) -> Ok:
-        """Replicate a command and return the `ok` of its result.
+    async def write(self, request: web.Request, command: Unchecked, status: int = 200) -> web.Response:
+        """Replicate a command as `propose` does, and answer with its result."""
+        return self.answer(request, await self.propose(request, command), status)
+
+    async def propose(self, request: web.Request, command: Unchecked) -> Ok:
+        """Replicate a command of the caller and return the `ok` of its result.
 
         Raises its refusal, and what `Proposer.propose` raises.
         """
-        own: dict[str, object] = {"actor": caller.actor}
+        own: dict[str, object] = {"actor": self.caller(request).actor}
         key = self.key(request)
         if key is not None:
             own["key"] = key
@@ -446,6 +453,13 @@ class Context:
         if headers:
             fields.update(headers)
         return web.Response(body=body, status=status, headers=fields)
+
+
+class Handlers:
+    """The base of the classes that have the routes of one noun."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
 
 
 def _note_results(request: web.Request, results: Sequence[Any]) -> None:

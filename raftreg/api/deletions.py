@@ -9,7 +9,7 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.bodies import Body
-from raftreg.api.context import Context
+from raftreg.api.context import Handlers
 from raftreg.protocol import wire
 from raftreg.state import queries
 from raftreg.state.commands import CONFIRMATIONS_MAX, NAME_CHARS_MAX, Invalid, check_reference
@@ -33,11 +33,8 @@ class ConfirmationBody(Body):
     numbers: list[Any]
 
 
-class Deletions:
+class Deletions(Handlers):
     """Handlers of /registry/v1/images/fates, /registry/v1/images/by-data and /registry/v1/zones/{zone}/deletions."""
-
-    def __init__(self, context: Context) -> None:
-        self._context = context
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -84,12 +81,11 @@ class Deletions:
     async def confirm(self, request: web.Request) -> web.Response:
         """{"confirmed": for how many of these images the zone was still listed as a holder}. May be repeated."""
         context, zone = self._context, request.match_info["zone"]
-        caller = context.caller(request)
         numbers = (await context.body(request, ConfirmationBody)).numbers
         if not 0 < len(numbers) <= CONFIRMATIONS_MAX:
             raise errors.TooLarge(f"one request confirms 1 to {CONFIRMATIONS_MAX} deletions, not {len(numbers)}")
         command = {"op": "confirm_deletions", "zone": zone, "numbers": numbers}
-        return context.answer(request, await context.propose(request, caller, command))
+        return await context.write(request, command)
 
 
 def _reference(image: Any) -> ImageRef:

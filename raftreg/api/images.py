@@ -99,7 +99,7 @@ class Images:
         context = self._context
         caller = context.caller(request)
         command = _creation((await context.body(request, CreateBody)).given(), caller, context.key(request))
-        ok = cast(ImageWritten, await context.propose(request, caller, command))
+        ok = cast(ImageWritten, await context.propose(request, command))
         location = {"Location": f"{wire.PREFIX}/images/{ok['number']}"}
         return context.answer(request, ok, 201, location)
 
@@ -130,21 +130,17 @@ class Images:
 
     async def update(self, request: web.Request) -> web.Response:
         """Change attributes. `base_version` or If-Match refuse it if one of them changed after that version."""
-        context = self._context
-        caller = context.caller(request)
-        changes = (await context.body(request, UpdateBody)).given()
+        changes = (await self._context.body(request, UpdateBody)).given()
         command = {"op": "update_image", "image": reference(request), "set": {}, "unset": [], **changes}
         command.update(_base_version(request))
-        return context.answer(request, await context.propose(request, caller, command))
+        return await self._context.write(request, command)
 
     async def delete(self, request: web.Request) -> web.Response:
         """Delete an image. Its number and UUID are never used again."""
-        context = self._context
-        caller = context.caller(request)
         command = {"op": "delete_image", "image": reference(request), **_base_version(request)}
         if flag_parameter(request.query, "force"):
             command["force"] = True
-        return context.answer(request, await context.propose(request, caller, command))
+        return await self._context.write(request, command)
 
     async def batch(self, request: web.Request) -> web.Response:
         """{"results": [{"ok"} or {"error"}...]}, in order. With `atomic`, all operations are applied or none."""
@@ -153,9 +149,7 @@ class Images:
         body = await context.body(request, BatchBody)
         operations = self._operations(body.operations, caller)
         if body.atomic:
-            return context.answer(
-                request, await context.propose(request, caller, {"op": "atomic", "operations": operations})
-            )
+            return await context.write(request, {"op": "atomic", "operations": operations})
         if wire.HEADER_KEY in request.headers:
             raise errors.BadRequest(f"{wire.HEADER_KEY} goes with atomic batches; give each operation its own `key`")
         return context.answer(request, {"results": await context.propose_all(request, operations)})

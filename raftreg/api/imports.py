@@ -8,7 +8,7 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.bodies import Body
-from raftreg.api.context import Context, refuse_unknown
+from raftreg.api.context import Handlers, refuse_unknown
 from raftreg.peer.levels import admit
 from raftreg.protocol import wire
 from raftreg.state import imports
@@ -25,11 +25,8 @@ class ImportsBody(Body):
     dry_run: bool | None = None
 
 
-class Imports:
+class Imports(Handlers):
     """Handlers of /registry/v1/zones/{zone}/imports."""
-
-    def __init__(self, context: Context) -> None:
-        self._context = context
 
     def routes(self) -> list[web.RouteDef]:
         path = f"{wire.PREFIX}/zones/{{zone}}/imports"

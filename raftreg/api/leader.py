@@ -5,7 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from raftreg.api.bodies import Body
-from raftreg.api.context import Context
+from raftreg.api.context import Handlers
 from raftreg.protocol import wire
 
 
@@ -15,11 +15,8 @@ class TransferBody(Body):
     to: str | None = None
 
 
-class Leader:
+class Leader(Handlers):
     """Handlers of /registry/v1/leader."""
-
-    def __init__(self, context: Context) -> None:
-        self._context = context
 
     def routes(self) -> list[web.RouteDef]:
         return [web.post(f"{wire.PREFIX}/leader/transfer", self.transfer)]

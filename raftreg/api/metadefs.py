@@ -8,7 +8,7 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.bodies import Body
-from raftreg.api.context import Context, number_parameter
+from raftreg.api.context import Handlers, number_parameter
 from raftreg.protocol import wire
 from raftreg.state import queries
 from raftreg.state.definitions import NAME_CHARS_MAX
@@ -24,11 +24,8 @@ class MetadefBody(Body):
     base_revision: int | None = None
 
 
-class Metadefs:
+class Metadefs(Handlers):
     """Handlers of /registry/v1/metadefs."""
-
-    def __init__(self, context: Context) -> None:
-        self._context = context
 
     def routes(self) -> list[web.RouteDef]:
         metadefs, metadef = f"{wire.PREFIX}/metadefs", f"{wire.PREFIX}/metadefs/{{namespace:[^/]+}}"
@@ -68,11 +65,10 @@ class Metadefs:
         return await self._set(request, None, number_parameter(request.query, "base_revision"))
 
     async def _set(self, request: web.Request, definition: Any, base_revision: int | None) -> web.Response:
-        context = self._context
         command = {"op": "set_metadef", "namespace": _name(request), "definition": definition}
         if base_revision is not None:
             command["base_revision"] = base_revision
-        return context.answer(request, await context.propose(request, context.caller(request), command))
+        return await self._context.write(request, command)
 
 
 def _name(request: web.Request) -> str:

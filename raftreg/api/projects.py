@@ -6,7 +6,7 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.bodies import Body
-from raftreg.api.context import Context
+from raftreg.api.context import Handlers
 from raftreg.protocol import wire
 from raftreg.state import queries
 
@@ -18,11 +18,8 @@ class QuotaBody(Body):
     bytes_max: int | None = None
 
 
-class Projects:
+class Projects(Handlers):
     """Handlers of /registry/v1/projects."""
-
-    def __init__(self, context: Context) -> None:
-        self._context = context
 
     def routes(self) -> list[web.RouteDef]:
         projects, project = f"{wire.PREFIX}/projects", f"{wire.PREFIX}/projects/{{project:[^/]+}}"
@@ -47,13 +44,11 @@ class Projects:
 
     async def set_quota(self, request: web.Request) -> web.Response:
         """Replace the quota. A field that is missing or null means no limit. Existing images are kept."""
-        context = self._context
-        caller = context.caller(request)
-        quota = await context.body(request, QuotaBody)
+        quota = await self._context.body(request, QuotaBody)
         command = {
             "op": "set_quota", "project": _name(request), "images_max": quota.images_max, "bytes_max": quota.bytes_max,
         }  # fmt: skip
-        return context.answer(request, await context.propose(request, caller, command))
+        return await self._context.write(request, command)
 
 
 def _name(request: web.Request) -> str:

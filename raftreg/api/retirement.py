@@ -6,7 +6,7 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.bodies import Body
-from raftreg.api.context import Context, number_parameter, refuse_unknown
+from raftreg.api.context import Handlers, number_parameter, refuse_unknown
 from raftreg.protocol import wire
 from raftreg.state import retirement
 from raftreg.state.context import Refused
@@ -20,11 +20,8 @@ class RetirementBody(Body):
     force: bool | None = None
 
 
-class Retirement:
+class Retirement(Handlers):
     """Handlers of /registry/v1/zones/{zone}/retirement."""
-
-    def __init__(self, context: Context) -> None:
-        self._context = context
 
     def routes(self) -> list[web.RouteDef]:
         path = f"{wire.PREFIX}/zones/{{zone}}/retirement"
@@ -47,8 +44,6 @@ class Retirement:
 
     async def step(self, request: web.Request) -> web.Response:
         """{"zone", "more"}: one step. Send it again while `more` is true; it needs no idempotency key."""
-        context = self._context
-        caller = context.caller(request)
-        body = await context.body(request, RetirementBody)
+        body = await self._context.body(request, RetirementBody)
         command = {"op": "retire_zone", "zone": request.match_info["zone"], **body.given()}
-        return context.answer(request, await context.propose(request, caller, command))
+        return await self._context.write(request, command)

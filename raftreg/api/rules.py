@@ -9,7 +9,7 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.bodies import Body
-from raftreg.api.context import Context
+from raftreg.api.context import Handlers
 from raftreg.protocol import wire
 from raftreg.state import replication
 
@@ -18,11 +18,8 @@ class RuleBody(Body):
     rule: dict[str, Any]
 
 
-class Rules:
+class Rules(Handlers):
     """Handlers of /registry/v1/rules."""
-
-    def __init__(self, context: Context) -> None:
-        self._context = context
 
     def routes(self) -> list[web.RouteDef]:
         rule = f"{wire.PREFIX}/rules/{{rule}}"
@@ -60,4 +57,4 @@ class Rules:
 
     async def _set(self, request: web.Request, rule: dict[str, Any] | None) -> web.Response:
         context, command = self._context, {"op": "set_rule", "name": request.match_info["rule"], "rule": rule}
-        return context.answer(request, await context.propose(request, context.caller(request), command))
+        return await context.write(request, command)

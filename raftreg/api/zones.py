@@ -132,29 +132,24 @@ class Zones:
     async def register(self, request: web.Request) -> web.Response:
         """Register the zone, or change its endpoint and capabilities. Idempotent."""
         context, zone = self._context, request.match_info["zone"]
-        caller = context.caller(request)
         body = await context.body(request, ZoneBody, optional=True)
         command = {"op": "register_zone", "zone": zone, **body.given()}
-        return context.answer(request, await context.propose(request, caller, command))
+        return await context.write(request, command)
 
     async def register_gateway(self, request: web.Request) -> web.Response:
         """Register the gateway, or change its endpoint. Idempotent."""
         context, zone, gateway = self._context, request.match_info["zone"], request.match_info["gateway"]
-        caller = context.caller(request)
         body = await context.body(request, GatewayBody, optional=True)
         command = {"op": "register_gateway", "zone": zone, "gateway": gateway, **body.given()}
-        return context.answer(request, await context.propose(request, caller, command))
+        return await context.write(request, command)
 
     async def allocate(self, request: web.Request) -> web.Response:
         """{"first", "last"}: image numbers that are issued to this caller only."""
         context = self._context
-        caller = context.caller(request)
         count = (await context.body(request, IdsBody)).count
         if not 0 < count <= context.limits.id_count_max:
             raise errors.BadRequest(f"count must be 1 to {context.limits.id_count_max}, not {count}")
-        return context.answer(
-            request, await context.propose(request, caller, {"op": "allocate_ids", "count": count}), 201
-        )
+        return await context.write(request, {"op": "allocate_ids", "count": count}, 201)
 
     async def blocks(self, request: web.Request) -> web.Response:
         """{"blocks": [block...], "next": the `after` of the next page, or null}, by number. For operators.
@@ -178,10 +173,8 @@ class Zones:
     async def _for_gateway(
         self, request: web.Request, op: str, kind: type[BlockBody] | type[SealBody], status: int
     ) -> web.Response:
-        context = self._context
-        caller = context.caller(request)
-        body = await context.body(request, kind)
-        return context.answer(request, await context.propose(request, caller, {"op": op, **body.given()}), status)
+        body = await self._context.body(request, kind)
+        return await self._context.write(request, {"op": op, **body.given()}, status)
 
     async def sessions(self, request: web.Request) -> web.Response:
         """{"sessions": {uuid: session}, "next": the `after` of the next page, or null}, fenced ones included.
@@ -222,7 +215,7 @@ class Zones:
             raise errors.WritesLost(
                 f"this registry lacks operations up to {body.acked_sequence} of the session, which it has acknowledged"
             )
-        return context.answer(request, await context.propose(request, caller, command))
+        return await context.write(request, command)
 
     async def operate(self, request: web.Request) -> web.Response:
         """{"results": [...]}, one for each operation: {"ok": {"sequence", "result"}} or the session's refusal."""

@@ -57,17 +57,13 @@ class DefinitionRequests(Requests):
 
     async def missing_copies(self, rule: str) -> AsyncIterator[Image]:
         """Yield the images that lack a copy of this rule, those that have waited longest first. Raises NotFound."""
-        after = None
-        while True:
-            page = await self.request("GET", f"{path_of('rules', rule)}/missing", params={"after": after})
+        async for page in self._pages(path_of("rules", rule, "missing")):
             for image in page["images"]:
                 yield image
-            if (after := page["next"]) is None:
-                return
 
     async def metadefs(self) -> dict[str, Metadef]:
         """Return all namespaces of metadata definitions by name."""
-        return await self._all("metadefs", {})
+        return await self._all("metadefs")
 
     async def metadef(self, namespace: str) -> Metadef:
         """Return a namespace of metadata definitions. Raises NotFound."""

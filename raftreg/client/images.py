@@ -63,11 +63,8 @@ class ImageRequests(Requests):
         """Return who did what to an image, also to a deleted one. Raises ImageNotFound."""
         path, params = _image(ref)
         acts: list[Act] = []
-        after: int | None = 0
-        while after is not None:
-            page = await self.request("GET", f"{path}/history", params={**params, "after": after})
+        async for page in self._pages(f"{path}/history", **params, after=0):
             acts += page["acts"]
-            after = page["next"]
         return {"number": page["number"], "uuid": page["uuid"], "is_kept": page["is_kept"], "acts": acts}
 
     async def list_images(self, **parameters: Any) -> ImagePage:
@@ -168,14 +165,9 @@ class ImageRequests(Requests):
 
     async def unfinished_imports(self, zone: str, after: str | None = None) -> AsyncIterator[UnfinishedImport]:
         """Yield the images whose import the zone has neither finished nor withdrawn, by UUID."""
-        params = {"limit": _IMPORTS_MAX, "after": after}
-        while True:
-            page = await self.request("GET", path_of("zones", zone, "imports"), params=params)
+        async for page in self._pages(path_of("zones", zone, "imports"), limit=_IMPORTS_MAX, after=after):
             for one in page["imports"]:
                 yield one
-            if page["next"] is None:
-                return
-            params["after"] = page["next"]
 
 
 def _written(ok: Document) -> Image:

@@ -16,7 +16,7 @@ import secrets
 import ssl as tls
 import time
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
@@ -196,16 +196,18 @@ class Requests:
         self.misses_voters &= near
         return answer
 
-    async def _all(self, name: str, params: Document) -> dict[str, Any]:
-        """Return the rows of all pages."""
-        found: dict[str, Any] = {}
-        after: str | None = None
+    async def _pages(self, path: str, **params: Any) -> AsyncIterator[Document]:
+        """Yield all pages of a route whose `next` is the `after` of the following page."""
         while True:
-            page = await self.request("GET", name, params={**params, "after": after})
-            found |= page[name]
-            after = page["next"]
-            if after is None:
-                return found
+            page = await self.request("GET", path, params=params)
+            yield page
+            if page["next"] is None:
+                return
+            params["after"] = page["next"]
+
+    async def _all(self, name: str, **params: Any) -> dict[str, Any]:
+        """Return the rows of all pages by their names."""
+        return {key: row async for page in self._pages(name, **params) for key, row in page[name].items()}
 
     async def _persist(self, attempt: Attempt, repeatable: bool, near: bool, deadline_s: float) -> Document:
         """Try until the request succeeds, is refused, must not be repeated, or the deadline is near."""

@@ -63,7 +63,7 @@ class ZoneRequests(Requests):
 
     async def zones(self, *, consistency: str = "linearizable", max_staleness: float | None = None) -> dict[str, Zone]:
         """Return all registered zones by name."""
-        return await self._all("zones", {"consistency": consistency, "max_staleness": max_staleness})
+        return await self._all("zones", consistency=consistency, max_staleness=max_staleness)
 
     async def directory(self, known: str | None = None) -> Directory:
         """Return the gateways of all zones and whether these are retired, unless `known` is still their digest."""
@@ -187,7 +187,7 @@ class ZoneRequests(Requests):
 
     async def sessions(self) -> dict[str, Session]:
         """Return all sessions by UUID, fenced ones included. For operators."""
-        return await self._all("sessions", {})
+        return await self._all("sessions")
 
     async def session(self, session: str) -> Session:
         """Return a session. Raises NotFound. For operators."""

@@ -20,6 +20,7 @@ from raftreg.storage.errors import NeverStarted, StoreError
 from raftreg.storage.identity import Identity, has_store, store_path
 from raftreg.storage.records import Position
 from raftreg.storage.store import Store
+from raftreg.upgraded_store import UpgradedStore
 
 
 @dataclass(frozen=True)
@@ -111,6 +112,12 @@ def opened_at(data_dir: Path, name: str, map_size_bytes: int) -> Iterator[Store]
         yield store
     finally:
         store.close()
+
+
+def writable(settings: PeerConfig) -> contextlib.closing[Store]:
+    """The store of a stopped peer, for a `with` block that commits its changes. Raises StoreError."""
+    store = UpgradedStore(settings.data_dir, map_size_bytes=settings.limits.map_size_bytes, peer=settings.name)
+    return contextlib.closing(readable(store))
 
 
 def read(configured: Configured) -> StoredPeer:

@@ -13,7 +13,7 @@ from raftreg.cli.backup import verdict, verified
 from raftreg.cli.connection import DONE, Commands, add_command
 from raftreg.cli.progress import bar
 from raftreg.offline import init, recovery
-from raftreg.offline.init import InitError, PlannedPeer
+from raftreg.offline.init import InitError
 from raftreg.state.commands import EPOCH_IDS, EPOCH_IDS_SKIPPED
 from raftreg.storage.identity import Identity
 from raftreg.stored_peer import Configured
@@ -63,7 +63,7 @@ def restore(arguments: argparse.Namespace, file: Path, directories: Sequence[Pat
     _check_directories(first, others)
     peers = [init.parse_peer(text) for text in arguments.peer]
     if not peers and others:
-        peers = [_planned(one) for one in (first, *others)]
+        peers = [recovery.planned(one.settings) for one in (first, *others)]
     new_epoch.check(arguments, first, peers)
     for one in others:
         if one.settings.name not in {peer.name for peer in peers}:
@@ -87,13 +87,6 @@ def _check_directories(first: Configured, others: Sequence[Configured]) -> None:
         seen[name] = directory
         if one.settings.tls.ca.read_bytes() != first.settings.tls.ca.read_bytes():
             raise InitError(f"the certificates in {directory} and {first.file.parent} are from different clusters")
-
-
-def _planned(one: Configured) -> PlannedPeer:
-    """Return a voter with the addresses in its own configuration."""
-    settings = one.settings
-    api = settings.api_peers.get(settings.name, settings.api_listen).split("://")[-1].rstrip("/")
-    return PlannedPeer(settings.name, settings.raft_peers[settings.name], api)
 
 
 def _first(

@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import replace
 from itertools import chain
 from pathlib import Path
@@ -42,7 +43,6 @@ from raftreg.storage.directories import move_aside
 from raftreg.storage.identity import DATA, Identity, initialise, new_store, store_path
 from raftreg.storage.store import Store
 from raftreg.stored_peer import Configured, StoredPeer, readable
-from raftreg.upgraded_store import UpgradedStore
 
 EPOCH_STEP = 2  # the uncertain entries get the epoch between
 LOST_REVOCATIONS = (
@@ -182,11 +182,7 @@ def is_from(found: StoredPeer, label: Label, epoch: int | None) -> bool:
 
 def renumber(found: StoredPeer, id_floor: int, now_us: int) -> None:
     """Let the image numbers of an epoch that was begun, and not started since, continue at `id_floor`."""
-    settings = found.settings
-    owner = readable(
-        UpgradedStore(settings.data_dir, map_size_bytes=settings.limits.map_size_bytes, peer=settings.name)
-    )
-    try:
+    with stored_peer.writable(found.settings) as owner:
         waiting = list(owner.log_after(machine.applied_index(owner.view())))
         owner.delete_log(waiting[0].log_index, waiting[-1].log_index)
         for entry in waiting:
@@ -197,22 +193,14 @@ def renumber(found: StoredPeer, id_floor: int, now_us: int) -> None:
             command = begin_epoch_entry(epoch, id_floor, date_us) if epoch else entry.command
             owner.put_log(entry.log_index, entry.term, command)
         owner.commit()
-    finally:
-        owner.close()
 
 
 def from_survivor(configured: Configured, *, id_floor: int | None, now_us: int) -> Identity:
     """Make a survivor the only voter of a new epoch, with everything that its log holds."""
-    settings = configured.settings
-    owner = readable(
-        UpgradedStore(settings.data_dir, map_size_bytes=settings.limits.map_size_bytes, peer=settings.name)
-    )
-    try:
+    with stored_peer.writable(configured.settings) as owner:
         begin_epoch(owner, owner.identity.epoch + EPOCH_STEP, id_floor=id_floor, now_us=now_us)
         identity = owner.identity
         owner.commit()
-    finally:
-        owner.close()
     return identity
 
 
@@ -309,14 +297,11 @@ def _restored(
         epoch=label.epoch,
         membership_generation=label.generation,
     )
-    owner = readable(Store(data_dir, map_size_bytes=settings.limits.map_size_bytes))
-    try:
+    with closing(readable(Store(data_dir, map_size_bytes=settings.limits.map_size_bytes))) as owner:
         _install(owner, backup)
         begin_epoch(owner, epoch, id_floor=id_floor, now_us=now_us, others=label.voters)
         owner.commit()
         return owner.identity
-    finally:
-        owner.close()
 
 
 def _install(owner: Store, backup: Backup) -> None:
@@ -348,15 +333,16 @@ def origin_of(identity: Identity) -> Origin:
     return Origin(identity.cluster_id, identity.epoch, generation, (identity.peer,))
 
 
+def planned(settings: PeerConfig) -> PlannedPeer:
+    """A voter with the addresses in its own configuration."""
+    api = settings.api_peers.get(settings.name, settings.api_listen).split("://")[-1].rstrip("/")
+    return PlannedPeer(settings.name, settings.raft_peers[settings.name], api)
+
+
 def stand_alone(configured: Configured, identity: Identity) -> None:
     """Make this peer the only voter in its configuration, unless others have joined it already."""
-    settings = configured.settings
-    if identity.peers != (identity.peer,):
-        return
-    raft = settings.raft_peers[settings.name]
-    api = settings.api_peers.get(settings.name, settings.api_listen)
-    own = PlannedPeer(settings.name, raft, api.split("://")[-1].rstrip("/"))
-    voter_change.rewrite(configured, [own])
+    if identity.peers == (identity.peer,):
+        voter_change.rewrite(configured, [planned(configured.settings)])
 
 
 def set_aside_older(directory: Path, identity: Identity) -> list[str]:

@@ -23,8 +23,7 @@ from raftreg.storage.directories import filled, is_vacant
 from raftreg.storage.durable import replace_file
 from raftreg.storage.identity import DATA, Identity, initialise, store_path
 from raftreg.storage.store import Store
-from raftreg.stored_peer import Configured, StoredPeer, readable
-from raftreg.upgraded_store import UpgradedStore
+from raftreg.stored_peer import Configured, StoredPeer
 
 
 @dataclass(frozen=True)
@@ -283,7 +282,8 @@ def carry_out(change: Change) -> list[str]:
             rewrite(one, change.peers)
     for peer in change.stored:
         if change.is_due(peer):
-            _change_identity(change, peer.settings)
+            with stored_peer.writable(peer.settings) as owner:
+                change_store(owner, change.names)
         if peer.identity.peer in change.names:
             rewrite(peer.configured, change.peers)
     for peer in change.copies:
@@ -335,16 +335,6 @@ def _make_store(change: Change, settings: PeerConfig) -> None:
         membership_generation=origin.generation + 1,
         previous_peers=origin.peers,
     )
-
-
-def _change_identity(change: Change, settings: PeerConfig) -> None:
-    owner = readable(
-        UpgradedStore(settings.data_dir, map_size_bytes=settings.limits.map_size_bytes, peer=settings.name)
-    )
-    try:
-        change_store(owner, change.names)
-    finally:
-        owner.close()
 
 
 def change_store(owner: Store, names: Iterable[str]) -> None:

@@ -113,12 +113,8 @@ class Token:
     def seal(self, invitation: msgspec.Struct) -> bytes:
         return self._fernet().encrypt(msgspec.msgpack.encode(invitation))
 
-    def open(self, sealed: bytes) -> Invitation:
-        """Raises InitError."""
-        return self.open_as(sealed, Invitation)
-
     def open_as(self, sealed: bytes, form: type[T]) -> T:
-        """The same for an invitation of another form."""
+        """The invitation in `sealed`, which must have this form. Raises InitError."""
         try:
             return msgspec.msgpack.decode(self._fernet().decrypt(sealed), type=form)
         except (InvalidToken, msgspec.ValidationError):

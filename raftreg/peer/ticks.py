@@ -8,7 +8,6 @@ a few requests of one caller in each iteration, so under load the tick also wait
 from __future__ import annotations
 
 import asyncio
-import logging
 import threading
 import time
 from collections.abc import Callable
@@ -16,8 +15,6 @@ from collections.abc import Callable
 from raftreg.raft.node import RaftNode
 from raftreg.raft.snapshots import Fatal
 from raftreg.storage.errors import DAMAGE
-
-logger = logging.getLogger(__name__)
 
 _WATCHDOG_PERIODS = 4
 # About as long as the commit and the messages that each further tick would cost all peers together.

@@ -109,11 +109,6 @@ def _kind_of(prefix: bytes) -> Mapping[str, str | None]:
     return dict(zip(_KIND, map(spelled, unpack(b"\x94" + prefix[1:])), strict=True))  # 0x94: a list of four
 
 
-def by_name(visibility: str) -> bytes:
-    """Return the prefix of all images with a visibility, which are ordered by name."""
-    return _BY_NAME[visibility]
-
-
 def compact_keys(image: Image) -> list[bytes]:
     """Return the keys of an image in the compact layout. One may occur twice."""
     return _listing_keys(image) + data_keys(image)

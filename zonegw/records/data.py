@@ -53,16 +53,6 @@ class GarbageRow(TypedDict):
     keys: NotRequired[list[str]]
 
 
-class RemoteGarbageRow(TypedDict):
-    """Data to remove that this zone had put into another one."""
-
-    zone: str
-
-
-RemoteUploadRow = TypedDict("RemoteUploadRow", {"uuid": str, "from": str, "store": NotRequired[str], "since_us": int})
-"""Data that the gateway of zone `from` has put here, until an image has them."""
-
-
 class StagedRow(StoredLocation):
     """Data that wait for their import."""
 
@@ -81,24 +71,12 @@ class TrashRow(TypedDict):
 DeletionStatus = Literal["live", "deleted", "unknown"]
 
 
-class DeletionAnswer(TypedDict):
-    """What the registry knows of an image."""
-
-    fate: DeletionStatus
-
-
 class UnseenRow(TypedDict):
     """An image that a resync did not find; `fate` is the registry's last answer."""
 
     image: Image
     since_us: int
     fate: DeletionStatus | None
-
-
-class UndeletedRow(TypedDict):
-    """The image that data of a deleted one belong to now."""
-
-    uuid: str
 
 
 ImportStatus = Literal["pending", "processing", "success", "failure"]

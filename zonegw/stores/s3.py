@@ -24,11 +24,9 @@ from zonegw.stores.connection import PROBE, Request, unix_time
 from zonegw.stores.interface import Digests, Stored, gather, is_plain
 from zonegw.stores.part_memory import Part, PartMemory, new_part
 from zonegw.stores.retries import Temporary
-from zonegw.stores.s3_connection import FULL, SHA256, S3Connection
+from zonegw.stores.s3_connection import SHA256, S3Connection
 from zonegw.stores.s3_uploads import UnfinishedUploads
 from zonegw.stores.sending import PIECE_BYTES, Body, Pieces
-
-__all__ = ["FULL", "S3Store", "part_bytes"]
 
 # S3's bounds for every part but the last.
 PART_MIN_BYTES, PART_MAX_BYTES = 5 * MIB, 5 * GIB
@@ -60,7 +58,7 @@ class S3Store:
         self._config = config
         self._limits = limits
         self._s3 = S3Connection(config, limits)
-        self._uploads = UnfinishedUploads(config, limits, self._s3)
+        self._uploads = UnfinishedUploads(self._s3)
         self._memory = PartMemory(limits)
 
     def path(self, key: str) -> Path | None:

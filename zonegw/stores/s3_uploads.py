@@ -1,11 +1,7 @@
 """Aborts interrupted multipart uploads, whose parts would otherwise stay in the bucket, invisible but billed."""
 
-from zonegw.config.limits import Limits
-from zonegw.config.stores import S3Config
 from zonegw.stores.connection import Request
-from zonegw.stores.s3_connection import NOTHING, S3Connection, signed
-
-__all__ = ["NONE_THERE", "NOTHING", "UnfinishedUploads", "signed"]
+from zonegw.stores.s3_connection import S3Connection
 
 # No such upload, or a server without multipart uploads.
 NONE_THERE = frozenset({404, 501})
@@ -14,8 +10,8 @@ NONE_THERE = frozenset({404, 501})
 class UnfinishedUploads:
     """The interrupted uploads of one bucket."""
 
-    def __init__(self, config: S3Config, limits: Limits, connection: S3Connection | None = None) -> None:
-        self._s3 = connection or S3Connection(config, limits)
+    def __init__(self, connection: S3Connection) -> None:
+        self._s3 = connection
 
     async def abort(self, key: str, attempts: int | None = None) -> None:
         """Abort the uploads of a key. Raises DataUnavailable."""
@@ -24,6 +20,3 @@ class UnfinishedUploads:
         for row in (await self._s3.xml(listing, "ListMultipartUploads", attempts)).iterfind("{*}Upload"):
             if row.findtext("{*}Key") == key and (upload := row.findtext("{*}UploadId")):
                 await self._s3.document(Request("DELETE", key, params={"uploadId": upload}, also=also), attempts)
-
-    async def close(self) -> None:
-        await self._s3.close()

@@ -14,12 +14,8 @@ from yarl import URL
 from zonegw.config.limits import Limits
 from zonegw.config.stores import SwiftConfig
 from zonegw.http_client.outside import trusting
-from zonegw.stores.connection import FINE, FULL, Connection, Request
-from zonegw.stores.retries import TRANSIENT
-from zonegw.stores.sending import Body
+from zonegw.stores.connection import Connection, Request
 from zonegw.stores.swift_auth import Access, login_of
-
-__all__ = ["FINE", "FULL", "TRANSIENT", "Body", "SwiftConnection"]
 
 logger = logging.getLogger(__name__)
 

@@ -196,9 +196,9 @@ def test_a_token_opens_its_own_invitation_only_and_expires(tmp_path: Path, monke
     )  # fmt: skip
     token, other = (Token.make(authority, ["https://x:3"]) for _ in range(2))
     sealed = token.seal(invitation)
-    assert Token.parse(str(token)).open(sealed) == invitation
+    assert Token.parse(str(token)).open_as(sealed, joining.Invitation) == invitation
     with pytest.raises(InitError, match="changed on its way"):
-        other.open(sealed)
+        other.open_as(sealed, joining.Invitation)
     monkeypatch.setattr(joining, "VALID_S", -60)
     expired = Token.make(authority, [])
     assert expired.cert.not_valid_after_utc < datetime.datetime.now(datetime.UTC)

@@ -20,7 +20,7 @@ from zonegw.config.stores import S3Config, StoreConfig, SwiftConfig
 from zonegw.errors import BadRequest, DataUnavailable, GatewayError, StorageFull
 from zonegw.stores.interface import DataStore, mint_key
 from zonegw.stores.opening import opened
-from zonegw.stores.s3_uploads import signed
+from zonegw.stores.s3_connection import signed
 
 LIMITS = Limits(
     store_attempts_max=2, store_retry_delay_s=0.01, store_idle_max_s=0.5, store_put_wait_max_s=0.5,

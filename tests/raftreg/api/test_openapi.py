@@ -109,8 +109,8 @@ async def test_every_route_is_documented_and_nothing_else(tmp_path: Path, monkey
     built: list[web.Application] = []
     build = app.build_app
 
-    def keeping(**services: Any) -> web.Application:
-        built.append(build(**services))
+    def keeping(context: Any, **services: Any) -> web.Application:
+        built.append(build(context, **services))
         return built[-1]
 
     monkeypatch.setattr(app, "build_app", keeping)

@@ -321,7 +321,7 @@ def check_gateway(life: Life, parked_ops: list[str], *, deleted: bool) -> None:
     """Check a gateway that acknowledged the image "one", and has parked writes of it with these operations."""
     image = uuid_of("one")
     gateway = Mock(acknowledged={image: None}, deleted={image} if deleted else set(), forgotten=set())
-    gateway.core.queue.parked.return_value = [{"write": {"uuid": image, "command": {"op": op}}} for op in parked_ops]
+    gateway.role.db.queue.parked.return_value = [{"write": {"uuid": image, "command": {"op": op}}} for op in parked_ops]
     GatewayProcess.check_final_state(gateway, life.view, {})
 
 

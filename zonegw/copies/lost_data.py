@@ -146,7 +146,7 @@ class LostData:
             logger.error("the data of %d images are missing in this zone, among them %s", len(lost), first)
         missing = await self._tell([copy for copy in lost if copy[1]["status"] == "active"], "pending")
         back = await self._tell(found, "active")
-        self._untold[kind] = not (missing and back)
+        self._untold[kind] = not (missing and back) or (bool(lost) and not self._images.is_connected)
         async for uuid, location in self._oldest_first(lost):
             with skipped(f"lost data of image {uuid}"):
                 is_owed = replicas.owed(
@@ -312,24 +312,21 @@ class LostData:
             return False
 
     async def _repair(self, image: Image, lost: StoredLocation) -> bool:
-        """A deduplicating store gets a new copy, of only the chunks that it lacks, if the registry can exchange the
-        locations now. Otherwise the data keep their key."""
+        """The data keep their key, except in a deduplicating store. That gets a new copy, of only the chunks that it
+        lacks, and so must wait until the registry can exchange the locations: whole images might not fit."""
         images, own, uuid, store, key = self._images, self._own, image["uuid"], lost["store"], lost["key"]
         is_damaged = owners.is_damaged(images.store.read(), key)
         if is_damaged or await own.find_in(store, key, lost["size"]) is None:  # else they are back since
-            caches = [Source(zone, key) for zone in self._zones.with_endpoints()]
-            if (
-                own.deduplicates(store)
-                and sha512_of(image)
-                and images.is_connected
-                and not has_copy(image, own.zone, store)
-            ):
+            having = {at["zone"] for at in image["locations"] if at["status"] == "active"}
+            caches = [Source(zone, key) for zone in self._zones.with_endpoints() if zone not in having]
+            if own.deduplicates(store) and sha512_of(image):
+                if not images.is_connected or has_copy(image, own.zone, store):
+                    return False
                 await self._copier.bring(uuid, store, caches=caches)
                 logger.warning("the lost data of image %s are back", uuid)
                 return True
             await self._copier.put_back(image, lost, caches, is_damaged=is_damaged)
-            advice = ", and stay whole until `zonegw data convert` is run" if own.deduplicates(store) else ""
-            logger.warning("the lost data of image %s are back%s", uuid, advice)
+            logger.warning("the lost data of image %s are back", uuid)
             with images.store.transaction() as txn:
                 owners.note_checked(txn, key, lost["sha512"], is_damaged=False)
                 if manifests.get(txn, key) is not None:

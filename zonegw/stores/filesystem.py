@@ -325,7 +325,7 @@ class FilesystemStore:
 
     def problem(self) -> str | None:
         """Why uploads are refused, as of the last measurement."""
-        return self._lack(0)
+        return self._lack(1)
 
     def lacks_room(self) -> bool:
         """Whether uploads will soon be refused, or one was since the last call."""

@@ -17,9 +17,12 @@ from tests.harness.uploads import ALICE
 from tests.zonegw.copies.test_copier import COPY, MIB, received
 from tests.zonegw.copies.test_missing_chunks import DEDUP
 from tests.zonegw.imports.test_imports import files, imported
-from zonegw.blobs.mounts import IDENTITY_FILE
+from tests.zonegw.stores.s3_servers import seaweed
+from tests.zonegw.stores.test_contract import NEEDS, pieces
+from tests.zonegw.stores.test_in_gateways import entry
 from zonegw.blobs.remote import client
 from zonegw.errors import DataUnavailable
+from zonegw.stores.interface import mint_key
 
 pytestmark = pytest.mark.slow
 DATA = random.Random(54).randbytes(2 * MIB)
@@ -129,7 +132,7 @@ def cloud_with(tmp_path, caller, monkeypatch):
     monkeypatch.setitem(registry.GATEWAYS, "lon-1", "lon")
 
     @contextlib.asynccontextmanager
-    async def cloud_with(more="", has_lon=False, **limits):
+    async def cloud_with(more="", of_fra="", has_lon=False, **limits):
         limits |= QUICK | ({"data_cache_max_bytes": 1000} if caller == "download_past_the_cache" else {})
         async with contextlib.AsyncExitStack() as stack:
             cluster = await stack.enter_async_context(registry.registry(tmp_path))
@@ -137,7 +140,7 @@ def cloud_with(tmp_path, caller, monkeypatch):
             def start(name, **options):
                 return stack.enter_async_context(running(tmp_path / name, registry=cluster, zone=name, **options))
 
-            fra, ams = await start("fra", **QUICK), await start("ams", more=more, **limits)
+            fra, ams = await start("fra", more=of_fra, **QUICK), await start("ams", more=more, **limits)
             lon = await start("lon", **QUICK) if has_lon else None
             zones = list(filter(None, (fra, ams, lon)))
             for zone in zones:
@@ -234,15 +237,22 @@ async def test_the_bytes_of_a_lying_source_are_never_taken(cloud_with, monkeypat
             assert await cloud.read(image) == DATA
 
 
+@pytest.fixture(scope="module")
+def s3(tmp_path_factory):
+    with seaweed(tmp_path_factory.mktemp("weed")) as server:
+        yield server
+
+
+@pytest.mark.needs(NEEDS["seaweed"])
 @pytest.mark.parametrize("is_adopted", [False, True], ids=["uploaded", "adopted"])
-async def test_a_shared_store_serves_without_its_gateway(cloud_with, tmp_path, is_adopted):
-    directory = tmp_path / "fra/data/data"
-    store = f'[[stores]]\nname = "default"\nzone = "fra"\ntype = "filesystem"\ndirectory = "{directory}"\n'
-    async with cloud_with(store) as cloud:
-        made = await cloud.fra.create(**FORMATS) if is_adopted else None
+async def test_a_shared_store_serves_without_its_gateway(cloud_with, s3, is_adopted):
+    await s3.ask("PUT", bucket := f"images-{mint_key()}")
+    shared, own = (entry("s3", s3, bucket, name="default", zone=zone) for zone in ("fra", None))
+    async with cloud_with(shared, of_fra=own) as cloud:
+        made, gateway = await cloud.fra.create(**FORMATS) if is_adopted else None, cloud.fra.gateway
         if made:
-            (directory / made["id"]).write_bytes(DATA)
-            await cloud.fra.gateway.data.image_data.adopt(ALICE, made["id"], "default", made["id"], is_borrowed=True)
+            await gateway.blobs.own_stores.get("default").write(made["id"], pieces(DATA), len(DATA))
+            await gateway.data.image_data.adopt(ALICE, made["id"], "default", made["id"], is_borrowed=True)
         image = await cloud.image(made=made)
         await cloud.relay.set(breaks_after=0)
         assert await cloud.read(image) == DATA
@@ -271,7 +281,7 @@ async def test_a_zone_gets_seven_like_backups_back_for_little_more_than_they_tak
             await fra.gateway.copies.copier.bring(image["id"])
             await ams.seen(image, stores={"fra", "ams"})
         taken = sum(file.stat().st_size for file in files(ams))
-        lost = [file for file in files(ams) if file.name != IDENTITY_FILE]
+        lost = files(ams)
     for file in lost:
         file.unlink()
     if loses != "store":

@@ -220,7 +220,7 @@ async def test_v1_refuses_unsafe_data(zone: Zone) -> None:
     headers = OCTETS | {"x-image-meta-disk_format": "vmdk", "x-image-meta-container_format": "bare"}
     seed = zone.gateway
     with seed.store.transaction() as txn:
-        seed.ids.add(txn, 1, 10, 1)
+        seed.db.ids.add(txn, 1, 10, 1)
     bad, good = disks.vmdk(extent="/etc/shadow"), disks.vmdk()
     async with zone.ask("POST", "/v1/images", data=bad, headers=headers | {"x-image-meta-name": "n"}) as answer:
         assert (answer.status, "descriptor" in await answer.text()) == (400, True)

@@ -146,8 +146,10 @@ async def test_a_store_over_its_quota_leads_to_507_and_nothing_is_kept(place: Pl
         image = await zone.create(**FORMATS)
         status, text, _ = await put(zone, image, b"x" * 1001)
         assert (status, "store default" in text) == (507, True), text
+        assert "over its quota" in (await zone.get("/zonegw/v1/status"))["errors"]["data room"]
         await place.empty()
         await zone.upload(image, b"x" * 999)
+        assert not (await zone.get("/zonegw/v1/status"))["storage_full"]
         details = (await zone.get("/v2/info/stores/detail", user="root"))["stores"]
         assert details[0]["type"] == "swift"
         assert details[0]["properties"]["quota_bytes"] == 1000

@@ -1,4 +1,4 @@
-"""The image registry. docs/design/registry.md describes its packages."""
+"""The image registry. docs/architecture.md describes its packages."""
 
 from raftreg.aliases import MOVED
 from raftreg.moved import keep_importable

@@ -1,4 +1,4 @@
-"""The Chromium of this system, driven by Playwright: for tests of the console, its measured run and its screenshot."""
+"""The Chromium of this system, driven by Playwright: for tests of the console, and its screenshot."""
 
 from __future__ import annotations
 

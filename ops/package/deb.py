@@ -87,11 +87,11 @@ def add_documents(documents: Path) -> None:
     shutil.copytree(ROOT / "docs", documents)
     (documents / "deploy").symlink_to("../../raftreg")
     shutil.copy(ROOT / "LICENSE", documents / "copyright")
-    for name in ("README.md", "CHANGELOG.md", "SECURITY.md"):
+    for name in ("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"):
         shutil.copy(ROOT / name, documents)
     for page in [*documents.glob("*.md"), *documents.glob("*/*.md")]:
         text = page.read_text(encoding="utf-8").replace("](docs/", "](").replace("../ops/deploy", "deploy")
-        page.write_text(re.sub(r"\.\./(SECURITY|CHANGELOG)\.md", r"\1.md", text), encoding="utf-8")
+        page.write_text(re.sub(r"\.\./(SECURITY|CHANGELOG|CONTRIBUTING|README)\.md", r"\1.md", text), encoding="utf-8")
 
 
 def _add_control(root: Path, fields: dict[str, str]) -> None:

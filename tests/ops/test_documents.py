@@ -1,5 +1,6 @@
 """The check of the documents finds broken links and past commits."""
 
+import re
 import shutil
 
 import pytest
@@ -41,3 +42,16 @@ def test_the_links_of_the_installed_manual_work_and_the_runbooks_are_where_alert
     assert (installed / "guide" / "runbooks.md").exists()
     broken = {link for page in installed.rglob("*.md") for link in documents.broken_links(page)}
     assert broken == {"LICENSE", "raftreg/api/openapi.json", "zonegw/api/openapi.json"}, "only the README's sources"
+
+
+@pytest.mark.parametrize("page", ["docs/architecture.md", "CONTRIBUTING.md", "docs/design/transfers.md"])
+def test_the_files_that_the_map_names_exist(page):
+    paths = re.findall(r"`((?:raftreg|zonegw|chaos|ops|tests|docs)/[\w./]*)`", (ROOT / page).read_text())
+    assert paths
+    assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
+def test_the_map_has_every_package():
+    table = set(re.findall(r"(?m)^\| `([\w/]+)/` \|", (ROOT / "docs/architecture.md").read_text()))
+    found = [*ROOT.glob("raftreg/*/__init__.py"), *ROOT.glob("zonegw/*/__init__.py")]
+    assert {str(file.parent.relative_to(ROOT)) for file in found} - table == set()

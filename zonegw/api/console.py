@@ -16,6 +16,7 @@ from zonegw.api.context import identity, json_body, json_response
 from zonegw.config.gateway import Config
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest
+from zonegw.images.query import whole
 from zonegw.records import ParkedRow
 
 OVERVIEW_PATH = "/zonegw/v1/overview"
@@ -84,8 +85,8 @@ class ParkedApi:
 
     async def list(self, request: web.Request) -> web.Response:
         self.policy.require(_RULE, identity(request))
-        after = _number("after", request.query.get("after", "0"))
-        limit = max(1, min(_number("limit", request.query.get("limit", str(PARKED_ROWS_MAX))), PARKED_ROWS_MAX))
+        after = whole("after", request.query.get("after", "0"))
+        limit = max(1, min(whole("limit", request.query.get("limit", str(PARKED_ROWS_MAX))), PARKED_ROWS_MAX))
         rows = self.parked.listed(after, limit + 1)
         following = rows[limit - 1]["write"]["position"] if len(rows) > limit else None
         return json_response({"parked": [self._summary(row) for row in rows[:limit]], "next": following})
@@ -115,7 +116,7 @@ class ParkedApi:
     async def _asked(self, request: web.Request, option: str) -> tuple[int, bool]:
         """The position, and the body's only option. Raises Forbidden, BadRequest."""
         self.policy.require(_RULE, identity(request))
-        position = _number("position", request.match_info["position"])
+        position = whole("position", request.match_info["position"])
         body = await json_body(request, self.limits)
         if not isinstance(body, dict) or body.keys() - {option} or not isinstance(body.get(option, False), bool):
             raise BadRequest(f'the body must be {{}} or {{"{option}": true}}')
@@ -130,9 +131,3 @@ def _setting(name: str, value: object) -> str:
 def _decided(request: web.Request, done: dict[str, Any]) -> web.Response:
     note(request, image=done["uuid"])
     return json_response(done)
-
-
-def _number(name: str, text: str) -> int:
-    if not (text.isascii() and text.isdigit()) or len(text) > 18:
-        raise BadRequest(f"{name} must be a whole number, not {text!r:.60}")
-    return int(text)

@@ -16,6 +16,7 @@ from urllib.parse import quote, unquote
 from zonegw.api.schema import IMAGE_STATUSES, RESERVED_PREFIX
 from zonegw.errors import BadRequest, Forbidden
 from zonegw.images.images import Changes
+from zonegw.images.query import whole
 from zonegw.records import Image
 
 META = "x-image-meta-"
@@ -151,12 +152,6 @@ _ATTRIBUTES = {
     "min_disk": _minimum, "min_ram": _minimum, "protected": _truth, "is_public": _is_public, "size": _size,
     "checksum": _checksum, "store": _store, "location": _location, "status": _status,
 }  # fmt: skip
-
-
-def whole(name: str, text: str) -> int:
-    if not (text.isascii() and text.isdigit()) or len(text) > 18:
-        raise BadRequest(f"{name} must be a whole number, not {text!r:.60}")
-    return int(text)
 
 
 # To use cases.

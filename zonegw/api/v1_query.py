@@ -6,10 +6,10 @@ from operator import itemgetter
 
 from zonegw.access import visibility
 from zonegw.access.identity import Identity
-from zonegw.api.v1_headers import TRUE_WORDS, whole
+from zonegw.api.v1_headers import TRUE_WORDS
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest
-from zonegw.images.query import ListQuery, parse_query
+from zonegw.images.query import ListQuery, parse_query, whole
 from zonegw.records import Image
 
 # Parameters with the same meaning in v2.

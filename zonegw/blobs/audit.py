@@ -9,7 +9,7 @@ a retry moves keys back. Objects whose names are not keys were put there by othe
 import asyncio
 import re
 import time
-from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator, Iterable, Iterator
 from contextlib import aclosing
 from dataclasses import dataclass, replace
 from itertools import islice
@@ -55,15 +55,13 @@ class Audit:
     """Finds and deletes orphans."""
 
     def __init__(
-        self, store: Store, catalogue: Catalogue, stores: list[Listing], garbage: Garbage, limits: Limits,
-        *, now_s: Callable[[], float] = time.time,
-    ) -> None:  # fmt: skip
+        self, store: Store, catalogue: Catalogue, stores: list[Listing], garbage: Garbage, limits: Limits
+    ) -> None:
         self._store = store
         self._catalogue = catalogue
         self._stores = stores
         self._garbage = garbage
         self._limits = limits
-        self._now_s = now_s
 
     async def find(self, older_than_h: float | None = None) -> tuple[list[Orphan], bool]:
         """At most `orphans_list_max` orphans, and whether there may be more. Raises BadRequest, Conflict."""
@@ -119,7 +117,7 @@ class Audit:
             async with aclosing(store.names()) as objects:
                 async for listed, size, modified_s in objects:
                     name = listed.removesuffix(".manifest")  # its packs go with it
-                    orphan = Orphan(store.name, name, size, self._now_s() - modified_s)
+                    orphan = Orphan(store.name, name, size, time.time() - modified_s)
                     if is_key(name) and orphan.age_s >= age_s and not self._has_image(self._store.read(), name):
                         yield orphan
                     if (seen := seen + 1) % self._limits.list_chunk_rows == 0:

@@ -37,7 +37,7 @@ class CacheRules:
     """The data cache."""
 
     bandwidth_max_bytes_per_s: CountOrZero = 0
-    """Bandwidth of all fetches and copies from other zones together; 0: no bound."""
+    """Bandwidth of all image data that come from other zones, together; 0: no bound."""
     prefetch: PrefetchRules | None = None
     """Which images are fetched before a client asks for them."""
 

@@ -1,1 +1,1 @@
-"""Image data of this zone: upload, placement, inspection, deletion."""
+"""Use cases on image data: upload with its inspection, download, adoption, undelete."""

@@ -13,7 +13,7 @@ from aiohttp import web
 from raftreg import errors as engine_errors
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Subject
-from raftreg.credentials.invitations import KEPT_MAX, Invitations
+from raftreg.credentials.invitations import Invitations
 from raftreg.offline.joining import Token
 from zonegw.errors import BadRequest, Conflict, NotFound, NotLeader
 from zonegw.group.directory import AUTHORITY_KEY, PeerRecord
@@ -24,7 +24,6 @@ from zonegw.group.status import GroupStatus
 from zonegw.operators.app import json_object, json_response
 
 JOINS_PATH = "/joins"
-INVITATIONS_MAX = KEPT_MAX
 
 
 class Invitation(msgspec.Struct, frozen=True):

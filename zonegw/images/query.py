@@ -97,7 +97,7 @@ def parse_query(pairs: Iterable[tuple[str, str]], limits: Limits) -> ListQuery:
 def _limit(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     # Some clients send the largest integer that they have.
     is_huge = value.isascii() and value.isdigit() and len(value.lstrip("0")) > 9
-    query.limit = limits.page_images_max if is_huge else min(_natural(name, value), limits.page_images_max)
+    query.limit = limits.page_images_max if is_huge else min(whole(name, value), limits.page_images_max)
 
 
 def _marker(query: ListQuery, name: str, value: str, limits: Limits) -> None:
@@ -183,13 +183,13 @@ def _moment(text: str) -> datetime:
 
 def _range(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     attribute, _, end = name.rpartition("_")
-    bound = _natural(name, value)
+    bound = whole(name, value)
     compare, value_of = OPERATORS["gte" if end == "min" else "lte"], itemgetter(attribute)
     query.predicates.append(lambda image: value_of(image) is not None and compare(value_of(image), bound))
 
 
 def _amount(query: ListQuery, name: str, value: str, limits: Limits) -> None:
-    wanted, value_of = _natural(name, value) if value else -1, itemgetter(name)
+    wanted, value_of = whole(name, value) if value else -1, itemgetter(name)
     query.predicates.append(lambda image: value_of(image) == wanted)
 
 
@@ -212,7 +212,7 @@ def _property(query: ListQuery, name: str, value: str, limits: Limits) -> None:
 
 
 def _number(query: ListQuery, name: str, value: str, limits: Limits) -> None:
-    query.number, query.all_zones = _natural(name, value), True
+    query.number, query.all_zones = whole(name, value), True
 
 
 def _zones(query: ListQuery, name: str, value: str, limits: Limits) -> None:
@@ -264,7 +264,7 @@ _PARAMETERS: dict[str, Callable[[ListQuery, str, str, Limits], None]] = {
 }
 
 
-def _natural(name: str, value: str) -> int:
+def whole(name: str, value: str) -> int:
     if not (value.isascii() and value.isdigit()) or len(value) > 18:
         raise BadRequest(f"{name} must be a whole number, not {value!r:.60}")
     return int(value)

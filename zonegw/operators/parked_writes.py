@@ -32,7 +32,6 @@ class ParkedWrites:
         self, images: Images, retries: Retries, activity: Activity, garbage: Garbage,
         confirmed: Callable[[], Awaitable[None]],
     ) -> None:  # fmt: skip
-        self._images = images
         self._store = images.store
         self._queue = images.queue
         self._catalogue = images.catalogue

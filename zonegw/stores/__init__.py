@@ -9,5 +9,4 @@ connection, retries, sending     what Swift and S3 share: requests, their repeti
 part_memory, checks              room for the parts of uploads; whether a store would take an upload
 resuming, secret                 reads that resume after an interrupted connection; secrets in files
 opening                          makes a store from its entry in zonegw.toml
-own                              this zone's stores by name, and shared stores of other zones
 """

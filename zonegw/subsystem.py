@@ -10,6 +10,9 @@ Problems = dict[str, str | None]
 
 
 class Subsystem:
+    # The fields of `document` that only the leader of a group knows. The other gateways repeat them.
+    OF_LEADER: tuple[str, ...] = ()
+
     def tasks(self) -> Tasks:
         """Background tasks, by the name under which the status shows their failures. None of them returns."""
         return {}

@@ -36,6 +36,7 @@ from ops.soak.runs import (
     takeover,
     transfers,
     upgrade,
+    upgrade_zones,
     uplink,
     uplink_traffic,
     voters,
@@ -63,6 +64,7 @@ RUNS: dict[str, Callable[..., Awaitable[Outcome]]] = {
     "takeover": takeover.run,
     "takeover-memory": takeover.run_memory,
     "upgrade": upgrade.run,
+    "upgrade-zones": upgrade_zones.run,
     "uplink": uplink.run,
     "uplink-traffic": uplink_traffic.run,
     "voters": voters.run,
@@ -74,6 +76,7 @@ LONG_RUN_MAX_S = {
     "feed": 600.0, "fuzz": 7200.0, "gateway-lists": 1800.0, "zones": 600.0, "hostile": 600.0, "offline": 3600.0,
     "queue": 3600.0, "rejoin": 1800.0, "scale": 2400.0, "streams": 2400.0, "uplink": 900.0, "uplink-traffic": 600.0,
     "first-hour": 3600.0, "upgrade": 1200.0, "takeover": 900.0, "takeover-memory": 3600.0, "millions": 21_600.0,
+    "upgrade-zones": 1200.0,
 }  # fmt: skip
 
 
@@ -88,7 +91,9 @@ def main() -> int:
     if options.directory:
         RUNS["millions"] = functools.partial(millions.run, directory=options.directory.resolve())
     if options.previous:
-        RUNS["upgrade"] = functools.partial(upgrade.run, previous=options.previous)
+        RUNS.update(
+            {name: functools.partial(RUNS[name], previous=options.previous) for name in ("upgrade", "upgrade-zones")}
+        )
     try:
         names = retired.resolve("soak", options.names, RUNS)
     except ValueError as error:

@@ -84,41 +84,54 @@ def _newest_tag() -> str | None:
 
 
 class InstalledCluster(Cluster):
-    """Three peers, and one gateway or a group of three behind a balancer, all created and started by `first`."""
+    """Three peers, and in each zone one gateway with these further `settings`, all created and started by `first`. With
+    `has_group`, ZONE has three gateways behind a balancer."""
 
-    def __init__(self, base: Path, first: Release, *, has_group: bool = True) -> None:
-        super().__init__(base, gateways={GATEWAY: ZONE}, groups={ZONE: 3} if has_group else None)
-        self.first = first
+    def __init__(
+        self,
+        base: Path,
+        first: Release,
+        *,
+        has_group: bool = True,
+        zones: tuple[str, ...] = (ZONE,),
+        settings: str = "",
+    ) -> None:
+        super().__init__(base, gateways={f"{zone}-1": zone for zone in zones}, groups={ZONE: 3} if has_group else None)
+        self.first, self._settings = first, settings
 
     def prepare(self) -> None:
         wiring, listen = self.wiring, self.wiring.listen
         plan = [f"--peer={peer}={listen(f'raft-{peer}')},{listen(f'api-{peer}')}" for peer in self.peers]
-        self.raftreg("init", wiring.registry, *plan, f"--gateway={GATEWAY}={ZONE}")
-        shared = wiring.gateway_dir(GATEWAY)
-        shared.mkdir(parents=True)
-        for file, user, project, role in (("token", USER, PROJECT, "member"), ("admin-token", ADMIN, ADMIN, ADMIN)):
-            options = ("--file", shared / "tokens.json", "--user", user, "--project", project, "--role", role)
-            (shared / file).write_text(self.first.run("zonegw", "token", "create", *options).strip(), encoding="utf-8")
-        for name in self.gateway_processes:
-            self._write_gateway(name)
+        plan += [f"--gateway={gateway}={zone}" for gateway, zone in wiring.gateways.items()]
+        self.raftreg("init", wiring.registry, *plan)
+        for gateway in self.gateways:
+            shared = wiring.gateway_dir(gateway)
+            shared.mkdir(parents=True)
+            for file, user, project, role in (("token", USER, PROJECT, "member"), ("admin-token", ADMIN, ADMIN, ADMIN)):
+                options = ("--file", shared / "tokens.json", "--user", user, "--project", project, "--role", role)
+                token = self.first.run("zonegw", "token", "create", *options).strip()
+                (shared / file).write_text(token, encoding="utf-8")
+            for name in wiring.processes_of(gateway):
+                self._write_gateway(gateway, name)
         if wiring.groups:
             group = self.groups[ZONE] = _InstalledGroup(self)
             self.processes[group.balancer.process.name] = group.balancer.process
         for name in (*self.peers, *self.gateway_processes):
             self.install(name, self.first)
 
-    def _write_gateway(self, name: str) -> None:
+    def _write_gateway(self, gateway: str, name: str) -> None:
         path, listen = self.wiring.gateway_dir(name), self.wiring.listen
         path.mkdir(exist_ok=True)
-        run("cp", "-pR", self.wiring.registry / "gateways" / GATEWAY / "tls", path)
+        run("cp", "-pR", self.wiring.registry / "gateways" / gateway / "tls", path)
         text = _GATEWAY_CONFIG.format(
-            zone=ZONE, gateway=GATEWAY, images=listen(f"images-{name}"), interzone=listen(f"interzone-{name}"),
-            advertise=listen(f"interzone-{GATEWAY}"), endpoints=json.dumps(self.registry_urls),
+            zone=self.wiring.gateways[gateway], gateway=gateway, images=listen(f"images-{name}"),
+            interzone=listen(f"interzone-{name}"), advertise=listen(f"interzone-{gateway}"),
+            endpoints=json.dumps(self.registry_urls),
             proxies=json.dumps(["127.0.0.1"] if self.wiring.groups else []),
         )  # fmt: skip
         if self.wiring.groups:
             text += _GROUP_CONFIG.format(raft=listen(f"group-raft-{name}"), api=listen(f"group-api-{name}"))
-        (path / "zonegw.toml").write_text(text, encoding="utf-8")
+        (path / "zonegw.toml").write_text(text + self._settings, encoding="utf-8")
 
     def install(self, name: str, chosen: Release) -> None:
         """Let a stopped process run this release from its next start on."""

@@ -144,7 +144,7 @@ async def test_the_command_reports_the_same_in_a_dry_run_and_goes_on_after_an_in
     with pytest.raises(errors.ZoneRetired):
         await client.heartbeat("fra", "fra-1", level=FEATURE_LEVEL)
     async with cluster.client("fra-1") as gateway:
-        for request in (gateway.status, gateway.sync.zones, lambda: gateway.delete_image(2)):
+        for request in (gateway.status, gateway.zones, lambda: gateway.delete_image(2)):
             with pytest.raises(errors.GatewayRetired, match="zonegw queue export"):
                 await request()
 

@@ -64,6 +64,8 @@ class MachineBlobs:
 class Blobs(Subsystem):
     """Later subsystems add the steps that they take to `steps`. Without another way to `ask`, this gateway leads."""
 
+    OF_LEADER = ("deleted_data_held_bytes", "data_removals_refused")
+
     def __init__(self, db: Database, machine: MachineBlobs, registry: Registry, jobs: Jobs, ask: Ask | None) -> None:
         config, store, catalogue, own = db.config, db.store, db.catalogue, machine.own_stores
         zone, limits, client = config.zone, config.limits, machine.link.client

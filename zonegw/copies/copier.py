@@ -227,8 +227,7 @@ class Copier:
         pull = Pull(link, far, expected.size, lambda: copy.is_urgent, journal=journal, check_wanted=wanted)
         try:
             try:
-                async with self._own.known(copy.store, image) as known:
-                    placed = await self._checked(write, image, delta.rest(pull, known))
+                placed = await self._checked(write, image, delta.rest(pull, self._own.known(copy.store, image)))
             finally:
                 await journal.flush()
             yield placed, pull.received.total()

@@ -21,6 +21,8 @@ from zonegw.sync.subsystem import Sync
 class Copies(Subsystem):
     """The `lifecycle` has noted the wanted copies since before there was a copier to make them."""
 
+    OF_LEADER = ("images_lacking_data",)
+
     def __init__(
         self, db: Database, blobs: Blobs, sync: Sync, images: Images, lifecycle: DataLifecycle, copying: Copying
     ) -> None:

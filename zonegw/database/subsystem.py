@@ -20,6 +20,8 @@ from zonegw.subsystem import Problems, Subsystem, Tasks
 class Database(Subsystem):
     """All other subsystems get this one, and with it the configuration and the clocks. For `shows`, see `Catalogue`."""
 
+    OF_LEADER = ("runway_s", "id_rate_per_s", "ids_low")
+
     def __init__(
         self,
         config: Config,

@@ -23,8 +23,6 @@ STATUS_PATH = "/status"
 _ASK_EVERY_S = 0.5
 # How long a report holds: over a change of the leader.
 _VALID_S = 3.0
-# Of the leader's status document: what is about the zone, and not in the database.
-_OF_ZONE = ("feed_resyncs", "images_lacking_data", "runway_s", "id_rate_per_s", "ids_low", "copies_missing")
 
 
 def checks_of_peer(replica: Replica) -> dict[str, Check]:
@@ -195,9 +193,8 @@ class GroupStatus:
         else:
             errors |= {name: report and report["errors"].get(name) for name in ("copies", *role.status.zone_problems())}
         if not role.leads and report is not None:
-            document |= {name: report[name] for name in _OF_ZONE}
-            document["heartbeat_unanswered_s"] = report.get("heartbeat_unanswered_s", 0.0)  # an older leader has none
-            document |= {name: report.get(name, 0) for name in ("deleted_data_held_bytes", "data_removals_refused")}
+            names = ["copies_missing", *(name for subsystem in role.subsystems for name in subsystem.OF_LEADER)]
+            document |= {name: report[name] for name in names if name in report}  # an older leader lacks some
             group["peers"] = report["group"]["peers"]
         return document | {"errors": {name: error for name, error in errors.items() if error}}
 

@@ -32,6 +32,8 @@ from zonegw.sync.zones import Zones
 class Sync(Subsystem):
     """`holder` has the gateway's certificate."""
 
+    OF_LEADER = ("feed_resyncs", "heartbeat_unanswered_s")
+
     def __init__(
         self, db: Database, blobs: Blobs, uplink: Uplink, data: DataLifecycle, holder: Holder | None,
         metrics: GatewayMetrics, new_uuid: Callable[[], UUID],

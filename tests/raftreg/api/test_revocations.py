@@ -103,16 +103,18 @@ async def test_a_gateway_keeps_its_writes_while_revoked_and_others_stop_fetching
         await ams.drained()
         await fra.drained()
         await operator.raise_level()
-        await until(lambda: bool(ams.gateway.zones.endpoints("fra")), "the endpoint of fra")
-        (endpoint,) = ams.gateway.zones.endpoints("fra")
-        assert (await ams.gateway.interzone._request("fra", "GET", endpoint)).status == 404
+        await until(lambda: bool(ams.gateway.sync.zones.endpoints("fra")), "the endpoint of fra")
+        (endpoint,) = ams.gateway.sync.zones.endpoints("fra")
+        assert (await ams.gateway.machine.blobs.link.client._request("fra", "GET", endpoint)).status == 404
         await operator.revoke(revocation(cluster, "gateway", "fra-1"))
         machine.validate_state(cluster.peers["a"].store.view())
         holder = ams.gateway.machine.holder
         assert holder is not None
-        await until(lambda: bool(holder.revocations) and not ams.gateway.zones.endpoints("fra"), "ams to hear of it")
+        await until(
+            lambda: bool(holder.revocations) and not ams.gateway.sync.zones.endpoints("fra"), "ams to hear of it"
+        )
         with pytest.raises(OSError, match="was revoked on"):
-            await ams.gateway.interzone._request("fra", "GET", endpoint)
+            await ams.gateway.machine.blobs.link.client._request("fra", "GET", endpoint)
 
         await fra.create(name="meanwhile")
         await until(lambda: "was revoked" in str(fra.gateway.drainer.last_error), "the refusal")
@@ -120,7 +122,7 @@ async def test_a_gateway_keeps_its_writes_while_revoked_and_others_stop_fetching
         init.add_certificates(cluster.directory, {"fra-1": "fra"}, [], replace=True)
         await fra.drained_but_parked()
         assert len(fra.parked()) == 1
-        await until(lambda: ams.gateway.zones.endpoints("fra") == [endpoint], "fra to register again")
+        await until(lambda: ams.gateway.sync.zones.endpoints("fra") == [endpoint], "fra to register again")
 
 
 @pytest.mark.slow

@@ -261,7 +261,7 @@ async def test_a_silent_zone_hardly_delays_a_download_if_another_one_has_a_copy(
         shown = await reader.seen(first, stores={"fra", "ams"})
         assert [at["zone"] for at in shown["locations"]] == ["fra", "ams"]
         await reader.seen(only, status="active")
-        sibling = reader.gateway.machine.blobs.link.client._endpoints("ams")
+        sibling = reader.gateway.machine.blobs.link.client.endpoints("ams")
         tell(reader, fra=[nowhere], ams=sibling)
         assert await reader.data(first) == b"both have it"
         assert ams.gateway.blobs.cache.misses == 0
@@ -277,7 +277,7 @@ async def test_a_silent_gateway_hardly_delays_a_download_if_its_zone_has_another
         image = await fra.create_active(b"x", name="n")
         await fra.drained()
         await reader.seen(image, status="active")
-        tell(reader, fra=[nowhere, *reader.gateway.machine.blobs.link.client._endpoints("fra")])
+        tell(reader, fra=[nowhere, *reader.gateway.machine.blobs.link.client.endpoints("fra")])
         assert await reader.data(image) == b"x"
 
 
@@ -310,7 +310,7 @@ async def test_a_download_breaks_when_its_only_source_dies_and_works_when_that_i
         await reader.seen(image, status="active")
         download = asyncio.create_task(reader.data(image))
         await until(lambda: received(reader) > 1 << 20, "the download to be under way")
-        endpoint = reader.gateway.machine.blobs.link.client._endpoints("fra")
+        endpoint = reader.gateway.machine.blobs.link.client.endpoints("fra")
         tell(reader, fra=[f"https://127.0.0.1:{free_ports(1)[0]}"])
         await _cut(fra)
         with pytest.raises(aiohttp.ClientError):

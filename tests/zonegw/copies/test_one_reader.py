@@ -20,8 +20,9 @@ from tests.zonegw.imports.test_imports import files, imported
 from tests.zonegw.stores.s3_servers import seaweed
 from tests.zonegw.stores.test_contract import NEEDS, pieces
 from tests.zonegw.stores.test_in_gateways import entry
+from zonegw.blobs.dedup.known import Known
 from zonegw.blobs.remote import client
-from zonegw.errors import DataUnavailable
+from zonegw.errors import DataUnavailable, StorageFull
 from zonegw.stores.interface import mint_key
 
 pytestmark = pytest.mark.slow
@@ -74,6 +75,7 @@ class Cloud:
             zones.add(zone.gateway.config.zone)
         for zone in (self.fra, self.ams):
             await zone.seen(image, stores=zones)
+            await zone.drained()
         return image
 
     async def read(self, image):
@@ -268,6 +270,21 @@ async def test_only_the_missing_chunks_of_a_backup_cross_the_link(cloud_with):
         await cloud.rule(await cloud.image(backup(0), instance_uuid="server"))
         assert await cloud.read(await cloud.image(backup(1), instance_uuid="server")) == backup(1)
         assert 0 < cloud.cost < 0.05 * len(DATA)
+
+
+@pytest.mark.parametrize("caller", ["download"])
+@pytest.mark.parametrize("fault", ["hangs", "fails"])
+@pytest.mark.parametrize("method", ["add_parent", "has", "read"])
+async def test_a_download_does_not_need_the_store_of_its_own_zone(cloud_with, monkeypatch, method, fault):
+    async def broken(*_):
+        await asyncio.sleep(600 if fault == "hangs" else 0)
+        raise StorageFull("the disk is full")
+
+    async with cloud_with(DEDUP, fetch_idle_max_s=2) as cloud:
+        await cloud.rule(await cloud.image(backup(0), instance_uuid="server"))
+        monkeypatch.setattr(Known, method, broken)
+        assert await cloud.read(await cloud.image(backup(1), instance_uuid="server")) == backup(1)
+        assert cloud.cost > 0.8 * len(DATA)
 
 
 @pytest.mark.parametrize("loses", ["store", "store and database"])

@@ -88,11 +88,12 @@ class Hold:
     def __init__(self, monkeypatch, when):
         self.when, self.reached, self.released = when, asyncio.Event(), asyncio.Event()
         init = BulkCopy.__init__
-        monkeypatch.setattr(BulkCopy, "__init__", lambda copy, store, *rest: init(copy, self.around(store), *rest))
 
-    def around(self, store):
-        self.store = store
-        return self
+        def held(copy, db, *rest):
+            init(copy, db, *rest)
+            self.store, copy._store = db.store, self
+
+        monkeypatch.setattr(BulkCopy, "__init__", held)
 
     def __getattr__(self, name):
         return getattr(self.store, name)

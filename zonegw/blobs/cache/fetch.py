@@ -107,10 +107,9 @@ class Receiver:
         pull = Pull(self._link, _there(expected), expected.size, lambda: progress.wanted, has_begun=progress.has_begun)
         store = min(own.deduplicating, key=lambda name: (name != own.default, name), default=None)
         is_of_server = image is not None and "instance_uuid" in image["properties"]
-        async with (
-            own.known(store, image) if store and image and is_of_server and needs_all else nullcontext() as known,
-            aclosing(_counted(progress, delta.rest(pull, known, progress.offset))) as pieces,
-        ):
+        chunks = own.known(store, image) if store and image and is_of_server and needs_all else nullcontext()
+        body = delta.rest(pull, chunks, progress.offset, self._link.limits.fetch_idle_max_s)
+        async with aclosing(_counted(progress, body)) as pieces:
             async for piece in pieces:
                 yield piece
 

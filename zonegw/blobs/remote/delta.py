@@ -3,13 +3,18 @@
 The result is checked against the image's own digest, which so covers every step.
 """
 
-from collections.abc import AsyncGenerator, Iterator
-from contextlib import aclosing
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Iterator
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, suppress
 from dataclasses import dataclass
+from typing import TypeVar
 
 from zonegw.blobs.dedup.chunks import ZEROS, Entry
 from zonegw.blobs.dedup.known import Known
 from zonegw.blobs.remote.pull import Pull
+from zonegw.errors import GatewayError
+
+Result = TypeVar("Result")
 
 # Of one read from this zone's store.
 _RUN_BYTES = 1 << 20
@@ -25,24 +30,40 @@ class _Run:
     entries: list[Entry]
 
 
-def rest(pull: Pull, known: Known | None, offset: int = 0) -> AsyncGenerator[bytes]:
-    """The image from `offset` on. Only what is not `known` crosses the link. Raises DataUnavailable."""
-    return pull.read([(offset, pull.size)]) if known is None else _rebuilt(pull, known, offset, pull.size)
+class _NoChunks(Exception):
+    """This zone's own store fails, or the disk for the table of its chunks."""
 
 
-async def _rebuilt(pull: Pull, known: Known, offset: int, size: int) -> AsyncGenerator[bytes]:
-    """What the source can't list is fetched as a whole."""
-    await known.advance(offset)
-    while offset < size:
-        entries = await pull.chunks(offset)
-        runs = list(_runs(offset, entries, await known.has(entries))) if entries else [_Run(False, offset, size, [])]
-        async with aclosing(pull.read([(run.start, run.end) for run in runs if not run.is_here])) as missing:
-            for run in runs:
-                while offset < run.end:
-                    piece = await (_from_here(pull, known, run) if run.is_here else anext(missing))
-                    offset += len(piece)
-                    yield piece
-            await anext(missing, None)  # the end of the answer, so that its connection serves the next page
+async def rest(
+    pull: Pull, chunks: AbstractAsyncContextManager[Known | None], offset: int = 0, patience_s: float | None = None
+) -> AsyncGenerator[bytes]:
+    """The image from `offset` on. These `chunks` don't cross the link, as long as the source can list its own, and this
+    zone's store answers within `patience_s`. Raises DataUnavailable."""
+
+    async def here(work: Awaitable[Result]) -> Result:
+        try:
+            async with asyncio.timeout(patience_s):
+                return await work
+        except (GatewayError, OSError) as error:
+            raise _NoChunks from error
+
+    with suppress(_NoChunks):
+        async with AsyncExitStack() as stack:
+            if (known := await here(stack.enter_async_context(chunks))) is not None and offset:
+                await here(known.advance(offset))
+            while known is not None and offset < pull.size and (entries := await pull.chunks(offset)):
+                runs = list(_runs(offset, entries, await here(known.has(entries))))
+                async with aclosing(pull.read([(run.start, run.end) for run in runs if not run.is_here])) as missing:
+                    for run in runs:
+                        while offset < run.end:
+                            piece = await (here(_from_here(known, run)) if run.is_here else anext(missing))
+                            piece = piece or b"".join([part async for part in pull.fetch([(run.start, run.end)])])
+                            offset += len(piece)
+                            yield piece
+                    await anext(missing, None)  # the end of the answer, so that its connection serves the next page
+    async with aclosing(pull.read([(offset, pull.size)])) as pieces:
+        async for piece in pieces:
+            yield piece
 
 
 def _runs(offset: int, entries: list[Entry], are_known: list[bool]) -> Iterator[_Run]:
@@ -57,11 +78,9 @@ def _runs(offset: int, entries: list[Entry], are_known: list[bool]) -> Iterator[
     yield run
 
 
-async def _from_here(pull: Pull, known: Known, run: _Run) -> bytes:
-    """A run with a chunk that was collected or damaged meanwhile is fetched after all."""
+async def _from_here(known: Known, run: _Run) -> bytes:
+    """Empty for a run with a chunk that was collected or damaged meanwhile."""
     stored = [entry for entry in run.entries if entry.digest != ZEROS]
     found = iter(await known.read(stored) if stored else ())
     data = b"".join(bytes(entry.size) if entry.digest == ZEROS else next(found) or b"" for entry in run.entries)
-    if len(data) == run.end - run.start:
-        return data
-    return b"".join([piece async for piece in pull.fetch([(run.start, run.end)])])
+    return data if len(data) == run.end - run.start else b""

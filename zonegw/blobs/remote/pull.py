@@ -72,12 +72,15 @@ class Pull:
 
     async def fetch(self, wanted: Sequence[Range]) -> AsyncGenerator[bytes]:
         """The same without the journal."""
-        left = deque(wanted)
+        left, left_bytes = deque(wanted), sum(end - start for start, end in wanted)
         while left:
             source = self._source()
             try:
                 async with aclosing(self._from(source, list(left))) as pieces:
                     async for piece in pieces:
+                        if len(piece) > left_bytes:
+                            raise DataUnavailable(f"zone {source.zone} sent more bytes than the image has")
+                        left_bytes -= len(piece)
                         for part in _split(piece, left):
                             yield part
                         self._moved()  # only now: a client's pause is no outage
@@ -200,8 +203,6 @@ class Pull:
 def _split(piece: bytes, left: deque[Range]) -> Iterator[bytes]:
     """Take a piece off the ranges, in one part for each. One that fits stays the same object, with its frame."""
     while piece:
-        if not left:
-            raise DataUnavailable("the other zone sent more bytes than were asked for")
         room = left[0][1] - left[0][0]
         part, piece = (piece, b"") if len(piece) <= room else (piece[:room], piece[room:])
         ranges.advance(left, len(part))

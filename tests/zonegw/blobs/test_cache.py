@@ -265,7 +265,8 @@ async def test_a_silent_zone_hardly_delays_a_download_if_another_one_has_a_copy(
         tell(reader, fra=[nowhere], ams=sibling)
         assert await reader.data(first) == b"both have it"
         assert ams.gateway.blobs.cache.misses == 0
-        # The zone is remembered as silent, so that the next request does not wait for it.
+        # It may only have been slow, so it is waited for once. Then the next request does not wait for it.
+        assert await reader.status("GET", f"{only['self']}/file") == 503
         async with reader.ask("GET", f"{only['self']}/file") as answer:
             assert answer.status == 503
             assert "zone fra could not be reached a moment ago" in await answer.text()

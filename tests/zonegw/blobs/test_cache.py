@@ -261,15 +261,13 @@ async def test_a_silent_zone_hardly_delays_a_download_if_another_one_has_a_copy(
         shown = await reader.seen(first, stores={"fra", "ams"})
         assert [at["zone"] for at in shown["locations"]] == ["fra", "ams"]
         await reader.seen(only, status="active")
-        sibling = reader.gateway.machine.blobs.link.client.endpoints("ams")
+        own, sibling = map(reader.gateway.machine.blobs.link.client.endpoints, ("fra", "ams"))
         tell(reader, fra=[nowhere], ams=sibling)
         assert await reader.data(first) == b"both have it"
         assert ams.gateway.blobs.cache.misses == 0
-        # It may only have been slow, so it is waited for once. Then the next request does not wait for it.
-        assert await reader.status("GET", f"{only['self']}/file") == 503
-        async with reader.ask("GET", f"{only['self']}/file") as answer:
-            assert answer.status == 503
-            assert "zone fra could not be reached a moment ago" in await answer.text()
+        # It may only have been slow, so it is still asked for the data that it alone has.
+        tell(reader, fra=own, ams=sibling)
+        assert await reader.data(only) == b"fra alone has it"
 
 
 @pytest.mark.slow

@@ -448,7 +448,7 @@ async def test_a_follower_without_glances_store_copies_whole_and_true_data_once(
         arriving = zone.gateway("b").machine.blobs.transfers.arrivals
         proxy.spoils = TWIN
         report = await run("import", *proxy.login, status=1)
-        assert (report["images"], leader.catalogue.get(leader.store.read(), TWIN)) == (
+        assert (report["images"], leader.db.catalogue.get(leader.store.read(), TWIN)) == (
             {"created": 5, "failed": 1},
             None,
         )

@@ -210,7 +210,8 @@ async def test_the_scrub_has_damaged_backups_repaired_from_another_zone(tmp_path
         await fra.gateway.blobs.scrub.begin()
         await until(lambda: not any(file.exists() for file in old), "the repair")
         await swept(fra.gateway, 2)
-        await until(lambda: not objects(tmp_path / "fra", "?" * 32), "the whole files to go")
+        assert not objects(tmp_path / "fra", "?" * 32)
+        assert 0 < fra.gateway.machine.traffic.received.total() < SIZE / 4
         assert await swept(fra.gateway, 2) < 1.3 * SIZE
         await ams.close()
         assert [await fra.data(image) for image in images] == [day(0), day(1)]

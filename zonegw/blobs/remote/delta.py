@@ -7,6 +7,8 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Iterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, suppress
 from dataclasses import dataclass
+from io import BytesIO
+from itertools import accumulate, pairwise
 from typing import TypeVar
 
 from zonegw.blobs.dedup.chunks import ZEROS, Entry
@@ -56,8 +58,11 @@ async def rest(
                 async with aclosing(pull.read([(run.start, run.end) for run in runs if not run.is_here])) as missing:
                     for run in runs:
                         while offset < run.end:
-                            piece = await (here(_from_here(known, run)) if run.is_here else anext(missing))
-                            piece = piece or b"".join([part async for part in pull.fetch([(run.start, run.end)])])
+                            if run.is_here:
+                                stored = [entry for entry in run.entries if entry.digest != ZEROS]
+                                piece = await _joined(pull, run, await here(known.read(stored)) if stored else [])
+                            else:
+                                piece = await anext(missing)
                             offset += len(piece)
                             yield piece
                     await anext(missing, None)  # the end of the answer, so that its connection serves the next page
@@ -78,9 +83,10 @@ def _runs(offset: int, entries: list[Entry], are_known: list[bool]) -> Iterator[
     yield run
 
 
-async def _from_here(known: Known, run: _Run) -> bytes:
-    """Empty for a run with a chunk that was collected or damaged meanwhile."""
-    stored = [entry for entry in run.entries if entry.digest != ZEROS]
-    found = iter(await known.read(stored) if stored else ())
-    data = b"".join(bytes(entry.size) if entry.digest == ZEROS else next(found) or b"" for entry in run.entries)
-    return data if len(data) == run.end - run.start else b""
+async def _joined(pull: Pull, run: _Run, stored: list[bytes | None]) -> bytes:
+    """The data of a run. Chunks that were collected or damaged meanwhile are fetched after all."""
+    found, starts = iter(stored), accumulate((entry.size for entry in run.entries), initial=run.start)
+    parts = [bytes(entry.size) if entry.digest == ZEROS else next(found) for entry in run.entries]
+    lacking = [span for span, part in zip(pairwise(starts), parts, strict=True) if part is None]
+    fetched = BytesIO(b"".join([piece async for piece in pull.fetch(lacking)]))
+    return b"".join(part or fetched.read(entry.size) for part, entry in zip(parts, run.entries, strict=True))

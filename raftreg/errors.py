@@ -337,6 +337,7 @@ _BY_CODE.update(
     zone_not_found=NotFound,
     metadef_not_found=NotFound,
     rule_not_found=NotFound,
+    server_not_found=NotFound,
     unknown_route=NotFound,
     command_failed=InternalError,
     too_many_keys=Overloaded,

@@ -32,6 +32,7 @@ from raftreg.state.tables import FEATURE_LEVEL, View, hash16, read_head
 HISTORIES = ((100, 1), (100, 1), (100, 1), (300, 1), (2000, 25))
 """How many commands a history has, and how many pass between two validations, which take longer the more it holds."""
 CHANGES_KEPT = 30
+SERVERS = ("web", "", "𝕊" * 255)
 ZONES = ("fra", "ber", "ams")
 GATEWAYS = {"gw1": "fra", "gw2": "ber", "gw3": "fra"}
 EXTREMES = (-(2**63), -1, 0, 1, 2, NUMBER_MAX - 1, NUMBER_MAX, NUMBER_MAX + 1, 2**63, 2**64 - 1)
@@ -320,6 +321,14 @@ class Fuzzer:
 
     def apply_rules(self) -> Document:
         return {"op": "apply_rules"}
+
+    def forget_servers(self) -> Document:
+        named = {"server": self.random.choice(SERVERS), "project": self.random.choice(("p1", None))}
+        return {"op": "forget_servers", "servers": [named]}
+
+    def set_doubts(self) -> Document:
+        doubts = {"problem": None, "owners": ["p1"] * self.maybe(0.5), "kept": self.numbers[-2:] * self.maybe(0.5)}
+        return {"op": "set_doubts", "zone": self.random.choice(ZONES), "doubts": doubts}
 
     def begin_epoch(self) -> Document:
         epoch = self.epoch[0] + self.random.choice((0, 1, 1, 2, 100))

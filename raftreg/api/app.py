@@ -36,6 +36,7 @@ from raftreg.api.projects import Projects
 from raftreg.api.relay import Relay
 from raftreg.api.retirement import Retirement
 from raftreg.api.rules import Rules
+from raftreg.api.servers import Servers
 from raftreg.api.status import Status
 from raftreg.api.voters import Changes as VoterChanges
 from raftreg.api.voters import Voters
@@ -77,7 +78,7 @@ def build_app(
         Imports(context), Heartbeats(context, relay), Bulk(context),
         Leader(context), Voters(context, voters), Joins(context), Level(context, levels),
         Retirement(context), Certificates(context), OpenApi(context), Status(context, checks),
-        Rules(context), console,
+        Rules(context), Servers(context), console,
     ):  # fmt: skip
         app.add_routes(handlers.routes())
     context.metrics.at_scrape(lambda: _metrics_of(context))

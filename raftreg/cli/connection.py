@@ -28,11 +28,12 @@ Answer = TypeVar("Answer")
 CONFIG_VARIABLE = "RAFTREG_CONFIG"
 LEARNT = "registry-endpoints.json"
 """The file beside a configuration that keeps what the registry has told of its voters."""
-DONE, FAILED, WRONG_USAGE, OUTCOME_UNKNOWN, CURSOR_GONE = range(5)
+DONE, FAILED, WRONG_USAGE, OUTCOME_UNKNOWN, CURSOR_GONE, AT_RISK = range(6)
 EXIT_STATUSES = """\
 exit status: 0 done, 1 refused or failed, 2 wrong usage, 3 outcome unknown
 (repeat the command with the --key in the message)"""
 _OF_TAIL = ",\n4 the cursor of `change tail` is too old (read all images again)"
+_OF_SERVERS = ",\n5 a server is not safe"
 Commands = Any
 """What argparse's `add_subparsers` returns, which has no public type."""
 
@@ -44,6 +45,7 @@ class WrongUsage(Exception):
 def explained(examples: str) -> dict[str, Any]:
     """Return the options of a parser whose help ends with examples and exit statuses."""
     statuses = EXIT_STATUSES + (_OF_TAIL if "change tail" in examples else "")
+    statuses += _OF_SERVERS if re.search("server (list|show)", examples) else ""
     return {"epilog": f"examples:\n{examples}\n{statuses}\n", "formatter_class": HelpFormatter}
 
 

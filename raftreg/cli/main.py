@@ -42,13 +42,14 @@ _EXAMPLES = """\
                                                    prints the command for the gateway's machine
   raftreg status --config /srv/registry
   export RAFTREG_CONFIG=/srv/registry              instead of --config with every command
+  raftreg server list                              which servers come back if their zone burns
   raftreg image list --limit 20
   raftreg change tail --json
 """
 _COMMANDS = (
     "init", "serve", "join", "rejoin", "status", "peer", "backup", "restore", "recover", "leader", "observer", "verify",
     "digest", "certificate", "image", "id", "block", "project", "metadef", "zone", "session", "change", "compact",
-    "rule", "level", "gateway", "config", "console",
+    "rule", "server", "level", "gateway", "config", "console",
 )  # fmt: skip
 
 

@@ -21,13 +21,22 @@ from raftreg.client.definitions import DefinitionRequests, ProjectPage
 from raftreg.client.feed import FeedRequests
 from raftreg.client.images import History, ImagePage, ImageRequests, Ref
 from raftreg.client.requests import Document, new_key
+from raftreg.client.servers import ServerPage, ServerRequests
 from raftreg.client.zones import AppliedState, BlockPage, Lease, ZoneRequests
 from raftreg.config import TlsFiles
 from raftreg.credentials import certificates
 from raftreg.protocol.feed_filter import FeedFilter
 
 __all__ = ["Client", "Document", "FeedFilter", "Ref", "client_ssl_context", "new_key"]
-__all__ += ["AppliedState", "BlockPage", "History", "ImagePage", "Lease", "ProjectPage"]  # what methods return
+__all__ += [
+    "AppliedState",
+    "BlockPage",
+    "History",
+    "ImagePage",
+    "Lease",
+    "ProjectPage",
+    "ServerPage",
+]  # what methods return
 
 
 def client_ssl_context(ca: Path | str, cert: Path | str, key: Path | str) -> tls.SSLContext:
@@ -35,5 +44,5 @@ def client_ssl_context(ca: Path | str, cert: Path | str, key: Path | str) -> tls
     return certificates.api_client_context(TlsFiles(Path(ca), Path(cert), Path(key)))
 
 
-class Client(ImageRequests, FeedRequests, ZoneRequests, DefinitionRequests, ClusterRequests):
+class Client(ImageRequests, FeedRequests, ZoneRequests, DefinitionRequests, ServerRequests, ClusterRequests):
     """The client of one registry. Use one per process, in one event loop. Options are those of `Requests`."""

@@ -10,6 +10,7 @@ from raftreg import errors
 from raftreg.peer.peer import Peer
 from raftreg.state.replication import PASS
 from raftreg.state.schema import RulesApplied
+from raftreg.state.servers.changes import has_work
 
 logger = logging.getLogger(__name__)
 
@@ -36,7 +37,7 @@ class RulePass:
 
     async def _finish(self) -> None:
         peer = self._peer
-        while peer.raft.is_leader and peer.reads.view().get(PASS) is not None:
+        while peer.raft.is_leader and (peer.reads.view().get(PASS) is not None or has_work(peer.reads.view())):
             (result,) = await peer.proposer.propose([{"op": "apply_rules", "actor": {}}])
             if "error" in result:
                 raise errors.refusal(result["error"])

@@ -8,7 +8,7 @@ from __future__ import annotations
 import zlib
 from typing import Any, NamedTuple
 
-from raftreg.state import archived, deletions
+from raftreg.state import archived, queries
 from raftreg.state.archived import File, file_key
 from raftreg.state.context import Context
 from raftreg.state.schema import AddArchiveFile, ArchiveChanged, ArchiveImages, ExpireArchive, Tombstone
@@ -60,7 +60,7 @@ class _Settled:
     def __contains__(self, tombstone: Tombstone) -> bool:
         return (
             tombstone["revision"] < self._floor
-            and not deletions.awaited(self._view, tombstone)
+            and not queries.awaited(self._view, tombstone)
             and not any(self._view.get(import_key(zone, tombstone["uuid"])) for zone in self._importing)
         )
 

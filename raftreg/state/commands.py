@@ -45,7 +45,7 @@ from raftreg.state.image_rules import TAG_CHARS_MAX as TAG_CHARS_MAX
 from raftreg.state.image_rules import TAGS_MAX as TAGS_MAX
 from raftreg.state.image_rules import TIME_US_MAX as TIME_US_MAX
 from raftreg.state.image_rules import VISIBILITIES as VISIBILITIES
-from raftreg.state.rule_format import check_rule
+from raftreg.state.rule_format import KEEP_S_MAX, check_rule
 from raftreg.state.schema import Command, CreateImage
 from raftreg.state.values import IDENTIFIER_CHARS_MAX as IDENTIFIER_CHARS_MAX
 from raftreg.state.values import NUMBER_MAX as NUMBER_MAX
@@ -122,6 +122,8 @@ IDEMPOTENCY_ROWS_MAX = 20_000_000
 IDEMPOTENCY_PRUNE_MAX = 2
 # Deletions that one command confirms, which takes a fraction of a millisecond.
 CONFIRMATIONS_MAX = 512
+# Servers that one command forgets or judges again; and projects that a zone names as unknown to it.
+SERVERS_MAX, OWNERS_MAX = 256, 1000
 # Changes that one command removes. The proposer repeats it until the floor is reached.
 COMPACT_ROWS_MAX = 1000
 # It also ends once it has removed as many bytes: each row is read and hashed. Twice COMPACT_ROWS_MAX usual changes.
@@ -143,17 +145,28 @@ _number = integer(1)
 _reference = map_of({"number": _number, "uuid": uuid, "sequence": _number})
 
 
-def _numbers(value: Any, name: str) -> None:
-    check_list(value, name, CONFIRMATIONS_MAX)
-    for number in value:
-        _number(number, f"a number in {name}")
+def _list_of(check: Check, noun: str, items_max: int) -> Check:
+    def checked(value: Any, name: str) -> None:
+        check_list(value, name, items_max)
+        for item in value:
+            check(item, f"{noun} in {name}")
+
+    return checked
 
 
-def _checksums(value: Any, name: str) -> None:
-    check_list(value, name, CONFIRMATIONS_MAX)
-    check = integer(0, 2**32 - 1)
-    for checksum in value:
-        check(checksum, f"a checksum in {name}")
+def _whole(fields: Mapping[str, Check]) -> Check:
+    return map_of(fields, tuple(fields))
+
+
+_numbers = _list_of(_number, "a number", CONFIRMATIONS_MAX)
+_checksums = _list_of(integer(0, 2**32 - 1), "a checksum", CONFIRMATIONS_MAX)
+_servers = _list_of(
+    _whole({"server": text(NAME_CHARS_MAX, nul=True), "project": or_null(_short)}), "a server", SERVERS_MAX
+)
+_doubts = _whole({
+    "problem": or_null(_short), "owners": _list_of(_short, "a project", OWNERS_MAX),
+    "kept": _list_of(_number, "a number", SERVERS_MAX),
+})  # fmt: skip
 
 
 def check_reference(value: Any, name: str) -> None:
@@ -246,10 +259,11 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
             **_UPDATE_REFERENCE, "set": NARROW.changes, "unset": NARROW.removals,
             "add_locations": check_locations, "remove_locations": check_location_keys,
             "set_members": NARROW.members, "remove_members": NARROW.member_names, "late_hashes": boolean,
+            "undeleted": _whole({"origin": or_null(identifier), "keep_s": integer(0, KEEP_S_MAX)}),
         },
         ("image",),
     ),
-    "delete_image": (_UPDATE_REFERENCE, ("image",)),
+    "delete_image": ({**_UPDATE_REFERENCE, "rotated": boolean}, ("image",)),
     "import_image": (
         {"zone": identifier, "image": check_record, "mark": text(MARK_CHARS_MAX)}, ("zone", "image", "mark"),
     ),
@@ -314,6 +328,8 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
     ),
     "set_rule": ({"name": identifier, "rule": or_null(check_rule)}, ("name", "rule")),
     "apply_rules": ({}, ()),
+    "forget_servers": ({"servers": _servers}, ("servers",)),
+    "set_doubts": ({"zone": identifier, "doubts": _doubts}, ("zone", "doubts")),
     "begin_epoch": (
         {
             "epoch": integer(2, EPOCH_MAX), "id_floor": or_null(integer(1)),
@@ -338,6 +354,7 @@ NEWER: Mapping[str, int] = {
     "apply_rules": 4,
     "compact_changes.history_keep_s": 3,
     "update_image.late_hashes": 4,
+    **dict.fromkeys(("forget_servers", "set_doubts", "delete_image.rotated", "update_image.undeleted"), 5),
 }
 """The feature level of each op, and of each field (as OP.FIELD), that is newer than level 1. Until that level is in
 force, the proposer refuses it, and apply behaves like releases that do not know it."""

@@ -10,17 +10,13 @@ from __future__ import annotations
 from raftreg.state import archived
 from raftreg.state.context import Context
 from raftreg.state.schema import ConfirmDeletions, DeletionsConfirmed, Image, Tombstone
-from raftreg.state.tables import View, pack, tombstone_key, unpack, zone_key
+from raftreg.state.servers.changes import removal_confirmed
+from raftreg.state.tables import pack, tombstone_key, unpack
 
 
 def holders(image: Image) -> list[str]:
     """Return the zones that may have data of the image."""
     return sorted({location["zone"] for location in image["locations"] if location["zone"] is not None})
-
-
-def awaited(view: View, tombstone: Tombstone) -> list[str]:
-    """Return the holders that can still confirm: those that are registered and not retired."""
-    return [name for name in tombstone["holders"] if (row := view.get(zone_key(name))) and "retired" not in unpack(row)]
 
 
 def confirm_deletions(ctx: Context, command: ConfirmDeletions) -> DeletionsConfirmed:
@@ -45,4 +41,5 @@ def _confirm(ctx: Context, number: int, zone: str) -> bool:
     if ctx.head.level >= archived.LEVEL:
         tombstone["confirmed_at"] = ctx.time_us
     ctx.replace(key, packed, pack(tombstone))
+    removal_confirmed(ctx, zone, number)
     return True

@@ -43,6 +43,8 @@ from raftreg.state.schema import (
     Tombstone,
     UpdateImage,
 )
+from raftreg.state.servers import backups
+from raftreg.state.servers import changes as servers
 from raftreg.state.tables import (
     INDEXED,
     audience,
@@ -111,7 +113,7 @@ def save_new(
     session: Session | None = None,
 ) -> None:  # fmt: skip
     """Store a new image under this number, or under the next one. Raises Refused before anything is written."""
-    replication.plan(ctx, None, image)
+    _plan(ctx, command, None, image)
     charged = charges(ctx, None, image, by_quota=command["op"] == "create_image")
     if number is not None:
         claim(ctx, command, number, session)
@@ -131,8 +133,16 @@ def save_new(
         ctx.charge(project)
     if "replication" in image:
         replication.count(ctx, None, image)
+    if ctx.head.format >= backups.LEVEL:
+        servers.follow(ctx, None, image)
     ctx.head.images += 1
     _record(ctx, command, image, packed, [], None)
+
+
+def _plan(ctx: Context, command: Command, before: Image | None, image: Image) -> None:
+    replication.plan(ctx, before, image, command.get("undeleted") if command["op"] == "update_image" else None)
+    if ctx.head.format >= backups.LEVEL:
+        backups.stamp(before, image, command.get("actor"))
 
 
 def _list_in(ctx: Context, image: Image, zones: list[str] | None) -> None:
@@ -348,6 +358,8 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
     _check_whole(ctx, before, image)
     if ctx.head.level >= 2 and command.get("remove_locations"):
         _check_last_copy(before, image)
+    if ctx.head.level >= backups.LEVEL and "locations" in changed:
+        servers.check_copies(before, image, command.get("actor") or {})
     if image.get("listed_in") != before.get("listed_in"):
         changed.append("listed_in")
     _note_change(before, image, changed)
@@ -383,7 +395,7 @@ def save_changed(
 
     Raises Refused, before anything is written, if the image grows beyond its limit or its owner's quota.
     """
-    replication.plan(ctx, before, image)
+    _plan(ctx, command, before, image)
     is_import = command["op"] in IMPORT_OPS
     charged = charges(ctx, before, image, by_quota=not is_import)
     if image["revision"] <= ctx.epoch()["revision"]:
@@ -407,6 +419,8 @@ def save_changed(
         ctx.charge(project)
     if "replication" in image or "replication" in before:
         replication.count(ctx, before, image)
+    if ctx.head.format >= backups.LEVEL:
+        servers.follow(ctx, before, image)
     if ctx.layout is PLAIN:
         _reindex_plain(ctx, before, image, changed)
     seen_by = audience(before, ctx.head.level)
@@ -566,6 +580,8 @@ def delete_image(ctx: Context, command: DeleteImage, session: Session | None = N
         raise Refused("protected", f"image {image['number']} is protected; unprotect it first", number=image["number"])
     number = image["number"]
     remove(ctx, image)
+    if ctx.head.format >= backups.LEVEL:
+        servers.deleted(ctx, command, image)
     image["version"] += 1
     image["revision"] = ctx.next_revision()
     ctx.insert(tombstone_key(number), pack(_tombstone(image, ctx.time_us)))

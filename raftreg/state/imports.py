@@ -38,6 +38,8 @@ from raftreg.state.schema import (
     UnfinishedImport,
     WithdrawImport,
 )
+from raftreg.state.servers import backups
+from raftreg.state.servers import changes as servers
 from raftreg.state.tables import (
     View,
     audience,
@@ -297,6 +299,8 @@ def withdraw_import(ctx: Context, command: WithdrawImport) -> ImportStep:
         _withdraw_deleted(ctx, command, ctx.row(tombstone_key(number)))
     else:
         images.remove(ctx, image)
+        if ctx.head.format >= backups.LEVEL:
+            servers.follow(ctx, image, None)
         _forget(ctx, command, image, audience(image, ctx.head.level))
     ctx.delete(import_key(zone, uuid))
     return _step(ctx, uuid, number, "withdrawn")

@@ -13,16 +13,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftreg.state import first_release, image_rows, tables, to_compact
+from raftreg.state import first_release, image_rows, replication, tables, to_compact
 from raftreg.state.commands import MIGRATION_ROWS_MAX
 from raftreg.state.context import Context, Refused
 from raftreg.state.schema import LevelRaised, RaiseLevel
+from raftreg.state.servers import backups, changes
 from raftreg.state.tables import MIGRATION, UnknownLevel, pack
 
 Migration = Callable[[Context, bytes, int], bytes | None]
 """Converts a number of rows from a position on (empty at first). Returns the next position, or None at the end."""
 
-MIGRATIONS: dict[int, Migration] = {image_rows.LEVEL: to_compact.migrate}
+MIGRATIONS: dict[int, Migration] = {image_rows.LEVEL: to_compact.migrate, backups.LEVEL: changes.migrate}
 """Migrations by the level that they lead to. A level without one keeps all rows as they are."""
 
 
@@ -56,6 +57,8 @@ def raise_level(ctx: Context, command: RaiseLevel) -> LevelRaised:
     ctx.read_layout()
     if head.is_first_release:
         head.rules = tables.Rules.LATER
+    if wanted == backups.LEVEL and replication.rules_of(ctx.view):
+        replication.begin_pass(ctx)
     revision = ctx.next_revision()
     ctx.record("level", command, {"level": wanted})
     return {"level": wanted, "more": False, "revision": revision}

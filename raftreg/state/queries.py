@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from raftreg.state import archived, deletions
+from raftreg.state import archived
 from raftreg.state.image_rows import unpack_image
 from raftreg.state.indexes import layout_of
 from raftreg.state.schema import (
@@ -25,6 +25,7 @@ from raftreg.state.schema import (
     Tombstone,
     Zone,
 )
+from raftreg.state.servers import kept
 from raftreg.state.tables import (
     BLOCKS,
     EPOCHS,
@@ -86,11 +87,16 @@ def get_image(view: View, ref: ImageRef) -> Image | DeletedImage | None:
     tombstone = _tombstone(view, number)
     if tombstone is None:
         return None
-    holders = deletions.awaited(view, tombstone)
+    holders = awaited(view, tombstone)
     return {
         "deleted": True, "number": tombstone["number"], "uuid": tombstone["uuid"], "version": tombstone["version"],
         "revision": tombstone["revision"], "deleted_at": tombstone["deleted_at"], "holders": holders,
     }  # fmt: skip
+
+
+def awaited(view: View, tombstone: Tombstone) -> list[str]:
+    """Return the holders that can still confirm: those that are registered and not retired."""
+    return [name for name in tombstone["holders"] if (row := view.get(zone_key(name))) and "retired" not in unpack(row)]
 
 
 def deletion_status(view: View, ref: ImageRef) -> DeletionStatus:
@@ -103,7 +109,12 @@ def deletion_status(view: View, ref: ImageRef) -> DeletionStatus:
         return {"fate": "deleted", "revision": remains.revision}
     if found is None or found["uuid"] != ref["uuid"]:
         return {"fate": "unknown"}
-    return {"fate": "deleted", "revision": found["revision"]} if "deleted" in found else {"fate": "live"}
+    if "deleted" not in found:
+        return {"fate": "live"}
+    status: DeletionStatus = {"fate": "deleted", "revision": found["revision"]}
+    if last_in := [zone for zone in found["holders"] if kept.is_last(view, zone, found["number"])]:
+        status["last_in"] = last_in
+    return status
 
 
 def image_with_data(view: View, key: str) -> DataOwner | None:

@@ -14,7 +14,18 @@ from itertools import chain, islice
 from raftreg.state.context import Context
 from raftreg.state.image_rows import unpack_image
 from raftreg.state.queries import get_zone, is_retired
-from raftreg.state.schema import Image, Replica, Replication, Rule, RuleReport, RulesReport, UpdateImage, Zone
+from raftreg.state.schema import (
+    Image,
+    Replica,
+    Replication,
+    Rule,
+    RuleReport,
+    RulesReport,
+    Undeleted,
+    UpdateImage,
+    Zone,
+)
+from raftreg.state.servers import backups
 from raftreg.state.tables import (
     NUMBER_MAX,
     REPLICATION,
@@ -34,6 +45,7 @@ RULES = REPLICATION + b"r"
 PASS = REPLICATION + b"p"
 """While changed rules are applied to existing images: the number of the next one."""
 _SUMS = REPLICATION + b"s"  # rule: images, their bytes, missing images, their bytes; as strings, which can't overflow
+_OF_VOLUMES = REPLICATION + b"v"  # rule: the same sums of the images whose data are in volumes
 _MISSING = REPLICATION + b"m"  # rule, 0, since when, number: nothing
 
 # Of all rules together. It bounds what they add to an image.
@@ -41,6 +53,7 @@ _REPLICAS_MAX = 32
 # Zones that are read to find those for an image.
 _RING_MAX = 256
 _PAGE_BYTES_MAX = 1 << 20
+_WITH_DATA = ("active", "deactivated")
 
 
 def rules_of(view: View) -> dict[str, Rule]:
@@ -57,29 +70,54 @@ def _decoded(row: bytes | None) -> dict[str, Rule]:
 # -- what the rules want ------------------------------------------------------------------------------------------
 
 
-def plan(ctx: Context, before: Image | None, image: Image) -> None:
+def plan(ctx: Context, before: Image | None, image: Image, undeleted: Undeleted | None = None) -> None:
     """Set or remove `replication` of an image that is about to be stored in place of `before`."""
     old = None if before is None else before.get("replication")
-    rules = rules_of(ctx.view) if image["status"] in ("active", "deactivated") else {}
+    if old is None and undeleted is not None and image["home_zone"] is not None:
+        own = {image["home_zone"]: Replica(keep_s=undeleted["keep_s"])}
+        old = {"rules": {}, "zones": own, "origin": undeleted["origin"]}
+    rules = rules_of(ctx.view) if image["status"] in _WITH_DATA else {}
     if not rules and old is None:
         return
     # A rule for the images from a zone still covers them when that zone is retired.
     origin = image["home_zone"] if before is None or old is None else old.get("origin", before["home_zone"])
     new: Replication = {"rules": {}, "zones": {}}
+    has_servers = ctx.head.level >= backups.LEVEL
+    # The data may have been in a cut-off zone for long.
+    is_new = has_servers and "imported" not in image and (before is None or before["status"] not in _WITH_DATA)
+    stores: dict[str, list[str | None]] = {}
     for name, rule in rules.items():
         if _covers(rule, image, origin):
-            is_complete = _place(ctx.view, rule, image, new["zones"])
-            since = None if old is None else old["rules"].get(name)
+            zones, is_complete = _place(ctx.view, rule, image, new["zones"], origin if has_servers else None)
+            for zone in zones:
+                stores.setdefault(zone, []).append(rule.get("store"))
+            since = image["created_at"] if is_new and not undeleted else old and old["rules"].get(name)
             new["rules"][name] = None if is_complete else since or ctx.time_us
     # A copy outlives its rule, with its delay, and still costs no quota.
     for zone, replica in () if old is None else old["zones"].items():
         if any(at["zone"] == zone for at in image["locations"]):
-            _keep_at_least(new["zones"].setdefault(zone, replica), replica.get("keep_s", 0))
+            _keep_at_least(new["zones"].setdefault(zone, {**replica}), replica.get("keep_s", 0))
     if origin != image["home_zone"]:
         new["origin"] = origin
     image.pop("replication", None)
     if new["rules"] or new["zones"]:
         image["replication"] = new
+        if has_servers:
+            _add_details(image, new, stores)
+
+
+def _add_details(image: Image, planned: Replication, stores: dict[str, list[str | None]]) -> None:
+    """`stores` are those that the rules name for each zone."""
+    for zone, replica in planned["zones"].items():
+        others = [one for one in dict.fromkeys(stores.get(zone, ())) if one != replica.get("store")]
+        if others:
+            replica["or_stores"] = others
+    if backups.is_of_volumes(image):
+        planned["of_volumes"] = True
+    # Users must find their backups when the zone that lists them has burnt, and the registry may have too.
+    if "listed_in" in image and backups.server_of(image):
+        there = (zone for zone in backups.holders(image) if zone in planned["zones"])
+        image["listed_in"] = list(dict.fromkeys((*image["listed_in"], *there)))
 
 
 def _keep_at_least(replica: Replica, keep_s: int) -> None:
@@ -98,14 +136,23 @@ def _covers(rule: Rule, image: Image, origin: str | None) -> bool:
     )
 
 
-def _place(view: View, rule: Rule, image: Image, replicas: dict[str, Replica]) -> bool:
-    """Add the zones that the rule wants to `replicas`; return whether the image is in all of them."""
+def _place(
+    view: View, rule: Rule, image: Image, replicas: dict[str, Replica], origin: str | None
+) -> tuple[list[str], bool]:
+    """Add the zones that the rule wants to `replicas`; return them, and whether the image is in all of them.
+
+    An image that has got its home in the zone of its copy needs a second one: at its `origin`, if that still exists.
+    """
     holders: dict[str, bool] = {}  # whether the zone can read its copy
     for at in image["locations"]:
         if at["zone"] is not None and at["status"] != "deleted" and not is_retired(view, at["zone"]):
             holders[at["zone"]] = holders.get(at["zone"]) or at["status"] == "active"
-    wanted = rule.get("copies") or len(rule["to_zones"])
-    zones = list(islice(_once(_candidates(view, rule, image, holders, list(replicas))), wanted))
+    wanted, home = rule.get("copies") or len(rule["to_zones"]), image["home_zone"]
+    has_moved = origin not in (None, home)
+    back = [origin] if origin and has_moved and (row := get_zone(view, origin)) and "retired" not in row else []
+    zones = list(islice(_once(_candidates(view, rule, image, holders, [*back, *replicas])), wanted))
+    for zone in back:
+        replicas.setdefault(zone, {})
     for zone in zones:
         is_original = zone == image["home_zone"] and zone in holders
         if not is_original and (zone in replicas or len(replicas) < _REPLICAS_MAX):
@@ -113,7 +160,8 @@ def _place(view: View, rule: Rule, image: Image, replicas: dict[str, Replica]) -
             if "store" in rule:
                 replica.setdefault("store", rule["store"])
             _keep_at_least(replica, rule.get("keep_s", 0))
-    return len(zones) == wanted and all(map(holders.get, zones))
+    is_alone = has_moved and zones == [home] and not back
+    return zones, len(zones) == wanted and all(map(holders.get, (*zones, *back))) and not is_alone
 
 
 def _candidates(view: View, rule: Rule, image: Image, holders: dict[str, bool], planned: list[str]) -> Iterator[str]:
@@ -214,6 +262,8 @@ def _shares(image: Image | None) -> dict[bytes, list[int]]:
     shares, size = {}, image["size"] or 0
     for name, since in image["replication"]["rules"].items():
         shares[_SUMS + name.encode()] = [1, size, 0, 0] if since is None else [1, size, 1, size]
+        if "of_volumes" in image["replication"]:
+            shares[_OF_VOLUMES + name.encode()] = [1, 0, 0, 0]
         if since is not None:
             shares[_missing_prefix(name) + u64(since) + u64(image["number"])] = []
     return shares
@@ -254,6 +304,7 @@ def report(view: View, now_us: int) -> RulesReport:
         rules[name] = {
             "rule": rule, "images": images, "bytes": size, "missing": missing, "missing_bytes": missing_size,
             "oldest_missing_s": None if oldest is None else max(0, now_us - int.from_bytes(oldest[:8], "big")) / 1e6,
+            "without_data": _sums(view, _OF_VOLUMES + name.encode())[0],
         }  # fmt: skip
     return {"rules": rules, "applying": view.get(PASS) is not None}
 

@@ -11,6 +11,7 @@ from raftreg.state.replication import PASS, RULES, begin_pass, plan, rules_of
 from raftreg.state.retirement import part_of_images
 from raftreg.state.rule_format import RULES_MAX
 from raftreg.state.schema import ApplyRules, Image, RulesApplied, RuleSet, SetRule
+from raftreg.state.servers import changes as servers
 from raftreg.state.tables import pack
 from raftreg.state.zones import refuse_retired
 
@@ -45,10 +46,12 @@ def apply_rules(ctx: Context, command: ApplyRules) -> RulesApplied:
         before = unpack_image(packed)
         image: Image = {**before, "attribute_versions": dict(before["attribute_versions"])}
         plan(ctx, before, image)
-        if image.get("replication") != before.get("replication"):
-            save_changed(ctx, command, packed, before, image, ["replication"])
+        if changed := [name for name in ("replication", "listed_in") if image.get(name) != before.get(name)]:
+            save_changed(ctx, command, packed, before, image, changed)
     if following is None:
         ctx.delete(PASS)
     else:
         ctx.put(PASS, pack(following))
-    return {"images": ctx.head.revision - began_at, "more": following is not None, "revision": ctx.head.revision}
+    servers.work(ctx)
+    more = following is not None or servers.has_work(ctx.view)
+    return {"images": ctx.head.revision - began_at, "more": more, "revision": ctx.head.revision}

@@ -25,6 +25,7 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 | `D` | namespace | metadata definitions of a namespace |
 | `V` | - | all revocations of certificates |
 | `Q` | see `raftreg.state.replication` | replication rules, their sums, the images without their copies |
+| `Y` | see `raftreg.state.servers` | servers, their sums, the copies that zones keep of deleted images |
 | `H` | number | acts of an image whose change records were compacted, unless its row has them |
 | `X` | revision of the delete | the same of a deleted image: time for its age, number, acts |
 | `F`, `N`, `W` | see `raftreg.state.archived` | archive files; numbers and UUIDs of archived images |
@@ -51,7 +52,7 @@ from raftreg.storage.view import RowWatch as RowWatch
 from raftreg.storage.view import UnknownLevel as UnknownLevel
 from raftreg.storage.view import View as View
 
-FEATURE_LEVEL = 4
+FEATURE_LEVEL = 5
 """The highest feature level that this release supports. The head has the level in force (`raftreg.state.levels`)."""
 FEATURE_LEVEL_MIN = 1
 """The lowest feature level that this release can read. An empty state has level 1 in every release."""
@@ -72,10 +73,10 @@ KEYS, KEYS_BY_AGE = b"K", b"E"
 EPOCHS, PROJECTS, METADEFS = b"P", b"O", b"D"
 MIGRATION, CLOCK_JUMPS, REVOCATIONS = b"M", b"J", b"V"
 HISTORIES, ENDED_HISTORIES = b"H", b"X"
-REPLICATION = b"Q"
+REPLICATION, SERVERS = b"Q", b"Y"
 ARCHIVE_FILES, ARCHIVED_NUMBERS, ARCHIVED_UUIDS = b"F", b"N", b"W"
 
-DIGESTED = frozenset(b"AITCBZGSRKPODMJVHXQFNW")
+DIGESTED = frozenset(b"AITCBZGSRKPODMJVHXQFNWY")
 """Prefixes of canonical rows. The others are derived from them. The digest also covers the head's counters."""
 
 DIGEST_MODULUS = 1 << 128

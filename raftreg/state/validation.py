@@ -12,6 +12,7 @@ from raftreg.state.image_rows import is_compact, unpack_image
 from raftreg.state.indexes import PLAIN, PREFIXES, compact_keys, layout_of
 from raftreg.state.projects import charged_copies
 from raftreg.state.schema import ActKind, Image, Session, Tombstone
+from raftreg.state.servers import changes as servers
 from raftreg.state.sessions import window
 from raftreg.state.tables import (
     BLOCKS,
@@ -93,6 +94,7 @@ def validate_state(view: View, *, data_keys: bool = True) -> None:
     _check_keys(view)
     _check_metadefs(view, head)
     replication.check_rows(view, images)
+    servers.check_rows(view)
     archived.check_rows(view, ((row["number"], row["uuid"]) for row in (*images, *tombstones)))
     assert (view.get(MIGRATION) is not None) == bool(head.raising), (
         "the position of a migration exists without a migration, or is missing"

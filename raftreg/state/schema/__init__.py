@@ -7,3 +7,4 @@ command has its type; rows have theirs because apply alone writes them. Times ar
 from raftreg.state.schema.commands import *
 from raftreg.state.schema.outcomes import *
 from raftreg.state.schema.rows import *
+from raftreg.state.schema.servers import *

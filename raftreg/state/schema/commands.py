@@ -12,8 +12,10 @@ from raftreg.state.schema.rows import (
     MemberStatus,
     Revocation,
     Rule,
+    ServerRef,
     Visibility,
 )
+from raftreg.state.schema.servers import Doubts
 
 
 class Actor(TypedDict, total=False):
@@ -90,6 +92,13 @@ class CreateImage(_Command):
     listed_in: NotRequired[list[str] | None]
 
 
+class Undeleted(TypedDict):
+    """The protection of the deleted image that a new one is made of: its zone, and the delay of the sender's copy."""
+
+    origin: str | None
+    keep_s: int
+
+
 class UpdateImage(_Command):
     """`set` has core attributes, `tags`, `listed_in` and `properties.NAME`; `unset` has `properties.NAME`."""
 
@@ -104,13 +113,17 @@ class UpdateImage(_Command):
     set_members: NotRequired[dict[str, NewMember]]
     remove_members: NotRequired[list[str]]
     late_hashes: NotRequired[bool]
+    undeleted: NotRequired[Undeleted]
 
 
 class DeleteImage(_Command):
+    """`rotated`: the sender has a newer backup of the image's server, which the registry may lack."""
+
     op: Literal["delete_image"]
     image: ImageRef
     base_version: NotRequired[int | None]
     force: NotRequired[bool]
+    rotated: NotRequired[bool]
 
 
 class ImportImage(_Command):
@@ -281,9 +294,20 @@ class SetRule(_Command):
 
 
 class ApplyRules(_Command):
-    """One step of applying the rules to existing images."""
+    """One step of applying the rules to existing images, and of judging servers again."""
 
     op: Literal["apply_rules"]
+
+
+class ForgetServers(_Command):
+    op: Literal["forget_servers"]
+    servers: list[ServerRef]
+
+
+class SetDoubts(_Command):
+    op: Literal["set_doubts"]
+    zone: str
+    doubts: Doubts
 
 
 class BeginEpoch(_Command):
@@ -335,6 +359,8 @@ Command = (
     | SetMetadef
     | SetRule
     | ApplyRules
+    | ForgetServers
+    | SetDoubts
     | BeginEpoch
     | RaiseLevel
     | Atomic

@@ -178,6 +178,16 @@ class RulesApplied(_Revised):
 
 
 @final
+class ServersForgotten(_Revised):
+    forgotten: int
+
+
+@final
+class DoubtsSet(_Revised):
+    changed: bool
+
+
+@final
 class EpochBegun(_Revised):
     epoch: int
     next_id: int
@@ -215,6 +225,8 @@ Ok = (
     | MetadefSet
     | RuleSet
     | RulesApplied
+    | ServersForgotten
+    | DoubtsSet
     | EpochBegun
     | LevelRaised
     | AtomicDone

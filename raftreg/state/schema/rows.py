@@ -41,9 +41,13 @@ class Member(TypedDict):
 
 
 class Replica(TypedDict, total=False):
-    """A zone's copy by rule: its data `store`, and for how long it outlives the delete of its image."""
+    """A zone's copy by rule: its data `store`, and for how long it outlives the delete of its image.
+
+    `or_stores` are those of further rules, for a zone that lacks the first; None is its default store.
+    """
 
     store: str
+    or_stores: list[str | None]
     keep_s: int
 
 
@@ -51,12 +55,21 @@ class Replication(TypedDict):
     """What replication rules want of an image.
 
     `rules`: for each that covers it, since when it lacks a copy; None: it has all. `zones` are to hold a copy beside
-    the original. `origin`: its home zone before that was retired.
+    the original. `origin`: its home zone before that was retired, or before it was undeleted in another.
+    `of_volumes`: it only refers to snapshots in Cinder, so its copies protect nothing.
     """
 
     rules: dict[str, int | None]
     zones: dict[str, Replica]
     origin: NotRequired[str | None]
+    of_volumes: NotRequired[bool]
+
+
+class ServerRef(TypedDict):
+    """Names a server."""
+
+    server: str
+    project: str | None
 
 
 class _Attributes(TypedDict):
@@ -120,6 +133,7 @@ class Image(_Attributes):
     epoch_version: NotRequired[int]
     lost_with: NotRequired[str]
     replication: NotRequired[Replication]
+    backup_of: NotRequired[ServerRef]  # see `raftreg.state.servers.backups`
 
 
 class Tombstone(TypedDict):
@@ -193,10 +207,14 @@ class Act(TypedDict):
 
 
 class DeletionStatus(TypedDict):
-    """Whether an image still exists; `revision` is that of its delete. `fate` is a name of the API."""
+    """Whether an image still exists; `revision` is that of its delete. `fate` is a name of the API.
+
+    In the zones `last_in`, the deleted image is the last copy of its server, and must stay.
+    """
 
     fate: Literal["live", "deleted", "unknown"]
     revision: NotRequired[int]
+    last_in: NotRequired[list[str]]
 
 
 class Audience(TypedDict):
@@ -381,7 +399,10 @@ class Rule(TypedDict, total=False):
 
 
 class RuleReport(TypedDict):
-    """The images that a rule covers, those `missing` a copy, and for how long the first of them has been."""
+    """The images that a rule covers, those `missing` a copy, and for how long the first of them has been.
+
+    Those `without_data` are snapshots of volume-backed servers.
+    """
 
     rule: Rule
     images: int
@@ -389,6 +410,7 @@ class RuleReport(TypedDict):
     missing: int
     missing_bytes: int
     oldest_missing_s: float | None
+    without_data: int
 
 
 class RulesReport(TypedDict):

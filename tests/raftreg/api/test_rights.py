@@ -28,7 +28,7 @@ ROLES = {
 }  # fmt: skip
 NAMES = {
     "image": "1", "zone": "ams", "gateway": "ams-1", "project": "p", "session": "5e551011-0000-4000-8000-000000000001",
-    "namespace": "n", "rule": "n", "voter": "a", "join": "d", "file": "main.js",
+    "namespace": "n", "rule": "n", "voter": "a", "join": "d", "file": "main.js", "server": "web",
 }  # fmt: skip
 ROUTES = sorted(rights.ROUTES)
 

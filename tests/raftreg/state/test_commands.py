@@ -65,6 +65,8 @@ GOOD: list[dict[str, Any]] = [
     {"op": "retire_zone", "zone": "fra", "new_home": "ams", "force": True},
     {"op": "set_rule", "name": "r", "rule": {"to_zones": ["ams"], "copies": 2, "properties": {"a": "b"}}},
     {"op": "apply_rules"},
+    {"op": "forget_servers", "servers": [{"server": "web", "project": None}]},
+    {"op": "set_doubts", "zone": "fra", "doubts": {"problem": None, "owners": ["p"], "kept": [1]}},
     {"op": "add_archive_file", "digest": bytes(16), "size": 1},
     {"op": "archive_images", "serial": 1, "numbers": [1], "checksums": [0]},
     {"op": "expire_archive", "serials": [1], "history_keep_s": 0},
@@ -228,4 +230,4 @@ def test_any_value_of_a_field_is_accepted_or_refused_without_an_exception(
 def test_a_refusal_quotes_at_most_the_start_of_a_value() -> None:
     with pytest.raises(Invalid) as refusal:
         validate({"op": "x" * 1_000_000})
-    assert len(str(refusal.value)) < 500
+    assert len(str(refusal.value).partition("; known are")[0]) < 100

@@ -49,11 +49,14 @@ def test_every_string_comes_back_from_every_field(life):
         assert unpack_image(with_history(compact_row(image), b"acts")) == image
 
 
-def test_the_stored_bytes_never_change(life):
+def test_the_stored_bytes_never_change(tmp_path):
     """Peers of different releases compare digests of them."""
     made, uploaded = live_image.backup(1, 1, "fra", 1)
-    life.do(made | {"number": None, "tags": ["t"]}, uploaded, COMPACTION)
-    stored = [words.WORDS, life.view.get(tables.image_key(1)), list(life.view.scan(b"a", b"z"))]
+    with a_state(tmp_path) as view:
+        life = Life(view)
+        life.do(*RAISES[:3], {"op": "register_zone", "zone": "fra"})
+        life.do(made | {"number": None, "tags": ["t"]}, uploaded, COMPACTION)
+        stored = [words.WORDS, view.get(tables.image_key(1)), list(view.scan(b"a", b"z"))]
     assert tables.hash16(tables.pack(stored)).hex() == "d06cd77b41f0779d3df65d36fb2edf69"
 
 

@@ -81,7 +81,7 @@ def test_a_new_rule_reaches_existing_images_and_the_report_has_the_age_of_the_ol
     life.now_us += 5_000_000
     life.do(copy(1, "ams"), delete(2), update(3, set={"name": "still waits"}))
     assert missing(life) == numbers[2:]
-    sums = {"images": 6, "bytes": 6, "missing": 5, "missing_bytes": 5, "oldest_missing_s": 5}
+    sums = {"images": 6, "bytes": 6, "missing": 5, "missing_bytes": 5, "oldest_missing_s": 5, "without_data": 0}
     report = replication.report(life.view, life.now_us)
     assert report == {"rules": {"r": {"rule": {"to_zones": ["ams"]}, **sums}}, "applying": False}
     life.ok(copy(1, "ams", status="pending"))
@@ -129,7 +129,7 @@ def test_while_the_home_zone_is_away_another_one_may_only_register_the_copy_that
 
 def test_rules_share_copies_and_the_longest_delay_holds(life):
     life.do(rule("a", copies=2, keep_s=7), rule("b", to_zones=["ber"], keep_s=3, store="s3"))
-    assert wanted(life, backup(life)) == {"ber": {"keep_s": 7, "store": "s3"}}
+    assert wanted(life, backup(life)) == {"ber": {"keep_s": 7, "store": "s3", "or_stores": [None]}}
 
 
 def test_images_of_a_retired_zone_get_a_further_copy_as_soon_as_there_is_a_zone_for_it(life):

@@ -1,0 +1,100 @@
+"""The report by server over HTTP, and what zones and operators contribute to it."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from aiohttp import web
+
+from raftreg import errors
+from raftreg.api.bodies import Body
+from raftreg.api.context import Handlers, number_parameter, refuse_unknown
+from raftreg.protocol import wire
+from raftreg.state import queries
+from raftreg.state.servers import backups, kept, rows
+from raftreg.state.servers.report import STATES, Report, Selection
+from raftreg.state.tables import View
+
+_OF_READS = ("project", "consistency", "max_staleness")
+
+
+class ServersBody(Body):
+    servers: list[Any]
+
+
+class DoubtsBody(Body):
+    doubts: dict[str, Any]
+
+
+class Servers(Handlers):
+    """Handlers of /registry/v1/servers, forgotten-servers, and a zone's kept and doubts."""
+
+    def routes(self) -> list[web.RouteDef]:
+        return [
+            web.get(f"{wire.PREFIX}/servers", self.list, allow_head=False),
+            web.get(f"{wire.PREFIX}/servers/{{server}}", self.show, allow_head=False),
+            web.post(f"{wire.PREFIX}/forgotten-servers", self.forget),
+            web.get(f"{wire.PREFIX}/zones/{{zone}}/kept", self.kept, allow_head=False),
+            web.put(f"{wire.PREFIX}/zones/{{zone}}/doubts", self.set_doubts),
+        ]
+
+    async def _view(self, request: web.Request) -> View:
+        view = await self._context.view(request)
+        if (level := queries.level(view)) < backups.LEVEL:
+            raise errors.LevelNotInForce(
+                f"servers are known from feature level {backups.LEVEL} on, and {level} is in force: run "
+                "`raftreg level raise`",
+                level=level,
+            )
+        return view
+
+    async def list(self, request: web.Request) -> web.Response:
+        """{"servers", "sums" of all that are selected, "next": the `after` of the next page, or null}"""
+        context, query = self._context, request.query
+        refuse_unknown(query, ("zone", "state", "only_in", "after", "limit", *_OF_READS))
+        wanted = Selection(
+            query.getall("zone", []), query.get("project"), query.getall("state", []), query.get("only_in")
+        )
+        if unknown := [state for state in wanted.states if state not in STATES]:
+            raise errors.BadRequest(f"state must be one of {', '.join(STATES)}, not {unknown[0][:40]!r}")
+        if not re.fullmatch("([0-9a-f]{2}){0,32}", after := query.get("after", "")):
+            raise errors.BadRequest("after must be the `next` of the page before")
+        rows_max, view = context.page_rows(request), await self._view(request)
+        for zone in filter(None, (*wanted.zones, wanted.only_in)):
+            if len(zone) > 255 or queries.get_zone(view, zone) is None:
+                message = f"zone {zone[:80]!r} is not registered; `raftreg zone list` has all zones"
+                raise errors.NotFound(message, code="zone_not_found")
+        report = Report(view, context.now_us(), wanted)
+        servers, last = report.page(bytes.fromhex(after), rows_max)
+        return context.answer(request, {"servers": servers, "sums": report.sums(), "next": last and last.hex()})
+
+    async def show(self, request: web.Request) -> web.Response:
+        """{"servers": those with this ID, each with its backups}"""
+        context, server = self._context, request.match_info["server"]
+        refuse_unknown(request.query, _OF_READS)
+        report = Report(await self._view(request), context.now_us(), Selection(project=request.query.get("project")))
+        if not (found := report.with_id(server)):
+            message = f"no backup of a server with the ID {server[:80]!r} is known; see `raftreg server list`"
+            raise errors.NotFound(message, code="server_not_found")
+        return context.answer(request, {"servers": found})
+
+    async def forget(self, request: web.Request) -> web.Response:
+        """{"forgotten": how many of the servers were known}. May be repeated."""
+        servers = (await self._context.body(request, ServersBody)).servers
+        return await self._context.write(request, {"op": "forget_servers", "servers": servers})
+
+    async def kept(self, request: web.Request) -> web.Response:
+        """{"images": deleted ones of which the zone keeps a copy by rule, "next"}"""
+        context, after = self._context, number_parameter(request.query, "after") or 0
+        rows_max, zone = context.page_rows(request), request.match_info["zone"][:255]
+        images, following = kept.page(await context.view(request), zone, after, rows_max)
+        return context.answer(request, {"images": images, "next": following})
+
+    async def set_doubts(self, request: web.Request) -> web.Response:
+        """{"changed"}. Every gateway sends it when it connects, so the same doubts cost no command."""
+        context, zone = self._context, request.match_info["zone"]
+        doubts, view = (await context.body(request, DoubtsBody)).doubts, await self._view(request)
+        if doubts == rows.doubts_of(view, zone[:255]):
+            return context.answer(request, {"changed": False, "revision": queries.revision(view)})
+        return await context.write(request, {"op": "set_doubts", "zone": zone, "doubts": doubts})

@@ -1,0 +1,244 @@
+"""`raftreg server`: which servers come back if their zone burns, and from when."""
+
+from __future__ import annotations
+
+import argparse
+import re
+import time
+from collections.abc import Iterable
+from typing import Any
+from uuid import UUID
+
+from rich.table import Table
+
+from raftreg.cli.connection import (
+    AT_RISK,
+    DONE,
+    Commands,
+    WrongUsage,
+    add_command,
+    add_noun,
+    ask,
+    count,
+    duration_s,
+    fields_table,
+    moment,
+    print_result,
+    rows_table,
+)
+from raftreg.client.client import Client, ServerPage
+from raftreg.service.printing import plain
+from raftreg.state.commands import SERVERS_MAX
+from raftreg.state.schema import ServerBackup, ServerRef, ServerReport, ServerSums, ZoneServers
+from raftreg.state.servers.report import STATES
+
+_EXAMPLES = """\
+  raftreg server list                              those without a copy first, then the oldest
+  raftreg server list --zone fra --state behind,no_rule
+  raftreg server list --max-age 36h --limit 1      for monitoring
+  raftreg server show 4fa44310-91b3-4000-8000-000000000001
+  raftreg server forget 4fa44310-91b3-4000-8000-000000000001
+  raftreg server forget --zone fra --older-than 30d --yes
+"""
+_LIST = """\
+List the servers that have backups. A server is safe if a rule covers its newest backup, and another zone can read that.
+Its age is that of the newest backup which another zone can read.
+
+The registry knows no server that was never backed up, and no volume that is attached to one. The exit status is 0 only
+if there are servers, and all that match are safe. With --max-age, they may be behind, but no copy may be older.
+"""
+_FORGET = """\
+Take servers that are gone out of the report. Their backups stay, and a new backup brings a server back.
+
+If a deleted backup is kept as a server's last copy, its delay begins, and then its data are removed. That needs --yes,
+and so does choosing servers by options. Without it, the command only lists them.
+"""
+_APPLYING = "A change has not reached all servers yet: this is not complete."
+
+
+def add(commands: Commands) -> None:
+    verbs = add_noun(commands, "server", "which servers come back if their zone burns, and from when", _EXAMPLES)
+    listing = add_command(verbs, "list", "the servers, the least protected first", _list, description=_LIST)
+    _add_filters(listing)
+    listing.add_argument("--max-age", type=_age_s, metavar="TIME", help="for the exit status: 36h, 2d")
+    listing.add_argument("--limit", type=count, default=100, metavar="N", help="the most servers; default 100")
+    showing = add_command(verbs, "show", "a server's state, and where its backups are", _show)
+    showing.add_argument("server", metavar="ID", type=_server_id)
+    showing.add_argument("--project", type=_project_id, metavar="ID", help="if several projects claim the server")
+    forgetting = add_command(
+        verbs, "forget", "take servers that are gone out of the report", _forget, description=_FORGET
+    )
+    forgetting.add_argument("servers", nargs="*", metavar="ID", type=_server_id)
+    _add_filters(forgetting)
+    forgetting.add_argument("--older-than", type=_age_s, metavar="TIME", help="without a backup for so long: 30d")
+    forgetting.add_argument("--yes", action="store_true", help="do it")
+
+
+def _add_filters(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--zone", dest="zones", action="extend", type=_words, metavar="ZONE", help="of these zones")
+    parser.add_argument("--project", type=_project_id, metavar="ID", help="of this project")
+    parser.add_argument(
+        "--state", dest="states", action="extend", type=_states, metavar="STATE", help=", ".join(STATES)
+    )
+
+
+def _words(text: str) -> list[str]:
+    if not (words := [word.strip() for word in text.split(",") if word.strip()]):
+        raise argparse.ArgumentTypeError("it is empty")
+    return words
+
+
+def _states(text: str) -> list[str]:
+    states = [re.sub("[ -]+", "_", word.lower()) for word in _words(text)]
+    if unknown := [state for state in states if state not in (*STATES, "at_risk")]:
+        raise argparse.ArgumentTypeError(f"{unknown[0]!r} is none of {', '.join(STATES)}, or at_risk for all but safe")
+    return [one for state in states for one in (STATES[1:] if state == "at_risk" else [state])]
+
+
+def _server_id(text: str) -> str:
+    try:
+        return str(UUID(text.strip()))
+    except ValueError:
+        return text
+
+
+def _project_id(text: str) -> str:
+    digits = text.strip().lower().replace("-", "")
+    return digits if re.fullmatch("[0-9a-f]{32}", digits) and "-" not in text else text.strip()
+
+
+def _age_s(text: str) -> int:
+    if text.strip().isdigit():
+        raise argparse.ArgumentTypeError(f"add a unit: {text}d for days, or h")
+    return duration_s(text)
+
+
+async def collect(client: Client, limit: int | None, **filters: Any) -> ServerPage:
+    """Return the first servers that match the filters of `Client.servers`, or all, as one page."""
+    found = page = await client.servers(**filters, limit=min(limit or 1000, 1000))
+    while page["next"] is not None and (left := 1000 if limit is None else limit - len(found["servers"])) > 0:
+        page = await client.servers(**filters, after=page["next"], limit=min(left, 1000))
+        found["servers"] += page["servers"]
+    return found | {"next": page["next"]}
+
+
+def _filters(arguments: argparse.Namespace) -> dict[str, Any]:
+    return {"zones": arguments.zones or (), "project": arguments.project, "states": arguments.states or ()}
+
+
+def _list(arguments: argparse.Namespace) -> int:
+    found = ask(arguments, lambda client: collect(client, arguments.limit, **_filters(arguments)))
+    sums, servers = found["sums"], found["servers"]
+    risk = _risk(sums, arguments.max_age, by_state=bool(arguments.states))
+    zones = [f"zone {zone or 'unknown'}: {summary(own)}" for zone, own in sums["zones"].items()]
+    print_result(
+        arguments, {"servers": servers, "sums": sums, "more": found["next"] is not None, "at_risk": risk},
+        servers_table(servers) if servers else None,
+        f"These are the first {len(servers)}: raise --limit, or use --state at_risk." if found["next"] else None,
+        *(zones if 1 < len(zones) <= 20 else ()), summary(sums), risk,
+    )  # fmt: skip
+    return DONE if risk is None else AT_RISK
+
+
+def _risk(sums: ServerSums, max_age_s: int | None, *, by_state: bool) -> str | None:
+    """Return why the exit status is not 0. Whoever asks for a state may well hope for no server."""
+    states = sums["states"]
+    if sums["applying"]:
+        return _APPLYING
+    if not sums["servers"]:
+        return None if by_state else "No such server has a backup. --project takes a project's ID, not its name."
+    if at_risk := sums["servers"] - states["safe"] - (0 if max_age_s is None else states["behind"]):
+        return f"Not safe: {at_risk} of {sums['servers']}. `raftreg server show ID` has the details."
+    if max_age_s is not None and (sums["without_copy"] or (sums["oldest_s"] or 0) > max_age_s):
+        return f"Not every server has a copy that is at most {age(max_age_s)} old."
+    return None
+
+
+def summary(sums: ZoneServers) -> str:
+    """Return the sums in one line."""
+    states = ", ".join(f"{number} {state}" for state, number in sums["states"].items() if number)
+    parts = [f"{sums['servers']} server{'' if sums['servers'] == 1 else 's'}{states and ': '}{states}"]
+    if sums["without_copy"]:
+        parts.append(f"{sums['without_copy']} without a copy in another zone")
+    if sums["oldest_s"] is not None:
+        parts.append(f"the oldest copy is {age(sums['oldest_s'])} old")
+    return "; ".join(parts)
+
+
+def age(seconds: int) -> str:
+    """Return a time in its two largest units."""
+    parts = (seconds // 86_400, "d"), (seconds // 3600 % 24, "h"), (seconds // 60 % 60, "m"), (seconds % 60, "s")
+    first = next((place for place, (number, _) in enumerate(parts) if number), 3)
+    return "".join(f"{number}{unit}" for number, unit in parts[first : first + 2] if number) or "0s"
+
+
+def servers_table(servers: Iterable[ServerReport]) -> Table:
+    rows = [
+        {
+            **one, "newest_backup": _named(one["newest"]), "copy": _named(one["copy"]),
+            "age": None if one["age_s"] is None else age(one["age_s"]),
+            "state": "; ".join([f"{one['state']}: {one['reason']}", *one["notes"]]),
+        }
+        for one in servers
+    ]  # fmt: skip
+    return rows_table(("server", "project", "zone", "newest_backup", "copy", "age", "state"), rows)
+
+
+def _named(backup: ServerBackup | None) -> str:
+    if backup is None:
+        return "none"
+    return f"{backup['name'] or backup['uuid']} {moment(backup['created_at'])}{' (deleted)' * backup['deleted']}"
+
+
+def _show(arguments: argparse.Namespace) -> int:
+    servers = ask(arguments, lambda client: client.server(arguments.server, project=arguments.project))
+    parts: list[Table | str] = []
+    for one in servers:
+        copy = one["copy"]
+        fields = {
+            name: value for name, value in one.items() if name in ("server", "project", "zone", "state", "reason")
+        }
+        fields["comes back from"] = "nothing" if copy is None else f"{copy['uuid']} in {', '.join(copy['zones'])}"
+        fields["age"] = None if one["age_s"] is None else age(one["age_s"])
+        rows = [
+            {
+                **backup, "made": moment(backup["created_at"]),
+                "is_in": (", ".join(backup["zones"]) or "no zone") + " (deleted; the last copy)" * backup["deleted"],
+            }
+            for backup in one["backups"]
+        ]  # fmt: skip
+        parts += fields_table(fields), rows_table(("uuid", "name", "made", "is_in"), rows), *map(plain, one["notes"])
+        if copy is not None and copy["deleted"]:
+            parts.append(f"`zonegw data undelete {copy['uuid']}` in {copy['zones'][0]} makes it an image again.")
+    print_result(arguments, {"servers": servers}, *parts)
+    return DONE if all(one["state"] == "safe" for one in servers) else AT_RISK
+
+
+def _forget(arguments: argparse.Namespace) -> int:
+    by_options = arguments.zones or arguments.states or arguments.older_than is not None
+    if bool(arguments.servers) == bool(by_options or (arguments.project and not arguments.servers)):
+        raise WrongUsage("name servers by their IDs, or choose them with --zone, --project, --state or --older-than")
+    servers = ask(arguments, lambda client: _chosen(client, arguments))
+    last = sum(any(copy and copy["deleted"] for copy in one.get("backups", [one["copy"]])) for one in servers)
+    ends = f"Last copies that are removed after their delay: {last}." if last else None
+    if servers and not arguments.yes and (last or not arguments.servers):
+        table = servers_table(servers[:100])
+        print_result(arguments, {"servers": servers, "forgotten": 0}, table, ends)
+        raise WrongUsage(f"nothing was changed; --yes forgets {len(servers)} servers")
+    forgotten = ask(arguments, lambda client: _forget_all(client, servers))
+    line = f"Servers forgotten: {forgotten}. Their backups stay until they are deleted."
+    return print_result(arguments, {"servers": servers, "forgotten": forgotten}, line, ends)
+
+
+async def _chosen(client: Client, arguments: argparse.Namespace) -> list[ServerReport]:
+    if arguments.servers:
+        return [one for name in arguments.servers for one in await client.server(name, project=arguments.project)]
+    servers = (await collect(client, None, **_filters(arguments)))["servers"]
+    until_us = time.time_ns() // 1000 - (arguments.older_than or 0) * 1_000_000
+    made = ((one, one["newest"] or one["copy"]) for one in servers)
+    return [one for one, last in made if not arguments.older_than or last is None or last["created_at"] < until_us]
+
+
+async def _forget_all(client: Client, servers: list[ServerReport]) -> int:
+    named: list[ServerRef] = [{"server": one["server"], "project": one["project"]} for one in servers]
+    return sum([await client.forget_servers(named[at : at + SERVERS_MAX]) for at in range(0, len(named), SERVERS_MAX)])

@@ -1,0 +1,52 @@
+"""Requests about servers, and about the copies that zones keep for them. All but `kept_copies` need feature level 5."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from typing import TypedDict, cast
+
+from raftreg.client.requests import Requests, path_of
+from raftreg.state.schema import Doubts, Image, ServerRef, ServerReport, ServerSums
+
+
+class ServerPage(TypedDict):
+    """`sums` are of all servers that match. `next` is the `after` of the next page, or None at the end."""
+
+    servers: list[ServerReport]
+    sums: ServerSums
+    next: str | None
+
+
+class ServerRequests(Requests):
+    """The methods of `Client` for servers."""
+
+    async def servers(
+        self, *, zones: Sequence[str] = (), project: str | None = None, states: Sequence[str] = (),
+        only_in: str | None = None, after: str | None = None, limit: int | None = None,
+    ) -> ServerPage:  # fmt: skip
+        """Return a page of servers: those without a copy in another zone first, then by the age of that copy.
+
+        `only_in` selects those whose copy is in this zone, and in no further one.
+        """
+        params = {"zone": [*zones], "project": project, "state": [*states], "only_in": only_in}
+        return cast(ServerPage, await self.request("GET", "servers", params={**params, "after": after, "limit": limit}))
+
+    async def server(self, server: str, *, project: str | None = None) -> list[ServerReport]:
+        """Return the server with its backups; several, if projects claim the same ID. Raises NotFound."""
+        answer = await self.request("GET", path_of("servers", server), params={"project": project})
+        found: list[ServerReport] = answer["servers"]
+        return found
+
+    async def forget_servers(self, servers: Sequence[ServerRef]) -> int:
+        """Take up to 256 servers out of the report, and let their last copies go. Returns how many were known."""
+        answer = await self.request("POST", "forgotten-servers", body={"servers": list(servers)}, safe=True)
+        return int(answer["forgotten"])
+
+    async def kept_copies(self, zone: str) -> AsyncIterator[list[Image]]:
+        """Yield pages of the deleted images of which the zone keeps a copy by rule."""
+        async for page in self._pages(path_of("zones", zone, "kept")):
+            yield page["images"]
+
+    async def set_doubts(self, zone: str, doubts: Doubts) -> None:
+        """Replace what the zone knows against its copies."""
+        await self.request("PUT", path_of("zones", zone, "doubts"), body={"doubts": doubts}, safe=True)

@@ -1,0 +1,67 @@
+"""The report by server, and what zones contribute to it."""
+
+from __future__ import annotations
+
+from typing import Literal, NotRequired, TypedDict
+
+ServerState = Literal[
+    "safe", "behind", "no_rule", "volumes", "owner_unknown", "unreadable", "zone_away", "zone_retired"
+]  # fmt: skip
+
+
+class Doubts(TypedDict):
+    """What a zone knows against its copies, beside lost locations. With a `problem`, none counts as readable. `owners`
+    are projects that can't log in there. `kept` are numbers of deleted images whose copies it can't read."""
+
+    problem: str | None
+    owners: list[str]
+    kept: list[int]
+
+
+class ServerBackup(TypedDict):
+    """A backup, and the zones that can read it. One that is `deleted` is a last copy there."""
+
+    uuid: str
+    name: str | None
+    created_at: int
+    zones: list[str]
+    deleted: bool
+
+
+class ServerReport(TypedDict):
+    """`copy` is the server's newest backup that another zone can read, and `age_s` the age of that."""
+
+    server: str
+    project: str | None
+    zone: str | None
+    state: ServerState
+    reason: str
+    newest: ServerBackup | None
+    copy: ServerBackup | None
+    age_s: int | None
+    notes: list[str]
+    backups: NotRequired[list[ServerBackup]]
+
+
+class ZoneServers(TypedDict):
+    """`oldest_s` is the highest age among the servers that have a copy."""
+
+    servers: int
+    states: dict[ServerState, int]
+    without_copy: int
+    oldest_s: int | None
+
+
+class AgeRange(TypedDict):
+    """The servers whose copy is older than in the range before, and at most `max_s` old; None: any age."""
+
+    max_s: int | None
+    servers: int
+
+
+class ServerSums(ZoneServers):
+    """`applying`: a change has not reached all servers yet."""
+
+    zones: dict[str, ZoneServers]
+    ages: list[AgeRange]
+    applying: bool

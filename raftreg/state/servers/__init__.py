@@ -1,0 +1,16 @@
+"""Servers in the state: which images are their backups, which copies stay, and whether each server can come back.
+
+The registry knows a server only by its backups. From feature level 5 on, each write of a backup updates its server's
+row, two indexes and the sums, so no report reads all servers. A server's *key* is a hash of its ID and of its project.
+A *group* is the servers with the same zone, state and zones of their copy; a *scope* is all servers, or a project's.
+
+| `Y`, then | value |
+|---|---|
+| `s`, key | numbers of its backups; its last copies; its group and the time of its copy |
+| `g`, scope, group | how many servers; for the scope of all, also what the group is |
+| `a`, scope, group, time of the copy, key | nothing: the index by age |
+| `h`, hour | how many servers have their copy from that hour |
+| `k`, zone, 0, number | a kept copy (`kept`) |
+| `d`, zone | what the zone doubts of its copies |
+| `w`, scope | from where on servers must be judged again |
+"""

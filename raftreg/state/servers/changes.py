@@ -1,0 +1,272 @@
+"""Servers in apply: their rows follow their backups, and a last copy stays until a newer backup has arrived."""
+
+from __future__ import annotations
+
+from collections import Counter
+from itertools import islice, takewhile
+
+from raftreg.state.context import Context, Refused
+from raftreg.state.image_rows import unpack_image
+from raftreg.state.queries import get_zone, is_retired
+from raftreg.state.schema import Actor, DeleteImage, DoubtsSet, ForgetServers, Image, ServersForgotten, SetDoubts
+from raftreg.state.servers import backups, kept, rows
+from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, WORK, Group, Row
+from raftreg.state.tables import IMAGES, View, pack, prefix_end, unpack_row
+
+# Older backups of a server leave its row, and remain ordinary images.
+_BACKUPS_MAX = 256
+# Backups that are searched for the successor of a last copy.
+_SUCCESSORS_MAX = 16
+_STEP_SERVERS, _STEP_BYTES_MAX = 256, 512 * 1024
+_RETIRED = b"z"  # in place of a scope: the kept copies of a retired zone are to be removed
+
+
+def follow(ctx: Context, before: Image | None, image: Image | None) -> None:
+    """`image` was stored in place of `before`."""
+    old, new = backups.server_of(before), backups.server_of(image)
+    if before is not None and old is not None:
+        row = rows.read(ctx.view, rows.key_of(old))
+        if _drop(row, before):  # else it is forgotten, or the migration has yet to reach it
+            if image is not None and new == old:
+                _add(ctx.view, row, image)
+            _save(ctx, row)
+    if image is not None and new is not None and new != old:
+        row = rows.read(ctx.view, rows.key_of(new))
+        _drop(row, image)
+        _add(ctx.view, row, image)
+        _save(ctx, row)
+
+
+def _drop(row: Row, image: Image) -> bool:
+    had, row.backups = len(row.backups), [number for number in row.backups if abs(number) != image["number"]]
+    return len(row.backups) < had
+
+
+def _add(view: View, row: Row, image: Image) -> None:
+    is_copied = any(zone != backups.zone_of(image) for zone in backups.holders(image))
+    row.backups.insert(len(_newer(view, row, image)), -image["number"] if is_copied else image["number"])
+    del row.backups[_BACKUPS_MAX:]
+
+
+def _newer(view: View, row: Row, image: Image, most: int = _BACKUPS_MAX) -> list[Image]:
+    return list(takewhile(lambda one: backups.order(one) > backups.order(image), islice(row.images(view), most)))
+
+
+def deleted(ctx: Context, command: DeleteImage, image: Image) -> None:
+    """Note the copies that zones keep of an image which was just removed."""
+    replicas = image["replication"]["zones"] if "replication" in image else {}
+    zones = [zone for zone in backups.holders(image) if zone in replicas and not is_retired(ctx.view, zone)]
+    for zone in zones:
+        if replicas[zone].get("keep_s"):
+            kept.put(ctx, zone, image, is_last=False)
+    if (server := backups.server_of(image)) is None:
+        return
+    row = rows.read(ctx.view, rows.key_of(server))
+    _drop(row, image)
+    is_rotated = command.get("rotated") or _newer(ctx.view, row, image, 1)
+    if not (is_rotated or row.backups) and _could_be_read(ctx.view, command, image):
+        _release(ctx, row, list(row.last))  # the last backup, on purpose
+    elif zones:
+        remaining = [] if is_rotated else islice(row.images(ctx.view, copied=True), _SUCCESSORS_MAX)
+        spared = {backups.zone_of(image), *(zone for one in remaining for zone in backups.holders(one))}
+        last = row.last_copies(ctx.view)
+        for zone in zones:
+            if zone not in spared and (zone not in last or backups.order(last[zone]) < backups.order(image)):
+                _release(ctx, row, [zone])
+                kept.put(ctx, zone, image, is_last=True)
+                row.last[zone] = image["number"]
+    _save(ctx, row)
+
+
+def _could_be_read(view: View, command: DeleteImage, image: Image) -> bool:
+    """Whoever deletes an empty backup, or one that has burnt, only tidies up."""
+    own = (command.get("actor") or {}).get("zone")
+    return any(name == own or ((zone := get_zone(view, name)) and zone["live"]) for name in backups.holders(image))
+
+
+def _release(ctx: Context, row: Row, zones: list[str]) -> None:
+    for zone in zones:
+        if zone in row.last:
+            kept.release(ctx, zone, row.last.pop(zone))
+
+
+def _is_over(view: View, row: Row, zone: str, copy: Image) -> bool:
+    """Whether a newer backup has arrived in the zone; or elsewhere, if the rules send none there any more."""
+    newer = _newer(view, row, copy, _SUCCESSORS_MAX)
+    if is_retired(view, zone) or any(zone in backups.holders(one) for one in newer):
+        return True
+    wanted = [one["replication"] for one in newer if "replication" in one and one["size"]]
+    is_replaced = any(set(one["rules"].values()) == {None} for one in wanted)
+    return is_replaced and not any(zone in one["zones"] for one in wanted)
+
+
+def _save(ctx: Context, row: Row) -> None:
+    """Write the row, or delete it if nothing is left of the server; and its place in indexes and sums."""
+    last = row.last_copies(ctx.view)
+    _release(ctx, row, [zone for zone in row.last if zone not in last or _is_over(ctx.view, row, zone, last[zone])])
+    verdict = rows.judge(ctx.view, row) if row.backups or row.last else None
+    place = b"" if verdict is None else verdict.place
+    if row.place and place != row.place:
+        _count(ctx, row, None)
+    if verdict is not None and place != row.place:
+        row.place = place
+        _count(ctx, row, verdict.group)
+    if verdict is None:
+        ctx.delete(ROWS + row.key)
+    else:
+        ctx.put(ROWS + row.key, row.packed())
+
+
+def _shares(row: Row) -> tuple[list[bytes], list[bytes]]:
+    """Return the server's rows of the index, and the keys of the sums that count it."""
+    scopes, made_s = rows.in_scopes(row.key), int.from_bytes(row.place[GROUP_BYTES:], "big")
+    sums = [GROUPS + scope + row.place[:GROUP_BYTES] for scope, _ in scopes]
+    index = [BY_AGE + scope + row.place + end for scope, end in scopes]
+    return index, [*sums, HOURS + (made_s // 3600).to_bytes(4, "big")]
+
+
+def _count(ctx: Context, row: Row, group: Group | None) -> None:
+    """Enter the server at its place, in this group; None: take it out."""
+    index, sums = _shares(row)
+    for key in index:
+        if group is None:
+            ctx.delete(key)
+        else:
+            ctx.put(key, b"")
+    for key in sums:
+        count, *what = ctx.row(key) or (0, *(group or () if key.startswith(GROUPS + ALL) else ()))
+        count += -1 if group is None else 1
+        if count:
+            ctx.put(key, pack([count, *what]))
+        else:
+            ctx.delete(key)
+
+
+def _refresh(ctx: Context, zone: str, number: int, *, remove: bool = False) -> None:
+    """Judge the server of a kept copy again, if that is its last one."""
+    server = backups.server_of(kept.last_copy(ctx.view, zone, number))
+    if remove:
+        kept.remove(ctx, zone, number)
+    if server is not None:
+        _save(ctx, rows.read(ctx.view, rows.key_of(server)))
+
+
+def removal_confirmed(ctx: Context, zone: str, number: int) -> None:
+    _refresh(ctx, zone, number, remove=True)
+
+
+def check_copies(before: Image, image: Image, actor: Actor) -> None:
+    """Refuse an update that takes a protected copy away. Only that copy's zone may, and not for one of its users."""
+    zone = None if actor.get("project") else actor.get("zone")
+    replicas = before["replication"]["zones"] if "replication" in before else {}
+    for at in before["locations"]:
+        replica = replicas.get(at["zone"] or "")
+        if replica is None or at["zone"] == zone or at["status"] != "active" or at in image["locations"]:
+            continue
+        if replica.get("keep_s") or backups.server_of(before):
+            raise Refused(
+                "forbidden",
+                f"a replication rule protects the copy in zone {at['zone']}; only `zonegw data remove` there ends that",
+                key=at["key"], zone=at["zone"],
+            )  # fmt: skip
+
+
+# -- commands -----------------------------------------------------------------------------------------------------
+
+
+def forget_servers(ctx: Context, command: ForgetServers) -> ServersForgotten:
+    """Take servers out of the report until their next backup. The delay of their last copies begins."""
+    forgotten = 0
+    for named in command["servers"]:
+        row = rows.read(ctx.view, rows.key_of((named["server"], named["project"])))
+        forgotten += bool(row.place)
+        row.backups = []
+        _release(ctx, row, list(row.last))
+        _save(ctx, row)
+    return {"forgotten": forgotten, "revision": ctx.head.revision}
+
+
+def set_doubts(ctx: Context, command: SetDoubts) -> DoubtsSet:
+    """Replace what a zone doubts of its copies. The catalogue doesn't change, so there is no revision."""
+    zone, new = command["zone"], command["doubts"]
+    if get_zone(ctx.view, zone) is None:
+        raise Refused("zone_not_found", f"zone {zone} is not registered", zone=zone)
+    old = rows.doubts_of(ctx.view, zone)
+    if new == rows.NO_DOUBTS:
+        ctx.delete(rows.DOUBTS + zone.encode())
+    else:
+        ctx.put(rows.DOUBTS + zone.encode(), pack(new))
+    for project in sorted({*old["owners"]} ^ {*new["owners"]}):
+        ctx.put(WORK + rows.project_scope(project), b"")
+    for number in sorted({*old["kept"]} ^ {*new["kept"]}):
+        _refresh(ctx, zone, number)
+    return {"changed": new != old, "revision": ctx.head.revision}
+
+
+# -- work in steps ------------------------------------------------------------------------------------------------
+
+
+def zone_retired(ctx: Context, zone: str) -> None:
+    ctx.delete(rows.DOUBTS + zone.encode())
+    ctx.put(WORK + ALL, b"")
+    ctx.put(WORK + _RETIRED + zone.encode(), b"")
+
+
+def has_work(view: View) -> bool:
+    return view.first_key(WORK).startswith(WORK)
+
+
+def work(ctx: Context) -> None:
+    """Take a step: judge some servers again, or remove kept copies of a retired zone."""
+    job, position = next(ctx.view.scan(WORK, prefix_end(WORK)), (b"", b""))
+    scope = job.removeprefix(WORK)
+    if not scope:
+        return
+    prefix = kept.prefix(scope[1:].decode()) if scope.startswith(_RETIRED) else BY_AGE + scope
+    start, end = prefix + position, prefix + b"\xff" * 64
+    keys = [key.removeprefix(prefix) for key, _ in islice(ctx.view.scan(start, end), _STEP_SERVERS + 1)]
+    for rest in keys[:_STEP_SERVERS]:
+        if scope.startswith(_RETIRED):
+            ctx.delete(prefix + rest)
+        else:
+            _save(ctx, rows.read(ctx.view, rows.key_in(scope, rest)))
+    if len(keys) > _STEP_SERVERS:
+        ctx.put(job, keys[-1])
+    else:
+        ctx.delete(job)
+
+
+def migrate(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
+    """Enter the next images into their servers; see `levels.Migration`. An image is as much work as four rows."""
+    images: list[Image] = []
+    following, size = None, 0
+    for key, packed in ctx.view.scan(position or IMAGES, prefix_end(IMAGES)):
+        if 4 * len(images) >= rows_max or size >= _STEP_BYTES_MAX:
+            following = key
+            break
+        images.append(unpack_image(packed))
+        size += len(packed)
+    for image in images:
+        follow(ctx, None, image)
+    return following
+
+
+def check_rows(view: View) -> None:
+    """Raise AssertionError unless indexes and sums are those of the servers, and these are as their backups say."""
+    index: set[bytes] = set()
+    sums: Counter[bytes] = Counter()
+    last = set()
+    for key, _ in view.scan(ROWS, prefix_end(ROWS)):
+        row = rows.read(view, key.removeprefix(ROWS))
+        images = list(row.images(view))
+        assert {rows.key_of(backups.server_of(one) or ("", None)) for one in images} <= {row.key}, "foreign backups"
+        assert images == sorted(images, key=backups.order, reverse=True), "a server's backups are not in order"
+        assert has_work(view) or rows.judge(view, row).place == row.place, "a server's state is not that of its backups"
+        last |= {kept.prefix(zone) + number.to_bytes(8, "big") for zone, number in row.last.items()}
+        own_index, own_sums = _shares(row)
+        index.update(own_index)
+        sums.update(own_sums)
+    assert index == {key for key, _ in view.scan(BY_AGE, prefix_end(BY_AGE))}, "the index of servers is wrong"
+    stored = {key: unpack_row(row)[0] for start in (GROUPS, HOURS) for key, row in view.scan(start, prefix_end(start))}
+    assert sums == stored, "the sums of servers are wrong"
+    assert last == set(kept.last_keys(view)), "the last copies are not those of the servers"

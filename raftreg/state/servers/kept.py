@@ -1,0 +1,61 @@
+"""Kept copies: what a zone has of a deleted image because of a rule, until it confirms that the data are gone.
+
+The row has the whole image, so that a zone which has lost its database can undelete it. Its first byte says whether it
+is a *last copy*, the newest of its server in that zone. The delay of a last copy has not begun.
+"""
+
+from __future__ import annotations
+
+from raftreg.state.context import Context
+from raftreg.state.image_rows import compact_row, unpack_image
+from raftreg.state.schema import Image
+from raftreg.state.tables import SERVERS, View, prefix_end, u64
+
+KEPT = SERVERS + b"k"
+_LAST, _DELAYED = b"l", b"d"
+_PAGE_BYTES_MAX = 1 << 20
+
+
+def prefix(zone: str) -> bytes:
+    return KEPT + zone.encode() + b"\x00"
+
+
+def put(ctx: Context, zone: str, image: Image, *, is_last: bool) -> None:
+    here: Image = {**image, "locations": [at for at in image["locations"] if at["zone"] == zone]}
+    ctx.put(prefix(zone) + u64(image["number"]), (_LAST if is_last else _DELAYED) + compact_row(here))
+
+
+def release(ctx: Context, zone: str, number: int) -> None:
+    """The copy is no longer a last one."""
+    if (row := ctx.get(key := prefix(zone) + u64(number))) is not None:
+        ctx.replace(key, row, _DELAYED + row[1:])
+
+
+def remove(ctx: Context, zone: str, number: int) -> None:
+    ctx.delete(prefix(zone) + u64(number))
+
+
+def is_last(view: View, zone: str, number: int) -> bool:
+    return (view.get(prefix(zone) + u64(number)) or b"").startswith(_LAST)
+
+
+def last_copy(view: View, zone: str, number: int) -> Image | None:
+    row = view.get(prefix(zone) + u64(number)) or b""
+    return unpack_image(row[1:]) if row.startswith(_LAST) else None
+
+
+def last_keys(view: View) -> list[bytes]:
+    """Return the keys of all last copies. It reads all rows."""
+    return [key for key, row in view.scan(KEPT, prefix_end(KEPT)) if row.startswith(_LAST)]
+
+
+def page(view: View, zone: str, after: int, rows_max: int) -> tuple[list[Image], int | None]:
+    """Return kept copies of the zone by number, and the next `after`, or None at the end."""
+    images: list[Image] = []
+    size = 0
+    for _, row in view.scan(prefix(zone) + u64(after + 1), prefix_end(prefix(zone))):
+        if len(images) == rows_max or size >= _PAGE_BYTES_MAX:
+            return images, images[-1]["number"]
+        images.append(unpack_image(row[1:]))
+        size += len(row)
+    return images, None

@@ -1,0 +1,202 @@
+"""The report by server. Its cost grows with the number of zones, not with that of servers."""
+
+from __future__ import annotations
+
+import datetime
+import heapq
+import re
+from collections import Counter
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
+from functools import cache
+from itertools import islice
+from typing import get_args
+
+from raftreg.state.queries import get_image, get_zone
+from raftreg.state.replication import PASS
+from raftreg.state.schema import AgeRange, Image, ServerBackup, ServerReport, ServerState, ServerSums, ZoneServers
+from raftreg.state.servers import backups, changes, rows
+from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, TIME_BYTES, Group, Row, Verdict
+from raftreg.state.tables import View, prefix_end, unpack_row
+
+STATES: tuple[ServerState, ...] = get_args(ServerState)
+AGES_H = (6, 12, 24, 48, 168)
+"""The upper ends of the ranges of ages. Ages are rounded up to the hour for them."""
+_BEYOND = b"\xff" * 64
+_NAMESAKES_MAX = 16
+_is_uuid = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}").fullmatch
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """All that is given must match. `only_in`: their copy is in this zone, and in no further one."""
+
+    zones: Collection[str] = ()
+    project: str | None = None
+    states: Collection[str] = ()
+    only_in: str | None = None
+
+
+class Report:
+    """Reads one view at the time `now_us`."""
+
+    def __init__(self, view: View, now_us: int, selection: Selection | None = None) -> None:
+        self._view, self._now_us, self._selection = view, now_us, selection or Selection()
+        self._scope = ALL if self._selection.project is None else rows.project_scope(self._selection.project)
+        self._trouble = cache(self._trouble_of)
+        self._groups = list(self._selected())
+
+    def _trouble_of(self, name: str | None) -> tuple[ServerState, str] | None:
+        """Return why the registry can't rely on the zone now."""
+        zone = None if name is None else get_zone(self._view, name)
+        if zone is None:
+            return None
+        if "retired" in zone:
+            return "zone_retired", f"zone {name} is retired"
+        if not zone["live"]:
+            return "zone_away", f"zone {name} is away since {_moment(zone['since'])}"
+        problem = rows.doubts_of(self._view, zone["zone"])["problem"]
+        return None if problem is None else ("unreadable", f"zone {name} reports: {problem}")
+
+    def _state(self, group: Group) -> tuple[ServerState, str | None]:
+        """Return the state that is reported, with its reason if a zone is the cause."""
+        home, there = self._trouble(group.zone), [self._trouble(zone) for zone in group.holders]
+        if home and home[0] == "zone_retired" and group.state in ("safe", "behind", "no_rule"):
+            then = "restore the server elsewhere, then forget it" if group.holders else "no other zone has a backup"
+            return home[0], f"{home[1]}: {then}"
+        if group.state in ("safe", "behind"):
+            if there and None not in there and (first := there[0]):
+                state: ServerState = "zone_away" if first[0] == "zone_away" else "unreadable"
+                return state, f"its copy may be lost: {first[1]}"
+            if home and home[0] == "zone_away":
+                return home[0], f"{home[1]}; later backups are unknown"
+        return group.state, None
+
+    def _selected(self) -> Iterator[tuple[bytes, Group, ServerState, int]]:
+        """Yield the groups: the beginning of their rows in the index, what they are, their state and size."""
+        prefix, wanted = GROUPS + self._scope, self._selection
+        for key, packed in self._view.scan(prefix, prefix + _BEYOND):
+            count, *what = unpack_row(packed)
+            group = Group(*what or unpack_row(self._view.get(GROUPS + ALL + key[-GROUP_BYTES:]) or b"")[1:])
+            if (wanted.zones and group.zone not in wanted.zones) or (
+                wanted.only_in and [wanted.only_in] != group.holders
+            ):
+                continue
+            if (state := self._state(group)[0]) in (wanted.states or STATES):
+                yield BY_AGE + self._scope + key[-GROUP_BYTES:], group, state, count
+
+    def _age_s(self, time_us: int) -> int:
+        return max(0, self._now_us - time_us) // 1_000_000
+
+    def sums(self) -> ServerSums:
+        """Of the selected servers, but `ages`: they are those of all."""
+        zones: dict[str, ZoneServers] = {}
+        total = _no_servers()
+        for prefix, group, state, count in self._groups:
+            made_s = int.from_bytes(self._view.first_key(prefix)[len(prefix) :][:TIME_BYTES], "big")
+            for sums in (total, zones.setdefault(group.zone or "", _no_servers())):
+                sums["servers"] += count
+                sums["states"][state] += count
+                if group.holders:
+                    sums["oldest_s"] = max(sums["oldest_s"] or 0, self._age_s(made_s * 1_000_000))
+                else:
+                    sums["without_copy"] += count
+        applying = self._view.get(PASS) is not None or changes.has_work(self._view)
+        return {**total, "zones": dict(sorted(zones.items())), "ages": self._ages(), "applying": applying}
+
+    def _ages(self) -> list[AgeRange]:
+        now_h, found = self._now_us // 3_600_000_000, Counter[int]()
+        for key, row in self._view.scan(HOURS + max(1, now_h + 1 - AGES_H[-1]).to_bytes(4, "big"), prefix_end(HOURS)):
+            age_h = now_h + 1 - int.from_bytes(key.removeprefix(HOURS), "big")
+            found[next(most for most in AGES_H if age_h <= most)] += unpack_row(row)[0]
+        groups = (unpack_row(row) for _, row in self._view.scan(GROUPS + ALL, prefix_end(GROUPS + ALL)))
+        older = sum(count for count, _, _, holders in groups if holders) - found.total()
+        ranges: list[AgeRange] = [{"max_s": most * 3600, "servers": found[most]} for most in AGES_H]
+        return [*ranges, {"max_s": None, "servers": older}]
+
+    def page(self, after: bytes, rows_max: int) -> tuple[list[ServerReport], bytes | None]:
+        """Return servers, those without a copy first and then by its age; and the next `after`, or None at the end."""
+
+        def following(prefix: bytes, place: bytes) -> list[tuple[bytes, bytes]]:
+            key = self._view.first_key(prefix + place + b"\x00")
+            return [(key.removeprefix(prefix), prefix)] if key.startswith(prefix) else []
+
+        heads = sorted(head for prefix, *_ in self._groups for head in following(prefix, after))
+        servers: list[ServerReport] = []
+        while heads and len(servers) < rows_max:
+            after, prefix = heapq.heappop(heads)
+            key = rows.key_in(self._scope, prefix[-GROUP_BYTES:] + after)
+            servers.append(self._described(rows.read(self._view, key)))
+            for head in following(prefix, after):
+                heapq.heappush(heads, head)
+        return servers, after if heads else None
+
+    def with_id(self, server: str) -> list[ServerReport]:
+        """Return the servers with this ID, each with all its backups. It is one, unless projects claim the same ID."""
+        prefix, found = ROWS + rows.id_key(server), []
+        for key, _ in islice(self._view.scan(prefix, prefix + _BEYOND), _NAMESAKES_MAX):
+            row = rows.read(self._view, key.removeprefix(ROWS))
+            images = sorted((*row.images(self._view), *row.last_copies(self._view).values()), key=backups.order)
+            described = self._described(row)
+            described["backups"] = [_backup(row, image) for image in reversed(images)]
+            found.append(described)
+        return [one for one in found if self._selection.project in (None, one["project"])]
+
+    def _described(self, row: Row) -> ServerReport:
+        verdict = rows.judge(self._view, row)
+        (server, project), group, newest, copy = verdict
+        state, reason = self._state(group)
+        return {
+            "server": server, "project": project, "zone": group.zone, "state": state,
+            "reason": reason or _reason(row, verdict), "newest": _backup(row, newest) if row.backups else None,
+            "copy": None if copy is None else {**_backup(row, copy), "zones": group.holders},
+            "age_s": None if copy is None else self._age_s(copy["created_at"]), "notes": list(self._notes(verdict)),
+        }  # fmt: skip
+
+    def _notes(self, verdict: Verdict) -> Iterator[str]:
+        if (copy := verdict.copy) is None:
+            return
+        if copy["owner"] != verdict.server[1]:
+            yield f"its copy belongs to project {copy['owner']}, whose administrator has made it"
+        base = copy["properties"].get("base_image_ref", "")
+        if _is_uuid(base):
+            found = get_image(self._view, {"uuid": base})
+            if found is None or "deleted" in found or not set(backups.holders(found)) - {verdict.group.zone}:
+                yield f"no other zone has its base image {base}: after a restore, `server rescue` needs --image"
+
+
+def _no_servers() -> ZoneServers:
+    return {"servers": 0, "states": dict.fromkeys(STATES, 0), "without_copy": 0, "oldest_s": None}
+
+
+def _backup(row: Row, image: Image) -> ServerBackup:
+    return {
+        "uuid": image["uuid"], "name": image["name"], "created_at": image["created_at"],
+        "zones": backups.holders(image), "deleted": image["number"] in row.last.values(),
+    }  # fmt: skip
+
+
+def _reason(row: Row, verdict: Verdict) -> str:
+    (_, project), group, newest, _ = verdict
+    there = ", ".join(group.holders)
+    if group.state == "safe":
+        return f"its newest backup is in {there}"
+    if group.state == "volumes":
+        return "its data are not in the image, but in Cinder's volumes, which no rule copies"
+    if group.state == "owner_unknown":
+        return f"its project can't log in to {there}; `zonegw status` there says why"
+    if group.state == "no_rule":
+        by_admin = f"; an administrator made it, so it belongs to project {newest['owner']}"
+        return "no rule covers its newest backup" + ("" if newest["owner"] == project else by_admin)
+    if not row.backups:
+        return "its backups are deleted, and their successor is unfinished, refused or lost"
+    if not newest["size"]:
+        return "its newest backup is empty"
+    if not backups.holders(newest):
+        return "the data of its newest backup are lost"
+    awaited = sorted(newest["replication"]["zones"].keys() - backups.holders(newest))
+    return f"its newest backup has not arrived in {', '.join(awaited) or 'a further zone'}"
+
+
+def _moment(time_us: int) -> str:
+    return datetime.datetime.fromtimestamp(time_us // 1_000_000, datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")

@@ -142,6 +142,11 @@ class Fuzzer:
         return {name: wanted[name] for name in wanted if self.maybe(0.4)}
 
     def properties(self) -> Document:
+        if self.maybe(0.3):
+            return {
+                "image_type": self.random.choice(("backup", "snapshot")),
+                "instance_uuid": self.random.choice(SERVERS),
+            }
         return {f"p{n}": "x" * self.some(1, 500) for n in range(self.some(0, 1, 3, 128))}
 
     def members(self) -> Document:
@@ -182,7 +187,7 @@ class Fuzzer:
         return command if self.maybe(0.7) else {**command, "base_version": self.random.randrange(1, 9)}
 
     def delete_image(self) -> Document:
-        return {"op": "delete_image", "image": self.reference()}
+        return {"op": "delete_image", "image": self.reference()} | ({"rotated": True} if self.maybe(0.2) else {})
 
     def imported(self) -> Document:
         """Few UUIDs, so that passes, zones and users meet."""

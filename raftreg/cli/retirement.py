@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import argparse
+from contextlib import suppress
 from typing import TypedDict
 
+from raftreg import errors
 from raftreg.cli.connection import DONE, Commands, add_command, ask, print_json, rows_table
 from raftreg.cli.progress import bar
+from raftreg.cli.server import age, collect, servers_table
 from raftreg.client.client import Client
 from raftreg.service.printing import print_table
-from raftreg.state.schema import LostImage
+from raftreg.state.schema import LostImage, Rule, ServerReport
 
 # A longer table takes minutes to print. --json has all images.
 LOST_SHOWN_MAX = 1000
@@ -19,12 +22,18 @@ End a zone for good. This can't be undone, and the zone's name can't be used aga
 
 The registry refuses the zone's gateways from now on. Its images get the new home, and its copies are removed from all
 images. Images without a copy in another zone are listed and stay without data; a cache is not a copy. If the command is
-interrupted, run it again. It needs feature level 2 (`raftreg level raise`).
+interrupted, run it again. It says which servers can come back, and which replication rules end.
+
+It needs feature level 2 (`raftreg level raise`).
 """
 
 
 class Report(TypedDict):
-    """The output. The counts are those of this run; `lost` also has the images of earlier, interrupted runs."""
+    """The output. The counts are those of this run; `lost` also has the images of earlier, interrupted runs.
+
+    `servers` are the zone's, None below feature level 5; `exposed` are those of other zones whose only copy it had.
+    `rules` says by name what becomes of a rule. `listed`: some images have this zone among those that list them.
+    """
 
     zone: str
     new_home: str
@@ -33,6 +42,10 @@ class Report(TypedDict):
     rehomed: int
     copies_removed: int
     lost: list[LostImage]
+    servers: list[ServerReport] | None
+    exposed: int
+    rules: dict[str, str]
+    listed: bool
 
 
 def add(verbs: Commands) -> None:
@@ -59,12 +72,21 @@ async def _run(client: Client, arguments: argparse.Namespace) -> Report:
     zone = await client.zone(name)
     report: Report = {
         "zone": name, "new_home": new_home, "dry_run": arguments.dry_run, "was_live": zone["live"], "rehomed": 0,
-        "copies_removed": 0, "lost": [],
+        "copies_removed": 0, "lost": [], "servers": None, "exposed": 0, "rules": {}, "listed": False,
     }  # fmt: skip
+    with suppress(errors.LevelNotInForce, errors.NotFound):  # the latter: a registry of an older release
+        zones, rules = await client.zones(), (await client.rules())["rules"]
+        ended = {name, *(other for other, row in zones.items() if "retired" in row)}
+        effects = {rule: _effect(sums["rule"], name, new_home, ended) for rule, sums in rules.items()}
+        report["rules"] = {rule: effect for rule, effect in effects.items() if effect}
+        report["listed"] = bool((await client.list_images(listed_in=name, limit=1))["images"])
+        report["exposed"] = (await client.servers(only_in=name, limit=1))["sums"]["servers"]
     if not arguments.dry_run and "retired" not in zone:
         # Before the report, so that the zone can't add images that it lacks.
         zone = await client.retire_zone(name, new_home, force=arguments.force)
     parts = await _fill(client, report)
+    with suppress(errors.LevelNotInForce, errors.NotFound), bar("reading the servers"):
+        report["servers"] = (await collect(client, None, zones=[name]))["servers"]
     if not arguments.dry_run:
         with bar(f"retiring zone {name}") as progress:
             steps = 0
@@ -73,6 +95,22 @@ async def _run(client: Client, arguments: argparse.Namespace) -> Report:
                 steps += 1
                 progress(steps, parts)
     return report
+
+
+def _effect(rule: Rule, zone: str, new_home: str, ended: set[str]) -> str | None:
+    """Return what the retirement means for a rule. `ended` are the zones that are retired then."""
+    sources, targets = rule.get("from_zones"), rule.get("to_zones", ())
+    if sources and zone in sources and ended.issuperset(sources):
+        return f"ends: it covers no new backup, also not of the servers that you restore in {new_home}"
+    if sources and zone in sources and new_home not in sources:
+        return f"won't cover the servers that you restore in {new_home}"
+    if zone in targets and (sources is None or new_home in sources):
+        return f"copies to {new_home} instead, which doesn't protect that zone's own servers"
+    if zone in targets:
+        return f"copies to {new_home} instead"
+    if targets == [new_home] and sources is None:
+        return f"won't cover the servers that you restore in {new_home}, since it copies to that zone"
+    return None
 
 
 async def _fill(client: Client, report: Report) -> int:
@@ -99,9 +137,37 @@ def _print(report: Report) -> None:
         if len(lost) > LOST_SHOWN_MAX:
             print(f"and {len(lost) - LOST_SHOWN_MAX} more: use --json, or `raftreg image lost`")
         print(f"They are not deleted. If the disks of {zone} still work, `zonegw queue export` there saves their data.")
+    if report["listed"]:
+        print(f"Other zones list backups that they hold. For the rest, run `raftreg image globalize --zone {zone}`.")
+    _print_servers(report)
+    for name, effect in report["rules"].items():
+        print(f"rule {name} {effect}")
     if not report["dry_run"]:
         print(f"zone {zone} is retired")
     elif report["was_live"]:
         print(f"dry run: nothing was changed. Zone {zone} is live: stop its gateways first, or use --force")
     else:
         print("dry run: nothing was changed")
+
+
+def _print_servers(report: Report) -> None:
+    zone, servers = report["zone"], report["servers"]
+    if servers is None:
+        print("which servers come back is unknown below feature level 5")
+        return
+    back = [one for one in servers if one["restorable"]]
+    oldest = f", the oldest from {age(max(one['age_s'] or 0 for one in back))} ago" if back else ""
+    print(f"servers of {zone} that can come back in another zone: {len(back)}{oldest}")
+    print(f"servers of {zone} with backups that can't: {len(servers) - len(back)}")
+    if worse := [one for one in servers if not one["restorable"] or one["notes"] or not _is_current(one)]:
+        print("These don't come back, or not from their newest backup, or have a note:")
+        print_table(servers_table(worse[:LOST_SHOWN_MAX]))
+    if servers:
+        print(f"`raftreg server list --zone {zone}` has all, and `raftreg server show ID` the backup to start from.")
+    if report["exposed"]:
+        print(f"servers of other zones that lose their only copy: {report['exposed']}")
+
+
+def _is_current(server: ServerReport) -> bool:
+    newest, copy = server["newest"], server["copy"]
+    return newest is not None and copy is not None and newest["uuid"] == copy["uuid"]

@@ -199,6 +199,7 @@ def _show(arguments: argparse.Namespace) -> int:
             name: value for name, value in one.items() if name in ("server", "project", "zone", "state", "reason")
         }
         fields["comes back from"] = "nothing" if copy is None else f"{copy['uuid']} in {', '.join(copy['zones'])}"
+        fields["comes back from"] += "" if copy is None or one["restorable"] else ", but not now"
         fields["age"] = None if one["age_s"] is None else age(one["age_s"])
         rows = [
             {

@@ -12,8 +12,7 @@ from itertools import islice
 from typing import Protocol
 
 from zonegw.blobs.keys import is_valid
-from zonegw.blobs.ledger import Ledger, fates, owners
-from zonegw.database import replicas
+from zonegw.blobs.ledger import Ledger, fates, owners, trash
 from zonegw.database.quarantine import concerns_record
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
@@ -66,9 +65,14 @@ class Deletions:
         if here and not own:  # they are of an image that was made of this one, or this one never had them
             logger.info("image %s was deleted; the data that it named here are not its own", image["uuid"])
             self.confirm(txn, image["number"])
-        keep_s = replicas.keep_s(image, self._zone)
-        if own and not self._trash.put(txn, image, own, self._now_us(), by_stranger=by_stranger, keep_s=keep_s):
+        if own and not self._trash.put(txn, image, own, self._now_us(), by_stranger=by_stranger):
             self.discard(txn, image, own)
+
+    def begin_delay(self, txn: Txn, uuid: str) -> None:
+        """The registry says that the deleted image is no last copy."""
+        if (trashed := self._trash.get(txn, uuid)) is not None and trash.is_last(trashed):
+            self._trash.begin_delay(txn, trashed)
+            txn.after_commit(self._wake.set)
 
     def purge(self, txn: Txn, trashed: TrashRow) -> None:
         """Take a deleted image out of the trash, and remove its data."""

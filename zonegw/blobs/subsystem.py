@@ -12,8 +12,9 @@ from zonegw.blobs.checks import Checks, Findings
 from zonegw.blobs.collector import Collector
 from zonegw.blobs.dedup.steps import ManifestSteps
 from zonegw.blobs.dedup.upkeep import Upkeep
-from zonegw.blobs.deletions import Deletions, Registry
+from zonegw.blobs.deletions import Deletions
 from zonegw.blobs.ingest import Ingest, RunningTransfers
+from zonegw.blobs.last_copies import LastCopies, Registry
 from zonegw.blobs.leases import Jobs, Leases
 from zonegw.blobs.ledger import Ledger
 from zonegw.blobs.mounts import Mounts
@@ -81,6 +82,7 @@ class Blobs(Subsystem):
         self.scrub = Scrub(store, machine.store, own, self.checks, ask, config.scrub, db.now_us)
         self.upkeep = Upkeep(store, own, machine.findings, ask, lambda: len(client.endpoints(zone)) > 1)
         self.deletions = Deletions(db, ledger, registry)
+        self.last_copies = LastCopies(db, ledger.trash, self.deletions, registry, client.reaches)
         self.collector = Collector(db, ledger.garbage, own, client, registry, self.deletions)
         self.unconfirmed = UnconfirmedDeletes(db, ledger, self.deletions, own, registry, ask)
         self.orphans = Audit(store, catalogue, own.listing(), ledger.garbage, limits)
@@ -97,6 +99,7 @@ class Blobs(Subsystem):
         writers: Tasks = {
             "garbage": self.collector.remove, "far garbage": self.collector.withdraw, "leases": self.leases.run,
             "receipts": self.leases.drop_receipts, "held data": self.unconfirmed.run, "deletions": self.deletions.run,
+            "last copies": self.last_copies.run, "lost zones": self.last_copies.watch_homes,
         }  # fmt: skip
         return everywhere | (self._db.at_leader(writers) or {"mounts": mounts.watch})
 

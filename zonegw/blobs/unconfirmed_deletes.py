@@ -14,7 +14,7 @@ from itertools import islice
 
 from zonegw.blobs import keys
 from zonegw.blobs.deletions import Deletions, Registry
-from zonegw.blobs.ledger import Ledger, owners
+from zonegw.blobs.ledger import Ledger, owners, trash
 from zonegw.blobs.steps import Ask, Handlers, Step
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import overlay, replicas
@@ -103,9 +103,10 @@ class UnconfirmedDeletes:
             await asyncio.sleep((clock() - began) / _SEARCH_SHARE)
 
     def _goes_by_itself(self, held: Held) -> bool:
-        """What the operator wants in the trash for a while stays."""
-        has_delay = self._rules.delay_h or replicas.keep_s(held.image, self._own.zone)
-        return self._rules.release_unconfirmed or (held.is_safe and (held.is_in_trash or not has_delay))
+        """What a rule or the operator wants in the trash for a while stays."""
+        if replicas.is_protected(held.image, self._own.zone) and not held.is_in_trash:
+            return False
+        return self._rules.release_unconfirmed or (held.is_safe and (held.is_in_trash or not self._rules.delay_h))
 
     async def release(self, is_chosen: Callable[[Held], bool]) -> tuple[list[Held], list[Held]]:
         """Have the chosen data removed without the registry. Returns them, and those that are still held."""
@@ -149,7 +150,9 @@ class UnconfirmedDeletes:
     def _overdue(self, txn: Txn, key: bytes) -> Held | None:
         """An image whose time in the trash is over."""
         trashed = self._trash.get(txn, uuid_text(key))
-        if trashed is None or self._trash.left_s(trashed) or self._catalogue.get(txn, uuid_text(key)) is not None:
+        if trashed is None or trash.is_last(trashed) or self._trash.left_s(trashed):
+            return None
+        if self._catalogue.get(txn, uuid_text(key)) is not None:
             return None
         is_unsent = all(self._garbage.is_unsent(location["key"]) for location in trashed["locations"])
         return self._held(

@@ -5,7 +5,7 @@ from typing import Any
 
 from rich.filesize import decimal
 
-from raftreg.service.printing import PlainTable
+from raftreg.service.printing import PlainTable, plain
 from zonegw.cli import dedup, incomplete, verify
 from zonegw.cli.connection import Commands, add_noun, add_verb, ask, moment, show
 
@@ -19,10 +19,12 @@ _EXAMPLES = """\
   zonegw data orphan list --older-than 48
   zonegw data orphan delete 0123456789abcdef0123456789abcdef
   zonegw data orphan delete --all --older-than 720
-  zonegw data deleted list                                        what [deletion] keeps
+  zonegw data deleted list                                        what rules and [deletion] keep
   zonegw data deleted purge 0b1c2d3e-0000-4000-8000-00000000000a
+  zonegw data deleted purge --project 0b7e54a1d3c84e6e9a2f61c08d4b93f5
   zonegw data deleted release                                     make room while the zone is cut off
   zonegw data undelete 0b1c2d3e-0000-4000-8000-00000000000a
+  zonegw data remove 0b1c2d3e-0000-4000-8000-00000000000a         a copy that a rule protects
 """
 _RISK = "an image that another zone has protected meanwhile comes back without its data"
 
@@ -37,6 +39,8 @@ def add(commands: Commands) -> None:
     _add_deleted(verbs)
     undelete = add_verb(verbs, "undelete", "create a new image from a deleted one whose data are kept", _undelete)
     undelete.add_argument("image", metavar="IMAGE", help="UUID of the deleted image")
+    remove = add_verb(verbs, "remove", "remove this zone's copy of an image at once, despite a rule", _remove)
+    remove.add_argument("image", metavar="IMAGE", help="UUID")
 
 
 def _add_orphan(verbs: Commands) -> None:
@@ -51,10 +55,14 @@ def _add_orphan(verbs: Commands) -> None:
 
 
 def _add_deleted(verbs: Commands) -> None:
-    text = "deleted images whose data are kept: for [deletion] delay_h, or until the registry can be reached"
+    text = (
+        "deleted images whose data are kept: for a rule, for [deletion] delay_h, or until the registry can be reached"
+    )
     deleted = verbs.add_parser("deleted", help=text, description=text).add_subparsers(required=True, metavar="VERB")
     add_verb(deleted, "list", "list them, those first whose data are removed first", _list_deleted)
-    add_verb(deleted, "purge", "remove the data now", _purge).add_argument("image", metavar="IMAGE", help="UUID")
+    purge = add_verb(deleted, "purge", "remove the data now", _purge).add_mutually_exclusive_group(required=True)
+    purge.add_argument("image", nargs="?", metavar="IMAGE", help="UUID")
+    purge.add_argument("--project", metavar="ID", help="all of this project, but the last copies of its servers")
     release = add_verb(deleted, "release", "remove the data that wait for the registry, where that is safe", _release)
     release.add_argument("--yes", action="store_true", help=f"also last copies: {_RISK}")
 
@@ -88,14 +96,17 @@ def _delete(arguments: argparse.Namespace) -> int:
 
 def _list_deleted(arguments: argparse.Namespace) -> int:
     document = ask(arguments, "GET", "/data/deleted")
-    table = PlainTable("image", "name", "owner", "size", "deleted at", "kept for", title="deleted images with data")
-    for row in document["images"]:
-        size, left = decimal(row["size"] or 0), f"{row['left_s'] / 3600:.1f} h"
-        table.add_row(row["image"], row["name"] or "", row["owner"] or "", size, moment(row["deleted_us"]), left)
-    for row in document.get("held", ()):
-        size, deleted = decimal(row["size"]), moment(row["deleted_us"])
-        table.add_row(row["image"], row["name"] or "", row["owner"] or "", size, deleted, "the outage")
-    return show(arguments, document, table)
+    columns = "image", "name", "owner", "server", "made", "size", "deleted at", "kept for"
+    table = PlainTable(*columns, title="deleted images with data")
+    for row in (*document["images"], *document.get("held", ())):
+        left = f"{row['left_s'] / 3600:.1f} h" if "left_s" in row else "the outage"
+        made = moment(row["created_us"]) if "created_us" in row else ""
+        table.add_row(
+            row["image"], row["name"] or "", row["owner"] or "", row.get("server") or "", made,
+            decimal(row["size"] or 0), moment(row["deleted_us"]), "last copy" if row.get("is_last") else left,
+        )  # fmt: skip
+    has_last = any(row.get("is_last") for row in document["images"])
+    return show(arguments, document, table, *["A server's last copy stays until a newer backup is here."] * has_last)
 
 
 def _release(arguments: argparse.Namespace) -> int:
@@ -119,5 +130,21 @@ def _undelete(arguments: argparse.Namespace) -> int:
 
 
 def _purge(arguments: argparse.Namespace) -> int:
-    document = ask(arguments, "POST", f"/data/deleted/{arguments.image}/purge")
-    return show(arguments, document, f"the data of image {document['image']} are being removed")
+    if arguments.image is not None:
+        document = ask(arguments, "POST", f"/data/deleted/{arguments.image}/purge")
+        was_last = (
+            f"; it was the last copy of server {plain(str(document['server']))}" if document.get("is_last") else ""
+        )
+        return show(arguments, document, f"the data of image {document['image']} are being removed{was_last}")
+    rows = [row for row in ask(arguments, "GET", "/data/deleted")["images"] if row["owner"] == arguments.project]
+    if not rows:
+        raise RuntimeError("no deleted image of this project is kept here: see `zonegw data deleted list`")
+    purged = [ask(arguments, "POST", f"/data/deleted/{row['image']}/purge") for row in rows if not row.get("is_last")]
+    line = f"the data of {len(purged)} images are being removed; {len(rows) - len(purged)} last copies stay"
+    return show(arguments, {"purged": purged}, line)
+
+
+def _remove(arguments: argparse.Namespace) -> int:
+    document = ask(arguments, "POST", f"/data/copies/{arguments.image}/remove")
+    line = f"the copy in {', '.join(document['stores'])} is being removed; a rule that wants it makes it again"
+    return show(arguments, document, line)

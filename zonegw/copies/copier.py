@@ -85,6 +85,9 @@ class Copier:
         self._images, self._ingest, self._reader, self._copying = images, ingest, reader, copying
         self._own, self._limits = ingest.transfers.own, images.limits
 
+    def has_store(self, name: str | None) -> bool:
+        return name is None or name in self._own.offered
+
     async def bring(
         self, uuid: str, store: str | None = None, request: Request | None = None, caches: Sequence[Copy] = ()
     ) -> None:

@@ -12,6 +12,7 @@ from zonegw.blobs.ledger.reclaim import Reclaim
 from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.prefetch import Prefetch
 from zonegw.copies.replicator import Replicator
+from zonegw.database import rotation
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.images.activity import Activity
@@ -25,6 +26,7 @@ class DataLifecycle:
     def __init__(self, db: Database, blobs: Blobs, activity: Activity, uplink: Uplink) -> None:
         self._zone, self._activity, self._cache = db.config.zone, activity, blobs.cache
         self._garbage, self._deletions = blobs.ledger.garbage, blobs.deletions
+        self._catalogue, self._last_copies = db.catalogue, blobs.last_copies
         self.reclaim = Reclaim(self._zone, db.catalogue, self._garbage, blobs.ledger.staged)
         self.prefetch = Prefetch(db, blobs.cache, blobs.machine.cached)
         self.replicator = Replicator(db.store, db.catalogue, uplink, self._zone)
@@ -65,6 +67,8 @@ class DataLifecycle:
         `has_namesake`: another image with this UUID was created here, and the registry doesn't have that one."""
         known = by.get("admin") or by.get("zone") in (self._zone, image["home_zone"] or self._zone)
         self._deletions.image_deleted(txn, image, by_stranger=not known)
+        self._last_copies.backup_changed(txn, image)
+        rotation.deleted(txn, self._catalogue, image)
         if not has_namesake:
             self._activity.image_deleted(txn, image["uuid"])
         txn.after_commit(partial(self._cache.forget, image["uuid"], image["locations"]))
@@ -88,6 +92,7 @@ class DataLifecycle:
     def image_changed(self, txn: Txn, image: Image) -> None:
         """The changefeed has a new version of the image."""
         txn.after_commit(partial(self.prefetch.image_changed, image))
+        self._last_copies.backup_changed(txn, image)
 
     def locations_removed(self, txn: Txn, image: Image, locations: list[Location]) -> None:
         """An image that still exists lost these locations."""
@@ -104,4 +109,5 @@ class DataLifecycle:
     def resynced(self) -> None:
         """The catalogue was read anew from the registry."""
         self._deletions.ask()
+        self._last_copies.resynced()
         self.prefetch.scan()

@@ -14,12 +14,13 @@ from math import inf
 
 from raftreg.service.backoff import Backoff
 from zonegw.copies.copier import Copier
+from zonegw.copies.kept_bounds import KeptBounds
 from zonegw.database import replicas, usage
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.quarantine import skipped
 from zonegw.database.replicas import BACKLOG, SERIES_BYTES, SOURCE_BYTES
 from zonegw.database.store import Store, Txn, uuid_text
-from zonegw.errors import GatewayError, ZoneDown
+from zonegw.errors import GatewayError, RegistryAway, RegistryRefused, ZoneDown
 from zonegw.records import Image
 from zonegw.sync.uplink import Uplink
 
@@ -109,7 +110,7 @@ class Replicator:
             source.round_at = 0.0
         self._wake.set()
 
-    async def run(self, copier: Copier) -> None:
+    async def run(self, copier: Copier, bounds: KeptBounds) -> None:
         """Never returns."""
         self._sources, key = {}, None
         while key := replicas.first(self._store.committed(), BACKLOG, key and key[:SOURCE_BYTES]):
@@ -119,7 +120,7 @@ class Replicator:
             while True:
                 self._wake.clear()
                 while self._link.up and (found := self._next()):
-                    tasks.create_task(self._store.writer(self._copy_series, copier, *found))
+                    tasks.create_task(self._store.writer(self._copy_series, copier, bounds, *found))
                 with suppress(TimeoutError):
                     async with asyncio.timeout(_LOOK_S if self._sources else None):
                         await self._wake.wait()
@@ -138,14 +139,14 @@ class Replicator:
                 del sources[source.prefix]
         return None
 
-    async def _copy_series(self, copier: Copier, source: _Source, series: bytes) -> None:
+    async def _copy_series(self, copier: Copier, bounds: KeptBounds, source: _Source, series: bytes) -> None:
         key = None
         while key := replicas.first(self._store.committed(), series, key):
             try:
                 with skipped(f"the copy of image {uuid_text(key[-16:])}"):
-                    await self._copy(copier, key)
+                    await self._copy(copier, bounds, key)
                 source.is_down = False
-            except (GatewayError, OSError) as error:
+            except (GatewayError, OSError, RegistryAway, RegistryRefused) as error:
                 source.failed(is_down=isinstance(error, ZoneDown) or not self._link.up)
                 self._failure = key, f"image {uuid_text(key[-16:])} can't be copied into this zone now: {error}"
                 if source.is_down:
@@ -157,10 +158,15 @@ class Replicator:
         source.running.remove(series)
         self._wake.set()
 
-    async def _copy(self, copier: Copier, key: bytes) -> None:
+    async def _copy(self, copier: Copier, bounds: KeptBounds, key: bytes) -> None:
         """The row stays until the registry has the copy."""
         if (image := self._owed(self._store.read(), key)) is not None:
-            await copier.bring(image["uuid"], (replicas.wanted(image, self._zone) or {}).get("store"))
+            replica = replicas.wanted(image, self._zone) or {}
+            stores = replica.get("store"), *replica.get("or_stores", ())
+            store = next(filter(copier.has_store, stores), stores[0])
+            if not await bounds.admits(image, store):
+                return
+            await copier.bring(image["uuid"], store)
         with self._store.transaction() as txn:
             if self._owed(txn, key) is None:
                 txn.delete("meta", key)

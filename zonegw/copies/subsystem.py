@@ -7,6 +7,7 @@ from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.cache_management import CacheManagement
 from zonegw.copies.conversion import Conversion
 from zonegw.copies.copier import Copier, Copying
+from zonegw.copies.kept_bounds import KeptBounds
 from zonegw.copies.lifecycle import DataLifecycle
 from zonegw.copies.lost_data import LostData
 from zonegw.copies.orders import Orders
@@ -28,6 +29,7 @@ class Copies(Subsystem):
     ) -> None:
         self._db, self.prefetch, self.replicator = db, lifecycle.prefetch, lifecycle.replicator
         self.copier = Copier(images, blobs.ingest, blobs.reader, copying)
+        self.kept_bounds = KeptBounds(db, blobs, images.quotas, sync.uplink)
         self.remote_uploads = RemoteUploads(db, blobs, sync.uplink)
         self.orders = Orders(self.copier, self.remote_uploads)
         self.conversion = Conversion(images, blobs.ingest, blobs.ledger.arrivals, blobs.reader)
@@ -40,7 +42,8 @@ class Copies(Subsystem):
     def tasks(self) -> Tasks:
         prefetch = self._db.writers({"prefetch": partial(self.prefetch.run, self.copier)})
         writers: Tasks = {
-            "replicator": partial(self.replicator.run, self.copier), "remote uploads": self.remote_uploads.run,
+            "replicator": partial(self.replicator.run, self.copier, self.kept_bounds),
+            "remote uploads": self.remote_uploads.run,
             "conversion": self.conversion.run, "lost data": self.lost_data.run,
             "lost data in remote stores": self.lost_data.run_remote,
         }  # fmt: skip
@@ -58,4 +61,4 @@ class Copies(Subsystem):
         return {"data": self.lost_data.problem}
 
     def zone_problems(self) -> Problems:
-        return {"replication": self.replicator.problem}
+        return {"replication": self.replicator.problem, "kept": self.kept_bounds.problem}

@@ -20,6 +20,7 @@ from zonegw.data import adoption, completeness
 from zonegw.data.inspection import Inspection
 from zonegw.data.store_names import StoreNames, store_name
 from zonegw.data.upload_steps import BeginUpload, FinishUpload, NoteAttempt, Upload
+from zonegw.database import replicas
 from zonegw.errors import BadRequest, DataUnavailable, Forbidden, GatewayError, NotFound
 from zonegw.images.images import Changes, Images, Request
 from zonegw.records import Image, Location
@@ -144,9 +145,9 @@ class ImageData:
         except (OSError, GatewayError):
             return False
 
-    async def remove_copy(self, request: Request, uuid: str, store: str) -> None:
+    async def remove_copy(self, request: Request, uuid: str, store: str, *, by_operator: bool = False) -> None:
         """Remove the image's data from one of its stores. They are deleted after the registry has removed the location.
-        Raises Forbidden for the last copy."""
+        Raises Forbidden for the last copy, and for one that a rule protects, unless this zone's operator asks."""
         images, store = self._images, self._stores.without_alias(store)
         image = images.writable(images.store.read(), request.who, uuid, "delete_image_location")
         others = [location for location in self._reader.in_this_zone(image) if store_name(location) != store]
@@ -156,6 +157,12 @@ class ImageData:
             removed = [location["key"] for location in image["locations"] if store_name(location) == store]
             if not removed:
                 raise NotFound(f"Image {uuid} has no data in store {store!r:.80}")
+            sound = (at for at in image["locations"] if at["key"] in removed and at["status"] == "active")
+            if not by_operator and any(replicas.is_protected(image, at["zone"]) for at in sound):
+                raise Forbidden(
+                    f"A replication rule protects the copy in store {store}: only `zonegw data remove` in its zone "
+                    "removes it"
+                )
             others = [location for location in image["locations"] if location["key"] not in removed]
             if not any(location["status"] == "active" and location["key"] not in lost for location in others):
                 raise Forbidden(f"Store {store} holds the only copy of image {uuid}: delete the image instead")

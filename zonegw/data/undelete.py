@@ -1,7 +1,8 @@
 """Undelete: create a new image from the metadata and the data of a deleted one, while its data are in the trash.
 
 The registry never reuses the number and the UUID of a deleted image, so the new image gets its own. Its property
-`undeleted_from` names the deleted one. The data keep their keys and are not copied.
+`undeleted_from` names the deleted one. The data keep their keys and are not copied. It keeps the date
+by which rotation sorts it, and a rule's copy keeps its delay and its rules.
 """
 
 from typing import Any, Final, cast
@@ -13,12 +14,13 @@ from zonegw.blobs.ledger import owners
 from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.blobs.ledger.trash import Trash
 from zonegw.blobs.stores import OwnStores
+from zonegw.database import level, replicas
 from zonegw.database.store import Txn
 from zonegw.errors import Conflict, Degraded, NotFound
 from zonegw.images.attributes import DEFAULTS
 from zonegw.images.images import Changes, Images, Request
 from zonegw.images.sizes import check_growth
-from zonegw.records import Attributes, Image, Location, MemberChange, TrashRow
+from zonegw.records import Attributes, Image, Location, MemberChange, TrashRow, Undeleted
 
 PROPERTY = "undeleted_from"
 _OF_THE_DATA: Final = ("size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value")
@@ -80,8 +82,11 @@ class Undelete:
         check_growth(deleted, deleted | {"properties": properties}, is_wide=images.is_wide(txn))
         request = Request(Identity("operator", deleted["owner"] or "", frozenset({"admin"})))
         image = images.append_create(txn, request, str(uuid4()), attributes, properties, deleted["tags"], like=deleted)
+        protection: Undeleted | None = None
+        if images.zone in replicas.of(deleted) and level.in_force(txn) >= replicas.SERVERS_LEVEL:
+            protection = {"origin": replicas.origin(deleted), "keep_s": replicas.keep_s(deleted, images.zone)}
         position = images.append_update(
-            txn, request, image, self._changes(deleted), add_locations=own, conditional=False
+            txn, request, image, self._changes(deleted), add_locations=own, conditional=False, undeleted=protection
         )
         if deleted["status"] == "deactivated":
             position = images.append_update(txn, request, image, Changes({"status": "deactivated"}), conditional=False)

@@ -12,6 +12,8 @@ from zonegw.database.listing import successor
 from zonegw.database.store import Txn, pack, u64
 from zonegw.records import Image, Replica
 
+SERVERS_LEVEL = 5
+"""The feature level from which the registry knows servers, and the copies that zones keep."""
 BACKLOG = b"replicate."
 SOURCE_BYTES = len(BACKLOG) + 8
 SERIES_BYTES = SOURCE_BYTES + 8
@@ -26,6 +28,29 @@ def of(image: Image) -> dict[str, Replica]:
 def keep_s(image: Image, zone: str) -> int:
     """For how long the zone's copy outlives the delete of the image."""
     return of(image).get(zone, {}).get("keep_s", 0)
+
+
+def is_backup(image: Image) -> bool:
+    """Whether the registry may count the image as a server's backup."""
+    properties = image["properties"]
+    return "backup_of" in image or (
+        "instance_uuid" in properties and properties.get("image_type") in ("backup", "snapshot")
+    )
+
+
+def is_protected(image: Image, zone: str | None) -> bool:
+    """Whether only the zone's operator may take its copy away."""
+    return zone is not None and zone in of(image) and bool(keep_s(image, zone) or is_backup(image))
+
+
+def series(image: Image) -> tuple[str | None, str | None]:
+    """The same for the backups of one server."""
+    return image["owner"], image["properties"].get("instance_uuid")
+
+
+def origin(image: Image) -> str | None:
+    """The zone in which the image was made."""
+    return image["replication"].get("origin", image["home_zone"]) if "replication" in image else image["home_zone"]
 
 
 def may_have_any(row: bytes | None) -> bool:
@@ -49,9 +74,8 @@ def owed(image: Image | None, zone: str) -> bytes | None:
     sources = sorted({at["zone"] for at in image["locations"] if at["zone"] and at["status"] == "active"})
     if not sources or zone in sources:
         return None
-    series = image["owner"], image["properties"].get("instance_uuid")
     uuid = bytes.fromhex(image["uuid"].replace("-", ""))
-    return BACKLOG + _hashed(sources) + _hashed(series) + u64(image["created_at"]) + uuid
+    return BACKLOG + _hashed(sources) + _hashed(series(image)) + u64(image["created_at"]) + uuid
 
 
 def _hashed(value: Any) -> bytes:

@@ -13,9 +13,9 @@ from uuid import uuid4
 from zonegw.access import visibility
 from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
-from zonegw.blobs.ledger import owners
+from zonegw.blobs.ledger import owners, trash
 from zonegw.config.limits import WIDE_LEVEL
-from zonegw.database import level, overlay
+from zonegw.database import level, overlay, replicas, rotation
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.errors import BadRequest, BodyTooLarge, Conflict, Degraded, Forbidden, NotFound, OutcomeUnknown, Unavailable
@@ -47,6 +47,7 @@ from zonegw.records import (
     MemberChange,
     Patch,
     PatchState,
+    Undeleted,
     UpdateImage,
     UpdatePatch,
     Visibility,
@@ -133,7 +134,14 @@ class Images:
 
     def show(self, who: Identity, uuid: str) -> Image:
         """The image as `who` sees it. Raises NotFound, also if `who` may not see it, and Forbidden."""
-        image = self.find_committed(who, uuid)
+        try:
+            image = self.find_committed(who, uuid)
+        except NotFound:
+            # The server of a lost zone boots from its last copy without an operator, and without the registry.
+            last = trash.readable(self.store.committed(), uuid) if is_uuid(uuid) else None
+            if last is None or not visibility.may_see(who, last):
+                raise
+            image = last
         self.policy.require("get_image", who, image)
         return self.readable(who, image)
 
@@ -230,7 +238,8 @@ class Images:
         self.queue.check_bytes_share(txn, request.who.project, self.store.room_bytes)
         command: CreateImage = {
             "op": "create_image", "actor": self._actor(request), "uuid": uuid, "attributes": attributes,
-            "properties": properties, "tags": tags, "home_zone": self.zone, "created_at": self.catalogue.now_us(),
+            "properties": properties, "tags": tags, "home_zone": self.zone,
+            "created_at": self.catalogue.now_us() if like is None else max(1, like["created_at"]),
         }  # fmt: skip
         if self._list_new_here if like is None else "listed_in" in like:
             if not level.in_force(txn):
@@ -247,6 +256,8 @@ class Images:
         txn.after_commit(self._registry.wake)
         patch = cast("CreatePatch", overlay.patch_of(position, command["created_at"], command))
         image = self.catalogue.add_create(txn, patch)
+        if like is None:
+            rotation.created(txn, image)
         if self.events:
             self.events.image_changed(txn, None, image, 0 if request.wait_s is None else position)
         self._data.delete_acknowledged(txn, uuid)  # staged data of an earlier image that left without a tombstone
@@ -383,6 +394,7 @@ class Images:
     def append_update(
         self, txn: Txn, request: Request, image: Image, changes: Changes,
         *, add_locations: Sequence[Location] = (), remove_locations: Sequence[str] = (), conditional: bool = True,
+        undeleted: Undeleted | None = None,
     ) -> int:  # fmt: skip
         """Queue an update and return its position. `conditional` has the registry refuse it if another client has
         changed the same attributes. `remove_locations` are keys. Raises BodyTooLarge if the image would outgrow what
@@ -395,6 +407,8 @@ class Images:
             command["set_members"], command["remove_members"] = changes.set_members, changes.remove_members
         if conditional:
             command["base_version"] = image["version"]
+        if undeleted is not None:
+            command["undeleted"] = undeleted
         after = overlay.patched(image, cast("UpdatePatch", overlay.patch_of(0, 0, command)))
         check_growth(image, after, is_wide=self.is_wide(txn))
         if self.catalogue.undecided(txn, image["uuid"]) >= self.limits.image_writes_max:
@@ -428,7 +442,8 @@ class Images:
             image = self.writable(txn, request.who, uuid, "delete_image")
             if image["protected"]:
                 raise Forbidden(f"Image {uuid} is protected and cannot be deleted.")
-            withdrawn = not self._registry.available() and self._withdraw(txn, image["uuid"])
+            is_rotated = rotation.deleted(txn, self.catalogue, image)
+            withdrawn = not self._registry.available() and self._withdraw(txn, image)
             if withdrawn:
                 self._data.withdrawn(txn, image)
                 if self.events:
@@ -437,6 +452,8 @@ class Images:
                 command: DeleteImage = {
                     "op": "delete_image", "actor": self._actor(request), "image": self._reference(image),
                 }  # fmt: skip
+                if is_rotated and level.in_force(txn) >= replicas.SERVERS_LEVEL:
+                    command["rotated"] = True
                 position = self._append(txn, request, image["uuid"], command)
             self._data.delete_acknowledged(txn, image["uuid"])
         if withdrawn:
@@ -444,9 +461,12 @@ class Images:
         else:
             await self.settle(image, position, request)
 
-    def _withdraw(self, txn: Txn, uuid: str) -> bool:
+    def _withdraw(self, txn: Txn, image: Image) -> bool:
         """Remove the create of an image and all later writes to it from the queue, if none of them was ever sent. That
         is certain only for writes of this process: the database may be an older copy."""
+        uuid = image["uuid"]
+        if any(owners.had_another(txn, at["key"]) for at in image["locations"]):  # undeleted, maybe under a rule
+            return False
         create = self.catalogue.pending_create(txn, uuid)
         if create is None or create["position"] <= self._earlier or self.catalogue.registered(txn, uuid) is not None:
             return False

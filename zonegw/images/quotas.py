@@ -56,6 +56,11 @@ class Quotas:
         """Raises QuotaExceeded unless the project may upload data for one more image at the same time."""
         self._check(txn, project, UPLOADING, 1)
 
+    def size_max(self, project: str) -> int | None:
+        """The bytes that the project's images may have."""
+        bound = self._rules.bound(project, SIZE)
+        return None if bound == UNBOUNDED else bound * MIB
+
     def has_staging_share(self, txn: Txn, project: str | None, total: int) -> bool:
         """Whether a project has a share left of `total` places for images with staged data."""
         waiting = self._activity.staging(txn)

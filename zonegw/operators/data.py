@@ -4,12 +4,15 @@ from typing import Any
 
 from aiohttp import web
 
+from zonegw.access.identity import Identity
 from zonegw.blobs.audit import Orphan
+from zonegw.blobs.ledger import trash
 from zonegw.blobs.subsystem import Blobs
 from zonegw.blobs.unconfirmed_deletes import Held
-from zonegw.data.undelete import Undelete
+from zonegw.data.store_names import store_name
+from zonegw.data.subsystem import DataUseCases
 from zonegw.errors import BadRequest, NotFound
-from zonegw.images.images import Images
+from zonegw.images.images import Images, Request
 from zonegw.operators.app import json_object, json_response
 from zonegw.records import TrashRow
 
@@ -17,8 +20,9 @@ from zonegw.records import TrashRow
 class DataHandlers:
     """Handlers of /data."""
 
-    def __init__(self, images: Images, blobs: Blobs, undelete: Undelete) -> None:
-        self._images, self._undelete, self._trash = images, undelete, blobs.ledger.trash
+    def __init__(self, images: Images, blobs: Blobs, data: DataUseCases) -> None:
+        self._images, self._undelete, self._trash = images, data.undelete, blobs.ledger.trash
+        self._image_data = data.image_data
         self._orphans, self._held, self._scrub = blobs.orphans, blobs.unconfirmed, blobs.scrub
 
     def routes(self) -> list[web.RouteDef]:
@@ -29,6 +33,7 @@ class DataHandlers:
             web.post("/data/deleted/{image}/undelete", self.undelete),
             web.post("/data/deleted/{image}/purge", self.purge),
             web.post("/data/deleted/release", self.release),
+            web.post("/data/copies/{image}/remove", self.remove),
             web.post("/data/scrub", self.scrub),
         ]
 
@@ -74,10 +79,23 @@ class DataHandlers:
     async def purge(self, request: web.Request) -> web.Response:
         return json_response(self._row(await self._undelete.purge(_uuid(request))))
 
+    async def remove(self, request: web.Request) -> web.Response:
+        """Remove this zone's copies of an image that exists, whatever a rule says."""
+        operator, uuid = Request(Identity("operator", "", frozenset({"admin"}))), _uuid(request)
+        image = self._images.find_committed(operator.who, uuid)
+        if not (stores := sorted({store_name(at) for at in image["locations"] if at["zone"] == self._images.zone})):
+            raise NotFound(f"this zone has no copy of image {uuid}")
+        for store in stores:
+            await self._image_data.remove_copy(operator, uuid, store, by_operator=True)
+        return json_response({"image": uuid, "stores": stores})
+
     def _row(self, trashed: TrashRow) -> dict[str, Any]:
         image = trashed["image"]
         named = {"image": image["uuid"], **{name: image[name] for name in ("number", "name", "owner", "size")}}
-        return {**named, "deleted_us": trashed["since_us"], "left_s": self._trash.left_s(trashed)}
+        return {
+            **named, "server": image["properties"].get("instance_uuid"), "created_us": image["created_at"],
+            "deleted_us": trashed["since_us"], "left_s": self._trash.left_s(trashed), "is_last": trash.is_last(trashed),
+        }  # fmt: skip
 
 
 def _held(held: Held) -> dict[str, Any]:

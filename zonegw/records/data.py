@@ -60,12 +60,17 @@ class StagedRow(StoredLocation):
 
 
 class TrashRow(TypedDict):
-    """A deleted image whose data are kept until the running clock reaches `due_ms`."""
+    """A deleted image whose data are kept until the running clock reaches `due_ms`.
+
+    `delay_ms` is the delay of a last copy, which has not begun. `kept_bytes` count for its project's bound.
+    """
 
     image: Image
     locations: list[Location]
     since_us: int
     due_ms: int
+    delay_ms: NotRequired[int]
+    kept_bytes: NotRequired[int]
 
 
 DeletionStatus = Literal["live", "deleted", "unknown"]

@@ -85,6 +85,7 @@ class Replica(TypedDict, total=False):
     """A zone's copy by rule: its data `store`, and for how long it outlives the delete of its image."""
 
     store: str
+    or_stores: list[str | None]  # for a zone that lacks `store`; None is its default one
     keep_s: int
 
 
@@ -92,6 +93,7 @@ class Replication(TypedDict):
     """What replication rules want of an image, as far as gateways use it."""
 
     zones: dict[str, Replica]
+    origin: NotRequired[str | None]
 
 
 class Image(Attributes):
@@ -127,6 +129,8 @@ class Image(Attributes):
     # The version that the image had when the epoch began, once it changed in that epoch.
     epoch_version: NotRequired[int]
     replication: NotRequired[Replication]
+    # The server and its project, if the properties say otherwise.
+    backup_of: NotRequired[dict[str, str | None]]
     # For readers only: the create is in the dead-letter queue; stores of an import.
     parked: NotRequired[bool]
     os_glance_importing_to_stores: NotRequired[str]

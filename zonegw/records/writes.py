@@ -42,6 +42,13 @@ class CreateImage(TypedDict):
     listed_in: NotRequired[list[str]]
 
 
+class Undeleted(TypedDict):
+    """The protection that an image takes over from the deleted one whose data it gets."""
+
+    origin: str | None
+    keep_s: int
+
+
 class UpdateImage(TypedDict):
     """`set` and `unset` name attributes, `tags` and `properties.NAME`. With `base_version` the registry refuses the
     command where another client has changed one of them since."""
@@ -57,12 +64,14 @@ class UpdateImage(TypedDict):
     remove_members: NotRequired[list[str]]
     base_version: NotRequired[int]
     late_hashes: NotRequired[bool]
+    undeleted: NotRequired[Undeleted]
 
 
 class DeleteImage(TypedDict):
     op: Literal["delete_image"]
     actor: Actor
     image: ImageReference
+    rotated: NotRequired[bool]
 
 
 Command = CreateImage | UpdateImage | DeleteImage

@@ -37,11 +37,13 @@ class _Location(msgspec.Struct):
 
 class _Replica(msgspec.Struct):
     store: str = ""
+    or_stores: list[str | None] = []
     keep_s: Annotated[int, Meta(ge=0, le=2**32)] = 0
 
 
 class _Replication(msgspec.Struct):
     zones: dict[str, _Replica]
+    origin: str | None = None
 
 
 class _Access(msgspec.Struct):
@@ -84,6 +86,7 @@ class _Image(_Access):
     without_data: bool = False
     changed_here: bool = False
     epoch_version: Whole = 0
+    backup_of: dict[str, str | None] = {}
     replication: _Replication | msgspec.UnsetType = msgspec.UNSET
 
 

@@ -42,6 +42,7 @@ from zonegw.records import (
     Position,
     SessionOperation,
 )
+from zonegw.sync import registry_images
 from zonegw.sync.bulk_reads import BulkReads
 from zonegw.sync.takeover import Takeover
 
@@ -338,6 +339,23 @@ class Uplink:
         """The status of each image, in order."""
         with _translated():
             return [answer["fate"] for answer in await self._client.deletion_statuses(images)]
+
+    async def last_copies(self, images: list[ImageReference]) -> list[bool]:
+        """For each deleted image, whether it must stay in this zone. A restored registry may not know it yet."""
+        with _translated():
+            answers, zone = await self._client.deletion_statuses(images), self._config.zone
+            return [answer["fate"] == "unknown" or zone in answer.get("last_in", ()) for answer in answers]
+
+    async def kept_copies(self) -> AsyncIterator[list[Image]]:
+        """The deleted images of which this zone keeps a copy by rule. A registry of an older release knows none."""
+        with _translated(), suppress(errors.NotFound):
+            async for images in self._client.kept_copies(self._config.zone):
+                yield [cast("Image", image) for image in images if registry_images.is_valid(image)]
+
+    async def bytes_max(self, project: str) -> int | None:
+        """The project's quota at the registry."""
+        with _translated():
+            return (await self._client.project(project))["bytes_max"]
 
     async def image(self, uuid: str) -> Image | None:
         """The image as the registry has it now; None if it has none with this UUID, or only a deleted one."""

@@ -29,7 +29,10 @@ class ServerBackup(TypedDict):
 
 
 class ServerReport(TypedDict):
-    """`copy` is the server's newest backup that another zone can read, and `age_s` the age of that."""
+    """`copy` is the server's newest backup that another zone can read, and `age_s` the age of that.
+
+    `restorable`: a zone with that copy is there now, and lets the server's project in.
+    """
 
     server: str
     project: str | None
@@ -39,6 +42,7 @@ class ServerReport(TypedDict):
     newest: ServerBackup | None
     copy: ServerBackup | None
     age_s: int | None
+    restorable: bool
     notes: list[str]
     backups: NotRequired[list[ServerBackup]]
 

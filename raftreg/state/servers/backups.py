@@ -54,7 +54,7 @@ def stamp(before: Image | None, image: Image, actor: Actor | None) -> None:
 
 
 def _project(image: Image, claimed: str | None, actor: Actor) -> str | None:
-    if actor.get("project") and not actor.get("admin"):
+    if actor.get("project") and not actor.get("admin") and "admin" not in (actor.get("roles") or ()):
         return image["owner"]
     named = image["properties"].get("owner_id")
     if named in (None, image["owner"]) or len(image["members"]) != 1:

@@ -146,11 +146,13 @@ class Report:
         verdict = rows.judge(self._view, row)
         (server, project), group, newest, copy = verdict
         state, reason = self._state(group)
+        restorable = group.state != "owner_unknown" and None in map(self._trouble, group.holders)
         return {
             "server": server, "project": project, "zone": group.zone, "state": state,
             "reason": reason or _reason(row, verdict), "newest": _backup(row, newest) if row.backups else None,
             "copy": None if copy is None else {**_backup(row, copy), "zones": group.holders},
-            "age_s": None if copy is None else self._age_s(copy["created_at"]), "notes": list(self._notes(verdict)),
+            "age_s": None if copy is None else self._age_s(copy["created_at"]), "restorable": restorable,
+            "notes": list(self._notes(verdict)),
         }  # fmt: skip
 
     def _notes(self, verdict: Verdict) -> Iterator[str]:

@@ -23,6 +23,6 @@ class Ledger:
 
     def __init__(self, db: Database) -> None:
         self.garbage = Garbage(db.config.zone, db.now_us, lambda: db.feed_state.has_caught_up)
-        self.trash = Trash(RunningClock(db.store, clock=db.clock), db.config.deletion)
+        self.trash = Trash(RunningClock(db.store, clock=db.clock), db.config.deletion, db.config.zone)
         self.arrivals = Arrivals(db.config.zone, self.garbage, db.quarantine)
         self.staged = StagedData(db.quarantine, self.garbage, db.config.limits)

@@ -17,7 +17,10 @@ _ROWS, _TOTALS, _DAMAGED = b"dedup.key.", b"dedup.store.", b"dedup.damaged."
 
 
 class Row(msgspec.Struct):
-    """`size` is None until the manifest is durable. `serial` orders the writes of a store. `entries`: see `series`."""
+    """`size` is None until the manifest is durable. `serial` orders the writes of a store. `entries`: see `series`.
+
+    `added_bytes` is what the write has added to the store, if that is known.
+    """
 
     store: str
     parents: list[str] = []
@@ -25,6 +28,7 @@ class Row(msgspec.Struct):
     serial: int = 0
     is_deleted: bool = False
     entries: list[str] = []
+    added_bytes: int | None = None
 
 
 class Usage(msgspec.Struct):
@@ -94,7 +98,8 @@ def written(txn: Txn, store: str, key: str, size: int, stored_bytes: int | None,
     row = get(txn, key) or Row(store, entries=list(entries))
     if row.size is None and not row.is_deleted:
         totals = count(txn, store, images=1, uploaded_bytes=size, stored_bytes=stored_bytes or 0, serial=1)
-        _put(txn, key, Row(store, size=size, serial=0 if stored_bytes is None else totals.serial, entries=row.entries))
+        serial = 0 if stored_bytes is None else totals.serial
+        _put(txn, key, Row(store, size=size, serial=serial, entries=row.entries, added_bytes=stored_bytes))
         series.add(txn, row.entries)
 
 

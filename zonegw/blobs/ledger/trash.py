@@ -1,50 +1,88 @@
-"""Trash: deleted images whose data this zone keeps for `[deletion] delay_h`, so that an operator can undelete them."""
+"""Trash: deleted images whose data this zone keeps for a delay, so that an operator can undelete them."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import islice
+from typing import NamedTuple
 from uuid import UUID
 
+from zonegw.blobs.ledger import manifests
 from zonegw.config.deletion import DeletionRules
+from zonegw.database import level, listing, replicas
+from zonegw.database.quarantine import skipped
 from zonegw.database.running_clock import RunningClock
 from zonegw.database.store import Txn, u64, unpack
 from zonegw.records import Image, Location, TrashRow
 
 HOUR_MS = 3_600_000
+_NEVER_MS = 1 << 53  # when a last copy is due
+_LOST_ZONES = b"kept.lost_zones"
+
+
+class Kept(NamedTuple):
+    """A project's copies by rule in the trash. Of their `stored_bytes`, `last_bytes` are those of last copies."""
+
+    images: int = 0
+    stored_bytes: int = 0
+    last_bytes: int = 0
 
 
 class Trash:
-    """`graves` by UUID: {"image", "locations" in this zone, "since_us", "due_ms"}; `graves_due` in the order of due_ms.
+    """`graves` has a `TrashRow` by UUID, `graves_due` the same keys in the order of `due_ms`.
 
-    The delay counts only while the gateway runs (`RunningClock`).
+    The delay counts only while the gateway runs (`RunningClock`). A rule's copy of a backup counts as its server's last
+    copy until `begin_delay` (`zonegw.blobs.last_copies`).
     """
 
-    def __init__(self, clock: RunningClock, rules: DeletionRules) -> None:
-        self.clock = clock
+    def __init__(self, clock: RunningClock, rules: DeletionRules, zone: str) -> None:
+        self.clock, self._zone = clock, zone
         self._delay_ms = int(rules.delay_h * HOUR_MS)
         self._strangers_delay_ms = max(self._delay_ms, int(rules.strangers_delay_h * HOUR_MS))
+        self._on_last_copy: Callable[[], None] = lambda: None
 
-    def put(
-        self, txn: Txn, image: Image, own: list[Location], now_us: int, *, by_stranger: bool = False, keep_s: int = 0
-    ) -> bool:
-        """Keep the data of a deleted image; False if no delay is configured. A second delete of the image does not
-        extend the delay, but may know of more data. `by_stranger`: see `DeletionRules`. `keep_s` is the delay of a
-        replication rule."""
-        key = UUID(image["uuid"]).bytes
-        trashed: TrashRow | None = txn.row("graves", key)
-        delay_ms = max(self._strangers_delay_ms if by_stranger else self._delay_ms, keep_s * 1000)
-        if trashed is None and not delay_ms:
-            return False
-        if trashed is None:
-            due_ms = self.clock.now_ms() + delay_ms
-            trashed = {"image": image, "locations": own, "since_us": now_us, "due_ms": due_ms}
-            txn.put("graves_due", _due_key(trashed), b"")
+    def on_last_copy(self, listener: Callable[[], None]) -> None:
+        self._on_last_copy = listener
+
+    def put(self, txn: Txn, image: Image, own: list[Location], now_us: int, *, by_stranger: bool = False) -> bool:
+        """Keep the data of a deleted image; False if no delay holds for them. A second delete of the image does not
+        extend the delay, but may know of more data. `by_stranger`: see `DeletionRules`."""
+        is_replica, keep_ms = self._zone in replicas.of(image), replicas.keep_s(image, self._zone) * 1000
+        delay_ms = max(self._strangers_delay_ms if by_stranger else self._delay_ms, keep_ms)
+        may_be_last = is_replica and replicas.is_backup(image)
+        if (trashed := self.get(txn, image["uuid"])) is not None:
+            self.remove(txn, trashed)
+        elif delay_ms or may_be_last:
+            trashed = {"image": image, "locations": [], "since_us": now_us, "due_ms": self.clock.now_ms() + delay_ms}
             self.clock.save(txn)
+        else:
+            return False
         known = {location["key"] for location in trashed["locations"]}
         trashed["locations"] += [location for location in own if location["key"] not in known]
         # An image that was deleted before the registry numbered it may have its number by now.
         trashed["image"]["number"] = image["number"] or trashed["image"]["number"]
-        txn.put_row("graves", key, trashed)
+        if may_be_last:
+            trashed["due_ms"], trashed["delay_ms"] = _NEVER_MS, max(delay_ms, trashed.get("delay_ms", 0))
+            txn.after_commit(self._on_last_copy)
+        # From this level on, no gateway of an earlier release removes rows without counting them.
+        if is_replica and level.in_force(txn) >= replicas.SERVERS_LEVEL:
+            trashed["kept_bytes"] = sum(_stored_bytes(txn, location) for location in trashed["locations"])
+        _add(txn, trashed)
         return True
+
+    def begin_delay(self, txn: Txn, trashed: TrashRow) -> None:
+        """The copy is not, or no longer, the last one of its server."""
+        self.remove(txn, trashed)
+        trashed["due_ms"] = self.clock.now_ms() + trashed.pop("delay_ms")
+        self.clock.save(txn)
+        _add(txn, trashed)
+
+    def last_copies(self, txn: Txn, after: str = "") -> Iterator[TrashRow]:
+        """In the order of their UUIDs, after this one."""
+        for key, _ in txn.scan("graves_due", u64(_NEVER_MS) + bytes.fromhex(after.replace("-", "")) + b"\x00"):
+            trashed = None
+            with skipped("a last copy"):
+                trashed = self.at(txn, key)
+            if trashed is not None:
+                yield trashed
 
     def get(self, txn: Txn, uuid: str) -> TrashRow | None:
         trashed: TrashRow | None = txn.row("graves", UUID(uuid).bytes)
@@ -59,6 +97,7 @@ class Trash:
         """Delete the row; the caller decides what happens to the data."""
         txn.delete("graves", UUID(trashed["image"]["uuid"]).bytes)
         txn.delete("graves_due", _due_key(trashed))
+        _count(txn, trashed, -1)
 
     def expired(self, txn: Txn, rows_max: int) -> list[bytes]:
         """Images whose delay has ended: their keys in `graves_due`."""
@@ -71,9 +110,62 @@ class Trash:
         return trashed
 
     def left_s(self, trashed: TrashRow) -> float:
-        """Seconds until the delay ends, if the gateway keeps running."""
-        left_ms = trashed["due_ms"] - self.clock.now_ms()
+        """Seconds until the delay ends, if the gateway keeps running. Of a last copy: the whole delay."""
+        left_ms = trashed.get("delay_ms", trashed["due_ms"] - self.clock.now_ms())
         return max(0, left_ms) / 1000
+
+
+def is_last(trashed: TrashRow) -> bool:
+    return "delay_ms" in trashed
+
+
+def readable(txn: Txn, uuid: str) -> Image | None:
+    """The last copy with this UUID as an image, while the zone that it is from can't be reached."""
+    trashed: TrashRow | None = txn.row("graves", UUID(uuid).bytes)
+    if trashed is None or not is_last(trashed) or replicas.origin(image := trashed["image"]) not in lost_zones(txn):
+        return None
+    return image | {
+        "locations": trashed["locations"],
+        "visibility": "shared" if image["visibility"] == "shared" else "private",
+    }
+
+
+def lost_zones(txn: Txn) -> list[str]:
+    return txn.row("meta", _LOST_ZONES) or []
+
+
+def set_lost_zones(txn: Txn, zones: list[str]) -> None:
+    txn.put_row("meta", _LOST_ZONES, zones)
+
+
+def kept_by(txn: Txn, project: str | None) -> Kept:
+    return Kept(*txn.row("meta", _sums_key(project)) or ())
+
+
+def _sums_key(project: str | None) -> bytes:
+    return b"kept.sums." + listing.hashed(project or "")
+
+
+def _stored_bytes(txn: Txn, location: Location) -> int:
+    row = manifests.get(txn, location["key"])
+    return (location["size"] or 0) if row is None or row.added_bytes is None else row.added_bytes
+
+
+def _add(txn: Txn, trashed: TrashRow) -> None:
+    txn.put_row("graves", UUID(trashed["image"]["uuid"]).bytes, trashed)
+    txn.put("graves_due", _due_key(trashed), b"")
+    _count(txn, trashed, 1)
+
+
+def _count(txn: Txn, trashed: TrashRow, sign: int) -> None:
+    if (size := trashed.get("kept_bytes")) is None:
+        return
+    owner, share = trashed["image"]["owner"], Kept(1, size, size * is_last(trashed))
+    sums = [had + sign * more for had, more in zip(kept_by(txn, owner), share, strict=True)]
+    if sums[0] > 0:
+        txn.put_row("meta", _sums_key(owner), sums)
+    else:
+        txn.delete("meta", _sums_key(owner))
 
 
 def _due_key(trashed: TrashRow) -> bytes:

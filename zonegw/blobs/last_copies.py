@@ -1,0 +1,146 @@
+"""Last copies: deleted backups that stay in the trash until a newer backup of their server has arrived in this zone.
+
+Only the registry knows all backups of a server. So the delay of a rule's copy of a backup begins when the registry has
+said that it is not the last one. It also remembers the copies in the trash, for a zone that loses its database.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
+from itertools import islice
+from typing import Protocol
+
+from zonegw.blobs.deletions import Deletions
+from zonegw.blobs.deletions import Registry as DeletionsRegistry
+from zonegw.blobs.ledger import owners, trash
+from zonegw.database import level, replicas
+from zonegw.database.quarantine import skipped
+from zonegw.database.store import Txn, u64
+from zonegw.database.subsystem import Database
+from zonegw.errors import RegistryAway, RegistryRefused
+from zonegw.records import Image, ImageReference
+
+logger = logging.getLogger(__name__)
+
+# Asking takes at most this part of the time.
+_ASKING_SHARE, _PAUSE_MIN_S = 0.05, 0.1
+_RECOVERED = b"kept.recovered"  # the catalogue's pass after which the trash was last compared with the registry
+
+
+class Registry(DeletionsRegistry, Protocol):
+    async def last_copies(self, images: list[ImageReference]) -> list[bool]: ...
+
+    def kept_copies(self) -> AsyncIterator[list[Image]]: ...
+
+
+class LastCopies:
+    """Two background tasks, `run` and `watch_homes`. `sizes` are those of the last copies by `replicas.series`."""
+
+    def __init__(
+        self, db: Database, kept: trash.Trash, deletions: Deletions, registry: Registry,
+        reaches: Callable[[str], Awaitable[bool]],
+    ) -> None:  # fmt: skip
+        self._db, self._store, self._limits, self._zone = db, db.store, db.config.limits, db.config.zone
+        self._trash, self._deletions, self._registry, self._reaches = kept, deletions, registry, reaches
+        self.sizes: dict[tuple[str | None, str | None], int] = {}
+        self._homes: set[str] | None = None
+        self._wake = asyncio.Event()
+        self._is_resynced = False
+        kept.on_last_copy(self._wake.set)
+        registry.on_link_change(lambda _up: self._wake.set())
+
+    def backup_changed(self, txn: Txn, image: Image) -> None:
+        """An image was changed or deleted, which may end the time of a last copy."""
+        if replicas.series(image) in self.sizes:
+            txn.after_commit(self._wake.set)
+
+    def resynced(self) -> None:
+        self._is_resynced = True
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Never returns."""
+        clock = asyncio.get_running_loop().time
+        while True:
+            self._wake.clear()
+            began, look_s = clock(), self._limits.deletions_look_s
+            try:
+                is_whole = await self._recover()
+                await self._ask_all()
+            except (RegistryAway, RegistryRefused):
+                is_whole = False
+            if not is_whole:
+                look_s = min(look_s, self._limits.retry_delay_max_s)
+            await asyncio.sleep(
+                min(max(_PAUSE_MIN_S, (clock() - began) / _ASKING_SHARE), self._limits.deletions_look_s)
+            )
+            with suppress(TimeoutError):
+                async with asyncio.timeout(look_s):
+                    await self._wake.wait()
+
+    async def _ask_all(self) -> None:
+        after, sizes, homes = "", {}, set()
+        while rows := list(
+            islice(self._trash.last_copies(self._store.read(), after), self._limits.deletions_batch_max)
+        ):
+            after, images = rows[-1]["image"]["uuid"], [row["image"] for row in rows]
+            self.sizes |= {replicas.series(image): image["size"] or 0 for image in images}  # for `backup_changed`
+            named = [image for image in images if image["number"] is not None]
+            ended = await self._ended(named) if named and self._registry.up else set()
+            for image in images:
+                if image["uuid"] in ended:
+                    with self._store.transaction() as txn:
+                        self._deletions.begin_delay(txn, image["uuid"])
+                else:
+                    sizes[replicas.series(image)] = image["size"] or 0
+                    homes.add(replicas.origin(image) or self._zone)
+            await self._store.pause()
+        self.sizes, self._homes = sizes, homes - {self._zone}
+
+    async def _ended(self, images: list[Image]) -> set[str]:
+        answers = await self._registry.last_copies([{"number": one["number"], "uuid": one["uuid"]} for one in images])
+        return {image["uuid"] for image, is_last in zip(images, answers, strict=True) if not is_last}
+
+    async def watch_homes(self) -> None:
+        """Note the zones that are lost, as far as this one can tell: their last copies can be read. Never returns."""
+        while True:
+            if self._homes is not None:
+                homes = sorted(self._homes)
+                answers = await asyncio.gather(*map(self._reaches, homes))
+                lost = [home for home, answer in zip(homes, answers, strict=True) if not answer]
+                if lost != trash.lost_zones(self._store.read()):
+                    with self._store.transaction() as txn:
+                        trash.set_lost_zones(txn, lost)
+            await asyncio.sleep(self._limits.store_probe_keep_s)
+
+    async def _recover(self) -> bool:
+        """After the catalogue was read anew, put the kept copies into the trash that it lacks. False: not yet."""
+        read = self._store.read()
+        present = self._db.catalogue.present_pass(read)
+        if not self._is_resynced and read.row("meta", _RECOVERED) == present:
+            return True
+        if 0 < level.in_force(read) < replicas.SERVERS_LEVEL:
+            return True
+        if not (self._registry.up and self._db.feed_state.is_current):
+            return False
+        async for images in self._registry.kept_copies():
+            for image in images:
+                with skipped("a kept copy"), self._store.transaction() as txn:
+                    self._take_back(txn, image)
+            await self._store.pause()
+        self._is_resynced = False
+        with self._store.transaction() as txn:
+            txn.put_row("meta", _RECOVERED, present)
+        return True
+
+    def _take_back(self, txn: Txn, image: Image) -> None:
+        is_known = self._trash.get(txn, image["uuid"]) or self._db.catalogue.registered(txn, image["uuid"])
+        is_removed = any(txn.get("garbage", at["key"].encode()) is not None for at in image["locations"])
+        if is_known or is_removed or txn.get("confirmations", u64(image["number"] or 0)) is not None:
+            return
+        for location in image["locations"]:
+            if owners.owns(txn, image, location):
+                owners.claim(txn, image["uuid"], location)
+        self._deletions.image_deleted(txn, image)
+        logger.info("the kept copy of the deleted image %s is known again", image["uuid"])

@@ -1,0 +1,87 @@
+"""The bound of what a project's deleted images may take in this zone under replication rules.
+
+Nothing may shorten their delay, so nothing is evicted: a project at its bound gets no further copy meanwhile.
+"""
+
+import time
+
+from zonegw.blobs.ledger.trash import Kept, kept_by
+from zonegw.blobs.subsystem import Blobs
+from zonegw.database import replicas
+from zonegw.database.subsystem import Database
+from zonegw.images.quotas import Quotas
+from zonegw.records import Image
+from zonegw.stores.filesystem import FilesystemStore
+from zonegw.sync.uplink import Uplink
+
+# For a project without a quota, in a store that doesn't tell its size.
+BYTES_MAX = 100 << 40
+# Each has a row in the zone's database.
+IMAGES_MAX = 1_000_000
+# A project may take four fifths of the room that others have left.
+_TIMES_THE_ROOM = 4
+# How long quotas are remembered, and projects that were refused. The replicator tries again within a minute.
+_QUOTAS_S, _REFUSED_S = 60, 150
+_NAMED_MAX = 5
+
+
+class KeptBounds:
+    """Decides at the leader whether a rule's copy is made now."""
+
+    def __init__(self, db: Database, blobs: Blobs, quotas: Quotas, registry: Uplink) -> None:
+        self._db, self._blobs, self._quotas, self._registry = db, blobs, quotas, registry
+        self._of_registry: dict[str, int | None] = {}
+        self._asked_at = 0.0
+        self._refused: dict[str | None, tuple[float, str]] = {}
+
+    @property
+    def problem(self) -> str | None:
+        self._refused = {name: one for name, one in self._refused.items() if one[0] > time.monotonic()}
+        named = [f"project {name} ({why})" for name, (_, why) in self._refused.items()]
+        if not named:
+            return None
+        more = f" and {len(named) - _NAMED_MAX} more" if len(named) > _NAMED_MAX else ""
+        return (
+            f"no further copies are made for {', '.join(named[:_NAMED_MAX])}{more}, until kept copies of deleted "
+            "images have gone; `zonegw data deleted purge --project ID` removes them now"
+        )
+
+    async def admits(self, image: Image, store: str | None) -> bool:
+        """Raises RegistryAway."""
+        project, kept = image["owner"], kept_by(self._db.store.read(), image["owner"])
+        if (why := await self._exceeded(image, store, kept) if kept.images else None) is None:
+            self._refused.pop(project, None)
+        else:
+            self._refused[project] = time.monotonic() + _REFUSED_S, why
+        return why is None
+
+    async def _exceeded(self, image: Image, store: str | None, kept: Kept) -> str | None:
+        size, taken = image["size"] or 0, kept.stored_bytes
+        # Or last copies would keep their own successors out.
+        if size <= 2 * self._blobs.last_copies.sizes.get(replicas.series(image), -1):
+            taken -= kept.last_bytes
+        what, into = f"{taken / 2**20:,.0f} MiB are kept", self._blobs.own_stores.chosen(store)
+        coming = min(size, taken)  # a deduplicating store may need far less than the size
+        if kept.images >= IMAGES_MAX:
+            return f"{kept.images} images are kept, which is the most"
+        if taken and isinstance(into, FilesystemStore):
+            room = min(into.max_bytes - into.used_bytes, into.free_bytes - self._db.config.limits.disk_reserve_bytes)
+            if taken + coming > _TIMES_THE_ROOM * (room - coming):
+                return f"{what}, and store {into.name} has {max(0, room) / 2**20:,.0f} MiB left for all"
+        if taken and taken >= (most := await self._most_bytes(image)):
+            return f"{what} of at most {most / 2**20:,.0f}; set [deletion] kept_max_bytes for more"
+        return None
+
+    async def _most_bytes(self, image: Image) -> int:
+        """A project may replace all that its quota allows once a day."""
+        project, config = image["owner"], self._db.config
+        if config.deletion.kept_max_bytes or project is None:
+            return config.deletion.kept_max_bytes or BYTES_MAX
+        if time.monotonic() - self._asked_at > _QUOTAS_S:
+            self._of_registry, self._asked_at = {}, time.monotonic()
+        if project not in self._of_registry:
+            quota = await self._registry.bytes_max(project)
+            self._of_registry[project] = quota
+        quotas = (self._of_registry[project], self._quotas.size_max(project))
+        days = 2 + replicas.keep_s(image, config.zone) // 86_400
+        return min([BYTES_MAX, *(days * quota for quota in quotas if quota is not None)])

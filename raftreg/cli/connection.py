@@ -9,6 +9,7 @@ import functools
 import json
 import os
 import re
+import shlex
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
@@ -22,6 +23,7 @@ from raftreg.config import ConfigError, TlsFiles
 from raftreg.credentials.certificates import api_client_context
 from raftreg.offline import init
 from raftreg.protocol import wire
+from raftreg.service import typed_values
 from raftreg.service.printing import HelpFormatter, plain, print_table
 
 Answer = TypeVar("Answer")
@@ -116,11 +118,11 @@ UNITS_S = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
 def duration_s(text: str) -> int:
-    """Parse 90, 15m or 7d, for argparse."""
-    match = re.fullmatch(r"(\d{1,9})([smhd]?)", text, re.ASCII)
-    if match is None:
-        raise argparse.ArgumentTypeError(f"{text!r} is not an age; use seconds, or a number followed by s, m, h or d")
-    return int(match[1]) * UNITS_S[match[2]]
+    """Parse 90, 15m, 7d or "2 weeks", for argparse."""
+    try:
+        return typed_values.duration_s(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def add_peer_config(parser: argparse.ArgumentParser) -> None:
@@ -216,6 +218,16 @@ def print_result(arguments: argparse.Namespace, document: Any, *parts: Table | s
         elif part is not None:
             print(part)
     return DONE
+
+
+def print_warnings(warnings: Iterable[str]) -> None:
+    for warning in warnings:
+        print(f"warning: {warning}", file=sys.stderr)
+
+
+def quoted(text: str) -> str:
+    """Return a user's text as a word for the shell, or with escapes if it has control characters."""
+    return shlex.quote(text) if text.isprintable() else ascii(text)
 
 
 def more_line(option: str, following: int | str | None) -> str | None:

@@ -1,0 +1,93 @@
+"""Durations, sizes and project IDs as people type them, and as they read them."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Sequence
+from fractions import Fraction
+
+from raftreg.service.typed_files import plain
+
+_NUMBER = r"(\d{1,16}(?:\.\d{1,9})?|\.\d{1,9})"
+_DAY_S = 86_400
+_SECONDS = {"second": 1, "minute": 60, "hour": 3600, "day": _DAY_S}
+_SHORT = {"s": "second", "sec": "second", "m": "minute", "min": "minute", "h": "hour", "hr": "hour", "d": "day"}
+_DAYS = {"w": 7, "wk": 7, "week": 7, "mo": 30, "month": 30, "y": 365, "yr": 365, "year": 365}
+_UNITS_S = (
+    _SECONDS
+    | {short: _SECONDS[name] for short, name in _SHORT.items()}
+    | {name: days * _DAY_S for name, days in _DAYS.items()}
+)
+_PREFIXES = "KMGTP"
+_WHOLE_MAX = 2**53 - 1
+
+
+def duration_s(text: str) -> int:
+    """Return the seconds, rounded up, of 90, 15m, 1d12h or "2 weeks". A month has 30 days. Raises ValueError."""
+    typed = plain(text).strip()
+    if re.fullmatch(r"\d{1,9}", typed, re.ASCII):
+        return int(typed)
+    part = rf"{_NUMBER} *([A-Za-z]+)(?:,? +(?:and +)?)?"
+    parts = re.findall(part, typed, re.ASCII) if re.fullmatch(f"(?:{part}){{1,7}}", typed, re.ASCII) else []
+    if any(unit == "M" for _, unit in parts):
+        raise ValueError(f"{text!r} could mean minutes or months: write min or months")
+    units = [_UNITS_S.get(re.sub("(?<=..)s$", "", unit.lower()), 0) for _, unit in parts]
+    if not units or 0 in units:
+        raise ValueError(f"{text!r} is not an age; write it like 90m, 12h, 7d, 1.5d, 1d12h or '2 weeks'")
+    return math.ceil(sum(Fraction(number) * unit for (number, _), unit in zip(parts, units, strict=True)))
+
+
+def size_bytes(text: str, bare_unit: int = 1) -> int:
+    """Return the bytes, rounded up, of 2TB, "2 TiB" or 1.5t. Raises ValueError.
+
+    As in GNU's programs, TB is a power of 1000, and TiB and T are powers of 1024. A whole number without a unit counts
+    in `bare_unit` bytes.
+    """
+    pattern = rf"{_NUMBER} *(?:([{_PREFIXES}])(I?B?)|(B|BYTES?))?"
+    found = re.fullmatch(pattern, plain(text).strip().upper(), re.ASCII)
+    if found is None or ("." in found[1] and not found[2]):
+        raise ValueError(f"{text!r} is not a size; write it like 500GB, 1.5TiB or 2000000, without commas")
+    number, prefix, suffix, in_bytes = found.groups()
+    unit = 1 if in_bytes else bare_unit
+    if prefix:
+        unit = (1000 if suffix == "B" else 1024) ** (_PREFIXES.index(prefix) + 1)
+    if (size := math.ceil(Fraction(number) * unit)) > _WHOLE_MAX:
+        raise ValueError(f"{text!r} is more than {_WHOLE_MAX} bytes")
+    return size
+
+
+def keystone_form(text: str) -> str | None:
+    """The ID as Keystone writes it, if `text` differs from one in capitals, dashes and spaces at most."""
+    bare = re.sub(r"[\s-]", "", plain(text)).lower()
+    return bare if re.fullmatch("[0-9a-f]{32}", bare) else None
+
+
+def counted(number: int, noun: str) -> str:
+    """Return "1 image" or "2,000 images"."""
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
+def listed(words: Sequence[str], conjunction: str = "and") -> str:
+    """Return "a, b and c"."""
+    return f"{', '.join(words[:-1])} {conjunction} {words[-1]}" if len(words) > 1 else "".join(words)
+
+
+def duration_in_words(seconds: int) -> str:
+    """Return "1 day 12 hours", exactly."""
+    parts = []
+    for name, unit_s in reversed(_SECONDS.items()):
+        number, seconds = divmod(seconds, unit_s)
+        if number:
+            parts.append(counted(number, name))
+    return " ".join(parts) or "0 seconds"
+
+
+def size_in_words(size: int) -> str:
+    """Return "2 TB (1.82 TiB)": both units, since they are easily confused."""
+    if size < 1000:
+        return counted(size, "byte")
+    power = min((len(str(size)) - 1) // 3, len(_PREFIXES))
+    prefix = _PREFIXES[power - 1]
+    decimal, binary = (round(size / base**power, 2) for base in (1000, 1024))
+    return f"{decimal:g} {prefix.replace('K', 'k')}B ({binary:g} {prefix}iB)"

@@ -4,18 +4,11 @@ Use cases, policy and catalogue know a project by its ID in the catalogue. The I
 and get, so that they see the IDs of their Keystone.
 """
 
-import re
 from collections.abc import Iterable, Mapping
 from typing import Any, TypeVar, cast
 
 _Id = TypeVar("_Id", bound=str | None)
 _Owned = TypeVar("_Owned", bound=Mapping[str, Any])
-
-
-def keystone_form(text: str) -> str | None:
-    """The ID as Keystone writes it, if `text` differs from one in capitals, dashes and spaces at most."""
-    plain = re.sub(r"[\s-]", "", text).lower()
-    return plain if re.fullmatch("[0-9a-f]{32}", plain) else None
 
 
 class ProjectMap:

@@ -4,16 +4,20 @@ import argparse
 import shutil
 import socket
 import ssl
+from collections.abc import Iterator
 from pathlib import Path
 
 from raftreg import config_check
 from raftreg.service import mistakes
 from raftreg.service.causes import cause_of
+from raftreg.service.printing import printable
 from raftreg.service.settings import in_toml
+from raftreg.service.typed_values import size_in_words
 from zonegw.cli import keys
 from zonegw.cli.connection import Commands, add_noun, add_verb, add_witness, config_file, configured_peer, show
 from zonegw.config.gateway import Config, WitnessConfig, load
 from zonegw.config.images_tls import server_context
+from zonegw.config.quotas import MIB, NAMES, SIZE, STAGE, UNBOUNDED
 from zonegw.config.stores import FilesystemConfig, S3Config, SwiftConfig
 from zonegw.errors import ConfigError
 from zonegw.identity.static_tokens import read_tokens
@@ -34,9 +38,28 @@ def add(commands: Commands) -> None:
 def _check(arguments: argparse.Namespace) -> int:
     file = config_file(arguments)
     with mistakes.printed("zonegw") as warnings:
-        require_valid(file, configured_peer(arguments))
-    document = {"config": str(file), "valid": True, "warnings": warnings}
-    return show(arguments, document, config_check.verdict(file, warnings))
+        chosen = configured_peer(arguments)
+        require_valid(file, chosen)
+    understood = list(_understood(chosen)) if isinstance(chosen, Config) else []
+    document = {"config": str(file), "valid": True, "warnings": warnings, "understood": understood}
+    return show(arguments, document, *map(printable, understood), config_check.verdict(file, warnings))
+
+
+def _understood(chosen: Config) -> Iterator[str]:
+    """Yield the map of projects and the quotas in words."""
+    for local, shared in chosen.auth.projects.items():
+        yield f"project {local} of this zone is {shared} in the catalogue"
+    ids = {typed: meant for meant, typed in chosen.quotas.spellings.items()}
+    tables = {f"project {ids.get(typed, typed)}": table for typed, table in chosen.quotas.projects.items()}
+    for whose, table in {"each project": chosen.quotas, **tables}.items():
+        if bounds := [_bound(name, bound) for name in NAMES if (bound := getattr(table, name)) is not None]:
+            yield f"quotas of {whose}: {'; '.join(bounds)}"
+
+
+def _bound(name: str, bound: int) -> str:
+    if bound == UNBOUNDED:
+        return f"{name} has no bound"
+    return f"{name} is {size_in_words(bound * MIB) if name in (SIZE, STAGE) else bound}"
 
 
 def require_valid(file: Path, chosen: Config | WitnessConfig | None = None) -> None:

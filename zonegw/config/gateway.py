@@ -15,7 +15,9 @@ from msgspec import Meta
 
 from raftreg.service.logs import LogRules
 from raftreg.service.mistakes import ConfigError, warn
+from raftreg.service.printing import printable
 from raftreg.service.settings import (
+    NO_KEY,
     ExistingFile,
     File,
     Key,
@@ -31,9 +33,10 @@ from raftreg.service.settings import (
     to_toml,
 )
 from raftreg.service.typed_files import check_value, plain
+from raftreg.service.typed_values import keystone_form
 from zonegw import aliases
 from zonegw.access.policy import Policy
-from zonegw.access.project_map import ProjectMap, keystone_form
+from zonegw.access.project_map import ProjectMap
 from zonegw.access.property_protection import PropertyProtections
 from zonegw.config.cache import CacheRules
 from zonegw.config.cors import CorsRules
@@ -137,15 +140,31 @@ class Auth:
     """Allow the method "none" although other machines can connect."""
     projects: dict[str, Project] = field(default_factory=dict)
     """For a zone with a Keystone of its own: the IDs of its projects in the catalogue, by their local IDs."""
+    exact_projects: bool = False
+    """Capitals, dashes and spaces in `projects` belong to the IDs. Keystone makes no such IDs."""
+    respelled: dict[str, str] = field(default_factory=dict, metadata=NO_KEY)
+    """IDs of the catalogue by the spelling that earlier releases wrote into images. Those get the right one."""
 
     def __post_init__(self) -> None:
-        ids = Counter(one for pair in self.projects.items() for one in set(pair))
+        pairs = [(self._id(local, local), self._id(local, shared)) for local, shared in self.projects.items()]
+        ids = Counter(one for pair in pairs for one in set(pair))
         twice = sorted(one for one, count in ids.items() if count > 1)
         require((not twice, f"auth.projects names {', '.join(twice[:5])} twice: each ID can be in one line only"))
-        for local, shared in self.projects.items():
-            for wrong in (one for one in (local, shared) if keystone_form(one) != one):
-                advice = f"did you mean {plain}?" if (plain := keystone_form(wrong)) else _FIND_ID
-                warn(f"auth.projects.{local}: {wrong!r} is not an ID as Keystone makes them; {advice}")
+        for typed, (_, shared) in zip(self.projects.values(), pairs, strict=True):
+            # With dashes it may be a real ID of another zone, and a change of owners can't be undone.
+            if typed != shared and "-" not in typed:
+                self.respelled[typed] = shared
+        object.__setattr__(self, "projects", dict(pairs))
+
+    def _id(self, line: str, typed: str) -> str:
+        """The ID that is meant."""
+        key, meant = f"auth.projects.{printable(line)}", keystone_form(typed)
+        if meant is None:
+            warn(f"{key}: {typed!r} is not an ID as Keystone makes them; {_FIND_ID}")
+        elif meant != typed and not self.exact_projects:
+            warn(f"{key}: {typed!r} is read as {meant}; write that, or set auth.exact_projects = true")
+            return meant
+        return typed
 
     @cached_property
     def project_map(self) -> ProjectMap:
@@ -243,6 +262,11 @@ class Config:
         return self.auth.project_map
 
     @property
+    def own_stores(self) -> list[str]:
+        """The names of the stores that accept this zone's data."""
+        return [store.name for store in self.stores if store.zone is None] or ["default"]
+
+    @property
     def scheme(self) -> str:
         """Of the Images API."""
         return "https" if self.tls_cert else "http"
@@ -250,10 +274,12 @@ class Config:
     def __post_init__(self) -> None:
         auth, tenants = self.auth, frozenset(self.tenants)
         is_https = any(endpoint.startswith("https:") for endpoint in self.endpoints)
-        own_stores = [store.name for store in self.stores if store.zone is None] or ["default"]
-        for project in self.quotas.projects:
+        own_stores = self.own_stores
+        for project in (keystone_form(typed) or typed for typed in self.quotas.projects):
             if (local := self.projects.outward(project)) != project:
                 warn(f"quotas.projects.{project} has no effect: write the project's ID in this zone, {local}")
+            elif auth.methods == ("keystone",) and keystone_form(project) is None:
+                warn(f"quotas.projects.{printable(project)}: that is not an ID as Keystone makes them; {_FIND_ID}")
         require(
             (self.prefetch_store in (None, *own_stores),
              f"cache.prefetch.store must be one of this zone's stores ({', '.join(own_stores)}), "

@@ -3,28 +3,48 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Annotated
+from pathlib import Path
+from typing import Annotated, Any
 
 from msgspec import Meta
 
 from raftreg.service.mistakes import warn
-from raftreg.service.settings import Amount
+from raftreg.service.printing import printable
+from raftreg.service.settings import NO_KEY, Amount, Parsed
+from raftreg.service.typed_values import keystone_form, size_bytes
 
 SIZE, STAGE, COUNT, UPLOADING = "image_size_total", "image_stage_total", "image_count_total", "image_count_uploading"
 NAMES = (SIZE, STAGE, COUNT, UPLOADING)
 UNBOUNDED = -1
+MIB = 1 << 20
 
 Quota = Annotated[int, Meta(ge=UNBOUNDED, description=f"a whole number, or {UNBOUNDED} for no bound")]
+
+
+def _mebibytes(value: Any, _key: str, _base: Path) -> int:
+    """Rounded up."""
+    if isinstance(value, str):
+        return -(-size_bytes(value, MIB) // MIB)
+    if type(value) is not int or value < UNBOUNDED:
+        raise ValueError
+    return value
+
+
+SizeQuota = Annotated[
+    int,
+    Parsed(_mebibytes),
+    Meta(description=f'a whole number of MiB, a size like "2TB" or "1.5 GiB", or {UNBOUNDED} for no bound'),
+]
 
 
 @dataclass(frozen=True, slots=True)
 class ProjectQuotas:
     """Quotas of one project, [quotas.projects.PROJECT]. They replace those for all projects one by one."""
 
-    image_size_total: Quota | None = None
-    """MiB of image data. An image with copies in several zones counts once for each."""
-    image_stage_total: Quota | None = None
-    """MiB of staged data that wait for their import."""
+    image_size_total: SizeQuota | None = None
+    """MiB of image data, or a size like "2TB". An image with copies in several zones counts once for each."""
+    image_stage_total: SizeQuota | None = None
+    """MiB of staged data that wait for their import, or a size like "50GiB"."""
     image_count_total: Quota | None = None
     """Images."""
     image_count_uploading: Quota | None = None
@@ -45,13 +65,20 @@ class QuotaRules(ProjectQuotas):
     several, the lowest limits hold."""
     keystone_refresh_s: Amount = 300
     """How often the limits are fetched."""
+    spellings: dict[str, str] = field(default_factory=dict, metadata=NO_KEY)
+    """The keys of `projects` by the ID that they mean. They also hold as they are typed."""
 
     def __post_init__(self) -> None:
+        for typed in self.projects:
+            if (meant := keystone_form(typed)) and meant != typed:
+                is_alone = meant not in self.projects and self.spellings.setdefault(meant, typed) == typed
+                effect = "write that" if is_alone else "another table has that ID, and holds for it: merge them"
+                warn(f"quotas.projects.{printable(typed)} is read as {meant}; {effect}")
         if self.keystone_region and not self.keystone:
             warn("quotas.keystone_region has no effect without keystone = true")
 
     def bound(self, project: str, name: str) -> int:
         """The quota `name`, one of NAMES, of a project; UNBOUNDED where there is none."""
-        own = getattr(self.projects.get(project), name, None)
+        own = getattr(self.projects.get(self.spellings.get(project, project)), name, None)
         found = getattr(self, name) if own is None else own
         return UNBOUNDED if found is None else int(found)

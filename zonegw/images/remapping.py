@@ -10,8 +10,8 @@ from collections.abc import AsyncIterator, Mapping
 from itertools import islice
 from typing import cast
 
+from raftreg.service.typed_values import keystone_form
 from zonegw.access.identity import Identity
-from zonegw.access.project_map import keystone_form
 from zonegw.access.visibility import MEMBER_STATUSES
 from zonegw.database import listing
 from zonegw.database.store import Txn

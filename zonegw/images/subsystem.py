@@ -24,7 +24,7 @@ class Metadata(Subsystem):
         self.images = images.Images(
             db, sync.drainer, data, activity, Quotas(bounds, db.catalogue, activity, db.store), events
         )
-        self.remapping = Remapping(self.images, config.auth.projects)
+        self.remapping = Remapping(self.images, config.auth.projects | config.auth.respelled)
         self.metadefs = metadefs.Metadefs(db, sync.uplink, sync.feed.reached, self.images.turns, events)
 
     def tasks(self) -> Tasks:

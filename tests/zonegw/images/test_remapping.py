@@ -120,10 +120,18 @@ async def test_a_change_that_the_registry_refuses_is_parked_once_and_reported(
         assert [row["write"]["uuid"] for row in zone.parked()] == [image["id"]]
 
 
-async def test_a_mistyped_id_is_not_written_into_images(tmp_path):
+async def test_images_get_an_id_as_keystone_spells_it_also_those_that_have_the_typed_one(tmp_path):
+    async with running(tmp_path) as zone:
+        images = [await zone.create(name="own"), await zone.create(name="earlier", owner=SHARED.upper(), user="root")]
+    async with running(tmp_path, more=f'[auth.projects]\ndemo = "{SHARED.upper()}"') as zone:
+        await until(lambda: [zone.known(image)["owner"] for image in images] == [SHARED] * 2, "the new owner")
+
+
+async def test_an_exact_id_that_looks_mistyped_is_not_written_into_images(tmp_path):
     async with running(tmp_path) as zone:
         image = await zone.create(name="own")
-    async with running(tmp_path, more=f'[auth.projects]\ndemo = "{SHARED.upper()}"') as zone:
+    more = f'[auth.projects]\ndemo = "{SHARED.upper()}"'
+    async with running(tmp_path, more=more, auth="exact_projects = true") as zone:
         await problem(zone, f"write {SHARED}")
         assert zone.known(image)["owner"] == "demo"
 
@@ -143,10 +151,10 @@ async def test_a_fixed_list_of_tenants_without_the_new_id_is_reported(tmp_path: 
         (f'demo = "{SHARED}"', "'demo' is not an ID as Keystone makes them; `openstack project show"),
         (f'{LOCAL} = "{SHARED[:-1]}"', "openstack project show"),
         (f'{LOCAL} = "{SHARED},{SHARED}"', "openstack project show"),
-        (f'{LOCAL.upper()} = "{SHARED}"', f"did you mean {LOCAL}?"),
-        (f'"{LOCAL} " = "{SHARED}"', f"did you mean {LOCAL}?"),
-        (f'{LOCAL} = "{SHARED}\\n"', f"did you mean {SHARED}?"),
-        (f'{LOCAL} = "0b7e54a1-d3c8-4e6e-9a2f-61c08d4b93f5"', f"did you mean {SHARED}?"),
+        (f'{LOCAL.upper()} = "{SHARED}"', f"is read as {LOCAL};"),
+        (f'"{LOCAL} " = "{SHARED}"', f"is read as {LOCAL};"),
+        (f'{LOCAL} = "{SHARED}\\n"', f"is read as {SHARED};"),
+        (f'{LOCAL} = "0b7e54a1-d3c8-4e6e-9a2f-61c08d4b93f5"', f"is read as {SHARED};"),
         (f'{LOCAL} = "{SHARED}"\n[quotas.projects.{SHARED}]\nimage_count_total = 1', f"in this zone, {LOCAL}"),
     ],
 )

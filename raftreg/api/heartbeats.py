@@ -21,7 +21,7 @@ from raftreg.protocol import wire, zone_report
 from raftreg.protocol.zone_report import ZoneReport
 
 MESSAGE_BYTES_MAX = 2048
-"""A heartbeat with the longest name and report has less than half of that."""
+"""A heartbeat with the longest name and report fits into that."""
 
 
 class HeartbeatBody(Body):

@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import re
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, cast
 
 from aiohttp import web
 
 from raftreg import errors
+from raftreg.api import rule_checks
 from raftreg.api.bodies import Body
-from raftreg.api.context import Handlers
+from raftreg.api.context import PATIENCE, Handlers
+from raftreg.peer.levels import admit
 from raftreg.protocol import wire
-from raftreg.state import replication
+from raftreg.state import commands, queries, replication
+from raftreg.state.schema import Rule
 
 
 class RuleBody(Body):
     rule: dict[str, Any]
+    dry_run: bool | None = None
 
 
 class Rules(Handlers):
@@ -48,13 +53,31 @@ class Rules(Handlers):
         return context.answer(request, {"images": images, "next": last and last.hex()})
 
     async def replace(self, request: web.Request) -> web.Response:
-        """Create or replace the rule. Repeating it changes nothing."""
-        return await self._set(request, (await self._context.body(request, RuleBody)).rule)
+        """Create or replace the rule. Repeating it changes nothing. The answer has `warnings`."""
+        context, name = self._context, request.match_info["rule"]
+        body = await context.body(request, RuleBody)
+        command, rule = {"op": "set_rule", "name": name, "rule": body.rule}, cast(Rule, body.rule)
+        try:
+            valid = commands.validate(command)
+        except commands.Invalid as invalid:
+            raise errors.BadRequest(str(invalid)) from None
+        # Only the leader has the heartbeats.
+        if (leader := await context.leadership.known(PATIENCE.get())) != context.peer_name:
+            raise errors.NotLeader(leader)
+        view = await context.view(request)
+        rules, zones = replication.rules_of(view), context.leases.zones.rows()
+        # A repetition is never refused: the rule is in force.
+        is_new = rules.get(name) != rule
+        if is_new:
+            admit(view, [valid])
+            rule_checks.check_room(rules, name)
+        warnings = rule_checks.check_zones(zones, rule, refuse=is_new)
+        warnings += rule_checks.check_stores(context.leases, rule, refuse=is_new)
+        done: Mapping[str, Any] = {"name": name, "changed": is_new, "revision": queries.revision(view)}
+        if not body.dry_run:
+            done = await context.propose(request, command)
+        return context.answer(request, {**done, "warnings": warnings})
 
     async def delete(self, request: web.Request) -> web.Response:
         """Delete the rule; its copies stay. Repeating it changes nothing."""
-        return await self._set(request, None)
-
-    async def _set(self, request: web.Request, rule: dict[str, Any] | None) -> web.Response:
-        context, command = self._context, {"op": "set_rule", "name": request.match_info["rule"], "rule": rule}
-        return await context.write(request, command)
+        return await self._context.write(request, {"op": "set_rule", "name": request.match_info["rule"], "rule": None})

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Mapping
 from typing import Any, TypedDict, cast
 
+from raftreg import errors
 from raftreg.client.requests import Requests, new_key, path_of
 from raftreg.state.schema import (
     Image,
@@ -54,6 +55,18 @@ class DefinitionRequests(Requests):
         """Replace a replication rule, or delete it with None. For operators."""
         method, body = ("DELETE", None) if rule is None else ("PUT", {"rule": rule})
         return cast(RuleSet, await self.request(method, path_of("rules", name), body=body, key=key or new_key()))
+
+    async def check_rule(self, name: str, rule: Rule) -> list[str] | None:
+        """Return the warnings about a rule, or raise what `set_rule` would; it changes nothing. None: the registry has
+        an earlier release, which can't tell. For operators."""
+        try:
+            answer = await self.request("PUT", path_of("rules", name), body={"rule": rule, "dry_run": True}, safe=True)
+        except errors.BadRequest as error:
+            if error.message.startswith("unknown field 'dry_run'"):
+                return None
+            raise
+        warnings: list[str] = answer["warnings"]
+        return warnings
 
     async def missing_copies(self, rule: str) -> AsyncIterator[Image]:
         """Yield the images that lack a copy of this rule, those that have waited longest first. Raises NotFound."""

@@ -14,6 +14,8 @@ import msgspec
 from raftreg import errors
 
 ERRORS_CHARS_MAX = 200
+STORES_CHARS_MAX = 512
+"""Eight of the longest names. With them, the largest report still fits into a heartbeat's message."""
 FIGURE_MAX = 10**12
 """The runway of an idle zone grows without end."""
 BYTES_MAX = 2**53 - 1
@@ -24,7 +26,8 @@ _Seconds = Annotated[float, msgspec.Meta(ge=0, le=FIGURE_MAX)]
 
 class ZoneReport(msgspec.Struct, kw_only=True, omit_defaults=True, frozen=True):
     """Named as in the gateway's status. `every_s` is the pause between heartbeats. `errors` are the names of the
-    status's errors, with commas. Only a group has `voters`."""
+    status's errors, and `stores` those of the stores that accept data, with commas; empty if unknown. Only a group has
+    `voters`."""
 
     state: Annotated[str, msgspec.Meta(max_length=32)]
     every_s: _Seconds
@@ -40,6 +43,7 @@ class ZoneReport(msgspec.Struct, kw_only=True, omit_defaults=True, frozen=True):
     copied_image_bytes: _Bytes = 0
     copied_link_bytes: _Bytes = 0
     errors: Annotated[str, msgspec.Meta(max_length=ERRORS_CHARS_MAX)] = ""
+    stores: Annotated[str, msgspec.Meta(max_length=STORES_CHARS_MAX, pattern=r"\A[A-Za-z0-9._,-]*\Z")] = ""
 
 
 def from_query(query: Mapping[str, str]) -> ZoneReport | None:

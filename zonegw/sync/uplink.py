@@ -21,7 +21,7 @@ from raftreg.client.relays import Directory
 from raftreg.credentials.holder import Holder
 from raftreg.credentials.revocations import Revocation
 from raftreg.protocol import cloud_size, wire
-from raftreg.protocol.zone_report import BYTES_MAX, ERRORS_CHARS_MAX, FIGURE_MAX, ZoneReport
+from raftreg.protocol.zone_report import BYTES_MAX, ERRORS_CHARS_MAX, FIGURE_MAX, STORES_CHARS_MAX, ZoneReport
 from raftreg.service.age_clock import age_now
 from raftreg.service.logs import STATE_CHANGE
 from zonegw.config.gateway import Config
@@ -86,7 +86,7 @@ async def renewed_certificate(config: Config, holder: Holder) -> bytes:
         return await client.renewed_certificate()
 
 
-def _report(status: StatusSource, every_s: float) -> ZoneReport | None:
+def _report(status: StatusSource, every_s: float, stores: list[str]) -> ZoneReport | None:
     """What the registry's console shows of this zone. The lease must not depend on it, so a failure gives None."""
     try:
         document = status()
@@ -98,6 +98,8 @@ def _report(status: StatusSource, every_s: float) -> ZoneReport | None:
         figures |= {name: min(max(document.get(name, 0), 0), BYTES_MAX) for name in _REPORTED_BYTES}
         group = {name: document["group"][name] for name in ("voters", "voters_connected") if "group" in document}
         names = ",".join(document["errors"])[:ERRORS_CHARS_MAX]
+        if len(offered := ",".join(stores)) <= STORES_CHARS_MAX:  # a part of them would get correct rules refused
+            figures["stores"] = offered
         return msgspec.convert(
             {"state": document["state"], "every_s": every_s, "errors": names, **figures, **group}, ZoneReport
         )
@@ -252,7 +254,8 @@ class Uplink:
                     await self._client.register_zone(zone)
                 await self._client.register_gateway(zone, gateway, self._config.advertise or "")
                 self._registered = True
-            await self._heartbeat(deadline_s, status and _report(status, self._interval_s()), is_regular=self.up)
+            report = status and _report(status, self._interval_s(), self._config.own_stores)
+            await self._heartbeat(deadline_s, report, is_regular=self.up)
 
     async def _heartbeat(
         self, deadline_s: float | None = None, report: ZoneReport | None = None, *, is_regular: bool = False

@@ -21,7 +21,7 @@ from raftreg.credentials import certificates
 from raftreg.credentials.revocations import Revocation
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.protocol import wire
-from raftreg.protocol.zone_report import ERRORS_CHARS_MAX, FIGURE_MAX, ZoneReport
+from raftreg.protocol.zone_report import ERRORS_CHARS_MAX, FIGURE_MAX, STORES_CHARS_MAX, ZoneReport
 from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.registry import READY_S, Registry, registry, until
 
@@ -65,7 +65,12 @@ async def beating(cluster: Registry) -> AsyncIterator[Client]:
 
 async def test_a_message_does_what_a_request_does(cluster: Registry) -> None:
     report = ZoneReport(
-        state="s" * 32, every_s=0.5, staleness_s=0.25, queue_depth=FIGURE_MAX, errors="\U0001f600" * ERRORS_CHARS_MAX
+        state="s" * 32,
+        every_s=0.5,
+        staleness_s=0.25,
+        queue_depth=FIGURE_MAX,
+        errors="\U0001f600" * ERRORS_CHARS_MAX,
+        stores="s" * STORES_CHARS_MAX,
     )
     async with beating(cluster) as gateway, cluster.client() as operator:
         await operator.create_image(attributes={"name": "later"})

@@ -7,6 +7,7 @@ import socket
 
 import pytest
 
+from raftreg.errors import Conflict
 from tests.harness.gateway import running, until
 from tests.harness.group import group
 from tests.harness.registry import GATEWAYS, registry
@@ -127,9 +128,13 @@ async def test_a_delete_follows_after_the_delay_also_in_a_zone_of_other_tenants(
 
 
 @pytest.mark.slow
-async def test_a_lost_copy_is_made_again_and_a_failing_one_holds_up_no_other(client, fra, ams):
+async def test_a_lost_copy_is_made_again_and_a_failing_one_holds_up_no_other(cluster, client, fra, ams):
     await client.set_rule("backups", BACKUPS)
-    await client.set_rule("wrong", {"tags": ["t"], "to_zones": ["ams"], "store": "nowhere"})
+    wrong = {"tags": ["t"], "to_zones": ["ams"], "store": "nowhere"}
+    with pytest.raises(Conflict, match="zone ams has no store nowhere, only default"):
+        await client.set_rule("wrong", wrong)
+    # As if it was set while the zone was away.
+    await cluster.peers["a"].proposer.propose([{"op": "set_rule", "actor": {}, "name": "wrong", "rule": wrong}])
     await backup(fra, 0, tags=["t"])
     image = await backup(fra, 1)
     await reported(client, 2, missing=1)

@@ -1,0 +1,82 @@
+"""What the leader checks before it proposes a rule.
+
+The stores of a zone are known from its heartbeats only. They are not in the state, so apply can't check them.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Mapping
+
+from raftreg import errors
+from raftreg.peer.leases import LeaseKeeper
+from raftreg.service.mistakes import nearest
+from raftreg.state.rule_format import RULES_MAX
+from raftreg.state.schema import Rule, Zone
+
+_NAMED_MAX = 10
+
+
+def check_stores(leases: LeaseKeeper, rule: Rule, *, refuse: bool) -> list[str]:
+    """Return warnings about the rule's store. If `refuse`, raise Conflict for a target that is known to lack it."""
+    if "store" not in rule:
+        return []
+    store, zones = rule["store"], leases.zones.rows()
+    lacking, unknown = [], []
+    for zone in _targets(zones, rule):
+        _, report = leases.heard(zone)
+        if report is None or not report.stores or not zones[zone]["live"]:
+            unknown.append(zone)
+        elif store not in (stores := report.stores.split(",")):
+            lacking.append(f"zone {zone} has no store {store}, only {', '.join(stores)}")
+    warnings = []
+    if lacking:
+        warnings.append(f"{_first(lacking, '; ')}. Name a store that it has, or add this one to its [[stores]]")
+        if refuse:
+            raise errors.Conflict(warnings[0], code="unknown_store")
+    if unknown:
+        warnings.append(
+            f"it is unknown whether zone {_first(unknown, ', ')} has the store {store}, as when a zone is away or runs "
+            "an earlier release. Without that store, the rule gets no copies there"
+        )
+    return warnings
+
+
+def _first(items: list[str], separator: str) -> str:
+    more = len(items) - _NAMED_MAX
+    return separator.join(items[:_NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
+
+
+def _targets(zones: Mapping[str, Zone], rule: Rule) -> list[str]:
+    """Return the zones that the rule copies to. Without `to_zones`, these follow the home zones in order of names."""
+    if "to_zones" in rule:
+        return [name for name in rule["to_zones"] if name in zones and "retired" not in zones[name]]
+    ring = sorted(name for name, zone in zones.items() if any(one["endpoint"] for one in zone["gateways"].values()))
+    if "from_zones" not in rule or not ring:
+        return ring
+    steps = range(rule["copies"] - 1)
+    following = ((home, ring[(bisect_right(ring, home) + n) % len(ring)]) for home in rule["from_zones"] for n in steps)
+    return sorted({zone for home, zone in following if zone != home})
+
+
+def check_zones(zones: Mapping[str, Zone], rule: Rule, *, refuse: bool) -> list[str]:
+    """Return a warning for each retired zone. Raises what apply would: for an unknown zone, and if `refuse` for a
+    retired target."""
+    warnings, targets = [], rule.get("to_zones", [])
+    for name in dict.fromkeys((*rule.get("from_zones", ()), *targets)):
+        if name not in zones:
+            advice = f"did you mean {near}?" if (near := nearest(name, zones)) else "`raftreg zone list` has all zones"
+            raise errors.NotFound(f"zone {name} is not registered; {advice}", code="zone_not_found", zone=name)
+        if retired := zones[name].get("retired"):
+            effect = "it takes no copies" if name in targets else "no new backup is from there"
+            warnings.append(f"zone {name} is retired, so {effect}; its images went to zone {retired['new_home']}")
+            if refuse and name in targets:
+                raise errors.ZoneRetired(f"{warnings[-1]}. Name another zone", zone=name)
+    return warnings
+
+
+def check_room(rules: Mapping[str, Rule], name: str) -> None:
+    """Raises what apply would for one rule too many."""
+    if name not in rules and len(rules) >= RULES_MAX:
+        message = f"there are {RULES_MAX} rules, which is the most: merge or delete some"
+        raise errors.StorageFull(message, code="too_many_rules")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 from collections import Counter
+from collections.abc import AsyncIterator
 from typing import Any
 
 from raftreg.cli.connection import (
@@ -17,20 +18,28 @@ from raftreg.cli.connection import (
     fields_table,
     more_line,
     print_result,
+    print_warnings,
+    quoted,
     rows_table,
 )
+from raftreg.cli.rule_slips import PROJECT_NAME, project_of
+from raftreg.cli.rule_words import Option
+from raftreg.cli.typed_options import add_exact, first_image, project_id
 from raftreg.client.client import Client
+from raftreg.service.mistakes import nearest
+from raftreg.service.typed_values import counted, keystone_form, size_bytes, size_in_words
 from raftreg.state.schema import Project
 
 _EXAMPLES = """\
   raftreg project list --limit 20
   raftreg project usage --zone fra                 who uses the disks of a zone
   raftreg project show demo --json
-  raftreg project set demo --images 500 --bytes 2000000000000
+  raftreg project set demo --images 500 --bytes 2TB
   raftreg project set demo --bytes none            remove the limit
 """
 _COLUMNS = ("project", "images", "images_max", "bytes", "bytes_max")
 _NO_LIMIT = "none"
+_NO_LIMITS = (_NO_LIMIT, "unlimited", "no limit")
 _PAGE_ROWS = 1000
 
 
@@ -62,16 +71,28 @@ def add(commands: Commands) -> None:
     )
     setting.add_argument("project", metavar="PROJECT")
     setting.add_argument("--images", type=_limit, metavar="N", help=f"the most images, or {_NO_LIMIT}")
-    setting.add_argument("--bytes", type=_limit, metavar="N", help=f"the most bytes of all copies, or {_NO_LIMIT}")
+    setting.add_argument(
+        "--bytes", type=_size_limit, metavar="SIZE", help=f"the most bytes of all copies: 2TB, 500GiB, or {_NO_LIMIT}"
+    )
+    setting.add_argument("--dry-run", action="store_true", help="only say what it would do")
+    add_exact(setting)
     add_key(setting)
 
 
 def _limit(text: str) -> int | str:
-    if text == _NO_LIMIT:
-        return text
+    text = text.strip()
+    if text.lower() in _NO_LIMITS:
+        return _NO_LIMIT
     if not (text.isascii() and text.isdecimal() and int(text[:17]) < 2**53):
         raise argparse.ArgumentTypeError(f"{text!r} must be a whole number of 0 or more, or {_NO_LIMIT}")
     return int(text)
+
+
+def _size_limit(text: str) -> int | str:
+    try:
+        return _NO_LIMIT if text.strip().lower() in _NO_LIMITS else size_bytes(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(f"{error}; {_NO_LIMIT} removes the limit") from None
 
 
 def _list(arguments: argparse.Namespace) -> int:
@@ -86,13 +107,21 @@ def _usage(arguments: argparse.Namespace) -> int:
     return print_result(arguments, {"projects": largest}, rows_table(("project", "images", "bytes"), largest))
 
 
+async def _pages(client: Client) -> AsyncIterator[list[Project]]:
+    after = None
+    while True:
+        page = await client.projects(after=after, limit=_PAGE_ROWS)
+        yield page["projects"]
+        if (after := page["next"]) is None:
+            return
+
+
 async def _of_all_zones(client: Client) -> list[dict[str, Any]]:
-    page = await client.projects(limit=_PAGE_ROWS)
-    projects = page["projects"]
-    while page["next"] is not None:
-        page = await client.projects(after=page["next"], limit=_PAGE_ROWS)
-        projects += page["projects"]
-    return [{"project": row["project"], "images": row["images"], "bytes": row["bytes"]} for row in projects]
+    return [
+        {"project": row["project"], "images": row["images"], "bytes": row["bytes"]}
+        async for page in _pages(client)
+        for row in page
+    ]
 
 
 async def _of_zone(client: Client, zone: str) -> list[dict[str, Any]]:
@@ -112,32 +141,75 @@ async def _of_zone(client: Client, zone: str) -> list[dict[str, Any]]:
 
 
 def _show(arguments: argparse.Namespace) -> int:
-    return _print(arguments, ask(arguments, lambda client: client.project(arguments.project)))
+    project = ask(arguments, lambda client: _named(client, arguments.project))
+    table = fields_table({name: "no limit" if value is None else value for name, value in project.items()})
+    return print_result(arguments, project, table)
+
+
+async def _named(client: Client, typed: str, *, exact: bool = False) -> Project:
+    """Return the project with this ID. Spaces, capitals and dashes count only if the registry knows it so."""
+    project = await client.project(typed)
+    is_known = project["images"] or project["images_max"] is not None or project["bytes_max"] is not None
+    meant = project_id(typed) or typed
+    return project if exact or is_known or meant == typed else await client.project(meant)
 
 
 def _set(arguments: argparse.Namespace) -> int:
     if arguments.images is None and arguments.bytes is None:
         raise WrongUsage("set a limit with --images or --bytes")
-    return _print(arguments, ask(arguments, lambda client: _changed(client, arguments)))
+    done = ask(arguments, lambda client: _changed(client, arguments))
+    name, lines = quoted(done["project"]), []
+    if done["project"] != arguments.project:
+        lines.append(f"{quoted(arguments.project)} is read as {name}; --exact takes it as it is.")
+    lines.append(f"the quota of project {name} {'would be' if arguments.dry_run else 'is'} set")
+    for what in ("images", "bytes"):
+        new, old = (_amount(what, limits[f"{what}_max"]) for limits in (done, done["before"]))
+        change = "as before" if done[f"{what}_max"] == done["before"][f"{what}_max"] else f"before: {old}"
+        lines.append(f"limit of {what}: {new}; {change}. It uses {_amount(what, done[what])}.")
+    print_warnings(done["warnings"])
+    return print_result(arguments, done, *lines, "dry run: nothing was changed" if arguments.dry_run else None)
 
 
-async def _changed(client: Client, arguments: argparse.Namespace) -> Project:
+def _amount(what: str, number: int | None) -> str:
+    if number is None:
+        return "no limit"
+    return counted(number, "image") if what == "images" else size_in_words(number)
+
+
+async def _changed(client: Client, arguments: argparse.Namespace) -> dict[str, Any]:
     """Set the quota. The API replaces both limits, so the project is read first."""
-    before = await client.project(arguments.project)
-    return await client.set_quota(
-        arguments.project,
-        images_max=_chosen(arguments.images, before["images_max"]),
-        bytes_max=_chosen(arguments.bytes, before["bytes_max"]),
-        key=arguments.key,
-    )
+    before = await _named(client, arguments.project, exact=arguments.exact)
+    name = before["project"]
+    images_max = _chosen(arguments.images, before["images_max"])
+    bytes_max = _chosen(arguments.bytes, before["bytes_max"])
+    warnings = [] if before["images"] else [f"project {quoted(name)} owns no image{await _advice(client, name)}"]
+    after: dict[str, Any] = {**before, "images_max": images_max, "bytes_max": bytes_max}
+    if not arguments.dry_run:
+        after = {**await client.set_quota(name, images_max=images_max, bytes_max=bytes_max, key=arguments.key)}
+    above = [
+        what for what in ("images", "bytes") if after[f"{what}_max"] is not None and after[what] > after[f"{what}_max"]
+    ]
+    warnings += [f"the project is above its limit of {what}: it keeps its images, but can't add any" for what in above]
+    limits = {"images_max": before["images_max"], "bytes_max": before["bytes_max"]}
+    return after | {"before": limits, "above": above, "dry_run": arguments.dry_run, "warnings": warnings}
+
+
+async def _advice(client: Client, typed: str) -> str:
+    """Return the end of the sentence about a project without images."""
+    if keystone_form(typed) is None:
+        for name in dict.fromkeys((typed, typed.lower())):
+            image = await first_image(client, Option("--property", PROJECT_NAME, name))
+            if image is not None and (project := project_of(image)) not in (None, typed):
+                return f": that is a project's name, and quotas need the ID. Did you mean {quoted(project or '')}?"
+    near = None
+    async for page in _pages(client):
+        near = nearest(typed, [row["project"] for row in page if row["images"]] + ([near] if near else []))
+    if near is not None:
+        return f". Did you mean {quoted(near)}?"
+    return "" if keystone_form(typed) else ". If that is its name, `openstack project show NAME` prints its ID"
 
 
 def _chosen(limit: int | str | None, before: int | None) -> int | None:
     if limit is None:
         return before
     return limit if isinstance(limit, int) else None
-
-
-def _print(arguments: argparse.Namespace, project: Project) -> int:
-    table = fields_table({name: "no limit" if value is None else value for name, value in project.items()})
-    return print_result(arguments, project, table)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import argparse
-import shlex
-import sys
-from typing import Any, cast
+from collections.abc import Iterator, Mapping
+from typing import Any
 
 from rich.filesize import decimal
 
 from raftreg import errors
+from raftreg.cli import rule_cover, rule_words
+from raftreg.cli.away import away_lines, away_of
 from raftreg.cli.connection import (
     UNITS_S,
     Commands,
@@ -23,15 +24,21 @@ from raftreg.cli.connection import (
     moment,
     pair,
     print_result,
+    print_warnings,
+    quoted,
     rows_table,
 )
+from raftreg.cli.rule_slips import Slips
+from raftreg.cli.typed_options import add_exact, read_rule
 from raftreg.client.client import Client
-from raftreg.state.rule_format import FIELDS
+from raftreg.service.mistakes import nearest
+from raftreg.service.typed_values import counted, listed
 from raftreg.state.schema import Image, Rule
 
 _EXAMPLES = """\
   raftreg rule set backups --property image_type=backup --from fra --to ams --keep 7d
   raftreg rule set gold --tag gold --copies 2      in two zones, whichever they are
+  raftreg rule set gold --tag gold --to ams,lon --keep '2 weeks' --dry-run
   raftreg rule list                                each rule, and how many images lack their copies
   raftreg rule missing backups                     those images
   raftreg rule cost                                bytes uploaded against bytes stored and sent
@@ -41,10 +48,13 @@ _SET = """\
 Create or replace a rule. It holds for existing images too, and the gateways make the copies by themselves.
 
 An image must be from one of the zones, belong to one of the projects, and have all properties and tags; without any
-of these options the rule covers all images. Each of them, and --to, may be repeated. It needs feature level 4.
+of these options the rule covers all images. Each of them, and --to, may be repeated or take a list: a,b.
+
+The command reads all images to count those that the rule covers, and warns of each option that matches none. It needs
+feature level 4.
 """
 _APPLYING = "The rules are still being applied to existing images: this is not complete yet."
-_OPTIONS = {"from_zones": "--from", "projects": "--project", "tags": "--tag", "to_zones": "--to"}
+_DRY_RUN = "dry run: nothing was changed"
 _COSTS = {
     "uploaded": "dedup_uploaded_bytes", "stored": "dedup_stored_bytes", "copied_in": "copied_image_bytes",
     "on_the_link": "copied_link_bytes",
@@ -62,9 +72,9 @@ def add(commands: Commands) -> None:
     option("--tag", dest="tags", action="append", metavar="TAG", help="images with this tag")
     option("--to", dest="to_zones", action="append", metavar="ZONE", help="they also live in this zone")
     option("--copies", type=count, metavar="N", help="they live in N zones, their own included; --to limits the choice")
-    option("--store", metavar="NAME", help="the data store of the copies; default: each zone's default one")
+    option("--store", type=str.strip, metavar="NAME", help="the copies' data store; default: each zone's default one")
     option("--keep", dest="keep_s", type=_delay_s, metavar="TIME", help="keep a copy so long after a delete: 12h, 7d")
-    add_key(setting)
+    add_exact(setting)
     add_command(verbs, "list", "the rules, with the number of images that lack a copy", _list)
     missing = add_command(verbs, "missing", "the images that lack a copy, the oldest first", _missing)
     missing.add_argument("name", metavar="NAME")
@@ -76,44 +86,96 @@ def add(commands: Commands) -> None:
     )  # fmt: skip
     deleting = add_command(verbs, "delete", "delete a rule; its copies stay as long as their images", _delete)
     deleting.add_argument("name", metavar="NAME")
-    add_key(deleting)
+    for command in (setting, deleting):
+        command.add_argument("--dry-run", action="store_true", help="only say what it would do")
+        command.add_argument("--no-count", action="store_true", help="don't read the images; millions take minutes")
+        add_key(command)
 
 
 def _delay_s(text: str) -> int:
     """Backup tools take `--keep 7` for seven backups. Seven seconds would protect none."""
-    if (seconds := duration_s(text)) and text.isdigit():
-        raise argparse.ArgumentTypeError(f"add a unit: {text}d for days, or h, m or s")
+    if (seconds := duration_s(text)) and not any(map(str.isalpha, text)):
+        raise argparse.ArgumentTypeError(f"add a unit: {seconds}d for days, or h, m or s")
     return seconds
 
 
 def _set(arguments: argparse.Namespace) -> int:
-    rule = {name: value for name in FIELDS if (value := getattr(arguments, name)) is not None}
-    if "to_zones" not in rule and "copies" not in rule:
+    if arguments.to_zones is None and arguments.copies is None:
         raise WrongUsage("say where the images live: --to ZONE, or --copies 2")
-    if "properties" in rule:
-        rule["properties"] = dict(arguments.properties)
-        if len(rule["properties"]) < len(set(arguments.properties)):
-            raise WrongUsage("no image has two values of one property: set a rule for each")
-    if "copies" in rule:
-        zones = sum("retired" not in zone for zone in ask(arguments, lambda client: client.zones()).values())
-        if rule["copies"] > zones:
-            print(
-                f"warning: copies will be missing until there are {rule['copies']} zones, not {zones}", file=sys.stderr
-            )
-    done = ask(arguments, lambda client: client.set_rule(arguments.name, cast(Rule, rule), key=arguments.key))
-    line = f"rule {done['name']} is {'set' if done['changed'] else 'unchanged'}; see `raftreg rule list`"
-    return print_result(arguments, done, line)
+    done = ask(arguments, lambda client: _replace(client, arguments))
+    name, rule, old = done["name"], done["rule"], done["replaces"]
+    outcome = "is unchanged" if not done["changed"] else "would be set" if arguments.dry_run else "is set"
+    lines = [*done["notes"], f"rule {name} {outcome}: {rule_words.in_words(rule)}"]
+    if "covers" in done:
+        lines.append(f"It covers {rule_cover.in_words(done['covers'])}.")
+    if old not in (None, rule):
+        lines += [f"It replaces: {rule_words.in_words(old)}", *_losses(done), *rule_words.changes(old, rule)]
+    print_warnings(done["warnings"])
+    return print_result(arguments, done, *lines, _DRY_RUN if arguments.dry_run else "See `raftreg rule list`.")
+
+
+async def _replace(client: Client, arguments: argparse.Namespace) -> dict[str, Any]:
+    name, zones, rules = arguments.name, await client.zones(), await _rules(client)
+    old = rules.pop(name, None)
+    rule, notes = await read_rule(client, arguments, old, zones)
+    warnings = await client.check_rule(name, rule)  # before the count, so that a refusal comes at once
+    if warnings is None:
+        is_unchecked = arguments.dry_run or "store" in rule
+        warnings = ["the registry has an earlier release, and can't check zones and stores in advance"] * is_unchecked
+    if rule.get("copies", 0) > (present := sum("retired" not in zone for zone in zones.values())):
+        warnings.append(f"copies will be missing until there are {rule['copies']} zones, not {present}")
+    counts = {}
+    if not arguments.no_count:
+        slips = Slips(rule)
+        counts = await rule_cover.count_cover(client, old, rule, [*rules.values()], slips.see)
+        warnings += slips.warnings()
+    return await _write(client, arguments, old, rule) | counts | {"notes": notes, "warnings": warnings}
+
+
+async def _rules(client: Client) -> dict[str, Rule]:
+    return {name: sums["rule"] for name, sums in (await client.rules())["rules"].items()}
+
+
+async def _write(client: Client, arguments: argparse.Namespace, old: Rule | None, new: Rule | None) -> dict[str, Any]:
+    done: Mapping[str, Any] = {"name": arguments.name, "changed": old != new, "revision": None}
+    if not arguments.dry_run:
+        done = await client.set_rule(arguments.name, new, key=arguments.key)
+    return {**done, "dry_run": arguments.dry_run, "rule": new, "replaces": old}
+
+
+def _losses(done: Mapping[str, Any]) -> Iterator[str]:
+    if "leaves" not in done:
+        return
+    before, leaves, alone = (rule_cover.in_words(done[n]) for n in ("covered_before", "leaves", "leaves_without_rule"))
+    if not done["leaves"]["images"]:
+        yield f"That covered {before}. No image loses its cover."
+    else:
+        yield f"That covered {before}. {leaves} lose this cover; of those, no other rule covers {alone}."
 
 
 def _delete(arguments: argparse.Namespace) -> int:
-    done = ask(arguments, lambda client: client.set_rule(arguments.name, None, key=arguments.key))
+    done = ask(arguments, lambda client: _remove(client, arguments))
+    outcome = "would be deleted" if arguments.dry_run else "is deleted"
+    lines = [f"rule {done['name']} {outcome}; its copies stay as long as their images"]
+    if done["replaces"] is not None:  # not after a repetition with --key
+        lines += [f"It ends: {rule_words.in_words(done['replaces'])}", *_losses(done)]
+    return print_result(arguments, done, *lines, _DRY_RUN if arguments.dry_run else None)
+
+
+async def _remove(client: Client, arguments: argparse.Namespace) -> dict[str, Any]:
+    rules, counts = await _rules(client), {}
+    old = rules.pop(arguments.name, None)
+    if old is not None and not arguments.no_count:
+        counts = await rule_cover.count_cover(client, old, None, [*rules.values()], None)
+    done = await _write(client, arguments, old, None)
     if not done["changed"]:
-        raise errors.NotFound(f"there is no rule {done['name']}; see `raftreg rule list`", code="rule_not_found")
-    return print_result(arguments, done, f"rule {done['name']} is deleted; its copies stay as long as their images")
+        advice = f"did you mean {near}?" if (near := nearest(arguments.name, rules)) else "see `raftreg rule list`"
+        raise errors.NotFound(f"there is no rule {quoted(arguments.name)}; {advice}", code="rule_not_found")
+    return done | counts
 
 
 def _list(arguments: argparse.Namespace) -> int:
-    report = ask(arguments, lambda client: client.rules())
+    report = ask(arguments, _report)
     rows = [
         {
             **sums, "rule": name, "size": decimal(sums["bytes"]), "their_size": decimal(sums["missing_bytes"]),
@@ -122,27 +184,40 @@ def _list(arguments: argparse.Namespace) -> int:
         for name, sums in report["rules"].items()
     ]  # fmt: skip
     table = rows_table(("rule", "images", "size", "missing", "their_size", "oldest"), rows)
-    options = [f"{name}: {_options(sums['rule'])}" for name, sums in report["rules"].items()]
-    return print_result(arguments, report, table, *options, _APPLYING if report["applying"] else None)
+    lines = [line for name, sums in report["rules"].items() for line in _remarks(name, sums)]
+    applying = _APPLYING if report["applying"] else None
+    return print_result(arguments, report, table, *lines, *away_lines(report["zones_away"]), applying)
+
+
+async def _report(client: Client, only: str | None = None) -> dict[str, Any]:
+    """Return the registry's report with the zones that are away; those that the rules name, or `only` one, first."""
+    report, zones = await client.rules(), await client.zones()
+    retired = {name for name, zone in zones.items() if "retired" in zone}
+    rules, named = {}, set()
+    for name, sums in report["rules"].items():
+        sources = sums["rule"].get("from_zones", [])
+        rules[name] = {**sums, "sources_retired": bool(sources) and retired.issuperset(sources)}
+        if only in (None, name):
+            named |= {*sources, *sums["rule"].get("to_zones", ())}
+    return {**report, "rules": rules, "zones_away": away_of(zones, named)}
+
+
+def _remarks(name: str, sums: Mapping[str, Any]) -> Iterator[str]:
+    yield f"{name}: {rule_words.as_options(sums['rule'])}"
+    if sums["sources_retired"]:
+        sources = sums["rule"]["from_zones"]
+        are = f"zones {listed(sources)} are" if len(sources) > 1 else f"zone {sources[0]} is"
+        yield f"{name}: {are} retired, so the rule covers no new backup. Set it again with another --from."
+    if empty := sums.get("without_data"):
+        yield (
+            f"{name}: it counts {counted(empty, 'empty snapshot')} of volume-backed servers, whose data are in Cinder "
+            "and are NOT protected. See `raftreg server list --state volumes`."
+        )
 
 
 def _age(seconds: float) -> str:
     unit = next((unit for unit in "dhm" if seconds >= 2 * UNITS_S[unit]), "s")
     return f"{int(seconds // UNITS_S[unit])}{unit}"
-
-
-def _options(rule: Rule) -> str:
-    """Return the options of `rule set` that make this rule."""
-    fields: dict[str, Any] = {**rule}
-    given = [("--property", f"{name}={value}") for name, value in rule.get("properties", {}).items()]
-    given += [(option, value) for name, option in _OPTIONS.items() for value in fields.get(name, ())]
-    given += [(f"--{name}", str(fields[name])) for name in ("copies", "store") if name in rule]
-    if keep_s := rule.get("keep_s"):
-        unit = next(unit for unit in "dhms" if keep_s % UNITS_S[unit] == 0)
-        given.append(("--keep", f"{keep_s // UNITS_S[unit]}{unit}"))
-    return " ".join(
-        f"{option} {shlex.quote(value) if value.isprintable() else ascii(value)}" for option, value in given
-    )
 
 
 def _missing(arguments: argparse.Namespace) -> int:
@@ -154,11 +229,13 @@ def _missing(arguments: argparse.Namespace) -> int:
     ]  # fmt: skip
     table = rows_table(("uuid", "name", "owner", "since", "is_in", "waits_for"), rows)
     more = "There are more: raise --limit." if found["more"] else None
-    return print_result(arguments, found, table, more, _APPLYING if found["applying"] else None)
+    applying = _APPLYING if found["applying"] else None
+    return print_result(arguments, found, table, more, *away_lines(found["zones_away"]), applying)
 
 
 async def _first_missing(client: Client, name: str, limit: int) -> dict[str, Any]:
-    found: dict[str, Any] = {"images": [], "more": False, "applying": (await client.rules())["applying"]}
+    report = await _report(client, name)
+    found = {"images": [], "more": False, "applying": report["applying"], "zones_away": report["zones_away"]}
     async for image in client.missing_copies(name):
         if len(found["images"]) == limit:
             return found | {"more": True}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import asyncio
 from collections.abc import Mapping
 from typing import Any
 
@@ -10,6 +11,7 @@ from rich.table import Table
 
 from raftreg import config, errors
 from raftreg.cli import level
+from raftreg.cli.away import Away, away_lines, away_of
 from raftreg.cli.connection import DONE, FAILED, Commands, add_command, ask, moment, print_json
 from raftreg.client.client import Client
 from raftreg.service.capacity import forecast
@@ -23,6 +25,7 @@ _COLUMNS = (
     "name", "role", "term", "index", "applied", "revision", "db size", "stale", "scheduled backup", "supports",
     "errors",
 )  # fmt: skip
+_ZONES_WAIT_S = 10.0
 _ROLE_STYLES = {
     "leader": "bold green",
     "follower": "green",
@@ -39,20 +42,35 @@ def add(commands: Commands) -> None:
         "status",
         "show role, term, log index, last scheduled backup and errors of every peer",
         _status,
-        description="Exit status 1 if no peer knows a leader.",
+        description="It also names the zones that are away. Exit status 1 if no peer knows a leader.",
         examples=_EXAMPLES,
     )
 
 
 def _status(arguments: argparse.Namespace) -> int:
-    answers: dict[str, Any] = ask(arguments, _of_members)
+    answers, away = ask(arguments, _of_cloud)
     if arguments.json:
-        print_json({url: answer.to_wire() if _failed(answer) else answer for url, answer in answers.items()})
+        # Programs take each key of the document for a peer.
+        print_json({url: one.to_wire() if _failed(one) else one | {"zones_away": away} for url, one in answers.items()})
     else:
         print_table(_table(answers))
         for line in filter(None, [numbers_left(answers), _clocks(answers), *_forecasts(answers), *_problems(answers)]):
             print(line)
+        for line in ["it is unknown which zones are away"] if away is None else away_lines(away):
+            print(line)
     return DONE if any(not _failed(answer) and answer["leader"] for answer in answers.values()) else FAILED
+
+
+async def _of_cloud(registry: Client) -> tuple[dict[str, Any], Away | None]:
+    """Return the status of all peers, and the zones that are away. Without a leader, no peer knows those."""
+    answers = await _of_members(registry)
+    if not any(not _failed(answer) and answer["leader"] for answer in answers.values()):
+        return answers, None
+    try:
+        async with asyncio.timeout(_ZONES_WAIT_S):
+            return answers, away_of(await registry.zones(consistency="stale"))
+    except (errors.RegistryError, TimeoutError):
+        return answers, None
 
 
 async def ask_members(registry: Client) -> tuple[dict[str, Any], dict[str, Any]]:

@@ -87,7 +87,7 @@ def plan(ctx: Context, before: Image | None, image: Image, undeleted: Undeleted 
     is_new = has_servers and "imported" not in image and (before is None or before["status"] not in _WITH_DATA)
     stores: dict[str, list[str | None]] = {}
     for name, rule in rules.items():
-        if _covers(rule, image, origin):
+        if covers(rule, image, origin):
             zones, is_complete = _place(ctx.view, rule, image, new["zones"], origin if has_servers else None)
             for zone in zones:
                 stores.setdefault(zone, []).append(rule.get("store"))
@@ -125,7 +125,7 @@ def _keep_at_least(replica: Replica, keep_s: int) -> None:
         replica["keep_s"] = keep_s
 
 
-def _covers(rule: Rule, image: Image, origin: str | None) -> bool:
+def covers(rule: Rule, image: Image, origin: str | None) -> bool:
     sources = rule.get("from_zones")
     return (
         (sources is None or origin in sources or image["home_zone"] in sources)

@@ -173,7 +173,7 @@ def test_a_write_without_an_answer_exits_with_3_and_prints_its_key() -> None:
         (("image", "update", "1", "--protected", "--unprotected"), "not allowed with"),
         (("id", "allocate", "--count", "0"), "whole number of 1 or more"),
         (("compact",), "--floor"),
-        (("compact", "--age", "1w"), "is not an age"),
+        (("compact", "--age", "soon"), "is not an age"),
         (("block", "seal"), "--gateway"),
     ],
 )
@@ -227,10 +227,10 @@ def test_a_zone_is_added_shown_and_listed(running: Path) -> None:
 
 def test_quotas_of_a_project_are_set_one_by_one_and_shown(running: Path) -> None:
     name = "a project/of 100%"
-    assert documented("project", "set", name, "--images", 5, "--bytes", 100)["bytes_max"] == 100
-    changed = documented("project", "set", name, "--bytes", "none")
+    assert "100 bytes; before: no limit" in said("project", "set", name, "--images", 5, "--bytes", 100)
+    assert "no limit; before: 100 bytes" in said("project", "set", name, "--bytes", "none")
+    changed = documented("project", "show", name)
     assert changed == {"project": name, "images": 0, "bytes": 0, "images_max": 5, "bytes_max": None}
-    assert documented("project", "show", name) == changed
     assert "no limit" in said("project", "show", name)
     page = documented("project", "list", "--limit", 1)
     assert len(page["projects"]) == 1

@@ -11,6 +11,7 @@ def test_a_delay_needs_a_unit(capsys):
     parser, words = argparse.ArgumentParser(), ["rule", "set", "backups", "--keep"]
     rule.add(parser.add_subparsers())
     assert [parser.parse_args([*words, text]).keep_s for text in ("0", "7s", "7d")] == [0, 7, 604_800]
-    with pytest.raises(SystemExit):
-        parser.parse_args([*words, "7"])
-    assert "add a unit: 7d" in capsys.readouterr().err
+    for bare in ("7", " 7 "):
+        with pytest.raises(SystemExit):
+            parser.parse_args([*words, bare])
+        assert "add a unit: 7d" in capsys.readouterr().err

@@ -1,0 +1,78 @@
+"""Counts the images and servers that a change of a rule concerns.
+
+The command reads all images in pages and asks the state machine's own `covers`. So the counts are those that the
+registry will have, no peer is held up, and a registry of an earlier release can answer.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
+from typing import TypedDict
+
+from raftreg.cli.progress import bar
+from raftreg.client.client import Client
+from raftreg.service.typed_values import counted
+from raftreg.state.replication import covers
+from raftreg.state.schema import Image, Rule
+
+_GROUPS = ("covers", "covered_before", "leaves", "leaves_without_rule")
+
+
+class Count(TypedDict):
+    """Images, and the servers of which some of them are backups or snapshots."""
+
+    images: int
+    servers: int
+
+
+def in_words(count: Count) -> str:
+    return f"{counted(count['images'], 'image')} and {counted(count['servers'], 'server')}"
+
+
+def server_of(image: Image) -> str | None:
+    properties = image["properties"]
+    return properties.get("instance_uuid") if properties.get("image_type") in ("backup", "snapshot") else None
+
+
+def origin_of(image: Image) -> str | None:
+    """Return the zone that rules take the image to be from. After a retirement, that is not its home."""
+    return image["replication"].get("origin", image["home_zone"]) if "replication" in image else image["home_zone"]
+
+
+async def count_cover(
+    client: Client, old: Rule | None, new: Rule | None, others: list[Rule], see: Callable[[Image, bool], None] | None
+) -> dict[str, Count]:
+    """Return what the new rule `covers`, what the old one `covered_before`, what `leaves` the rule, and what of that
+    none of the `others` covers: `leaves_without_rule`.
+
+    `see` gets each image that rules apply to, and whether the new one covers it.
+    """
+    images: Counter[str] = Counter()
+
+    def servers_in(page: Iterable[Image]) -> Iterator[tuple[int, str]]:
+        for image in (one for one in page if one["status"] in ("active", "deactivated")):
+            origin, server = origin_of(image), server_of(image)
+            is_covered = new is not None and covers(new, image, origin)
+            was_covered = old is not None and covers(old, image, origin)
+            leaves = was_covered and not is_covered
+            has_no_rule = leaves and not any(covers(rule, image, origin) for rule in others)
+            for place, belongs in enumerate((is_covered, was_covered, leaves, has_no_rule)):
+                images[_GROUPS[place]] += belongs
+                if belongs and server:
+                    yield place, server
+            if see is not None:
+                see(image, is_covered)
+
+    # A database without a name moves to a temporary file when it outgrows its cache: there may be millions of servers.
+    with closing(sqlite3.connect("")) as seen, bar("reading the images") as progress:
+        seen.execute("CREATE TABLE servers (place, server, PRIMARY KEY (place, server)) WITHOUT ROWID")
+        done = 0
+        async for chunk in client.bootstrap():
+            seen.executemany("INSERT OR IGNORE INTO servers VALUES (?, ?)", servers_in(chunk["images"]))
+            done += len(chunk["images"])
+            progress(done, chunk.get("total", done))
+        servers = dict(seen.execute("SELECT place, count(*) FROM servers GROUP BY place"))
+    return {name: {"images": images[name], "servers": servers.get(place, 0)} for place, name in enumerate(_GROUPS)}

@@ -1,0 +1,204 @@
+"""Finds the selectors of a rule that match no image, and what may have been meant."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any, cast
+
+from raftreg.cli.connection import quoted
+from raftreg.cli.rule_cover import origin_of, server_of
+from raftreg.cli.rule_words import Option, selectors
+from raftreg.cli.typed_options import as_meant
+from raftreg.service.mistakes import nearest
+from raftreg.service.typed_values import counted, listed
+from raftreg.state.replication import covers
+from raftreg.state.schema import Image, Rule
+
+PROJECT_NAME = "owner_project_name"
+"""The property in which Nova names the project of a server."""
+# What is remembered of the images, for suggestions. Values that the rule names, in any capitals, always are.
+_NAMES_MAX = 300
+_VALUES_MAX = 300
+_PROJECTS_MAX = 20_000
+_CHARS_MAX = 255  # a rule has no longer value
+_OWNERS_MAX = 20
+_EXAMPLES_MAX = 5
+_ATTRIBUTES = ("name", "visibility", "status", "disk_format", "container_format")
+_NO_PROPERTIES = (*_ATTRIBUTES, "id", "uuid", "size", "protected", "os_hidden", "min_disk", "min_ram", "checksum")
+_FLAGS = {
+    "--project": ("owner", "project", "project_id", "tenant", "tenant_id"),
+    "--tag": ("tag", "tags"),
+    "--from": ("zone", "home_zone", "region", "availability_zone"),
+}
+_SWAPPED = "--from and --to the other way round"
+_ATTRIBUTE_ADVICE = "Rules can't select by attributes: give the images a tag, and use --tag"
+
+
+def _bare(text: str) -> str:
+    return text.strip("'\"“”‘’` ").lower()
+
+
+class Slips:
+    """Show it all images with `see`, then ask for its `warnings`. Its memory is bounded."""
+
+    def __init__(self, rule: Rule) -> None:
+        self._rule = rule
+        self._unmatched = set(selectors(rule))
+        self._words = {_bare(word) for _, *texts in self._unmatched for text in texts for word in _words_in(text)}
+        # By flag and name, the values that images have. Those of project names lead to an ID.
+        self._known: dict[tuple[str, str], dict[str, str | None]] = {}
+        self._relaxed = dict(_relaxed(rule))
+        self._remedies: list[str] = []
+        self._covers_any = False
+        self._of_any_project = _without(rule, "projects")
+        self._of_other_owners: Counter[tuple[str, str]] = Counter()
+
+    def see(self, image: Image, is_covered: bool) -> None:
+        origin = origin_of(image)
+        if self._unmatched:
+            for fact in _facts(image, origin):
+                self._unmatched.discard(cast(Option, fact))
+                self._remember(*fact, image)
+        self._covers_any |= is_covered
+        if not self._covers_any:
+            for remedy in [remedy for remedy, rule in self._relaxed.items() if covers(rule, image, origin)]:
+                self._remedies.append(remedy)
+                del self._relaxed[remedy]
+        if not is_covered and "projects" in self._rule and server_of(image):
+            for project in {image["properties"].get("owner_id", ""), *image["members"]}:
+                pair = project, image["owner"] or ""
+                has_room = pair in self._of_other_owners or len(self._of_other_owners) < _OWNERS_MAX
+                if project in self._rule["projects"] and has_room and covers(self._of_any_project, image, origin):
+                    self._of_other_owners[pair] += 1
+
+    def _remember(self, flag: str, name: str, value: str, image: Image) -> None:
+        values = self._known.get((flag, name))
+        if values is None:
+            is_needed = flag != "--property" or name == PROJECT_NAME or name.lower() in self._words
+            if len(self._known) >= _NAMES_MAX and not is_needed:
+                return
+            values = self._known[flag, name] = {}
+        most = _PROJECTS_MAX if flag == "--project" or name == PROJECT_NAME else _VALUES_MAX
+        if value not in values and len(value) <= _CHARS_MAX and (len(values) < most or value.lower() in self._words):
+            values[value] = project_of(image)
+
+    def warnings(self) -> list[str]:
+        found = [
+            f"{option} matches no active image{self._advice(option)}"
+            for option in selectors(self._rule)
+            if option in self._unmatched
+        ]
+        if not self._covers_any and not found and self._remedies:
+            found.append(f"the rule covers no image, although each option matches some. {self._why_none()}")
+        elif not self._covers_any and _SWAPPED in self._remedies:
+            found.append(f"the rule covers no image. {self._why_none()}")
+        elif not self._covers_any and not found:
+            found.append("the rule covers no image: no active image matches all of its options")
+        for (project, owner), images in self._of_other_owners.items():
+            found.append(
+                f"--project {quoted(project)} leaves out {counted(images, 'image')} that project {quoted(owner)} owns, "
+                "as when an administrator backs up its servers. Add that project, or set a second rule with "
+                f"{Option('--property', 'owner_id', project)}"
+            )
+        return found
+
+    def _why_none(self) -> str:
+        if _SWAPPED in self._remedies:
+            return (
+                f"The images that match are from {listed(self._rule['to_zones'], 'or')}: "
+                "--to names the zone that gets the copies, and --from the zone that has the images"
+            )
+        return f"It would cover some without {listed(self._remedies, 'or')}"
+
+    def _advice(self, option: Option) -> str:
+        """Return the end of the sentence about a selector that matches nothing."""
+        flag, name, value = option
+        word, key = _bare(value), _bare(name)
+        own = self._values(flag, name)
+        if flag != "--from" and (options := as_meant(option)) != [option]:
+            return f". Did you mean {' '.join(map(str, options))}?"
+        if flag == "--project" and (project := self._project_named(word, 1)):
+            return f": that is a project's name. Did you mean {project}?"
+        if same := [known for known in own if known.lower() == word]:
+            return f". Did you mean {Option(flag, name, same[0])}?"
+        if flag == "--property" and not own:
+            if key in _NO_PROPERTIES:
+                return f": {key} is an attribute, not a property. {_ATTRIBUTE_ADVICE}"
+            if other := next((other for other, names in _FLAGS.items() if key in names), None):
+                project = self._project_named(word, 1) if other == "--project" else None
+                return f": {key} is not a property. Did you mean {project or Option(other, '', value)}?"
+        if flag == "--property" and len(parts := re.split(r"\s*[,;|]\s*", word)) > 1 and own.keys() & parts:
+            return ": a rule takes one value of a property. Set a rule for each"
+        if meant := self._nearest(option):
+            is_pattern = re.search(r"[*?%]", value) is not None
+            return f"{': rules have no wildcards' if is_pattern else ''}. Did you mean {meant}?"
+        if attribute := next((one for one in _ATTRIBUTES if word in map(str.lower, self._values("", one))), None):
+            return f": that is a value of the attribute {attribute}. {_ATTRIBUTE_ADVICE}"
+        return f". Images have {listed([*map(quoted, own)][:_EXAMPLES_MAX], 'or')}, for example" if own else ""
+
+    def _values(self, flag: str, name: str = "") -> dict[str, str | None]:
+        return self._known.get((flag, name), {})
+
+    def _project_named(self, word: str, likeness: float) -> str | None:
+        projects = self._values("--property", PROJECT_NAME)
+        name = nearest(word, projects, likeness)
+        if name is None or (likeness == 1 and name.lower() != word) or (project := projects[name]) is None:
+            return None
+        return f"{Option('--project', '', project)} ({quoted(name)})"
+
+    def _nearest(self, option: Option) -> Option | str | None:
+        """Prefer the same value at a similar place, then at any place, then a similar value."""
+        flag, name, word = option.flag, _bare(option.name), _bare(option.value)
+        names = [known for kind, known in self._known if kind == "--property"]
+        if flag == "--tag" and (pair := re.fullmatch(r"(.+?)\s*[=:]\s*(.+)", word)) and pair[1] in names:
+            flag, name, word = "--property", pair[1], pair[2]
+        elif flag == "--property" and name not in names:
+            name, word = (word, name) if word in names else (nearest(name, names) or name, word)
+        for kind, key in sorted(self._known, key=lambda place: (place != (flag, name), place[1] != "image_type")):
+            if kind and (same := [value for value in self._known[kind, key] if value.lower() == word]):
+                return Option(kind, key, same[0])
+        if (value := nearest(word, self._values(flag, name))) is not None:
+            return Option(flag, name, value)
+        if flag == "--tag" and (value := nearest(word, self._values("--property", "image_type"))):
+            return Option("--property", "image_type", value)
+        return self._project_named(word, 0.6) if flag == "--project" else None
+
+
+def project_of(image: Image) -> str | None:
+    """Return the project of the image's server. An administrator's backup has another owner."""
+    return image["properties"].get("owner_id") or image["owner"]
+
+
+def _words_in(text: str) -> list[str]:
+    return [text, *re.split("[=:,;|]", text)]
+
+
+def _facts(image: Image, origin: str | None) -> Iterator[tuple[str, str, str]]:
+    """Yield each selector that matches the image, as the fields of an `Option`. Attributes have no flag."""
+    fields: dict[str, Any] = cast("dict[str, Any]", image)
+    for flag, value in (("--from", origin), ("--from", image["home_zone"]), ("--project", image["owner"])):
+        if value is not None:
+            yield flag, "", value
+    yield from (("--tag", "", tag) for tag in image["tags"])
+    yield from (("--property", name, value) for name, value in image["properties"].items())
+    yield from (("", name, fields[name]) for name in _ATTRIBUTES if fields[name] is not None)
+
+
+def _without(rule: Rule, *fields: str) -> Rule:
+    return cast(Rule, {name: value for name, value in rule.items() if name not in fields})
+
+
+def _relaxed(rule: Rule) -> Iterator[tuple[str, Rule]]:
+    """Yield the rule with one condition less, each time with that condition."""
+    if "to_zones" in rule:
+        yield _SWAPPED, _without(rule, "to_zones") | {"from_zones": rule["to_zones"]}
+    for field, flag in (("from_zones", "--from"), ("projects", "--project")):
+        if field in rule:
+            yield flag, _without(rule, field)
+    for tag in (tags := rule.get("tags", [])):
+        yield str(Option("--tag", "", tag)), rule | {"tags": [other for other in tags if other != tag]}
+    for name, value in (properties := rule.get("properties", {})).items():
+        rest = {other: text for other, text in properties.items() if other != name}
+        yield str(Option("--property", name, value)), rule | {"properties": rest}

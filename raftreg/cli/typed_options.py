@@ -1,0 +1,92 @@
+"""What the options of `rule set` and `project set` mean, given how people type lists, spaces and capitals.
+
+A tag, a property or a project ID may really have a comma, a space or a capital. So a value that the registry knows as
+it was typed is never changed, and each change is reported.
+"""
+
+from __future__ import annotations
+
+import argparse
+import re
+from collections.abc import Collection
+from typing import Any, cast
+
+from raftreg.cli.connection import WrongUsage, quoted
+from raftreg.cli.progress import bar
+from raftreg.cli.rule_words import Option, selectors
+from raftreg.client.client import Client
+from raftreg.service.typed_files import plain
+from raftreg.service.typed_values import keystone_form
+from raftreg.state.rule_format import FIELDS
+from raftreg.state.schema import Image, Rule
+
+
+def add_exact(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--exact", action="store_true", help="commas, spaces, dashes and capitals belong to the values")
+
+
+def project_id(text: str) -> str:
+    return keystone_form(text) or plain(text).strip()
+
+
+async def first_image(client: Client, option: Option) -> Image | None:
+    """Return an image with this --tag, --property or --project."""
+    name = {"--tag": "tag", "--project": "owner"}.get(option.flag, f"properties.{option.name}")
+    marker = None
+    with bar(f"looking for {option}"):
+        while True:
+            page = await client.list_images(**{name: option.value}, marker=marker, limit=1)
+            if page["images"] or (marker := page["next"]) is None:
+                return next(iter(page["images"]), None)
+
+
+async def read_rule(
+    client: Client, arguments: argparse.Namespace, old: Rule | None, zones: Collection[str]
+) -> tuple[Rule, list[str]]:
+    """Return the rule that the options mean, and a sentence for each value that was changed. Raises WrongUsage."""
+    rule: dict[str, Any] = {name: value for name in FIELDS if (value := getattr(arguments, name)) is not None}
+    for field in {"from_zones", "to_zones"} & rule.keys():
+        names = [name for text in rule[field] for name in _items(text, r"[,;\s]")]
+        rule[field] = [*dict.fromkeys(_zone(name, zones) for name in names)]
+    typed = [Option("--project", "", text) for text in rule.pop("projects", ())]
+    typed += [Option("--tag", "", text) for text in rule.pop("tags", ())]
+    typed += [Option("--property", *pair) for pair in rule.pop("properties", ())]
+    options, notes = [], []
+    for option in typed:
+        meant = as_meant(option)
+        if meant == [option] or arguments.exact or option in selectors(old or {}) or await first_image(client, option):
+            options.append(option)
+        else:
+            options += meant
+            notes.append(f"{option} is read as {' '.join(map(str, meant))}; --exact takes it as it is.")
+    for flag, name, value in dict.fromkeys(options):
+        if flag != "--property":
+            rule.setdefault(f"{flag.removeprefix('--')}s", []).append(value)
+        elif rule.setdefault("properties", {}).setdefault(name, value) != value:
+            raise WrongUsage(f"no image has two values of one property, {quoted(name)}: set a rule for each")
+    return cast(Rule, rule), notes
+
+
+def _items(text: str, separator: str = "[,;]") -> list[str]:
+    """Never empty: a rule without its selector would cover everything."""
+    return [item for part in re.split(separator, plain(text)) if (item := part.strip())] or [text]
+
+
+def _zone(name: str, zones: Collection[str]) -> str:
+    alike = [zone for zone in zones if zone.lower() == name.lower()]
+    return alike[0] if len(alike) == 1 else name
+
+
+def as_meant(option: Option) -> list[Option]:
+    """Return the options that a --tag, --project or --property stands for, if it is not to be taken as it is."""
+    flag, name, value = option
+    if flag == "--tag":
+        return [Option(flag, "", tag) for tag in _items(value)]
+    if flag == "--project":
+        # A name may have spaces, so these separate IDs only.
+        parts = (item.split() if all(map(keystone_form, item.split())) else [item] for item in _items(value))
+        return [Option(flag, "", project_id(one) or one) for part in parts for one in part] or [option]
+    pairs = [item.partition("=") for item in _items(f"{name}={value}")]
+    if not all(key.strip() and equals for key, equals, _ in pairs):
+        pairs = [(plain(name), "=", plain(value))]
+    return [Option(flag, key.strip() or key, text.strip()) for key, _, text in pairs]

@@ -24,7 +24,8 @@ TARGET_BYTES = 1.3 * 1024
 DAYS, ZONES, SERVERS_PER_PROJECT, UPLOADS = 7, 5, 20, 50
 _TABLES = {
     "images": (b"I", b"J"), "separate histories": (b"H", b"I"), "UUIDs": (b"U", b"V"),
-    "plain indexes": (b"L", b"M"), "compact indexes": (b"a", b"z"), "all others": (b"\x00", b"\xff"),
+    "plain indexes": (b"L", b"M"), "compact indexes": (b"a", b"z"), "servers": (b"Y", b"Z"),
+    "all others": (b"\x00", b"\xff"),
 }  # fmt: skip
 _INHERITED = {
     "os_type": "linux", "os_distro": "ubuntu", "hw_cdrom_bus": "sata", "hw_disk_bus": "virtio", "hw_input_bus": "usb",
@@ -85,7 +86,7 @@ def backup(server: int, day: int, zone: str, number: int) -> tuple[Command, Comm
     return create, upload
 
 
-class _Registry:
+class Registry:
     """A state without a peer. Each entry is a transaction."""
 
     def __init__(self, env: lmdb.Environment) -> None:
@@ -125,7 +126,7 @@ class _Registry:
 
 
 class _Gateway:
-    def __init__(self, registry: _Registry, zone: str) -> None:
+    def __init__(self, registry: Registry, zone: str) -> None:
         self.zone, self._own = zone, {"gateway": f"{zone}-1", "session": _uuid(zone)}
         self._sequence, self._hash = 0, bytes(16)
         account = {"highest_sequence": 0, "acked_sequence": 0, "acked_hash": self._hash}
@@ -139,7 +140,7 @@ class _Gateway:
         return {"op": "session_operation", **self._own, **chain}
 
 
-def _load(registry: _Registry, servers: int, uploads: int) -> None:
+def _load(registry: Registry, servers: int, uploads: int) -> None:
     registry.do("", {"op": "allocate_ids", "count": 65_536})  # lower numbers would take fewer bytes
     gateways = [_Gateway(registry, f"zone{number}") for number in range(ZONES)]
     order, each = random.Random(1).sample(range(servers), servers), servers // ZONES
@@ -163,7 +164,7 @@ def measure(
         tempfile.TemporaryDirectory(prefix="bench-") as directory,
         lmdb.open(directory, map_size=1 << 36, sync=False, meminit=False) as env,
     ):
-        registry = _Registry(env)
+        registry = Registry(env)
         for step in range(2, level + 1):
             registry.repeat("", {"op": "raise_level", "level": step})
         _load(registry, servers, uploads)

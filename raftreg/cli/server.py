@@ -26,8 +26,10 @@ from raftreg.cli.connection import (
     print_result,
     rows_table,
 )
+from raftreg.cli.typed_options import project_id
 from raftreg.client.client import Client, ServerPage
 from raftreg.service.printing import plain
+from raftreg.service.typed_values import counted
 from raftreg.state.commands import SERVERS_MAX
 from raftreg.state.schema import ServerBackup, ServerRef, ServerReport, ServerSums, ZoneServers
 from raftreg.state.servers.report import STATES
@@ -103,8 +105,8 @@ def _server_id(text: str) -> str:
 
 
 def _project_id(text: str) -> str:
-    digits = text.strip().lower().replace("-", "")
-    return digits if re.fullmatch("[0-9a-f]{32}", digits) and "-" not in text else text.strip()
+    """An ID with dashes may be real."""
+    return text.strip() if "-" in text else project_id(text)
 
 
 def _age_s(text: str) -> int:
@@ -157,7 +159,7 @@ def _risk(sums: ServerSums, max_age_s: int | None, *, by_state: bool) -> str | N
 def summary(sums: ZoneServers) -> str:
     """Return the sums in one line."""
     states = ", ".join(f"{number} {state}" for state, number in sums["states"].items() if number)
-    parts = [f"{sums['servers']} server{'' if sums['servers'] == 1 else 's'}{states and ': '}{states}"]
+    parts = [f"{counted(sums['servers'], 'server')}{states and ': '}{states}"]
     if sums["without_copy"]:
         parts.append(f"{sums['without_copy']} without a copy in another zone")
     if sums["oldest_s"] is not None:
@@ -195,7 +197,7 @@ def _show(arguments: argparse.Namespace) -> int:
     parts: list[Table | str] = []
     for one in servers:
         copy = one["copy"]
-        fields = {
+        fields: dict[str, Any] = {
             name: value for name, value in one.items() if name in ("server", "project", "zone", "state", "reason")
         }
         fields["comes back from"] = "nothing" if copy is None else f"{copy['uuid']} in {', '.join(copy['zones'])}"

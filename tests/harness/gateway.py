@@ -211,15 +211,14 @@ def settings(
     tenants: list[str] | None = None,
     learns: bool = False,
     images: str = "",
-    auth: str = "",
     more: str = "",
     methods: tuple[str, ...] = ("tokens",),
     **limits: Any,
 ) -> config.Config:
     """A configuration in `directory`, with a token for each of USERS.
 
-    Without `registry` the gateway connects to `endpoint`. Without a name it is the zone's first one. `images` and
-    `auth` are TOML lines of those tables; `more` is TOML text that is appended; `methods` are those of [auth].
+    Without `registry` the gateway connects to `endpoint`. Without a name it is the zone's first one. `images` are TOML
+    lines of [images]; `more` is TOML text that is appended; `methods` are those of [auth].
     """
     directory.mkdir(parents=True, exist_ok=True)
     gateway = gateway or f"{zone}-1"
@@ -235,7 +234,6 @@ def settings(
         endpoints=registry.urls if registry else [endpoint], limits=limits or None, tenants=tenants, **interzone,
     )  # fmt: skip
     text = text.replace("[images]", f"[images]\n{images}").replace('["tokens"]', str(list(methods)))
-    text = text.replace("[auth]\n", f"[auth]\n{auth}\n") if auth else text
     text = text.replace("[registry]", "[registry]\nlearn_tenants = true") if learns else text
     policy = "" if "[policy]" in more else COPIES_BY_MEMBERS
     (directory / "zonegw.toml").write_text(f"{text}\n{policy}{more}")

@@ -140,8 +140,6 @@ class Auth:
     """Allow the method "none" although other machines can connect."""
     projects: dict[str, Project] = field(default_factory=dict)
     """For a zone with a Keystone of its own: the IDs of its projects in the catalogue, by their local IDs."""
-    exact_projects: bool = False
-    """Capitals, dashes and spaces in `projects` belong to the IDs. Keystone makes no such IDs."""
     respelled: dict[str, str] = field(default_factory=dict, metadata=NO_KEY)
     """IDs of the catalogue by the spelling that earlier releases wrote into images. Those get the right one."""
 
@@ -151,8 +149,7 @@ class Auth:
         twice = sorted(one for one, count in ids.items() if count > 1)
         require((not twice, f"auth.projects names {', '.join(twice[:5])} twice: each ID can be in one line only"))
         for typed, (_, shared) in zip(self.projects.values(), pairs, strict=True):
-            # With dashes it may be a real ID of another zone, and a change of owners can't be undone.
-            if typed != shared and "-" not in typed:
+            if typed != shared:
                 self.respelled[typed] = shared
         object.__setattr__(self, "projects", dict(pairs))
 
@@ -161,8 +158,10 @@ class Auth:
         key, meant = f"auth.projects.{printable(line)}", keystone_form(typed)
         if meant is None:
             warn(f"{key}: {typed!r} is not an ID as Keystone makes them; {_FIND_ID}")
-        elif meant != typed and not self.exact_projects:
-            warn(f"{key}: {typed!r} is read as {meant}; write that, or set auth.exact_projects = true")
+        elif "-" in typed:  # it may be a real ID, and a change of owners can't be undone
+            warn(f"{key}: {typed!r} is not an ID as Keystone makes them; did you mean {meant}?")
+        elif meant != typed:
+            warn(f"{key}: {typed!r} is read as {meant}; write that")
             return meant
         return typed
 

@@ -127,11 +127,10 @@ async def test_images_get_an_id_as_keystone_spells_it_also_those_that_have_the_t
         await until(lambda: [zone.known(image)["owner"] for image in images] == [SHARED] * 2, "the new owner")
 
 
-async def test_an_exact_id_that_looks_mistyped_is_not_written_into_images(tmp_path):
+async def test_an_id_with_dashes_may_be_real_and_is_not_written_into_images(tmp_path):
     async with running(tmp_path) as zone:
         image = await zone.create(name="own")
-    more = f'[auth.projects]\ndemo = "{SHARED.upper()}"'
-    async with running(tmp_path, more=more, auth="exact_projects = true") as zone:
+    async with running(tmp_path, more=f'[auth.projects]\ndemo = "{SHARED[:8]}-{SHARED[8:]}"') as zone:
         await problem(zone, f"write {SHARED}")
         assert zone.known(image)["owner"] == "demo"
 

@@ -1,0 +1,96 @@
+"""The report by server with many servers and with few, and the bytes that a server adds to the replicated state.
+
+The servers are in five zones, and their backups from the hours of one week; one in 11 has no copy yet. Both states are
+read in turns, and the median counts. Bytes are those of the LMDB pages that deleting the servers' rows frees.
+"""
+
+from __future__ import annotations
+
+import argparse
+import random
+import statistics
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import lmdb
+
+from ops.bench.live_image import DAYS, ZONES, Command, Registry, backup
+from raftreg.state import tables
+from raftreg.state.servers.report import Report, Selection
+from raftreg.state.tables import View
+
+FEW, RATIO_MAX, BYTES_MAX = 10_000, 1.5, 300
+_NOW_US, _DAY_US, _ENTRY, _PAGE, _TURNS = 1_800_000_000_000_000, 86_400_000_000, 500, 100, 101
+_SELECTIONS = {
+    "all servers": Selection(), "one zone": Selection(zones=["zone1"]), "one state": Selection(states=["safe"]),
+    "one project": Selection(project=backup(0, 0, "", 0)[0]["attributes"]["owner"]),
+}  # fmt: skip
+
+
+def _backup(server: int, day: int, made_us: int) -> Command:
+    create, upload = backup(server, day, f"zone{server % ZONES}", 0)
+    (original,) = upload["add_locations"]
+    copies = [original | {"zone": f"zone{(server + 1) % ZONES}", "key": original["key"][::-1]}] * (server % 11 > 0)
+    made = {"attributes": create["attributes"] | upload["set"], "locations": [original, *copies], "created_at": made_us}
+    return create | made | {"number": None, "actor": None}
+
+
+@contextmanager
+def loaded(servers: int, days: int = 1) -> Iterator[Registry]:
+    """A state with so many servers, each with a backup for each of the days."""
+    with (
+        tempfile.TemporaryDirectory(prefix="bench-") as directory,
+        lmdb.open(directory, map_size=1 << 36, sync=False, meminit=False) as env,
+    ):
+        registry, dice = Registry(env), random.Random(1)
+        for level in range(2, tables.FEATURE_LEVEL + 1):
+            registry.repeat("", {"op": "raise_level", "level": level})
+        for zone in (f"zone{number}" for number in range(ZONES)):
+            joining = {"op": "register_gateway", "zone": zone, "gateway": zone, "endpoint": f"https://{zone}"}
+            registry.do("", joining, {"op": "set_zone_lease", "zone": zone, "live": True})
+        registry.do("", {"op": "set_rule", "name": "backups", "rule": {"copies": 2}}, {"op": "apply_rules"})
+        registry.do("", {"op": "allocate_ids", "count": 65_536})  # lower numbers would take fewer bytes
+        order = [(server, _NOW_US - dice.randrange(7 * _DAY_US)) for server in dice.sample(range(servers), servers)]
+        for day in range(days):
+            for start in range(0, servers, _ENTRY):
+                some = order[start : start + _ENTRY]
+                registry.do("", *(_backup(one, day, last - (days - 1 - day) * _DAY_US) for one, last in some))
+        yield registry
+
+
+def _read_s(registry: Registry, selection: Selection) -> float:
+    with registry.env.begin() as txn:
+        began = time.process_time()
+        report = Report(View(txn, registry.database), _NOW_US, selection)
+        if not (report.page(b"", _PAGE)[0] and report.sums()["servers"]):
+            raise RuntimeError(f"no server is in {selection}")
+        return time.process_time() - began
+
+
+def bytes_of_server(servers: int, days: int) -> float:
+    with loaded(servers, days) as registry:
+        return registry.bytes_by_table()["servers"] / servers
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m ops.bench.servers", description=__doc__)
+    parser.add_argument("--servers", type=int, default=1_000_000, help="default: %(default)s")
+    servers, ratios = max(parser.parse_args().servers, FEW), []
+    print(f"| first page and sums, in ms | {FEW:,} servers | {servers:,} | ratio |\n| --- | ---: | ---: | ---: |")
+    with loaded(FEW) as few, loaded(servers) as many:
+        for name, selection in _SELECTIONS.items():
+            turns = [(_read_s(few, selection), _read_s(many, selection)) for _ in range(_TURNS)]
+            small, large = (statistics.median(times) for times in zip(*turns, strict=True))
+            ratios.append(large / small)
+            print(f"| {name} | {small * 1000:.2f} | {large * 1000:.2f} | {large / small:.2f} |")
+        sizes = many.bytes_by_table()["servers"] / servers, bytes_of_server(FEW, DAYS)
+    print(f"\nbytes of a server: {sizes[0]:.0f} with one backup, {sizes[1]:.0f} with {DAYS}")
+    is_met = max(ratios) <= RATIO_MAX and max(sizes) <= BYTES_MAX
+    print(f"at most {RATIO_MAX} times as long, and {BYTES_MAX} bytes: {'PASS' if is_met else 'FAIL'}")
+    raise SystemExit(0 if is_met else 1)
+
+
+if __name__ == "__main__":
+    main()

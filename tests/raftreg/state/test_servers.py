@@ -1,0 +1,334 @@
+"""Servers in apply. After each entry, `Life` compares their indexes and sums with their backups."""
+
+import itertools
+
+import pytest
+
+from ops.bench import servers as bench
+from raftreg.state import levels, queries, replication
+from raftreg.state.servers import changes, kept
+from raftreg.state.servers.report import Report, Selection
+from tests.harness.state_life import RAISES, Life, a_state, create, delete, location, update
+from tests.raftreg.state.test_rules import ZONES, copy, joining, retire, rule, settle
+
+HOUR_US = 3_600_000_000
+BACKUPS = {"properties": {"image_type": "backup"}, "to_zones": ["ams"]}
+TENANT, ADMIN = {"project": "p", "roles": ["member"]}, {"project": "admin", "roles": ["admin"]}
+NO_DOUBTS = {"problem": None, "owners": [], "kept": []}
+_aliases = itertools.count()
+
+
+def lease(zone, live=True):
+    return {"op": "set_zone_lease", "zone": zone, "live": live}
+
+
+@pytest.fixture
+def life(tmp_path, monkeypatch):
+    monkeypatch.setattr(changes, "_STEP_SERVERS", 2)
+    with a_state(tmp_path) as view:
+        life = Life(view)
+        life.do(*RAISES, *map(joining, ZONES), *map(lease, ZONES), rule(**BACKUPS))
+        settle(life)
+        yield life
+
+
+def backup(life, server="web", *, to=(), properties=None, members=(), actor=None, zone="fra", **more):
+    """As Nova makes it, an hour after the last; then copied."""
+    life.now_us += HOUR_US
+    alias, named = f"backup {next(_aliases)}", {"image_type": "backup", "instance_uuid": server} | (properties or {})
+    size = more.pop("size", 1)
+    number = life.ok(create(alias, properties=named, home_zone=zone, **{"owner": "p"} | more))["number"]
+    life.ok(
+        update(
+            number, set={"status": "active", "size": size}, add_locations=[location(alias, zone) | {"size": size}],
+            set_members={member: {} for member in members}, actor=actor,
+        )
+    )  # fmt: skip
+    for target in to:
+        life.ok(copy(number, target, size=size))
+    return number
+
+
+def listed(life, **selection):
+    report, found, after = Report(life.view, life.now_us, Selection(**selection)), [], b""
+    while after is not None:
+        page, after = report.page(after, 2)
+        found += page
+    assert report.sums()["servers"] == len(found)
+    return found
+
+
+def the_server(life):
+    (server,) = listed(life)
+    return server
+
+
+def last_in(life, number):
+    uuid = queries.get_image(life.view, {"number": number})["uuid"]
+    return queries.deletion_status(life.view, {"number": number, "uuid": uuid}).get("last_in", [])
+
+
+def doubts(life, zone="ams", **some):
+    life.ok({"op": "set_doubts", "zone": zone, "doubts": NO_DOUBTS | some})
+    settle(life)
+
+
+def test_the_last_copy_outlives_several_rotations_until_a_newer_backup_has_arrived(life):
+    monday = backup(life, to=["ams"])
+    assert the_server(life)["state"] == "safe"
+    named, newest = the_server(life)["copy"], monday
+    for _ in range(3):
+        newest, old = backup(life), newest
+        life.ok(delete(old))
+        assert last_in(life, monday) == ["ams"]
+    server = the_server(life)
+    assert (server["state"], server["age_s"], server["restorable"]) == ("behind", 3 * 3600, True)
+    assert server["copy"] == named | {"deleted": True}
+    life.ok(copy(newest, "ams"))
+    assert (last_in(life, monday), the_server(life)["state"]) == ([], "safe")
+
+
+@pytest.mark.parametrize(
+    "successor",
+    [
+        {"size": 0, "to": ["ams"]},
+        {"size": 0, "to": ["ams"], "properties": {"block_device_mapping": "[]"}},
+        {"to": ["lon"]},
+        {"properties": {"backup_type": "weekly"}},
+    ],
+)
+def test_only_a_whole_backup_in_that_zone_is_a_successor(life, successor):
+    monday = backup(life, to=["ams"])
+    backup(life, **successor)
+    life.ok(delete(monday))
+    assert last_in(life, monday) == ["ams"]
+
+
+def test_another_project_cannot_add_a_successor(life):
+    monday, _ = backup(life, to=["ams"]), backup(life)
+    life.ok(delete(monday))
+    forger = {"project": "q", "roles": ["member"]}
+    backup(life, owner="q", actor=forger, properties={"owner_id": "p"}, members=["p"], to=["ams"])
+    assert last_in(life, monday) == ["ams"]
+    assert {one["project"]: one["state"] for one in listed(life)} == {"p": "behind", "q": "safe"}
+
+
+@pytest.mark.parametrize("owner_id", ["p", "its ID in the zone's Keystone"])
+def test_an_administrators_backup_is_the_servers_and_is_named_if_the_rule_leaves_it_out(life, owner_id):
+    life.ok(rule(**BACKUPS, projects=["p"]))
+    monday = backup(life, actor=TENANT, to=["ams"])
+    backup(life, owner="admin", actor=ADMIN, properties={"owner_id": owner_id}, members=["p"])
+    life.ok(delete(monday))
+    server = the_server(life)
+    assert (server["project"], server["state"], last_in(life, monday)) == ("p", "no_rule", ["ams"])
+    assert "an administrator made it, so it belongs to project admin" in server["reason"]
+
+
+def test_a_backup_keeps_its_server_when_its_properties_change_and_follows_its_owner(life):
+    monday, tuesday = backup(life, to=["ams"]), backup(life)
+    life.ok(update(monday, unset=["properties.image_type", "properties.instance_uuid"], actor=TENANT))
+    for number in (monday, tuesday):
+        life.ok(update(number, set={"owner": "mapped"}))
+    life.ok(delete(monday))
+    assert (the_server(life)["project"], last_in(life, monday)) == ("mapped", ["ams"])
+
+
+@pytest.mark.parametrize("newest_first", [False, True])
+def test_deleting_all_backups_ends_the_server_and_its_last_copy(life, newest_first):
+    numbers = [backup(life, to=["ams"]), backup(life)]
+    for number in sorted(numbers, reverse=newest_first):
+        life.ok(delete(number))
+    assert (listed(life), last_in(life, numbers[0])) == ([], [])
+
+
+def test_the_newest_backup_goes_only_where_an_older_one_remains(life):
+    life.ok(rule(**BACKUPS | {"to_zones": ["ams", "lon"]}))
+    backup(life, to=["ams"])
+    life.ok(delete(newest := backup(life, to=["ams", "lon"])))
+    assert last_in(life, newest) == ["lon"]
+
+
+def test_the_home_zone_may_know_of_a_successor_that_the_registry_lacks(life):
+    life.ok(delete(monday := backup(life, to=["ams"]), rotated=True))
+    server = the_server(life)
+    assert (server["state"], server["newest"], server["zone"], last_in(life, monday)) == (
+        "behind",
+        None,
+        "fra",
+        ["ams"],
+    )
+    assert life.ok({"op": "forget_servers", "servers": [{"server": "web", "project": "p"}]})["forgotten"] == 1
+    assert (listed(life), last_in(life, monday)) == ([], [])
+
+
+@pytest.mark.parametrize("fate", ["empty", "away", "retired"])
+def test_whoever_deletes_a_useless_backup_does_not_give_up_the_last_copy(life, fate):
+    monday, tuesday = backup(life, to=["ams"]), backup(life, size=int(fate != "empty"))
+    life.ok(delete(monday))
+    life.ok(lease("fra", fate == "empty"))
+    if fate == "retired":
+        retire(life, "fra", "ams")
+    life.ok(delete(tuesday))
+    assert last_in(life, monday) == ["ams"]
+    assert the_server(life)["restorable"]
+
+
+def test_a_last_copy_ends_when_the_rule_has_brought_a_newer_backup_to_another_zone_but_not_with_the_rule(life):
+    monday, tuesday = backup(life, to=["ams"]), backup(life)
+    life.do(delete(monday), rule())
+    settle(life)
+    assert (last_in(life, monday), the_server(life)["state"]) == (["ams"], "no_rule")
+    life.ok(rule(**BACKUPS | {"to_zones": ["lon"]}))
+    settle(life)
+    assert last_in(life, monday) == ["ams"]
+    life.ok(copy(tuesday, "lon"))
+    assert last_in(life, monday) == []
+
+
+@pytest.mark.parametrize("actor", [{"admin": True}, {"zone": "ams", **ADMIN}, {"zone": "ams", **TENANT}])
+def test_only_the_zone_itself_takes_a_protected_copy_away(life, actor):
+    number = backup(life, to=["ams"])
+    at = life.image(number)["locations"][1]
+    life.ok(rule())
+    settle(life)
+    for change in (
+        {"remove_locations": [at["key"]]},
+        *({"add_locations": [at | one]} for one in ({"status": "deleted"}, {"store": "x"})),
+    ):
+        assert "zonegw data remove" in life.refused(update(number, actor=actor, **change))["message"]
+    life.ok(update(number, actor={"zone": "ams", "project": ""}, remove_locations=[at["key"]]))
+    assert the_server(life)["copy"] is None
+
+
+def test_the_registry_has_a_kept_copy_whole_until_its_zone_confirms_the_removal(life):
+    life.ok(rule(**BACKUPS, keep_s=60))
+    numbers = [backup(life, f"server {n}", to=["ams"]) for n in range(3)]
+    images = [life.image(number) for number in numbers]
+    life.do(*map(delete, numbers), {"op": "confirm_deletions", "zone": "ams", "numbers": numbers[:1]})
+    first, after = kept.page(life.view, "ams", 0, 1)
+    assert first + kept.page(life.view, "ams", after, 9)[0] == [
+        one | {"locations": one["locations"][1:]} for one in images[1:]
+    ]
+    life.ok(lease("ams", False))
+    retire(life, "ams", "lon")
+    assert kept.page(life.view, "ams", 0, 9) == ([], None)
+
+
+def test_what_zones_doubt_and_what_the_registry_cannot_know_is_never_safe(life):
+    for number in range(5):
+        backup(life, f"server {number}", to=["ams"])
+
+    def states():
+        return {(one["state"], one["restorable"]) for one in listed(life)}
+
+    doubts(life, owners=["p"])
+    assert states() == {("owner_unknown", False)}
+    doubts(life, problem="store s3 is empty")
+    assert states() == {("unreadable", False)}
+    assert "store s3 is empty" in listed(life)[0]["reason"]
+    doubts(life)
+    for zone, restorable in (("fra", True), ("ams", False)):
+        assert states() == {("safe", True)}
+        life.ok(lease(zone, False))
+        assert states() == {("zone_away", restorable)}
+        assert f"zone {zone} is away since 2" in listed(life, states=["zone_away"])[0]["reason"]
+        life.ok(lease(zone))
+
+
+@pytest.mark.parametrize("loss", ["doubted", "purged", "retired"])
+def test_a_last_copy_that_is_lost_is_not_named(life, loss):
+    monday, _ = backup(life, to=["ams"]), backup(life)
+    life.ok(delete(monday))
+    if loss == "doubted":
+        doubts(life, kept=[monday])
+    elif loss == "purged":
+        life.ok({"op": "confirm_deletions", "zone": "ams", "numbers": [monday]})
+    else:
+        life.ok(lease("ams", False))
+        retire(life, "ams", "lon")
+    assert the_server(life)["copy"] is None
+    assert Report(life.view, life.now_us).sums()["without_copy"] == 1
+
+
+def test_after_the_loss_of_its_zone_a_server_names_its_backup_and_the_rule_counts_one_copy_as_missing(life):
+    life.ok(rule(**BACKUPS, from_zones=["fra"]))
+    number = backup(life, to=["ams"])
+    life.ok(lease("fra", False))
+    retire(life, "fra", "ams")
+    server = the_server(life)
+    assert (server["zone"], server["state"], server["copy"]["uuid"]) == (
+        "fra",
+        "zone_retired",
+        life.image(number)["uuid"],
+    )
+    assert replication.report(life.view, life.now_us)["rules"]["r"]["missing"] == 1
+
+
+def test_snapshots_count_under_a_rule_and_those_of_volumes_are_never_safe(life):
+    backup(life, properties={"image_type": "snapshot"})
+    assert listed(life) == []
+    volumes = backup(life, "", size=0, to=["ams"], properties={"image_type": "", "block_device_mapping": "[]"})
+    life.ok(rule(projects=["p"], to_zones=["ams"]))
+    settle(life)
+    states = {one["server"]: (one["state"], one["copy"]) for one in listed(life)}
+    assert states == {"web": ("behind", None), life.image(volumes)["uuid"]: ("volumes", None)}
+    assert replication.report(life.view, life.now_us)["rules"]["r"]["without_data"] == 1
+
+
+def test_the_list_has_the_least_protected_first_and_its_filters_and_sums_agree(life):
+    for server, owner, zone, to in (("a", "p", "fra", ["ams"]), ("b", "q", "lon", ["ams"]), ("c", "q", "fra", [])):
+        backup(life, server, owner=owner, zone=zone, to=to)
+        life.now_us += 9 * HOUR_US
+
+    def names(**selection):
+        return "".join(one["server"] for one in listed(life, **selection))
+
+    assert (names(), names(project="q"), names(zones=["fra"]), names(states=["safe"])) == ("cab", "cb", "ca", "ab")
+    assert (names(project="q", zones=["lon"], states=["safe"]), names(only_in="ams"), names(project="r")) == (
+        "b",
+        "ab",
+        "",
+    )
+    sums = Report(life.view, life.now_us).sums()
+    assert (sums["oldest_s"], sums["without_copy"], sums["zones"]["lon"]["oldest_s"]) == (29 * 3600, 1, 19 * 3600)
+    assert [one["servers"] for one in sums["ages"]] == [0, 0, 1, 1, 0, 0]
+
+
+def test_a_base_image_that_would_burn_is_noted(life):
+    base = life.ok(create("base", status="active", size=1, locations=[location("base")], home_zone="fra"))
+    backup(life, to=["ams"], properties={"base_image_ref": base["uuid"]})
+    assert [base["uuid"] in note for note in the_server(life)["notes"]] == [True]
+    life.ok(copy(base["number"], "ams"))
+    assert the_server(life)["notes"] == []
+
+
+def test_the_wait_for_a_copy_counts_from_the_backup_and_the_target_lists_it(life):
+    number = life.ok(
+        create("late", home_zone="fra", properties={"image_type": "backup", "instance_uuid": "web"})
+        | {"listed_in": ["fra"]}
+    )["number"]
+    life.now_us += HOUR_US
+    life.ok(update(number, set={"status": "active", "size": 1}, add_locations=[location("late")]))
+    assert replication.report(life.view, life.now_us)["rules"]["r"]["oldest_missing_s"] == 3600
+    assert life.ok(copy(number, "ams"))["image"]["listed_in"] == ["fra", "ams"]
+
+
+def test_the_migration_finds_all_servers_while_they_rotate(tmp_path, monkeypatch):
+    monkeypatch.setattr(levels, "MIGRATION_ROWS_MAX", 8)
+    with a_state(tmp_path) as view:
+        life = Life(view)
+        life.do(*RAISES[:3], *map(joining, ZONES), *map(lease, ZONES), rule(**BACKUPS))
+        old = [backup(life, f"server {number}", to=["ams"]) for number in range(9)]
+        assert list(view.scan(b"Y", b"Z")) == []
+        rotated = []
+        while life.ok({"op": "raise_level", "level": 5})["more"]:
+            backup(life, f"server {8 - len(rotated)}")
+            rotated.append(old.pop())
+            life.ok(delete(rotated[-1]))
+        settle(life)
+        assert [last_in(life, number) for number in rotated] == [["ams"]] * len(rotated)
+        assert [one["state"] for one in listed(life)] == ["safe"] * len(old) + ["behind"] * len(rotated)
+
+
+def test_a_server_with_a_week_of_backups_adds_few_bytes():
+    assert bench.bytes_of_server(600, 7) <= bench.BYTES_MAX

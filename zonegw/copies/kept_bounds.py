@@ -66,7 +66,7 @@ class KeptBounds:
             return f"{kept.images} images are kept, which is the most"
         if taken and isinstance(into, FilesystemStore):
             room = min(into.max_bytes - into.used_bytes, into.free_bytes - self._db.config.limits.disk_reserve_bytes)
-            if taken + coming > _TIMES_THE_ROOM * (room - coming):
+            if taken + coming >= _TIMES_THE_ROOM * (room - coming):
                 return f"{what}, and store {into.name} has {max(0, room) / 2**20:,.0f} MiB left for all"
         if taken and taken >= (most := await self._most_bytes(image)):
             return f"{what} of at most {most / 2**20:,.0f}; set [deletion] kept_max_bytes for more"

@@ -67,20 +67,20 @@ async def test_after_a_fire_what_was_reported_as_replicated_downloads_and_the_re
         late = await backup(fra, 2)
         await fra.drained()
 
-    async def check(is_in):
+    async def check(missing):
         assert [await ams.data(image) for image in safe] == [disk(0), disk(1)]
-        (row,) = json.loads(await raftreg(cluster, "rule", "missing", "backups", "--json"))["images"]
-        assert (row["uuid"], row["is_in"], row["waits_for"]) == (late["id"], is_in, ["ams"])
+        rows = json.loads(await raftreg(cluster, "rule", "missing", "backups", "--json"))["images"]
+        assert {row["uuid"]: (row["is_in"], row["waits_for"]) for row in rows} == missing
         listed = " ".join((await raftreg(cluster, "rule", "list")).split())
-        assert "backups 3 60.0 kB 1 20.0 kB" in listed
+        assert f"backups 3 60.0 kB {len(missing)} {20 * len(missing)}.0 kB" in listed
         assert options in listed
 
     async with running(tmp_path / "ams", **in_ams) as ams:
-        await check(["fra"])
+        await check({late["id"]: (["fra"], ["ams"])})
         await until(lambda: late["id"] in ams.gateway.status.document()["errors"].get("replication", ""), "the error")
         await retire(cluster, "--force")
         await ams.seen(late, home_zone="ams")
-        await check([])
+        await check({late["id"]: ([], ["ams"])} | {image["id"]: (["ams"], []) for image in safe})
         assert "ams 0 bytes 0 bytes 40.0 kB" in " ".join((await raftreg(cluster, "rule", "cost")).split())
         await until(lambda: replicas.first(ams.gateway.store.committed(), replicas.BACKLOG) is None, "no backlog")
         assert len(files(ams)) == 2
@@ -135,17 +135,18 @@ async def test_a_lost_copy_is_made_again_and_a_failing_one_holds_up_no_other(clu
         await client.set_rule("wrong", wrong)
     # As if it was set while the zone was away.
     await cluster.peers["a"].proposer.propose([{"op": "set_rule", "actor": {}, "name": "wrong", "rule": wrong}])
-    await backup(fra, 0, tags=["t"])
-    image = await backup(fra, 1)
-    await reported(client, 2, missing=1)
+    await backup(fra, 0, tags=["t"], image_type="snapshot")
+    image = await backup(fra, 1, tags=["t"])
+    await reported(client, 1)
+    await reported(client, 2, missing=1, rule="wrong")
     assert "nowhere" in ams.gateway.copies.replicator.problem
 
     await ams.drained()
     (lost,) = files(ams)
     lost.unlink()
     await ams.gateway.copies.lost_data.check()
-    await client.set_rule("wrong", None)
-    await reported(client, 2)
+    await client.set_rule("wrong", {"tags": ["t"], "to_zones": ["ams"]})
+    await reported(client, 2, rule="wrong")
     assert sorted(file.read_bytes() for file in files(ams)) == sorted([disk(0), disk(1)])
     assert [at["status"] for at in (await client.get_image(image["id"]))["locations"]] == ["active"] * 2
     await until(lambda: not ams.gateway.status.document()["errors"], "no error")

@@ -1,0 +1,419 @@
+"""A protected server can come back (P12), with a real registry and real gateways."""
+
+import asyncio
+import contextlib
+import json
+import random
+import shutil
+from types import SimpleNamespace
+
+import pytest
+
+from chaos.cluster.tcp_proxy import Link
+from raftreg import errors
+from tests.harness.gateway import running, until
+from tests.harness.registry import until as until_registry
+from tests.harness.seeds import SEED
+from tests.zonegw.copies.test_replication import BACKUPS, MIB, backup, disk, files, reported
+from tests.zonegw.test_zones_that_end import PROMPT, output, raftreg, retire
+from zonegw.blobs.ledger import trash
+from zonegw.cli import main as zonegw_command
+
+pytestmark = pytest.mark.slow
+QUICK = PROMPT | {"store_probe_keep_s": 0.1, "retry_delay_min_s": 0.02}
+WEEK_S = 7 * 86_400
+DEDUPLICATED = '[[stores]]\nname = "default"\ntype = "filesystem"\ndirectory = "data/data"\ndeduplicate = true\n'
+
+
+class Site:
+    """The zones fra and ams, each with a link to the registry that can be cut. A stopped zone is None."""
+
+    def __init__(self, directory, cluster, client):
+        self.directory, self.cluster, self.client = directory, cluster, client
+        self.fra = self.ams = None
+        self.links = {
+            zone: Link(zone, cluster.url("a").removeprefix("https://"), "127.0.0.1:0") for zone in ("fra", "ams")
+        }
+        self._stacks, self._options = {}, {}
+
+    async def start(self, zone, **options):
+        self._options[zone] = options = self._options.get(zone, {}) | options
+        registry = SimpleNamespace(urls=[f"https://{self.links[zone].listen}"], tls=self.cluster.tls)
+        stack = self._stacks[zone] = contextlib.AsyncExitStack()
+        started = running(self.directory / zone, registry=registry, zone=zone, **QUICK | options)
+        setattr(self, zone, await stack.enter_async_context(started))
+
+    async def stop(self, zone):
+        setattr(self, zone, None)
+        if stack := self._stacks.pop(zone, None):
+            await stack.aclose()
+
+    async def restart(self, zone, **options):
+        await self.stop(zone)
+        await self.start(zone, **options)
+        await getattr(self, zone).drained()
+
+    async def rotate(self, day, server="server", **more):
+        """As Nova does with --rotate 1."""
+        image = await backup(self.fra, day, instance_uuid=server, **more)
+        for old in (await self.backups(server))[1:]:
+            assert await self.fra.status("DELETE", old["self"]) == 204
+        return image
+
+    async def backups(self, server):
+        query = f"image_type=backup&instance_uuid={server}&sort_key=created_at&sort_dir=desc"
+        return (await self.fra.get(f"/v2/images?{query}"))["images"]
+
+    async def server(self, state, name="server"):
+        async def is_so():
+            return any(
+                (one["server"], one["state"]) == (name, state) for one in (await self.client.servers())["servers"]
+            )
+
+        await until_registry(is_so, 60)
+        return (await self.client.server(name))[0]
+
+    def trashed(self):
+        """By UUID: whether it is a last copy."""
+        rows = self.ams.gateway.blobs.ledger.trash.all(self.ams.gateway.store.committed())
+        return {row["image"]["uuid"]: trash.is_last(row) for row in rows}
+
+    async def serves(self, image, **options):
+        async def does():
+            return await self.ams.status("GET", image["self"], **options) == 200
+
+        await until_registry(does, 60)
+        return await self.ams.data(image, **options)
+
+    async def zonegw(self, *arguments, status=0):
+        settings = self.directory / "ams" / "zonegw.toml"
+        return await output(zonegw_command.main, [*arguments, "--config", settings], status)
+
+
+@pytest.fixture
+async def site(tmp_path, cluster, client):
+    site = Site(tmp_path, cluster, client)
+    await client.raise_level()
+    async with contextlib.AsyncExitStack() as stack:
+        for zone, link in site.links.items():
+            await link.enable()
+            stack.push_async_callback(link.disable)
+            stack.push_async_callback(site.stop, zone)
+            await site.restart(zone)
+        await client.set_rule("backups", BACKUPS)
+        yield site
+
+
+@pytest.mark.parametrize("home", ["connected", "cut off", "over its quota"])
+@pytest.mark.parametrize("target", [{}, {"tenants": ["other"]}])
+async def test_the_zone_burns_between_rotation_and_copy(site, home, target):
+    await site.restart("ams", **target)
+    monday = await site.rotate(0)
+    await site.server("safe")
+    await site.stop("ams")
+    if home == "cut off":
+        await site.links["fra"].disable()
+        await site.fra.cut_off()
+    elif home == "over its quota":
+        await site.client.set_quota("demo", images_max=1)
+    for day in (1, 2) if home != "over its quota" else (1,):
+        await site.rotate(day)
+    if home == "cut off":
+        await site.links["fra"].enable()
+    await site.fra.drained_but_parked()
+    await site.stop("fra")
+    await site.start("ams")
+
+    await until(lambda: site.trashed() == {monday["id"]: True}, "the delete")
+    assert await site.serves(monday) == disk(0)
+    assert "day 0" not in await site.ams.names()
+    assert await site.ams.status("GET", monday["self"], user="bob") == 404
+    assert await site.ams.status("DELETE", monday["self"], user="root") == 404
+    assert [one["copy"]["uuid"] for one in await site.client.server("server")] == [monday["id"]]
+    await site.cluster.stop("a")
+    assert "last copy" in " ".join((await site.zonegw("data", "deleted", "list")).split())
+    assert await site.ams.data(monday) == disk(0)
+
+
+async def test_the_last_copy_goes_when_its_successor_is_there_or_the_server_is_deleted(site):
+    await site.restart("ams", more="[cache]\nbandwidth_max_bytes_per_s = 500_000")
+    monday = await site.rotate(0)
+    await site.server("safe")
+    tuesday = await site.rotate(1, size=2 * MIB)
+    await until(lambda: site.trashed() == {monday["id"]: True}, "the last copy")
+    assert await site.ams.status("GET", monday["self"]) == 404
+    await site.server("safe")
+    await until(lambda: [file.stat().st_size for file in files(site.ams)] == [2 * MIB], "Monday's removal")
+    assert await site.fra.status("DELETE", tuesday["self"]) == 204
+    await until(lambda: not files(site.ams), "Tuesday's removal")
+    assert (await site.client.servers())["servers"] == []
+
+
+@pytest.mark.parametrize("kind", ["backup", "other"])
+async def test_no_token_and_no_command_of_the_registry_shortens_the_delay(site, kind):
+    await site.client.set_rule("backups", {"tags": ["t"], "to_zones": ["ams"], "keep_s": WEEK_S})
+    image = await backup(site.fra, 0, image_type=kind, tags=["t"])
+    for zone in (site.fra, site.ams):
+        await zone.seen(image, stores={"fra", "ams"})
+    await site.client.set_rule("backups", None)
+    assert (
+        await site.fra.patch(image, {"op": "remove", "path": "/image_type"}, {"op": "remove", "path": "/instance_uuid"})
+        == 200
+    )
+    for zone in (site.fra, site.ams):
+        assert await zone.status("DELETE", f"/v2/stores/ams/{image['id']}", user="root") == 403
+    key = next(at["key"] for at in site.ams.known(image)["locations"] if at["zone"] == "ams")
+    with pytest.raises(errors.Forbidden):
+        await site.client.update_image(image["id"], remove_locations=[key])
+    assert await site.ams.status("DELETE", image["self"], user="root") == 204
+    await until(lambda: site.trashed() == {image["id"]: False}, "the delay")
+    (row,) = json.loads(await site.zonegw("data", "deleted", "list", "--json"))["images"]
+    assert WEEK_S - 600 < row["left_s"] <= WEEK_S
+    await site.zonegw("data", "deleted", "purge", image["id"])
+    await until(lambda: not files(site.ams), "the removal")
+
+
+async def test_the_zones_operator_removes_a_protected_copy(site):
+    image = await site.rotate(0)
+    await site.ams.seen(image, stores={"fra", "ams"})
+    await site.client.set_rule("backups", None)
+    await site.server("no_rule")
+    assert "the copy in ams is being removed" in await site.zonegw("data", "remove", image["id"])
+    await until(lambda: not files(site.ams), "the removal")
+    assert "has no copy" in await site.zonegw("data", "remove", image["id"], status=1)
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+async def test_an_undeleted_backup_keeps_its_place_and_its_protection(site, is_cut_off):
+    await site.client.set_rule("backups", BACKUPS | {"from_zones": ["fra"], "keep_s": WEEK_S})
+    monday = await site.rotate(0)
+    await site.server("safe")
+    await site.rotate(1)
+    await until(lambda: site.trashed() == {monday["id"]: False}, "the delay")
+    if is_cut_off:
+        await site.links["ams"].disable()
+        await site.ams.cut_off()
+    uuid = json.loads(await site.zonegw("data", "undelete", monday["id"], "--json"))["image"]
+    back = {"id": uuid, "self": f"/v2/images/{uuid}"}
+    if not is_cut_off:
+        await site.fra.seen(back, stores={"fra", "ams"})
+        assert [(one["name"], one["created_at"]) for one in await site.backups("server")][1] == (
+            "day 0",
+            monday["created_at"],
+        )
+        await reported(site.client, 2)
+        assert (await site.server("safe"))["zone"] == "fra"
+    assert await site.ams.status("DELETE", back["self"]) == 204
+    if is_cut_off:
+        await site.links["ams"].enable()
+    await until(lambda: site.trashed() == {uuid: False}, "the delay of the new image")
+    assert disk(0) in [file.read_bytes() for file in files(site.ams)]
+
+
+@pytest.mark.parametrize("store", ["", DEDUPLICATED], ids=["whole", "deduplicated"])
+async def test_kept_copies_come_back_when_the_zone_has_lost_its_database(site, store):
+    await site.restart("ams", more=store)
+    await site.client.set_rule("backups", BACKUPS | {"keep_s": WEEK_S})
+    images = []
+    for day in range(2):
+        images.append(await site.rotate(day, hw_disk_bus="scsi"))
+        await site.ams.seen(images[-1], stores={"fra", "ams"})
+        await site.ams.drained()
+    await site.stop("ams")
+    await site.rotate(2)
+    await site.fra.drained()
+    await site.stop("fra")
+    for entry in (site.directory / "ams" / "data").iterdir():
+        if entry.name != "data":
+            shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
+    await site.restart("ams")
+    await until(lambda: site.trashed() == {images[0]["id"]: False, images[1]["id"]: True}, "the kept copies")
+    assert await site.serves(images[1]) == disk(1)
+    uuid = json.loads(await site.zonegw("data", "undelete", images[0]["id"], "--json"))["image"]
+    back = await site.ams.get(f"/v2/images/{uuid}")
+    assert (back["hw_disk_bus"], await site.ams.data(back)) == ("scsi", disk(0))
+
+
+@pytest.mark.parametrize("bound", ["quota", "setting", "room"])
+async def test_a_project_that_uploads_and_deletes_in_a_loop_stops_no_other(site, bound):
+    store = f'[[stores]]\nname = "default"\ntype = "filesystem"\ndirectory = "data/data"\nmax_bytes = {5 * MIB}\n'
+    await site.restart("ams", more={"setting": f"[deletion]\nkept_max_bytes = {3 * MIB}", "room": store}.get(bound, ""))
+    await site.client.set_quota("demo", bytes_max=MIB if bound == "quota" else None)
+    await site.client.set_rule("backups", BACKUPS | {"keep_s": 86_400})
+
+    def problem():
+        return site.ams.gateway.status.document()["errors"].get("kept", "")
+
+    for day in range(6):
+        image = await backup(site.fra, day, MIB, instance_uuid=f"server {day}")
+        await until(lambda image=image: problem() or len((site.fra.known(image))["locations"]) == 2, "the copy")
+        if problem():
+            break
+        assert await site.fra.status("DELETE", image["self"]) == 204
+        await until(lambda image=image: site.trashed().get(image["id"]) is False, "the delay")
+    assert (day, len(site.trashed())) == (3, 3)
+    assert "project demo (3 MiB are kept" in problem()
+    await site.ams.seen(await backup(site.fra, 9, MIB, user="bob"), stores={"fra", "ams"})
+    assert "3 images are being removed" in await site.zonegw("data", "deleted", "purge", "--project", "demo")
+    await site.server("safe", "server 3")
+    assert not problem()
+
+
+async def test_last_copies_do_not_keep_their_own_successors_out(site):
+    await site.restart("ams", more="[deletion]\nkept_max_bytes = 1000")
+    await site.rotate(0)
+    await site.server("safe")
+    await site.stop("ams")
+    tuesday = await site.rotate(1)
+    await site.fra.drained()
+    await site.start("ams")
+    await site.ams.seen(tuesday, stores={"fra", "ams"})
+
+
+async def test_a_zone_lists_the_backups_that_it_holds_for_one_that_lists_only_here(site):
+    await site.restart("fra", images='list_new = "here"')
+    await site.fra.create_active(b"no backup", name="only in fra")
+    await site.ams.seen(await site.rotate(0), stores={"fra", "ams"})
+    await site.ams.drained()
+    assert await site.ams.names() == ["day 0"]
+
+
+async def test_the_commands_speak_of_servers(site):
+    async def said(*arguments, status=0):
+        return " ".join((await raftreg(site.cluster, *arguments, status=status)).split())
+
+    await reported(site.client, 0)
+    assert "No such server has a backup" in await said("server", "list", status=5)
+    await site.client.set_rule("backups", BACKUPS | {"from_zones": ["fra"]})
+    await reported(site.client, 0)
+    monday = await site.rotate(0, name="a\x1b[2J\n[bold]'")
+    await site.server("safe")
+    assert "\x1b" not in (listed := await said("server", "list"))
+    assert "1 server: 1 safe; the oldest copy is" in listed
+    assert f"{monday['id']} in ams" in await said("server", "show", "server")
+    await said("server", "list", "--state", "At risk")
+    assert "raftreg zone list" in await said("server", "list", "--zone", "far", status=1)
+    await site.stop("ams")
+    await site.rotate(1)
+    await site.server("behind")
+    await said("server", "list", status=5)
+    await said("server", "list", "--max-age", "2 days", "--zone", "fra, ams", "--project", " demo")
+    await asyncio.sleep(2)
+    assert "at most 1s old" in await said("server", "list", "--max-age", "1s", status=5)
+    await site.fra.create_active(b"", block_device_mapping="[]", image_type="backup", name="on a volume")
+    await site.fra.drained()
+    assert "volume" in await said("rule", "list")
+    found = json.loads(await raftreg(site.cluster, "server", "list", "--json", "--limit", "1", status=5))
+    assert ([one["state"] for one in found["servers"]], found["more"], found["sums"]["servers"]) == (
+        ["volumes"],
+        True,
+        2,
+    )
+
+    await site.stop("fra")
+    await site.restart("ams")
+    for options in (["--dry-run"], []):
+        report = " ".join((await retire(site.cluster, "--force", *options)).split())
+        assert "servers of fra that can come back in another zone: 1" in report
+        assert "servers of fra with backups that can't: 1" in report
+        assert "rule backups ends" in report
+    assert f"zonegw data undelete {monday['id']}" in await said("server", "show", "server", status=5)
+    assert "--yes forgets 1" in await said("server", "forget", "server", status=2)
+    assert "forgotten: 0" in await said("server", "forget", "--older-than", "1d", "--yes")
+    assert "forgotten: 2" in await said("server", "forget", "--zone", "fra", "--yes")
+    assert "no backup of a server" in await said("server", "show", "server", status=1)
+    await site.restart("ams")
+    await until(lambda: not files(site.ams), "the removal of the last copy")
+
+
+class Nights:
+    """Servers that rotate while all else happens. `named` has the day of the backup that was last reported for each."""
+
+    SERVERS = ("a", "b", "c")
+
+    def __init__(self, site, seed):
+        self.site, self.dice = site, random.Random(seed)
+        self.day, self.days, self.named, self.is_cut = 0, {}, {}, dict.fromkeys(site.links, False)
+        self.given_up = dict.fromkeys(self.SERVERS, 0)
+
+    async def look(self):
+        for one in (await self.site.client.servers())["servers"]:
+            name, day = one["server"], one["copy"] and self.days.get(one["copy"]["uuid"])
+            if day and day > self.given_up[name] and (one["state"] == "safe" or name in self.named):
+                self.named[name] = max(day, self.named.get(name, 0))
+
+    async def rotate(self):
+        self.day += 1
+        self.days[(await self.site.rotate(self.day, self.dice.choice(self.SERVERS), size=100_000))["id"]] = self.day
+
+    async def wait(self):
+        await asyncio.sleep(0.4)
+
+    async def cut_or_heal(self):
+        zone = self.dice.choice(["fra", "ams"])
+        await (self.site.links[zone].enable() if self.is_cut[zone] else self.site.links[zone].disable())
+        self.is_cut[zone] ^= True
+
+    async def restart(self):
+        if (zone := self.dice.choice(["fra", "ams", "registry"])) == "registry":
+            await self.site.cluster.stop("a")
+            await self.site.cluster.start("a")
+            await self.site.cluster.leader()
+        else:
+            await self.site.stop(zone)
+            await self.site.start(zone)
+
+    async def change_rule(self):
+        rule = self.dice.choice([None, BACKUPS, BACKUPS | {"keep_s": 1}, {"copies": 2}, BACKUPS | {"projects": ["x"]}])
+        await self.site.client.set_rule("backups", rule)
+
+    async def remove_copy(self):
+        zone, user = self.dice.choice([self.site.fra, self.site.ams]), self.dice.choice(["alice", "root", "bob"])
+        for image in await self.site.backups(self.dice.choice(self.SERVERS)):
+            assert await zone.status("DELETE", f"/v2/stores/ams/{image['id']}", user=user) >= 400
+
+    async def delete_old_ones(self):
+        for uuid in self.dice.sample(sorted(self.days, key=self.days.get), min(3, len(self.days))):
+            if await self.site.fra.status("GET", f"/v2/images/{uuid}") == 404:
+                await self.site.ams.status("DELETE", f"/v2/images/{uuid}", user="root")
+
+    async def delete_server(self):
+        server = self.dice.choice(self.SERVERS)
+        self.given_up[server] = self.day
+        self.named.pop(server, None)
+        for image in await self.site.backups(server):
+            assert await self.site.fra.status("DELETE", image["self"], user=self.dice.choice(["alice", "root"])) == 204
+
+    async def run(self):
+        await self.site.restart("ams", more="[cache]\nbandwidth_max_bytes_per_s = 300_000")
+        for server in self.SERVERS:
+            self.day += 1
+            self.days[(await self.site.rotate(self.day, server, size=100_000))["id"]] = self.day
+            await self.site.server("safe", server)
+        weights = {
+            self.rotate: 12, self.wait: 5, self.cut_or_heal: 4, self.restart: 2, self.change_rule: 2,
+            self.remove_copy: 2, self.delete_old_ones: 1, self.delete_server: 0.5,
+        }  # fmt: skip
+        for step in self.dice.choices([*weights], [*weights.values()], k=40):
+            await self.look()
+            await step()
+        await self.look()
+
+
+@pytest.mark.parametrize("seed", range(SEED, SEED + 4))
+async def test_whatever_happens_every_server_that_was_safe_comes_back_with_the_backup_that_was_named(site, seed):
+    nights = Nights(site, seed)
+    await nights.run()
+    await site.stop("fra")
+    await site.cluster.leader()
+    if nights.is_cut["ams"]:
+        await site.links["ams"].enable()
+    await site.restart("ams")
+    await until(lambda: site.ams.gateway.db.feed_state.is_current, "the changefeed")
+    await asyncio.sleep(1.5)  # longer than any delay, so that whatever may go is gone
+    for server, day in nights.named.items():
+        (found,) = await site.client.server(server)
+        image = {"id": found["copy"]["uuid"], "self": f"/v2/images/{found['copy']['uuid']}"}
+        assert nights.days[image["id"]] >= day, f"seed {seed}"
+        assert await site.serves(image) == disk(nights.days[image["id"]], 100_000), f"seed {seed}"
+    assert nights.named

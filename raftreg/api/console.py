@@ -16,9 +16,12 @@ from raftreg.client.client import Client
 from raftreg.config import PeerConfig, is_loopback
 from raftreg.console import page
 from raftreg.console.overview import Overview
+from raftreg.console.servers import ServerSummary
 from raftreg.protocol import wire
 from raftreg.state import queries, replication
 from raftreg.state.schema import Change, Zone
+from raftreg.state.servers.rows import doubts_of
+from raftreg.state.tables import View
 
 # A page asks twice a second, whatever the size of the registry and its rate of changes.
 ZONES_MAX = 500
@@ -60,6 +63,7 @@ class Console:
     def __init__(self, context: Context, tls: ssl.SSLContext | None) -> None:
         self._context, self._tls = context, tls
         self._overview: Overview | None = None
+        self._servers = ServerSummary(context.reads.view, context.now_us)
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -81,13 +85,13 @@ class Console:
         return self._context.answer(request, await self._overview.document())
 
     async def activity(self, request: web.Request) -> web.Response:
-        """Zones, of too many those in trouble first, and the latest changes. Only the leader has the heartbeats."""
-        context = self._context
+        """Servers, zones, rules and the latest changes. Only the leader has the heartbeats."""
+        context, servers = self._context, await self._servers.document()
         view = context.reads.view()
         counts = queries.counts(view)
         zones = sorted(context.leases.zones.rows().values(), key=itemgetter("zone"))
         if len(zones) > ZONES_MAX:
-            zones = sorted(zones, key=self._is_well)[:ZONES_MAX]
+            zones = self._worst(view, zones)
         after = max(0, counts["revision"] - CHANGES_MAX)
         changes = queries.changes_since(view, after, CHANGES_MAX, sys.maxsize)
         document = {
@@ -95,25 +99,39 @@ class Console:
             "revision": counts["revision"],
             "images": counts["images"],
             "zones_registered": counts["zones"],
-            "zones": [self._zone(zone) for zone in zones],
+            "zones": [self._zone(view, zone) for zone in zones],
             "changes": [_summary(change) for change in reversed(changes)],
             "replication": replication.report(view, context.now_us()),
+            "servers": servers,
+            "staleness_s": context.reads.freshness()["staleness_s"],
         }
         return context.answer(request, document)
 
-    def _is_well(self, zone: Zone) -> bool:
-        if not zone["live"]:
+    def _worst(self, view: View, zones: list[Zone]) -> list[Zone]:
+        """Those in trouble come first. The page judges a rule by its zones, so theirs come before all, also retired."""
+        rules = replication.rules_of(view).values()
+        named = {zone for rule in rules for zone in (*rule.get("from_zones", ()), *rule.get("to_zones", ()))}
+
+        def rank(zone: Zone) -> int:
+            is_well = self._is_well(view, zone)
+            return -1 if zone["zone"] in named and (not is_well or "retired" in zone) else is_well
+
+        return sorted(zones, key=rank)[:ZONES_MAX]
+
+    def _is_well(self, view: View, zone: Zone) -> bool:
+        if not zone["live"] or doubts_of(view, zone["zone"])["problem"]:
             return "retired" in zone
         silent_s, report = self._context.leases.heard(zone["zone"])
         if report is None or silent_s is None:
             return True
         return report.state == "online" and not (report.errors or report.parked or silent_s > report.every_s + _LATE_S)
 
-    def _zone(self, zone: Zone) -> Document:
+    def _zone(self, view: View, zone: Zone) -> Document:
         silent_s, report = self._context.leases.heard(zone["zone"])
         return {
             "zone": zone["zone"], "live": zone["live"], "since": zone["since"], "retired": "retired" in zone,
             "silent_s": silent_s, "report": report and msgspec.structs.asdict(report),
+            "problem": doubts_of(view, zone["zone"])["problem"],
         }  # fmt: skip
 
 

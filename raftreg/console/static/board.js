@@ -1,7 +1,9 @@
 // The upper part of the page, from what `overview()` of the source returns:
 //
 //   title, caller   the heading, and a line beside it
-//   problems        [tone, sentence] each; without any, `fine` is shown. Tones: good, lead, idle, warn, bad
+//   problems        [tone, sentence, topic of advice.js] each; without any, `fine` is shown. Tones: good, lead, idle,
+//                   warn, bad; only the last two are alarms
+//   servers         the content of the first panel, if the source has one
 //   tiles           {label, value, note, tone, trend}; `trend` is the next point of a small chart
 //   groups          {title, cards, empty}; a card is {name, aside, badge, tone, facts: [label, value] each, note,
 //                   bars: {label, share: 0 to 1, value, tone} each}
@@ -9,6 +11,7 @@
 //   lateInS         seconds after which a zone will have no contact, unless its heartbeat gets through
 //   parked          the number of parked writes, if the caller may decide on them
 
+import { adviceButton } from "./advice.js";
 import { byId, foreign, h, render } from "./dom.js";
 import { moment } from "./format.js";
 
@@ -17,19 +20,24 @@ const TREND_POINTS = 120;
 const PROBLEMS_MAX = 12;
 const trends = new Map();
 
-export function showBoard({ title, caller, fine, problems, tiles, groups }) {
-  const sorted = [...problems].sort(([one], [other]) => (other === "bad") - (one === "bad"));
-  const [[tone, verdict] = ["good", fine], ...others] = sorted;
-  document.title = `${problems.length ? `(${problems.length}) ` : ""}${title}`;
+export function showBoard({ title, caller, fine, problems, servers, tiles, groups }) {
+  const alarm = ([tone]) => ["warn", "bad"].indexOf(tone) + 1;
+  const sorted = [...problems].sort((one, other) => alarm(other) - alarm(one));
+  const [[tone, verdict, topic] = ["good", fine], ...others] = sorted;
+  const alarms = problems.filter(alarm).length;
+  document.title = `${alarms ? `(${alarms}) ` : ""}${title}`;
   render(byId("title"), title);
   render(byId("caller"), foreign(caller));
   byId("health").className = tone;
   render(byId("verdict"), foreign(verdict));
+  render(byId("verdict-advice"), adviceButton(topic));
   render(
     byId("problems"),
-    others.slice(0, PROBLEMS_MAX).map(([, text]) => h("li", {}, foreign(text))),
+    others.slice(0, PROBLEMS_MAX).map(([, text, about]) => h("li", {}, foreign(text), adviceButton(about))),
     others.length > PROBLEMS_MAX && h("li", {}, `and ${others.length - PROBLEMS_MAX} more`),
   );
+  byId("servers").hidden = !servers;
+  render(byId("servers"), servers);
   render(byId("tiles"), tiles.map(tile));
   render(byId("groups"), groups.map(group));
 }
@@ -79,7 +87,7 @@ function card({ name, aside, badge, tone, facts, bars, note }) {
   );
 }
 
-function bar({ label, share, value, tone }) {
+export function bar({ label, share, value, tone }) {
   const end = share > 0 ? Math.max(1, 100 * share).toFixed(1) : 0; // a small part stays visible
   const box = { class: tone, viewBox: "0 0 100 1", preserveAspectRatio: "none", "aria-hidden": "true" };
   const filled = h("polygon", { points: `0,0 ${end},0 ${end},1 0,1` });

@@ -19,6 +19,9 @@ const isThere = (value) => value !== null && value !== undefined && value !== fa
 /** Text that others have chosen. It can't reorder what stands around it, or hide a part of itself. */
 export const foreign = (text) => h("bdi", {}, String(text).replace(/[\p{Cc}\u202a-\u202e\u2066-\u2069]/gu, "\ufffd"));
 
+/** A sentence of this page, in which commands stand between backticks. */
+export const withCode = (text) => text.split("`").map((part, place) => (place % 2 ? h("code", {}, part) : part));
+
 /**
  * Give `parent` these children, and change only what differs, so that focus and selection survive.
  * An element with `data-key` is never reused for another key: a focused button can't become that of another row.

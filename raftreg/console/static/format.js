@@ -6,6 +6,8 @@ const UNKNOWN = "–";
 export const STALE_S = 10;
 /** A zone whose heartbeat, or its answer, is later than this has no contact. Its lease lasts much longer. */
 export const LATE_S = 1;
+/** A copy may be missing for so long, as in the alerts ReplicationLags and ServersWithoutCopy. */
+export const LAGS_S = 6 * 3600;
 
 export const count = (value) => value?.toLocaleString("en") ?? UNKNOWN;
 

@@ -2,7 +2,7 @@
 
 import { forgetToken, hasToken, keepToken, Poller, takeTokenFromAddress } from "./api.js";
 import { showBoard, showChanges } from "./board.js";
-import { byId, h, render } from "./dom.js";
+import { byId, render, withCode } from "./dom.js";
 import { duration, moment } from "./format.js";
 import { startImages } from "./images.js";
 import { LIST_PAUSE_MS, reporting } from "./paging.js";
@@ -78,8 +78,7 @@ function askForToken(refusal) {
   forgetToken();
   byId("dialog").close();
   for (const id of ["board", "gone", "pulse", "caller", "sign-out"]) byId(id).hidden = true;
-  const help = source.signInHelp.split("`").map((part, place) => (place % 2 ? h("code", {}, part) : part));
-  render(byId("sign-in-help"), help);
+  render(byId("sign-in-help"), withCode(source.signInHelp));
   byId("sign-in").hidden = false;
   byId("token").focus();
 }

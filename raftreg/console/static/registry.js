@@ -3,6 +3,7 @@
 import { ask } from "./api.js";
 import { bytes, count, counted, duration, LATE_S, moment, STALE_S } from "./format.js";
 import { costCards, ruleCard } from "./replication.js";
+import { serversPart } from "./servers.js";
 
 const API = "registry/v1";
 
@@ -19,11 +20,19 @@ export async function overview() {
   const peerCards = peers.map((peer) => peerCard(peer, leader));
   const zoneCards = activity?.zones.map(zoneCard) ?? [];
   const { rules = {}, applying } = activity?.replication ?? {};
-  const ruleCards = Object.entries(rules).map(([name, sums]) => ruleCard(name, sums, applying));
+  // A peer that has lost its leader, or the quorum as a leader, still answers with what it knew.
+  const staleness = activity?.staleness_s;
+  const isCurrent = leader && staleness !== null && !(staleness > STALE_S);
+  const servers = serversPart(activity, isCurrent);
+  const ruleCards = Object.entries(rules).map(([name, sums]) =>
+    ruleCard(name, sums, { applying, isCurrent, zones: activity.zones }),
+  );
   const replicationCards = [...ruleCards, ...costCards(activity?.zones ?? [])];
-  const problems = [...peerCards, ...zoneCards, ...ruleCards].flatMap((card) => card.problems);
-  if (!leader) problems.unshift(["bad", "The registry has no leader: it accepts no writes, and its data may be old"]);
-  if (!activity) problems.push(["warn", "Zones and changes are unknown: the peer that was asked for them gave none"]);
+  const problems = [servers, ...peerCards, ...zoneCards, ...ruleCards].flatMap((part) => part.problems);
+  const first = (tone, text) => problems.unshift([tone, text, "peers"]);
+  if (!leader) first("bad", "The registry has no leader: it accepts no writes, and its data may be old");
+  else if (!isCurrent) first("warn", "This page may be old: the peer that answers it lags behind the leader");
+  if (!activity) first("warn", "Servers, zones and changes are unknown: the peer that was asked for them gave none");
   const voters = peers.filter((peer) => peer.kind === "voter");
   const working = voters.filter((peer) => peer.connected ?? peer.status);
   const zones = zoneCards.filter((card) => card.badge !== "retired");
@@ -36,9 +45,10 @@ export async function overview() {
   return {
     title: "Image registry",
     caller: activity ? `epoch ${activity.epoch}` : "",
-    fine: "All peers and zones are well",
+    fine: servers.fine ?? "All peers and zones are well",
     lateInS: Math.min(...zoneCards.map((card) => card.lateInS ?? Infinity)),
     problems,
+    servers: servers.content,
     tiles: [
       { label: "Leader", value: leader ?? "none", note: term && `term ${term}`, tone: leader ? null : "bad" },
       {
@@ -92,13 +102,13 @@ function peerCard({ name, kind, connected, lag, status, failure }, leader) {
     ] : [],
     note: connected ? null : failure,
     problems: [
-      ...(problem ? [[tone, `Peer ${name} ${problem}`]] : []),
-      ...(status?.errors ?? []).map((error) => ["warn", `Peer ${name}: ${error}`]),
+      ...(problem ? [[tone, `Peer ${name} ${problem}`, "peers"]] : []),
+      ...(status?.errors ?? []).map((error) => ["warn", `Peer ${name}: ${error}`, "peers"]),
     ],
   };
 }
 
-function zoneCard({ zone, live, since, retired, silent_s: silent, report }) {
+function zoneCard({ zone, live, since, retired, silent_s: silent, report, problem }) {
   const card = { name: zone, facts: [], problems: [] };
   if (retired) return { ...card, badge: "retired", tone: "idle" };
   if (report) {
@@ -113,13 +123,15 @@ function zoneCard({ zone, live, since, retired, silent_s: silent, report }) {
   if (!live || lateInS < 0) {
     const how = live ? `No heartbeat for ${duration(silent)}` : `Its lease ended at ${moment(since / 1000)}`;
     card.note = `${how}.${report ? " These are its last figures." : ""}`;
-    card.problems = [["bad", `Zone ${zone} has no contact with the registry`]];
+    card.problems = [["bad", `Zone ${zone} has no contact with the registry`, "zone_away"]];
     return { ...card, badge: live ? "no contact" : "away", tone: "bad" };
   }
   card.lateInS = lateInS;
+  if (problem) card.problems.push(["bad", `Zone ${zone} can't read its copies: ${problem}`, "unreadable"]);
   if (silent === null) return { ...card, badge: "unknown", tone: "idle", note: "Only a leader hears from zones." };
-  if (!report) return { ...card, badge: "live", tone: "good", note: "It has not reported its figures." };
-  const warn = (text) => card.problems.push(["warn", `Zone ${zone} ${text}`]);
+  const tone = () => (card.problems.length ? "warn" : "good");
+  if (!report) return { ...card, badge: "live", tone: tone(), note: "It has not reported its figures." };
+  const warn = (text) => card.problems.push(["warn", `Zone ${zone} ${text}`, "zone"]);
   if (report.state !== "online") warn("is catching up");
   else if (report.staleness_s > STALE_S) warn(`lags behind the registry by more than ${STALE_S} s`);
   if (report.parked) warn(`has ${counted(report.parked, "parked write")}: decide in its own console`);
@@ -128,7 +140,7 @@ function zoneCard({ zone, live, since, retired, silent_s: silent, report }) {
   card.aside = report.voters && `${report.voters_connected} of ${report.voters} gateways`;
   // Its first heartbeat after an outage still says "degraded".
   const badge = report.state === "online" ? "online" : "catching up";
-  return { ...card, badge, tone: card.problems.length ? "warn" : "good" };
+  return { ...card, badge, tone: tone() };
 }
 
 const VERBS = {

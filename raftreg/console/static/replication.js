@@ -1,17 +1,19 @@
 // The registry's cards for replication rules, and for what backups and copies cost: see board.js.
 
-import { bytes, count, counted, duration } from "./format.js";
+import { bytes, count, counted, duration, LAGS_S } from "./format.js";
 
-// As in the alert ReplicationLags.
-const LAGS_S = 6 * 3600;
-
-export function ruleCard(name, sums, applying) {
-  const { rule, images, missing, oldest_missing_s: oldest } = sums;
+export function ruleCard(name, sums, { applying, isCurrent, zones }) {
+  const { rule, images, missing, oldest_missing_s: oldest, without_data: empty = 0 } = sums;
   const lags = oldest > LAGS_S;
+  const hasEnded = rule.from_zones?.every((from) => isRetired(zones, from));
+  const doubt = doubtOf(sums, hasEnded, zones);
   let [badge, tone] = images ? ["replicated", "good"] : ["no images", "idle"];
   if (lags) [badge, tone] = ["lags", "warn"];
+  else if (doubt) [badge, tone] = [doubt.badge, "warn"];
+  else if (!isCurrent) [badge, tone] = ["unknown", "idle"];
   else if (applying) [badge, tone] = ["applying", "lead"];
   else if (missing) [badge, tone] = ["pending", "lead"];
+  const isSure = isCurrent && !doubt && !applying;
   const bar = (label, part, tone) => ({ label, share: part / images, value: count(part), tone });
   const late = `Rule ${name} has ${counted(missing, "image")} without a copy, the oldest for ${duration(oldest)}`;
   return {
@@ -24,10 +26,31 @@ export function ruleCard(name, sums, applying) {
       ["To copy", bytes(sums.missing_bytes)],
       ["Oldest missing", duration(oldest)],
     ],
-    bars: [bar("Replicated", images - missing, "good"), bar("Missing", missing, "warn")],
-    note: missing > 0 && `List them: raftreg rule missing ${name}`,
-    problems: lags ? [["warn", late]] : [],
+    bars: [bar("Replicated", images - missing, isSure ? "good" : "idle"), bar("Missing", missing, "warn")],
+    note: [
+      doubt?.note,
+      empty > 0 && `${counted(empty, "snapshot")} of volume-backed servers: no data are copied.`,
+      missing > 0 && `List the missing: raftreg rule missing ${name}`,
+    ].filter(Boolean).join(" ") || null,
+    problems: [
+      ...(lags ? [["warn", late, "behind"]] : []),
+      ...(hasEnded ? [["warn", `Rule ${name} covers no new images: its zones are retired`, "rule_ended"]] : []),
+    ],
   };
+}
+
+const isRetired = (zones, name) => zones.some(({ zone, retired }) => zone === name && retired);
+
+/** Why a rule's sums may flatter, if they do. */
+function doubtOf({ rule: { from_zones: from, to_zones: to }, without_data: empty }, hasEnded, zones) {
+  if (hasEnded) return { badge: "ended", note: "The zones that it copies from are retired." };
+  // A retired zone's copies go to its new home.
+  const usesAny = !from || !to || to.some((name) => isRetired(zones, name));
+  const used = zones.filter(({ zone, retired }) => !retired && (usesAny || from.includes(zone) || to.includes(zone)));
+  const [failing, away] = [used.find((zone) => zone.problem), used.find((zone) => !zone.live)];
+  if (away) return { badge: "zone away", note: `Zone ${away.zone} is away: its images and copies are unknown.` };
+  if (failing) return { badge: "unreadable", note: `Zone ${failing.zone} can't read its copies.` };
+  return empty > 0 ? { badge: "without data" } : null;
 }
 
 /** The sums of the zones' last reports; no card while there is nothing to compare. */

@@ -14,11 +14,12 @@ from yarl import URL
 from raftreg.api import console
 from raftreg.cli.main import main
 from raftreg.client.client import Client
-from raftreg.console import overview, page
+from raftreg.console import overview, page, servers
 from raftreg.console.local import TOKEN_HEADER, build_local_app
 from raftreg.protocol import wire
 from raftreg.protocol.zone_report import ZoneReport
 from tests.harness.registry import Http, Registry, registry, until
+from tests.harness.server_backups import BACKUPS, back_up, live_zones
 
 TOKEN = "t" * 32
 
@@ -66,6 +67,36 @@ async def test_many_pages_cost_the_peers_as_much_as_one(
     shared = overview.Overview(client)
     first, *others = await asyncio.gather(*(shared.document() for _ in range(50)))
     assert all(other is first for other in others)
+
+
+async def test_the_report_on_servers_is_made_once_for_many_pages_and_reused(
+    cluster: Registry, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(servers, "REUSE_TIMES", 10**9)
+    monkeypatch.setattr(servers, "REUSE_MAX_S", 3600)
+    summary = servers.ServerSummary(cluster.peers["a"].reads.view, cluster.peers["a"].time.now_us)
+    assert await summary.document() is None
+    await client.raise_level()
+    await live_zones(client, "ams")
+    await back_up(client, "web-1", "ams")
+    first, *others = await asyncio.gather(*(summary.document() for _ in range(50)))
+    assert first is not None
+    assert [one["server"] for one in first["worst"]] == ["web-1"]
+    assert all(other is first for other in (*others, await summary.document()))
+
+
+async def test_of_too_many_zones_those_are_sent_that_make_a_rule_doubtful(
+    http: Http, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(console, "ZONES_MAX", 2)
+    await client.raise_level()
+    await client.register_zone("aa-away")
+    await live_zones(client, "aa-well", "ams", "fra")
+    await client.set_rule("backups", BACKUPS)
+    await client.retire_zone("ams", "fra", force=True)
+    await client.set_doubts("fra", {"problem": "its store is down", "owners": [], "kept": []})
+    zones = [(zone["zone"], zone["retired"], zone["problem"]) for zone in (await http("GET", "activity")).body["zones"]]
+    assert zones == [("ams", True, None), ("fra", False, "its store is down")]
 
 
 @pytest.mark.parametrize(

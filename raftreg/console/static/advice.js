@@ -1,0 +1,113 @@
+// What to do about each problem of the registry's page. It is part of the page, which may have no way to the internet.
+
+import { byId, h, onActions, withCode } from "./dom.js";
+import { openDialog } from "./paging.js";
+
+const GUIDE = "/usr/share/doc/raftreg/guide";
+const GONE = "If a server is gone, take it out of the report with `raftreg server forget ID`.";
+
+// Title, place in the guide, and steps.
+const ADVICE = {
+  behind: [
+    "A backup waits for its copy",
+    "runbooks.md#replicationlags",
+    "This is normal for some minutes after each backup. Until then, the server comes back from its previous copy, " +
+      "if it has one.",
+    "If it lasts, `raftreg rule missing NAME` shows the zone that each backup waits for. `zonegw status` in that " +
+      "zone has the last failure.",
+    "The error `kept` there means that a project has reached `kept_max_bytes` in `[deletion]`. Raise that, or make " +
+      "room with `zonegw data deleted list` and `zonegw data deleted purge UUID`.",
+    GONE,
+  ],
+  old: [
+    "A server's copy is old",
+    "runbooks.md#servercopiesold",
+    "`raftreg server list` has the oldest copies first.",
+    "If such a server is safe, no newer backup was made: check the job that makes its backups.",
+    "If it is behind, the newer backups don't arrive: run `zonegw status` in the zone that is to get them.",
+    GONE,
+  ],
+  no_rule: [
+    "No rule covers a server's newest backup",
+    "runbooks.md#serversatrisk",
+    "`raftreg server list --state no_rule` has these servers, and `raftreg rule list` the rules.",
+    "Try a rule, and then set it without `--dry-run`: " +
+      "`raftreg rule set NAME --property image_type=backup --to ZONE --dry-run`.",
+    "A backup that an administrator makes belongs to the administrator's project. A rule for projects must name it.",
+    GONE,
+  ],
+  volumes: [
+    "A server's data are in volumes",
+    "runbooks.md#serversatrisk",
+    "Its snapshot is an empty image that refers to Cinder. No rule protects these data: back the volumes up with Cinder.",
+    "`raftreg server list --state volumes` has these entries, and `raftreg server forget ID` takes one out.",
+  ],
+  owner_unknown: [
+    "The owner can't log in where the copy is",
+    "regions.md#find-the-projects-that-a-zone-lacks",
+    "The copy is there, but that zone's Keystone lacks the server's project, or has disabled it.",
+    "`zonegw status` in that zone names the projects in the error `owners`. Map each, or create it with the same ID.",
+  ],
+  unreadable: [
+    "A zone can't read its copies",
+    "runbooks.md#serversatrisk",
+    "`raftreg server list --state unreadable` names the zone for each server.",
+    "Run `zonegw status` in that zone, and repair what it reports. Until then, don't rely on these copies.",
+  ],
+  zone_away: [
+    "A zone has no contact with the registry",
+    "runbooks.md#zoneaway",
+    "The registry doesn't know the zone's later backups, nor whether its copies still exist.",
+    "Run `zonegw status` in that zone. If its gateway runs, repair the link to the registry.",
+    "If the zone is destroyed, `raftreg server list --zone ZONE` shows from which backup each server comes back. " +
+      "Then begin with `raftreg zone retire ZONE --new-home OTHER --dry-run`.",
+  ],
+  zone_retired: [
+    "A server's zone is retired",
+    "runbooks.md#serversatrisk",
+    "Restore the server in the other zone, from the backup that `raftreg server show ID` names.",
+    "If that is a deleted last copy, first run `zonegw data undelete UUID` in that zone.",
+    "Then take the old server out of the report with `raftreg server forget ID`.",
+  ],
+  rule_ended: [
+    "A rule copies only from retired zones",
+    "server-backups.md#keep-a-copy-in-another-zone",
+    "Servers that are restored in another zone are not covered by it. Set it again with that zone in `--from`: " +
+      "`raftreg rule list` shows it as it is.",
+  ],
+  level: [
+    "The registry does not know servers yet",
+    "upgrade.md",
+    "Upgrade all peers and gateways. `raftreg level show` lists what each supports.",
+    "Then run `raftreg level raise`. The registry finds the servers in the backups that it has.",
+  ],
+  peers: [
+    "A peer of the registry is in trouble",
+    "runbooks.md#the-registry",
+    "`raftreg status` shows each peer with its errors. Start those that are down, and repair the links between them.",
+    "Zones keep serving their tenants meanwhile, and queue their writes.",
+  ],
+  zone: [
+    "A zone reports trouble",
+    "runbooks.md#zones",
+    "`zonegw status` in that zone has the text of each error, and so has the zone's own console.",
+    "`zonegw parked list` there shows the writes that the registry has refused.",
+  ],
+};
+
+/** The link to a topic; nothing if there is no advice on it. */
+export const adviceButton = (topic) =>
+  topic in ADVICE &&
+  h(
+    "button",
+    { class: "advice", "data-key": topic, "data-action": "advise", "data-value": topic, title: ADVICE[topic][0] },
+    "What to do",
+  );
+
+function advise(topic) {
+  const [title, place, ...steps] = ADVICE[topic];
+  const list = h("ul", { class: "steps" }, steps.map((step) => h("li", {}, withCode(step))));
+  openDialog(title, [list, h("p", { class: "quiet" }, withCode(`More is in \`${GUIDE}/${place}\`.`))], "Close");
+}
+
+for (const id of ["health", "servers"]) onActions(byId(id), { advise });

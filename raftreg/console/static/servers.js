@@ -1,0 +1,186 @@
+// The registry's first panel: which servers come back if their zone burns now, and from when.
+
+import { adviceButton } from "./advice.js";
+import { bar } from "./board.js";
+import { foreign, h, withCode } from "./dom.js";
+import { count, counted, duration, LAGS_S, moment } from "./format.js";
+
+// As in the alert ServerCopiesOld: a nightly backup is 24 hours old before the next is made and copied.
+const OLD_S = 36 * 3600;
+// The tone of each state, and what the headline says of servers in it.
+const STATES = {
+  zone_away: ["bad", "at risk: a zone is away"],
+  unreadable: ["bad", "at risk: the copy can't be read"],
+  zone_retired: ["bad", "of a retired zone"],
+  no_rule: ["warn", "at risk: no rule covers the newest backup"],
+  owner_unknown: ["warn", "at risk: the owner can't log in where the copy is"],
+  volumes: ["warn", "at risk: the data are in volumes, which are not copied"],
+  behind: ["lead", "behind: the newest backup has no copy yet"],
+  safe: ["good"],
+};
+const stateOf = (state) => STATES[state] ?? ["warn", `at risk: ${state}`]; // of a later release
+const words = (state) => state.replaceAll("_", " ");
+
+/** {content, problems, fine} for the board; `fine` only if there are servers. */
+export function serversPart(activity, isCurrent) {
+  if (!activity?.servers) return unknown(activity);
+  const { time, sums, zones_more: more, worst } = activity.servers;
+  const problems = problemsOf(sums, worst, time);
+  if (!sums.servers && !sums.applying) {
+    const none = "No server has a backup yet. A server appears here after its first `openstack server backup create`.";
+    return { problems, content: head(withCode(none), !isCurrent && notCurrent()) };
+  }
+  const caveat = isCurrent ? sums.applying && h("p", { class: "badge lead" }, "applying") : notCurrent();
+  const tone = ["bad", "warn", "lead"].find((one) => problems.some(([own]) => own === one)) ?? "good";
+  const rest = sums.servers > worst.length && "The least protected are first. `raftreg server list` has all.";
+  const all = sums.servers === 1 ? "The only server is" : `All ${count(sums.servers)} servers are`;
+  return {
+    problems,
+    fine: `${all} safe, and all peers and zones are well`,
+    content: [
+      head(`Which come back if their zone burns now, and from when? As of ${moment(time / 1000)}.`, caveat),
+      h(
+        "div",
+        { class: !isCurrent && "past" },
+        h("div", { class: "answer" }, total(sums, tone), zones(sums.zones, more), ages(sums)),
+        table(worst, time),
+        rest && h("div", { class: "panel-foot" }, h("p", { class: "quiet" }, withCode(rest))),
+      ),
+    ],
+  };
+}
+
+const notCurrent = () => h("p", { class: "badge warn" }, "not current");
+const head = (text, ...more) =>
+  h("div", { class: "panel-head" }, h("h2", {}, "Servers"), h("p", { class: "quiet" }, text), more);
+
+function unknown(activity) {
+  if (!activity) return { problems: [], content: head("Unknown.") };
+  const why = "servers" in activity
+    ? "Unknown below feature level 5. When all peers and gateways are upgraded, run `raftreg level raise`."
+    : "Unknown: the registry is of an older release. Upgrade it, and then run `raftreg level raise`.";
+  // A cloud without rules does not expect its servers to be safe.
+  const hasRules = Object.keys(activity.replication?.rules ?? {}).length > 0;
+  return {
+    problems: hasRules ? [["warn", "The registry can't tell yet which servers are safe", "level"]] : [],
+    content: head(withCode(why), adviceButton("level")),
+  };
+}
+
+const isOverdue = ({ state, copy, newest }, time) =>
+  state === "behind" && !copy && (!newest || time - newest.created_at > LAGS_S * 1e6);
+
+function problemsOf({ states, oldest_s: oldest, applying }, worst, time) {
+  const problems = present(states)
+    .filter(([state]) => state !== "safe")
+    .map(([state, servers]) => [stateOf(state)[0], `${counted(servers, "server")} ${stateOf(state)[1]}`, state]);
+  if (worst.some((server) => isOverdue(server, time))) {
+    problems.push(["warn", `A server has waited for a copy for over ${duration(LAGS_S)}, and has none`, "behind"]);
+  }
+  if (oldest > OLD_S) problems.push(["warn", `The oldest copy of a server is ${duration(oldest)} old`, "old"]);
+  if (applying) problems.push(["lead", "A change has not reached all servers yet: their states may still change"]);
+  return problems;
+}
+
+/** [state, servers] of the states that have any, the worst first. */
+function present(states) {
+  const place = ([state]) => Object.keys(STATES).indexOf(state);
+  return Object.entries(states).filter(([, servers]) => servers).sort((one, other) => place(one) - place(other));
+}
+
+const atRiskOf = ({ servers, states }) => servers - states.safe - states.behind;
+
+function total(sums, tone) {
+  const { servers, states } = sums;
+  const badge = ([state, part]) => h("span", { class: `badge ${stateOf(state)[0]}` }, `${count(part)} ${words(state)}`);
+  return h(
+    "div",
+    {},
+    h("h3", {}, "Safe"),
+    h("p", { class: `value ${tone}` }, `${count(states.safe)} of ${count(servers)}`),
+    atRiskOf(sums) > 0 && h("p", {}, h("b", {}, `${count(atRiskOf(sums))} at risk`)),
+    h("p", {}, present(states).filter(([state]) => state !== "safe").map(badge)),
+  );
+}
+
+function zones(sums, more) {
+  const row = ([zone, { servers, states, oldest_s: oldest }]) => {
+    const atRisk = atRiskOf({ servers, states });
+    const figures = [
+      `${count(states.safe)} safe`,
+      states.behind > 0 && `${count(states.behind)} behind`,
+      atRisk > 0 && `${count(atRisk)} at risk`,
+      oldest !== null && `oldest ${duration(oldest)}`,
+    ];
+    return h(
+      "li",
+      { "data-key": zone },
+      h("b", {}, foreign(zone || "(unknown)")),
+      h("span", { class: "quiet" }, figures.filter(Boolean).join(" · ")),
+      stack(present(states).reverse(), servers),
+    );
+  };
+  return h(
+    "div",
+    { class: "zones" },
+    h("h3", {}, "By zone"),
+    h("ul", {}, Object.entries(sums).map(row)),
+    more > 0 && h("p", { class: "quiet" }, `and ${counted(more, "zone")} more, none of them worse`),
+  );
+}
+
+function stack(parts, whole) {
+  let end = 0;
+  const polygons = parts.map(([state, part]) => {
+    const start = end;
+    end += Math.max(1, (100 * part) / whole); // a small part stays visible
+    return h("polygon", { class: stateOf(state)[0], points: `${start},0 ${end},0 ${end},1 ${start},1` });
+  });
+  return h("svg", { viewBox: `0 0 ${end} 1`, preserveAspectRatio: "none", "aria-hidden": "true" }, polygons);
+}
+
+function ages({ ages: ranges, without_copy: none }) {
+  const rows = ranges.map(({ max_s: to, servers }, place) => {
+    const from = ranges[place - 1]?.max_s ?? 0;
+    const [unitS, unit] = from < 86400 ? [3600, "h"] : [86400, "days"];
+    const label = to === null ? `over ${from / unitS} ${unit}` : `${from / unitS}–${to / unitS} ${unit}`;
+    return [label, servers, from < OLD_S ? "lead" : "warn"];
+  });
+  rows.push(["no copy", none, "bad"]);
+  const most = Math.max(...rows.map(([, servers]) => servers));
+  const bars = rows.map(([label, servers, tone]) => bar({ label, share: servers / most, value: count(servers), tone }));
+  return h("div", {}, h("h3", {}, "By the age of their copy"), h("dl", { class: "bars" }, bars));
+}
+
+function table(servers, time) {
+  const columns = { server: "Newest backup, and server", zone: "Zone", copy: "Copy in another zone", state: "State" };
+  const heads = Object.entries(columns).map(([name, text]) => h("th", { scope: "col", class: name }, text));
+  const body = h("tbody", {}, servers.map((server) => row(server, time)));
+  return h("table", { "aria-label": "The least protected servers" }, h("thead", {}, h("tr", {}, heads)), body);
+}
+
+function row(one, time) {
+  const { server, project, zone, state, reason, newest, copy, age_s: age, notes } = one;
+  const isOld = age > OLD_S;
+  const [tone] = stateOf(state);
+  const shown = tone !== "bad" && (isOld || isOverdue(one, time)) ? "warn" : tone;
+  return h(
+    "tr",
+    { "data-key": `${server} ${project}` },
+    h(
+      "td",
+      {},
+      h("p", {}, h("b", {}, foreign((newest ?? copy)?.name?.trim() || "(no name)"))),
+      h("p", { class: "quiet" }, foreign(server)),
+    ),
+    h("td", { "data-label": "Zone" }, foreign(zone ?? "unknown")),
+    h("td", { "data-label": "Copy" }, copy ? [`${duration(age)} old, in `, foreign(copy.zones.join(", "))] : "none"),
+    h(
+      "td",
+      {},
+      h("span", { class: `badge ${shown}` }, words(state), isOld && ", old"),
+      adviceButton(state === "safe" && isOld ? "old" : state),
+      [reason, ...notes].map((text) => h("p", { class: "quiet" }, foreign(text))),
+    ),
+  );
+}

@@ -1,0 +1,36 @@
+"""For tests: servers in a real registry that has no gateways. Their backups have locations, but no data."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+from raftreg.client.client import Client, new_key
+from raftreg.protocol.zone_report import ZoneReport
+from raftreg.state.schema import Rule
+from raftreg.state.tables import FEATURE_LEVEL
+from tests.harness.state_life import create, location
+
+BACKUPS: Rule = {"properties": {"image_type": "backup"}, "from_zones": ["ams"], "to_zones": ["fra"]}
+
+
+async def live_zones(client: Client, *zones: str) -> None:
+    """Register the zones, and begin their leases. They announce their next heartbeat for much later."""
+    report = ZoneReport(state="online", every_s=3600)
+    for zone in zones:
+        await client.register_zone(zone)
+        await client.heartbeat(zone, f"{zone}-1", level=FEATURE_LEVEL, report=report)
+
+
+async def back_up(client: Client, server: str, *zones: str, age_h: float = 1, **more: Any) -> None:
+    """Add a backup that was made in the first of the zones, and is in all. `more` replace arguments of `create`."""
+    key = new_key()
+    fields = {
+        "name": f"{server} nightly", "owner": "demo", "status": "active", "size": 1, "disk_format": "raw",
+        "container_format": "bare", "home_zone": zones[0], "key": key,
+        "properties": {"image_type": "backup", "instance_uuid": server},
+    } | more  # fmt: skip
+    locations = [location(f"{key}-{zone}", zone) | {"store": "default", "size": fields["size"]} for zone in zones]
+    command = create(key, locations=locations, **fields) | {"created_at": int((time.time() - age_h * 3600) * 1e6)}
+    (result,) = await client.batch([command])
+    assert "ok" in result, result

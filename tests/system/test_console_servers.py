@@ -1,0 +1,252 @@
+"""The servers on the registry's console, in a real Chromium, with a real registry that the tests drive as gateways do.
+
+With CONSOLE_PICTURES=DIRECTORY in the environment, each state is saved there as pictures.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+import pytest_asyncio
+from aiohttp.test_utils import TestServer
+from playwright.async_api import Locator, Page, Route, expect
+
+from ops.dev.browser import badge
+from raftreg.client.client import Client
+from raftreg.config import Limits
+from raftreg.console.local import build_local_app
+from raftreg.peer.rule_pass import RulePass
+from raftreg.state.servers.rows import NO_DOUBTS
+from tests.harness.registry import Registry, registry
+from tests.harness.server_backups import BACKUPS, back_up, live_zones
+from tests.system.test_console import AUDIT, HOSTILE, Open, chromium, open_page, pytestmark
+
+__all__ = ["chromium", "open_page", "pytestmark"]
+
+PICTURES = os.environ.get("CONSOLE_PICTURES")
+LASTING = Limits(zone_lease_s=3600)
+
+
+@dataclass
+class Cloud:
+    """A registry with the zones ams and fra, and its page."""
+
+    cluster: Registry
+    client: Client
+    page: Page
+
+    def part(self, selector: str) -> Locator:
+        return self.page.locator(f"#servers {selector}")
+
+    async def says(self, tone: str, verdict: str) -> None:
+        await expect(self.page.locator(f"#health.{tone} #verdict")).to_contain_text(verdict)
+
+    async def rule_is(self, text: str, name: str = "backups") -> None:
+        await expect(badge(self.page, "Copies", name)).to_have_text(text)
+        green = self.page.get_by_role("region", name="Copies").locator(f'[data-key="{name}"] .good')
+        await expect(green).to_have_count(2 if text == "replicated" else 0)  # its badge and its bar
+
+    async def advises(self, link: Locator, text: str) -> None:
+        await link.get_by_role("button", name="What to do").click()
+        await expect(self.page.get_by_role("dialog")).to_contain_text(text)
+        await self.page.keyboard.press("Escape")
+
+    async def lease_ends(self, zone: str) -> None:
+        """As the leader does after 15 s of silence."""
+        ending: Any = {"op": "set_zone_lease", "actor": {}, "zone": zone, "live": False}
+        await self.cluster.peers["a"].proposer.propose([ending])
+
+    async def looks_well(self, state: str) -> None:
+        for name, width in (("narrow", 360), ("dark", 1280), ("light", 1280)):
+            await self.page.emulate_media(color_scheme="dark" if name == "dark" else "light")
+            await self.page.set_viewport_size({"width": width, "height": 800})
+            assert await self.page.evaluate(AUDIT) == [], name
+            if PICTURES:
+                await self.page.screenshot(path=Path(PICTURES, f"{state}-{name}.png"), full_page=True)
+
+
+@contextlib.asynccontextmanager
+async def a_cloud(directory: Path, open_page: Open, peers: str = "a", level: int | None = None) -> AsyncIterator[Cloud]:
+    """The page is that of `raftreg console`."""
+    async with registry(directory, peers, limits=LASTING) as cluster, cluster.client() as client:
+        await client.raise_level(level)
+        await live_zones(client, "ams", "fra")
+        async with TestServer(build_local_app(client, "token")) as server:
+            page = await open_page(f"{server.make_url('/console/')}#token=token")
+            yield Cloud(cluster, client, page)
+            await page.close()
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def cloud(tmp_path: Path, open_page: Open) -> AsyncIterator[Cloud]:
+    """With a rule, and a safe server."""
+    async with a_cloud(tmp_path, open_page) as made:
+        await made.client.set_rule("backups", BACKUPS)
+        await back_up(made.client, "web-1", "ams", "fra", age_h=3)
+        await made.says("good", "The only server is safe")
+        await made.rule_is("replicated")
+        yield made
+
+
+async def test_a_server_is_behind_without_an_alarm_until_its_copy_is_old_or_overdue(cloud: Cloud) -> None:
+    await back_up(cloud.client, "db-1", "ams", "fra", age_h=26)
+    await cloud.says("good", "All 2 servers are safe")
+    await expect(cloud.part("tbody tr")).to_contain_text(["26 h old, in fra", "3 h old, in fra"])
+    await cloud.looks_well("safe")
+
+    await back_up(cloud.client, "db-1", "ams", age_h=0)
+    await back_up(cloud.client, "new-1", "ams", age_h=0)
+    await cloud.says("lead", "2 servers behind")
+    await expect(cloud.page).to_have_title("Image registry")
+    await expect(cloud.part(".value")).to_have_text("1 of 3")
+    await expect(cloud.part("tbody b")).to_have_text(["new-1 nightly", "db-1 nightly", "web-1 nightly"])
+    await expect(cloud.part(".bars dd")).to_have_text(["1", "0", "0", "1", "0", "0", "1"])
+    await cloud.advises(cloud.page.locator("#health"), "kept_max_bytes")
+    await cloud.looks_well("behind")
+
+    await back_up(cloud.client, "stuck-1", "ams", age_h=7)
+    await cloud.says("warn", "A server has waited for a copy for over 6 h")
+    await back_up(cloud.client, "left-1", "ams", "fra", age_h=240)
+    await expect(cloud.page.locator("#problems")).to_contain_text("The oldest copy of a server is 10 days old")
+    await expect(cloud.part("tbody .badge.warn")).to_have_text(["behind", "safe, old"])
+    await cloud.advises(cloud.part("tr").filter(has_text="left-1"), "check the job")
+    await cloud.looks_well("overdue")
+
+
+async def test_a_server_without_a_rule_or_with_volumes_or_an_unknown_owner_is_at_risk(cloud: Cloud) -> None:
+    health = cloud.page.locator("#health")
+    await back_up(cloud.client, "db-1", "fra")
+    await cloud.says("warn", "1 server at risk: no rule covers")
+    await expect(cloud.part(".zones li")).to_contain_text(["fra0 safe · 1 at risk", "ams1 safe · oldest 3 h"])
+    await cloud.advises(health, "--dry-run")
+    await cloud.looks_well("no_rule")
+    await cloud.client.forget_servers([{"server": "db-1", "project": "demo"}])
+
+    await cloud.client.set_doubts("fra", {**NO_DOUBTS, "owners": ["demo"]})
+    await cloud.says("warn", "1 server at risk: the owner can't log in")
+    await cloud.advises(health, "regions.md")
+    await cloud.looks_well("owner_unknown")
+    await cloud.client.set_doubts("fra", NO_DOUBTS)
+
+    of_volumes = {"image_type": "backup", "block_device_mapping": "[]"}
+    await back_up(cloud.client, "big-1", "ams", "fra", size=0, properties=of_volumes)
+    await cloud.says("warn", "1 server at risk: the data are in volumes")
+    await cloud.rule_is("without data")
+    await cloud.advises(health, "Cinder")
+    await cloud.looks_well("volumes")
+
+
+async def test_nothing_is_green_that_depends_on_a_zone_which_is_unreadable_away_or_retired(cloud: Cloud) -> None:
+    first = cloud.page.locator("#verdict-advice")
+    await live_zones(cloud.client, "lon")
+    await cloud.lease_ends("lon")
+    await expect(badge(cloud.page, "Zones", "lon")).to_have_text("away")
+    await cloud.rule_is("replicated")
+    await cloud.client.set_rule("all", {"properties": {"image_type": "backup"}, "to_zones": ["fra"]})
+    await cloud.rule_is("zone away", "all")
+    await cloud.client.set_rule("all", None)
+    await live_zones(cloud.client, "lon")
+
+    await cloud.client.set_doubts("fra", {**NO_DOUBTS, "problem": "store backups: the bucket does not exist"})
+    await cloud.says("bad", "1 server at risk: the copy can't be read")
+    await cloud.rule_is("unreadable")
+    await cloud.advises(first, "zonegw status")
+    await cloud.looks_well("unreadable")
+    await cloud.client.set_doubts("fra", NO_DOUBTS)
+
+    for zone in ("fra", "ams"):
+        await live_zones(cloud.client, "fra")
+        await cloud.rule_is("replicated")
+        await cloud.lease_ends(zone)
+        await cloud.says("bad", "1 server at risk: a zone is away")
+        await expect(cloud.part("tbody")).to_contain_text(f"zone {zone} is away since")
+        await cloud.rule_is("zone away")
+    await cloud.looks_well("zone_away")
+
+    while (await cloud.client.retire_zone("ams", "fra"))["retired"]["next_number"] is not None:
+        pass
+    await cloud.says("bad", "1 server of a retired zone")
+    await cloud.rule_is("ended")
+    await cloud.advises(first, "zonegw data undelete")
+    await cloud.looks_well("zone_retired")
+
+
+async def test_the_worst_of_many_servers_are_listed_and_their_names_stay_text(cloud: Cloud) -> None:
+    zones = [f"z{number}" for number in range(7)]
+    await live_zones(cloud.client, *zones)
+    await cloud.client.set_rule("others", {**BACKUPS, "from_zones": zones})
+    for number in range(28):
+        await back_up(cloud.client, f"app-{number}", zones[number % 7], "fra", age_h=number + 0.5)
+    for age_h, name in enumerate(HOSTILE):
+        await back_up(cloud.client, name, "fra", "ams", age_h=age_h, name=name, owner=name)
+    await expect(cloud.part(".value")).to_have_text("29 of 34")
+    shown = [name.replace("\u202e", "\ufffd") for name in reversed(HOSTILE)]
+    await expect(cloud.part("tbody b")).to_have_text([*shown, *(f"app-{number} nightly" for number in (27, 26, 25))])
+    await expect(cloud.part(".zones")).to_contain_text("and 3 zones more")
+    assert await cloud.page.locator("main img, main script").count() == 0
+    await cloud.looks_well("many")
+    await cloud.page.locator("#verdict-advice button").click()
+    await cloud.looks_well("advice")
+
+
+async def test_the_page_says_why_it_knows_no_servers(tmp_path: Path, open_page: Open) -> None:
+    async def as_before_servers(route: Route) -> None:
+        document = await (await route.fetch()).json()
+        del document["activity"]["servers"], document["activity"]["staleness_s"]
+        await route.fulfill(json=document)
+
+    async with a_cloud(tmp_path, open_page, level=4) as cloud:
+        await cloud.client.set_rule("backups", BACKUPS)
+        await cloud.says("warn", "can't tell yet which servers are safe")
+        await expect(cloud.part(".panel-head")).to_contain_text("below feature level 5")
+        await cloud.advises(cloud.part(".panel-head"), "raftreg level raise")
+        await cloud.looks_well("level_4")
+
+        await cloud.client.raise_level()
+        await expect(cloud.part(".panel-head")).to_contain_text("No server has a backup yet")
+        await cloud.says("good", "All peers and zones are well")
+        await cloud.looks_well("no_server")
+
+        await cloud.page.route("**/overview", as_before_servers)
+        await expect(cloud.part(".panel-head")).to_contain_text("the registry is of an older release")
+        await cloud.looks_well("older_release")
+        await cloud.page.unroute_all(behavior="wait")
+
+
+async def test_a_change_that_is_being_applied_is_not_all_well(
+    tmp_path: Path, open_page: Open, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(RulePass, "run", lambda _: asyncio.Event().wait())  # as with very many images
+    async with a_cloud(tmp_path, open_page) as cloud:
+        await cloud.client.set_rule("backups", BACKUPS)
+        await back_up(cloud.client, "web-1", "ams", "fra")
+        await expect(cloud.part(".value")).to_have_text("1 of 1")
+        await cloud.says("lead", "A change has not reached all servers yet")
+        await cloud.rule_is("applying")
+        await cloud.looks_well("applying")
+
+
+async def test_an_old_answer_does_not_stay_green_without_a_leader_or_a_peer(tmp_path: Path, open_page: Open) -> None:
+    async with a_cloud(tmp_path, open_page, peers="abc") as cloud:
+        await cloud.client.set_rule("backups", BACKUPS)
+        await back_up(cloud.client, "web-1", "ams", "fra")
+        await cloud.says("good", "The only server is safe")
+        await cloud.cluster.stop("b")
+        await cloud.cluster.stop("c")
+        await cloud.says("bad", "The registry has no leader")
+        await expect(cloud.part(".panel-head .badge")).to_have_text("not current")
+        await expect(cloud.part(".past")).to_have_css("filter", "grayscale(1)")
+        await cloud.rule_is("unknown")
+        await cloud.looks_well("no_leader")
+
+        await cloud.cluster.stop("a")
+        await expect(cloud.page.locator("#gone")).to_contain_text("no peer answers")
+        await expect(cloud.page.locator("#board")).to_have_css("filter", "grayscale(1)")
+        await cloud.looks_well("not_live")

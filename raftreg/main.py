@@ -20,7 +20,7 @@ from raftreg.api import app as api
 from raftreg.api.changefeed import Feed
 from raftreg.api.context import Context
 from raftreg.api.drain import drain
-from raftreg.api.metrics import PeerMetrics, named, of_census, of_rules, of_status
+from raftreg.api.metrics import PeerMetrics, named, of_census, of_rules, of_servers, of_status
 from raftreg.api.status import Status
 from raftreg.backup.schedule import BackupKeeper
 from raftreg.client.client import Client
@@ -34,7 +34,7 @@ from raftreg.listeners.metrics import ConnectionMetrics
 from raftreg.listeners.monitoring import serve_monitoring
 from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.peer.archiver import Archiver, GuardedVoterChanges
-from raftreg.peer.census import Census, count_lost, count_zones
+from raftreg.peer.census import Census, count_lost, count_servers, count_zones
 from raftreg.peer.compaction import ChangeCompactor
 from raftreg.peer.failed_commands import FailedCommands
 from raftreg.peer.host import Runtime
@@ -133,6 +133,7 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
     metrics.registry.register(ConnectionMetrics("raftreg", peer.connections))
     metrics.registry.register(CertificateMetrics("raftreg", peer.holder))
     zones, lost = Census(peer.reads.view, count_zones), Census(peer.reads.view, count_lost)
+    servers = Census(peer.reads.view, functools.partial(count_servers, peer.time.now_us), always=True)
 
     def status() -> dict[str, Any]:
         found = _status(peer, backups, ids, failed, levels)
@@ -142,6 +143,7 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
     metrics.at_scrape(lambda: of_status(status()))
     metrics.at_scrape(lambda: _metrics_of(peer, failed))
     metrics.at_scrape(lambda: of_census(zones.latest(), lost.latest()))
+    metrics.at_scrape(lambda: of_servers(servers.latest()))
     metrics.at_scrape(lambda: of_rules(replication.report(peer.reads.view(), peer.time.now_us())))
     checks = readiness(peer)
     context = Context(
@@ -179,7 +181,7 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
     # An observer never leads, and only a leader has anything to do there.
     duties = () if config.observer else (proposer, leases, compactor, archiver, RulePass(peer))
     tasks = [asyncio.create_task(each.run()) for each in duties]
-    tasks += [asyncio.create_task(zones.run()), asyncio.create_task(lost.run())]
+    tasks += [asyncio.create_task(census.run()) for census in (zones, lost, servers)]
     tasks.append(asyncio.create_task(archive.run()))
     tasks.append(asyncio.create_task(peer.forecast.run()))
     tasks.append(asyncio.create_task(_keep_certificate(peer)))

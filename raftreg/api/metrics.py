@@ -10,13 +10,14 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 from prometheus_client import Counter, Histogram
-from prometheus_client.metrics_core import Metric
+from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 
 from raftreg import aliases
 from raftreg.backup.run import REASONS
 from raftreg.listeners.metrics import AtScrape, RequestMetrics, process_registry, reading, readings, rendered
 from raftreg.peer.census import Zones
 from raftreg.protocol import wire
+from raftreg.state.schema import ServerSums
 
 Document = Mapping[str, Any]
 
@@ -185,6 +186,28 @@ def of_census(zones: Zones | None, lost: Mapping[str, int] | None) -> Iterator[M
     yield readings("raftreg_zone_away_since_timestamp_seconds", text, "zone", away)
     text = "Images whose data are only in zones that are away (zone_away), or nowhere (no_copy)."
     yield readings("raftreg_images_lost", text, "reason", lost or {})
+
+
+def of_servers(sums: ServerSums | None) -> Iterator[Metric]:
+    """The metrics of `raftreg.peer.census.count_servers`. They have no series while servers are unknown."""
+    zones = sums["zones"] if sums else {}
+    text = "Servers with backups, by their zone and state; zones after the first 100 by name are summed as (other)."
+    by_state = GaugeMetricFamily("raftreg_servers", text, labels=["zone", "state"])
+    for zone, own in zones.items():
+        for state, servers in own["states"].items():
+            by_state.add_metric([zone, state], servers)
+    yield by_state
+    text = "Servers of this zone of which no other zone has a backup."
+    yield readings("raftreg_servers_without_copy", text, "zone", {zone: zones[zone]["without_copy"] for zone in zones})
+    text = "Age of the newest backup in another zone, for this zone's server where it is highest; NaN: none has one."
+    oldest = {zone: own["oldest_s"] for zone, own in zones.items()}
+    yield readings("raftreg_servers_oldest_copy_seconds", text, "zone", oldest)
+    ages, from_h = {}, 0
+    for one in sums["ages"] if sums else ():
+        to_h = (one["max_s"] or 0) // 3600
+        ages[f"{from_h}-{to_h}h" if to_h else f"over {from_h}h"], from_h = one["servers"], to_h
+    text = "Servers whose newest backup in another zone has an age in this range."
+    yield readings("raftreg_servers_by_copy_age", text, "age", ages)
 
 
 def of_rules(report: Document) -> Iterator[Metric]:

@@ -1,4 +1,4 @@
-"""Counts of zones and lost images, for metrics.
+"""Counts of zones, servers and lost images, for metrics.
 
 They need all rows of a table, which a scrape must not read. So a scrape returns the last result and starts the next
 count, which runs in small steps beside the other work. A peer that is not scraped counts nothing.
@@ -15,6 +15,9 @@ from typing import Generic, TypeVar
 
 from raftreg.state import queries
 from raftreg.state.listing import Reach
+from raftreg.state.schema import ServerSums, ZoneServers
+from raftreg.state.servers import backups
+from raftreg.state.servers.report import STATES, Report
 from raftreg.state.tables import DamagedRecord, View
 
 logger = logging.getLogger(__name__)
@@ -25,6 +28,10 @@ BUSY_PART = 0.02
 """Of the time, for each count: a million images take some minutes."""
 AWAY_NAMED_MAX = 100
 """Zones that are away and have a time series of their own."""
+SERVER_ZONES_MAX = 100
+"""Zones whose servers have time series of their own, ten each."""
+OTHER_ZONES = "(other)"
+"""Stands for all further zones, and for servers whose zone is unknown. No zone can have this name."""
 
 Result = TypeVar("Result")
 Steps = Generator[None, None, Result]
@@ -68,11 +75,39 @@ def count_lost(view: Callable[[], View]) -> Steps[dict[str, int]]:
         yield
 
 
-class Census(Generic[Result]):
-    """Repeats one count when it is asked for and the state has changed. `run` is a task of the process."""
+def count_servers(now_us: Callable[[], int], view: Callable[[], View]) -> Steps[ServerSums | None]:
+    """The sums of `raftreg server list`, with a bounded number of zones; None below the feature level of servers."""
+    if queries.level(view()) < backups.LEVEL:
+        return None
+    sums = Report(view(), now_us()).sums()
+    zones = sums["zones"]
+    named = [zone for zone in zones if zone][:SERVER_ZONES_MAX]
+    sums["zones"] = {zone: zones.pop(zone) for zone in named}
+    if zones:
+        sums["zones"][OTHER_ZONES] = _together(list(zones.values()))
+    yield  # the report is a single step, and this is its pause
+    return sums
 
-    def __init__(self, view: Callable[[], View], count: Callable[[Callable[[], View]], Steps[Result]]) -> None:
-        self._view, self._count = view, count
+
+def _together(zones: list[ZoneServers]) -> ZoneServers:
+    return {
+        "servers": sum(zone["servers"] for zone in zones),
+        "states": {state: sum(zone["states"][state] for zone in zones) for state in STATES},
+        "without_copy": sum(zone["without_copy"] for zone in zones),
+        "oldest_s": max((zone["oldest_s"] for zone in zones if zone["oldest_s"] is not None), default=None),
+    }
+
+
+class Census(Generic[Result]):
+    """Repeats one count when it is asked for and the state has changed. `run` is a task of the process.
+
+    With `always`, the result can change without a new revision, as ages do.
+    """
+
+    def __init__(
+        self, view: Callable[[], View], count: Callable[[Callable[[], View]], Steps[Result]], *, always: bool = False
+    ) -> None:
+        self._view, self._count, self._always = view, count, always
         self._result: Result | None = None
         self._counted_revision: int | None = None
         self._asked = asyncio.Event()
@@ -88,7 +123,7 @@ class Census(Generic[Result]):
             await self._asked.wait()
             self._asked.clear()
             revision = queries.revision(self._view())
-            if revision != self._counted_revision:
+            if self._always or revision != self._counted_revision:
                 self._result, self._counted_revision = await self._counted(), revision
 
     async def _counted(self) -> Result | None:

@@ -13,10 +13,13 @@ from typing import Any
 import pytest
 
 from raftreg.cli import main as raftreg_cli
+from raftreg.console import page as console_page
+from raftreg.state.servers.report import STATES
 from tests.harness.guide import DEPLOY, PAGES, blocks_of
 from tests.harness.prometheus import RULES, RULES_FILE, metrics_in, minutes
 from zonegw.cli import main as zonegw_cli
 
+ADVICE = Path(console_page.__file__).parent / "static" / "advice.js"
 GIB, DAY_S = 2**30, 86_400
 # Peers, the gateway of ams, and two gateways and a witness in fra.
 TARGETS = {
@@ -64,6 +67,12 @@ def data_store(used: int, free: int, limit: int = 2**60) -> str:
     return f"{stored}; g zonegw_disk_reserve_bytes {GIB // 4}"
 
 
+def servers(state: str) -> str:
+    return f'raftreg_servers{{zone="ams",state="{state}"}}'
+
+
+WITHOUT_COPY = 'raftreg_servers_without_copy{zone="ams"}'
+OLDEST_COPY = 'raftreg_servers_oldest_copy_seconds{zone="ams"}'
 ANSWERS, DURATIONS = "raftreg_http_requests_total", "raftreg_http_request_duration_seconds"
 IMAGES = "GET /registry/v1/images"
 RUNWAY, REMAINING = 'a raftreg_ids_runway_seconds{limit="int32"}', 'a raftreg_ids_remaining{limit="int32"}'
@@ -130,6 +139,26 @@ CASES: list[tuple[str, Case]] = [
         REGISTRY | {"rule": "r"}, [f'{LEADER}; b raftreg_rule_oldest_missing_seconds{{rule="r"}} 22000'],
         [f'{LEADER}; b raftreg_rule_oldest_missing_seconds{{rule="r"}} 21000',
          f'{LEADER}; a raftreg_rule_oldest_missing_seconds{{rule="r"}} 22000'],
+    )),
+    *(
+        ("ServersAtRisk", Case(
+            AMS | {"state": state}, [f"{LEADER}; b {servers(state)} 1"],
+            [f"{LEADER}; b {servers(state)} 1>0@25", f"{LEADER}; a {servers(state)} 1"],
+        ))
+        for state in STATES if state not in ("safe", "behind")
+    ),
+    ("ServersAtRisk", Case(AMS, [], [f"{LEADER}; b {servers('safe')} 9; b {servers('behind')} 9"])),
+    ("ServersWithoutCopy", Case(
+        AMS, [f"{LEADER}; b {WITHOUT_COPY} {some + 1}; b {servers('volumes')} {some}" for some in (0, 2)],
+        [f"{LEADER}; b {WITHOUT_COPY} 9>0@350; b {servers('volumes')} 0",
+         f"{LEADER}; b {WITHOUT_COPY} 2; b {servers('volumes')} 2",
+         f"{LEADER}; a {WITHOUT_COPY} 1; a {servers('volumes')} 0"],
+    )),
+    ("ServerCopiesOld", Case(
+        AMS, [f"{LEADER}; b {OLDEST_COPY} {37 * 3600}"],
+        # The night's backup takes six hours to arrive; no server has a copy; a peer lags.
+        [f"{LEADER}; b {OLDEST_COPY} {30 * 3600}+60", f"{LEADER}; b {OLDEST_COPY} NaN",
+         f"{LEADER}; a {OLDEST_COPY} {37 * 3600}"],
     )),
     ("ZoneAway", Case(
         FRA, [f'{LEADER}; b raftreg_zone_away_since_timestamp_seconds{{zone="fra"}} 1'],
@@ -303,11 +332,19 @@ def test_every_alert_names_its_runbook_and_every_runbook_has_an_alert_and_comman
         assert rule["annotations"]["runbook_url"].endswith(f"/runbooks.md#{alert.lower()}")
 
 
-@pytest.mark.parametrize("page", ["runbooks.md", "monitoring.md"])
-def test_the_commands_in_the_text_exist_with_their_options(page: str) -> None:
+def test_the_console_has_advice_for_each_state_of_a_server_and_names_places_that_the_guide_has() -> None:
+    topics = re.findall(r'(?m)^  (\w+): \[\n.*\n +"(.+\.md)#?(.*)",', ADVICE.read_text())
+    assert {topic for topic, _, _ in topics} >= set(STATES) - {"safe"}
+    for topic, page, anchor in topics:
+        headings = re.findall(r"(?m)^#+ (.+)", (PAGES / page).read_text())
+        assert anchor in {"", *(heading.lower().replace(" ", "-") for heading in headings)}, topic
+
+
+@pytest.mark.parametrize("page", [PAGES / "runbooks.md", PAGES / "monitoring.md", ADVICE], ids=lambda page: page.name)
+def test_the_commands_in_the_text_exist_with_their_options(page: Path) -> None:
     """Those that repair something can't run on a healthy cluster."""
     parsers = {"raftreg": raftreg_cli.parser(), "zonegw": zonegw_cli.parser()}
-    commands = re.findall(r"`((?:raftreg|zonegw)\s[^`]+)`", (PAGES / page).read_text())
+    commands = re.findall(r"`((?:raftreg|zonegw)\s[^`]+)`", page.read_text())
     assert commands
     for command in commands:
         name, *arguments = shlex.split(command.replace("POSITION", "1").replace("HOST:PORT", "host:1"))

@@ -88,9 +88,10 @@ def adapt_the_copies(guide: Guide) -> None:
     rules.write_text(re.sub(duration, lambda found: f"{minutes(found[0])}s", rules.read_text()))
 
 
-def upload(guide: Guide, data: str) -> str:
+def upload(guide: Guide, data: str, **fields: object) -> str:
     """A public image in ams, once fra knows it; returns the path of its data."""
-    curl, new = 'curl -sf -H "X-Auth-Token: $TOKEN"', '{"disk_format":"raw","container_format":"bare"}'
+    curl = 'curl -sf -H "X-Auth-Token: $TOKEN"'
+    new = json.dumps({"disk_format": "raw", "container_format": "bare", **fields})
     path = guide.sh(f"{curl} {AMS}:9292/v2/images -d '{new}' | jq -r .self", on=AMS).strip()
     guide.sh(f"{curl} -X PUT -H 'Content-Type: application/octet-stream' -d {data} {AMS}:9292{path}/file", on=AMS)
     guide.until(f"{curl} {FRA}:9292{path} | grep -q '\"active\"'", on=FRA)
@@ -121,6 +122,10 @@ def test_prometheus_fires_and_clears_alerts_and_answers_every_query_and_the_runb
         adapt_the_copies(guide)
         guide.run("monitoring.md", "Start Prometheus")
         prometheus = Prometheus(guide)
+        upload(guide, "uncovered", image_type="backup", instance_uuid="db-1")
+        assert wait_until(lambda: ("ServersAtRisk", "ams") in prometheus.alerts("firing"), START_MAX_S, 0.3)
+        upload(guide, "covered", image_type="backup", instance_uuid="db-1", tags=["gold"])
+        guide.until("raftreg server list")
         add_witness(guide)
         prometheus.until_all_is_well()
         assert download(guide, upload(guide, "first")) == "200"

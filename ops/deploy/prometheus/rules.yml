@@ -150,6 +150,39 @@ groups:
           summary: "Images of rule {{ $labels.rule }} have lacked a copy for more than six hours."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#replicationlags
 
+  - name: raftreg-servers
+    rules:
+      # Each server is behind for a while after its backup. The next two alerts say when that lasts too long.
+      - alert: ServersAtRisk
+        expr: |
+          max by (zone, state) (raftreg_servers{state!~"safe|behind"} and on (job, instance) raftreg_is_leader == 1) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Servers of zone {{ $labels.zone }} are at risk: {{ $labels.state }}."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#serversatrisk
+
+      # A server's first copy may take hours. Volume-backed servers never get one, and ServersAtRisk stands for them.
+      - alert: ServersWithoutCopy
+        expr: |
+          max by (zone) (raftreg_servers_without_copy > ignoring (state) raftreg_servers{state="volumes"}
+            and on (job, instance) raftreg_is_leader == 1)
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: "Zone {{ $labels.zone }} has had servers without a backup in another zone for six hours."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#serverswithoutcopy
+
+      # For nightly backups, which are 24 hours old before the next is made and copied. Raise it if yours are rarer.
+      - alert: ServerCopiesOld
+        expr: |
+          max by (zone) (raftreg_servers_oldest_copy_seconds and on (job, instance) raftreg_is_leader == 1) > 36 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A server of zone {{ $labels.zone }} would come back from a backup that is over 36 hours old."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#servercopiesold
+
   - name: raftreg-zones
     rules:
       # The registry's view: it needs no link between Prometheus and the zone.

@@ -22,6 +22,7 @@ from raftreg.peer import census
 from raftreg.storage.view import View
 from tests.harness.registry import READY_S, Http, free_ports, registry, until
 from tests.harness.scrapes import samples
+from tests.harness.server_backups import BACKUPS, back_up, live_zones
 
 
 @pytest.mark.slow
@@ -73,6 +74,35 @@ async def test_requests_are_timed_by_route_and_feeds_are_not(http: Http) -> None
     assert 0 < seen['raftreg_http_request_duration_seconds_sum{route="unknown"}'] < math.inf
     assert seen['raftreg_http_requests_total{route="GET /registry/v1/bootstrap",status="200"}'] == 1
     assert rights.ROUTES.keys() >= STREAMS
+
+
+async def test_servers_are_counted_in_few_series_and_again_without_a_new_revision(
+    http: Http, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def become(expected: dict[str, float]) -> None:
+        async def are_counted() -> bool:
+            seen = samples((await http("GET", "/metrics")).body).items()
+            found = {name.removeprefix("raftreg_servers"): value for name, value in seen if "raftreg_servers" in name}
+            # Ages in hours. Zero and NaN are left out.
+            return expected == {name: n // 3600 if "seconds" in name else n for name, n in found.items() if n > 0}
+
+        await until(are_counted)
+
+    monkeypatch.setattr(census, "SERVER_ZONES_MAX", 1)
+    await client.raise_level()
+    await live_zones(client, "ams", "fra", "lon")
+    await client.set_rule("backups", BACKUPS)
+    await back_up(client, "web-1", "ams", "fra", age_h=3)
+    await back_up(client, "web-2", "fra", "ams", age_h=200)
+    await back_up(client, "web-3", "lon")
+    others = {
+        '{state="no_rule",zone="(other)"}': 2, '_without_copy{zone="(other)"}': 1,
+        '_oldest_copy_seconds{zone="ams"}': 3, '_oldest_copy_seconds{zone="(other)"}': 200,
+        '_by_copy_age{age="0-6h"}': 1, '_by_copy_age{age="over 168h"}': 1,
+    }  # fmt: skip
+    await become({**others, '{state="safe",zone="ams"}': 1})
+    await client.set_doubts("fra", {"problem": "its store is down", "owners": [], "kept": []})
+    await become({**others, '{state="unreadable",zone="ams"}': 1})
 
 
 async def test_a_scrape_reads_no_more_rows_with_many_zones_and_they_are_counted_afterwards(

@@ -5,54 +5,72 @@ from __future__ import annotations
 import asyncio
 import sys
 import tempfile
+import time
+from functools import partial
 from pathlib import Path
+from uuid import uuid4
 
 from playwright.async_api import expect
 
 from chaos.checkout import ROOT
 from chaos.cluster import environment
 from chaos.cluster.cluster import Cluster, Zone, started
+from chaos.cluster.processes import until
 from chaos.workloads.images_api import OCTETS, ImagesApi
 from ops.dev import browser
+from raftreg.state.schema import Rule
 
 FILE = ROOT / "docs" / "guide" / "console.png"
-WIDTH, HEIGHT = 1280, 792
+WIDTH, HEIGHT = 1280, 1146
 WAIT_MS = 60_000
 GATEWAYS = {"ams-1": "ams", "fra-1": "fra", "lon-1": "lon"}
-# Zone, name, MiB, and the zones that get a copy.
-IMAGES: tuple[tuple[str, str, int, list[str]], ...] = (
-    ("lon", "db-3 backup 02:00", 9, []),
-    ("fra", "rocky-9", 14, ["ams"]),
-    ("fra", "web-1 backup 02:00", 6, []),
-    ("ams", "ubuntu-24.04", 21, ["fra"]),
-    ("ams", "debian-13", 12, ["fra", "lon"]),
+FORMATS = {"disk_format": "raw", "container_format": "bare"}
+RULE: Rule = {"properties": {"image_type": "backup"}, "projects": ["admin"], "copies": 2}
+# Zone, server, project, and the hours since its backup.
+SERVERS = (
+    *(("ams", f"web-{number}", "admin", 2 + number) for number in range(1, 7)),
+    *(("fra", f"app-{number}", "admin", 2 * number) for number in range(1, 5)),
+    ("fra", "db-1", "admin", 14),
+    ("fra", "mail-1", "admin", 19),
+    ("lon", "db-2", "admin", 3),
+    ("lon", "git-1", "admin", 27),
+    ("lon", "shop-1", "shop", 5),
 )
 
 
 async def fill(cluster: Cluster) -> None:
-    """Upload IMAGES, and copy them."""
-    for zone, name, mib, copies in IMAGES:
-        async with ImagesApi(Zone(cluster.zones[zone].url, cluster.wiring.admin_token(f"{zone}-1"))) as api:
-            fields = {"name": name, "disk_format": "raw", "container_format": "bare"}
-            path = (await api.expect(201, "POST", "/v2/images", json=fields)).document()["self"]
-            await api.expect(204, "PUT", f"{path}/file?wait=registry", data=bytes(mib << 20), headers=OCTETS)
-            if copies:
-                copying = {"method": {"name": "copy-image"}, "stores": copies}
-                await api.expect(202, "POST", f"{path}/import", json=copying)
+    """Make a backup of each of SERVERS. The registry creates the images, since the Images API takes no past date."""
+    async with cluster.client() as registry:
+        await registry.set_rule("backups", RULE)
+        for zone, server, project, hours in SERVERS:
+            image = str(uuid4())
+            creation = {
+                "op": "create_image", "uuid": image, "home_zone": zone,
+                "created_at": time.time_ns() // 1000 - hours * 3_600_000_000,
+                "attributes": {"name": f"{server} nightly", "owner": project, **FORMATS},
+                "properties": {"image_type": "backup", "instance_uuid": str(uuid4())},
+            }  # fmt: skip
+            await registry.batch([creation])
+            async with ImagesApi(Zone(cluster.zones[zone].url, cluster.wiring.admin_token(f"{zone}-1"))) as api:
+                await until(partial(is_known, api, image), WAIT_MS / 1000, 0.1)
+                await api.expect(204, "PUT", f"/v2/images/{image}/file", data=bytes(1 << 20), headers=OCTETS)
+
+
+async def is_known(api: ImagesApi, image: str) -> bool:
+    return (await api.ask("GET", f"/v2/images/{image}")).status == 200
 
 
 async def take(base: Path, file: Path) -> None:
-    """Three peers and three zones, of which one is a group and one has just been cut off."""
-    cluster = Cluster(base, proxied=True, gateways=GATEWAYS, groups={"fra": 3})
+    """Three peers and three zones, of which one is a group. The rule leaves one server out."""
+    cluster = Cluster(base, gateways=GATEWAYS, groups={"fra": 3})
     async with started(cluster), browser.chromium() as chromium:
         await asyncio.to_thread(cluster.start_console)
         page = await chromium.new_page(viewport={"width": WIDTH, "height": HEIGHT}, color_scheme="dark")
         await page.goto(cluster.consoles["registry"])
         await fill(cluster)
-        copies = sum(1 + len(image[3]) for image in IMAGES)
-        await expect(page.locator(".chip")).to_have_count(copies, timeout=WAIT_MS)
-        await asyncio.to_thread(cluster.isolate, "lon")
-        await expect(browser.badge(page, "Zones", "lon")).to_have_text("no contact", timeout=WAIT_MS)
+        safe = f"{len(SERVERS) - 1} of {len(SERVERS)}"
+        await expect(page.locator("#servers .value")).to_have_text(safe, timeout=WAIT_MS)
+        await expect(page).to_have_title("(1) Image registry", timeout=WAIT_MS)
         await page.screenshot(path=file)
 
 

@@ -285,7 +285,7 @@ async def test_a_rule_shows_its_missing_copies_and_what_they_cost(cluster: Clust
         await api.expect(204, "PUT", image["file"], data=b"data" * 2**16, headers=OCTETS)
         await registry.register_zone("empty")
         await registry.set_rule("twice", {"tags": ["twice"], "to_zones": ["empty"]})
-        await expect(badge(page, "Copies", "twice")).to_have_text("pending")
+        await expect(badge(page, "Copies", "twice")).to_have_text("zone away")
         await expect(bars).to_have_text(["Replicated0", "Missing1"])
         await registry.set_rule("twice", {"tags": ["twice"], "copies": 2})
         await expect(bars).to_contain_text(["Replicated1", "Missing0", "Copied256 KiB", "Sent"])

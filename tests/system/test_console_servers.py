@@ -105,6 +105,7 @@ async def test_a_server_is_behind_without_an_alarm_until_its_copy_is_old_or_over
     await back_up(cloud.client, "new-1", "ams", age_h=0)
     await cloud.says("lead", "2 servers behind")
     await expect(cloud.page).to_have_title("Image registry")
+    await expect(badge(cloud.page, "Copies", "backups")).to_have_text("pending")
     await expect(cloud.part(".value")).to_have_text("1 of 3")
     await expect(cloud.part("tbody b")).to_have_text(["new-1 nightly", "db-1 nightly", "web-1 nightly"])
     await expect(cloud.part(".bars dd")).to_have_text(["1", "0", "0", "1", "0", "0", "1"])
@@ -139,6 +140,7 @@ async def test_a_server_without_a_rule_or_with_volumes_or_an_unknown_owner_is_at
     await back_up(cloud.client, "big-1", "ams", "fra", size=0, properties=of_volumes)
     await cloud.says("warn", "1 server at risk: the data are in volumes")
     await cloud.rule_is("without data")
+    await expect(cloud.page.locator(".card .bars > div").first).to_have_text("Replicated1")
     await cloud.advises(health, "Cinder")
     await cloud.looks_well("volumes")
 

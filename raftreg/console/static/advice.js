@@ -31,15 +31,15 @@ const ADVICE = {
     "No rule covers a server's newest backup",
     "runbooks.md#serversatrisk",
     "`raftreg server list --state no_rule` has these servers, and `raftreg rule list` the rules.",
-    "Try a rule, and then set it without `--dry-run`: " +
-      "`raftreg rule set NAME --property image_type=backup --to ZONE --dry-run`.",
+    "See what a rule would cover before you set it: " +
+      "`raftreg rule set NAME --property image_type=backup --to ZONE --dry-run`",
     "A backup that an administrator makes belongs to the administrator's project. A rule for projects must name it.",
     GONE,
   ],
   volumes: [
     "A server's data are in volumes",
     "runbooks.md#serversatrisk",
-    "Its snapshot is an empty image that refers to Cinder. No rule protects these data: back the volumes up with Cinder.",
+    "Its snapshot is an empty image that refers to Cinder. No rule protects the volumes: back them up with Cinder.",
     "`raftreg server list --state volumes` has these entries, and `raftreg server forget ID` takes one out.",
   ],
   owner_unknown: [

@@ -14,6 +14,7 @@ export function ruleCard(name, sums, { applying, isCurrent, zones }) {
   else if (applying) [badge, tone] = ["applying", "lead"];
   else if (missing) [badge, tone] = ["pending", "lead"];
   const isSure = isCurrent && !doubt && !applying;
+  const replicated = Math.max(0, images - missing - empty);
   const bar = (label, part, tone) => ({ label, share: part / images, value: count(part), tone });
   const late = `Rule ${name} has ${counted(missing, "image")} without a copy, the oldest for ${duration(oldest)}`;
   return {
@@ -26,7 +27,7 @@ export function ruleCard(name, sums, { applying, isCurrent, zones }) {
       ["To copy", bytes(sums.missing_bytes)],
       ["Oldest missing", duration(oldest)],
     ],
-    bars: [bar("Replicated", images - missing, isSure ? "good" : "idle"), bar("Missing", missing, "warn")],
+    bars: [bar("Replicated", replicated, isSure ? "good" : "idle"), bar("Missing", missing, "warn")],
     note: [
       doubt?.note,
       empty > 0 && `${counted(empty, "snapshot")} of volume-backed servers: no data are copied.`,

@@ -32,13 +32,14 @@ export function serversPart(activity, isCurrent) {
   }
   const caveat = isCurrent ? sums.applying && h("p", { class: "badge lead" }, "applying") : notCurrent();
   const tone = ["bad", "warn", "lead"].find((one) => problems.some(([own]) => own === one)) ?? "good";
+  const asOf = isCurrent ? `As of ${moment(time / 1000)}.` : "This is the last that is known.";
   const rest = sums.servers > worst.length && "The least protected are first. `raftreg server list` has all.";
   const all = sums.servers === 1 ? "The only server is" : `All ${count(sums.servers)} servers are`;
   return {
     problems,
     fine: `${all} safe, and all peers and zones are well`,
     content: [
-      head(`Which come back if their zone burns now, and from when? As of ${moment(time / 1000)}.`, caveat),
+      head(`Which come back if their zone burns now, and from when? ${asOf}`, caveat),
       h(
         "div",
         { class: !isCurrent && "past" },
@@ -92,7 +93,8 @@ const atRiskOf = ({ servers, states }) => servers - states.safe - states.behind;
 
 function total(sums, tone) {
   const { servers, states } = sums;
-  const badge = ([state, part]) => h("span", { class: `badge ${stateOf(state)[0]}` }, `${count(part)} ${words(state)}`);
+  const badge = ([state, part]) =>
+    h("span", { class: `badge ${stateOf(state)[0]}` }, `${words(state)}: ${count(part)}`);
   return h(
     "div",
     {},

@@ -86,7 +86,7 @@ class Console:
 
     async def activity(self, request: web.Request) -> web.Response:
         """Servers, zones, rules and the latest changes. Only the leader has the heartbeats."""
-        context, servers = self._context, await self._servers.document()
+        context, servers = self._context, self._servers.document()
         view = context.reads.view()
         counts = queries.counts(view)
         zones = sorted(context.leases.zones.rows().values(), key=itemgetter("zone"))

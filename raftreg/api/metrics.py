@@ -197,7 +197,7 @@ def of_servers(sums: ServerSums | None) -> Iterator[Metric]:
         for state, servers in own["states"].items():
             by_state.add_metric([zone, state], servers)
     yield by_state
-    text = "Servers of this zone of which no other zone has a backup."
+    text = "Servers of this zone of which no other zone has a backup that can be used now."
     yield readings("raftreg_servers_without_copy", text, "zone", {zone: zones[zone]["without_copy"] for zone in zones})
     text = "Age of the newest backup in another zone, for this zone's server where it is highest; NaN: none has one."
     oldest = {zone: own["oldest_s"] for zone, own in zones.items()}

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
+import time
 from typing import Any
 
 from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.bodies import Body
-from raftreg.api.context import Handlers, number_parameter, refuse_unknown
+from raftreg.api.context import Context, Document, Handlers, number_parameter, refuse_unknown
 from raftreg.protocol import wire
 from raftreg.state import queries
 from raftreg.state.servers import backups, kept, rows
 from raftreg.state.servers.report import STATES, Report, Selection
 from raftreg.state.tables import View
 
+# A report reads all zones in one piece, and Raft must get its turns between reports.
+_REST_TIMES = 3
 _OF_READS = ("project", "consistency", "max_staleness")
 
 
@@ -29,6 +33,10 @@ class DoubtsBody(Body):
 
 class Servers(Handlers):
     """Handlers of /registry/v1/servers, forgotten-servers, and a zone's kept and doubts."""
+
+    def __init__(self, context: Context) -> None:
+        super().__init__(context)
+        self._turn, self._next_at = asyncio.Lock(), 0.0
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -60,14 +68,24 @@ class Servers(Handlers):
             raise errors.BadRequest(f"state must be one of {', '.join(STATES)}, not {unknown[0][:40]!r}")
         if not re.fullmatch("([0-9a-f]{2}){0,32}", after := query.get("after", "")):
             raise errors.BadRequest("after must be the `next` of the page before")
-        rows_max, view = context.page_rows(request), await self._view(request)
+        rows_max = context.page_rows(request)
+        await self._view(request)
+        async with self._turn:
+            await asyncio.sleep(self._next_at - time.monotonic())
+            view = context.reads.view()
+            began_s = time.thread_time()
+            document = self._page(view, wanted, bytes.fromhex(after), rows_max)
+            self._next_at = time.monotonic() + (time.thread_time() - began_s) * _REST_TIMES
+        return context.answer(request, document)
+
+    def _page(self, view: View, wanted: Selection, after: bytes, rows_max: int) -> Document:
         for zone in filter(None, (*wanted.zones, wanted.only_in)):
             if len(zone) > 255 or queries.get_zone(view, zone) is None:
                 message = f"zone {zone[:80]!r} is not registered; `raftreg zone list` has all zones"
                 raise errors.NotFound(message, code="zone_not_found")
-        report = Report(view, context.now_us(), wanted)
-        servers, last = report.page(bytes.fromhex(after), rows_max)
-        return context.answer(request, {"servers": servers, "sums": report.sums(), "next": last and last.hex()})
+        report = Report(view, self._context.now_us(), wanted)
+        servers, last = report.page(after, rows_max)
+        return {"servers": servers, "sums": report.sums(), "next": last and last.hex()}
 
     async def show(self, request: web.Request) -> web.Response:
         """{"servers": those with this ID, each with its backups}"""

@@ -35,7 +35,7 @@ from raftreg.state.schema import ServerBackup, ServerRef, ServerReport, ServerSu
 from raftreg.state.servers.report import STATES
 
 _EXAMPLES = """\
-  raftreg server list                              those without a copy first, then the oldest
+  raftreg server list                              those at risk first, and the oldest
   raftreg server list --zone fra --state behind,no_rule
   raftreg server list --max-age 36h --limit 1      for monitoring
   raftreg server show 4fa44310-91b3-4000-8000-000000000001
@@ -161,7 +161,7 @@ def summary(sums: ZoneServers) -> str:
     states = ", ".join(f"{number} {state}" for state, number in sums["states"].items() if number)
     parts = [f"{counted(sums['servers'], 'server')}{states and ': '}{states}"]
     if sums["without_copy"]:
-        parts.append(f"{sums['without_copy']} without a copy in another zone")
+        parts.append(f"{sums['without_copy']} without a usable copy in another zone")
     if sums["oldest_s"] is not None:
         parts.append(f"the oldest copy is {age(sums['oldest_s'])} old")
     return "; ".join(parts)

@@ -24,7 +24,7 @@ class ServerRequests(Requests):
         self, *, zones: Sequence[str] = (), project: str | None = None, states: Sequence[str] = (),
         only_in: str | None = None, after: str | None = None, limit: int | None = None,
     ) -> ServerPage:  # fmt: skip
-        """Return a page of servers: those without a copy in another zone first, then by the age of that copy.
+        """Return a page of servers: those at risk, those behind, then the safe ones; of each, the oldest first.
 
         `only_in` selects those whose copy is in this zone, and in no further one.
         """

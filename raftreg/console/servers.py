@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Callable
 
 from raftreg.client.requests import Document
 from raftreg.state import queries
-from raftreg.state.schema import ServerReport, ServerState, ZoneServers
+from raftreg.state.schema import ZoneServers
 from raftreg.state.servers import backups
-from raftreg.state.servers.report import STATES, Report, Selection
+from raftreg.state.servers.report import Report
 from raftreg.state.tables import View
 
 SERVERS_MAX = 8
 ZONES_MAX = 6
 REUSE_TIMES = 20
-"""A result is reused for so many times what it took: 5,000 zones take up to a third of a second."""
+"""A result is reused for so many times what it took: 5,000 zones take a tenth of a second."""
 REUSE_MAX_S = 15.0
 """As a zone's lease. A process that was stalled during a report must not keep it for minutes."""
-_AT_RISK = tuple(state for state in STATES if state not in ("safe", "behind"))
-_WORST_FIRST: tuple[tuple[ServerState, ...], ...] = (_AT_RISK, ("behind",), ("safe",))
 
 
 class ServerSummary:
@@ -28,35 +25,27 @@ class ServerSummary:
 
     def __init__(self, view: Callable[[], View], now_us: Callable[[], int]) -> None:
         self._view, self._now_us = view, now_us
-        self._making = asyncio.Lock()
         self._last: Document = {}
         self._reused_until = float("-inf")
 
-    async def document(self) -> Document | None:
+    def document(self) -> Document | None:
         """Return {"time", "sums" with the worst zones, "zones_more", "worst"}; None below the level of servers."""
         if queries.level(self._view()) < backups.LEVEL:
             return None
-        async with self._making:
-            if (began := time.monotonic()) >= self._reused_until:
-                self._last = await self._made()
-                self._reused_until = began + min((time.monotonic() - began) * REUSE_TIMES, REUSE_MAX_S)
-            return self._last
+        if (began := time.monotonic()) >= self._reused_until:
+            self._last = self._made()
+            self._reused_until = began + min((time.monotonic() - began) * REUSE_TIMES, REUSE_MAX_S)
+        return self._last
 
-    async def _made(self) -> Document:
-        now_us = self._now_us()
-        sums = Report(self._view(), now_us).sums()
-        worst: dict[tuple[str, str | None], ServerReport] = {}
-        for states in _WORST_FIRST:
-            if len(worst) < SERVERS_MAX and any(sums["states"][state] for state in states):
-                await asyncio.sleep(0)  # each report reads all zones, and Raft's heartbeats can't wait for several
-                report = Report(self._view(), now_us, Selection(states=states))
-                worst |= {(one["server"], one["project"]): one for one in report.page(b"", SERVERS_MAX - len(worst))[0]}
+    def _made(self) -> Document:
+        report = Report(self._view(), now_us := self._now_us())
+        sums = report.sums()
         zones = sorted(sums["zones"].items(), key=lambda zone: _danger(zone[1]), reverse=True)
         return {
             "time": now_us,
             "sums": {**sums, "zones": dict(zones[:ZONES_MAX])},
             "zones_more": len(zones[ZONES_MAX:]),
-            "worst": list(worst.values()),
+            "worst": report.page(b"", SERVERS_MAX)[0],
         }
 
 

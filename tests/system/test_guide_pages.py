@@ -61,9 +61,12 @@ def test_users_image_data_and_the_life_of_a_zone(tmp_path: Path) -> None:
         guide.until("raftreg zone show lon --json | jq -e .live")
 
         guide.run("server-backups.md", "Keep a copy in another zone")
-        guide.values["UUID"] = backup = upload(guide, FRA, "backup", image_type="backup")
+        guide.values["UUID"] = backup = upload(guide, FRA, "backup", image_type="backup", instance_uuid="web")
+        guide.values["SERVER"] = "web"
         guide.until("raftreg rule list --json | jq -e '.rules.backups | .images == 1 and .missing == 0'")
-        assert re.search("backups +1 +6 bytes +0", guide.run("server-backups.md", "See what is safe"))
+        guide.until("raftreg server list")
+        said = guide.run("server-backups.md", "See what is safe")
+        assert re.search("(?s)1 server: 1 safe.*forgotten: 1.*backups +1 +6 bytes +0", said)
         guide.sh(f"{CURL} -X DELETE http://{AMS}:9292/v2/images/{backup}", on=AMS)
         guide.run("server-backups.md", "Get a deleted backup back")
 

@@ -148,7 +148,7 @@ function ages({ ages: ranges, without_copy: none }) {
     const label = to === null ? `over ${from / unitS} ${unit}` : `${from / unitS}–${to / unitS} ${unit}`;
     return [label, servers, from < OLD_S ? "lead" : "warn"];
   });
-  rows.push(["no copy", none, "bad"]);
+  rows.push(["none usable", none, "bad"]);
   const most = Math.max(...rows.map(([, servers]) => servers));
   const bars = rows.map(([label, servers, tone]) => bar({ label, share: servers / most, value: count(servers), tone }));
   return h("div", {}, h("h3", {}, "By the age of their copy"), h("dl", { class: "bars" }, bars));

@@ -48,7 +48,7 @@ class ServerReport(TypedDict):
 
 
 class ZoneServers(TypedDict):
-    """`oldest_s` is the highest age among the servers that have a copy."""
+    """Servers `without_copy` have none that is restorable now. `oldest_s` is the highest age among the others."""
 
     servers: int
     states: dict[ServerState, int]

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import datetime
 import heapq
+import math
 import re
 from collections import Counter
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass
-from functools import cache
+from dataclasses import astuple, dataclass
+from functools import cache, cached_property
 from itertools import islice
 from typing import get_args
 
@@ -23,6 +24,7 @@ STATES: tuple[ServerState, ...] = get_args(ServerState)
 AGES_H = (6, 12, 24, 48, 168)
 """The upper ends of the ranges of ages. Ages are rounded up to the hour for them."""
 _BEYOND = b"\xff" * 64
+_RANKS = {"behind": b"1", "safe": b"2"}
 _NAMESAKES_MAX = 16
 _is_uuid = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}").fullmatch
 
@@ -44,13 +46,12 @@ class Report:
         self._view, self._now_us, self._selection = view, now_us, selection or Selection()
         self._scope = ALL if self._selection.project is None else rows.project_scope(self._selection.project)
         self._trouble = cache(self._trouble_of)
-        self._groups = list(self._selected())
 
     def _trouble_of(self, name: str | None) -> tuple[ServerState, str] | None:
         """Return why the registry can't rely on the zone now."""
         zone = None if name is None else get_zone(self._view, name)
         if zone is None:
-            return None
+            return None if name is None else ("unreadable", f"zone {name} is not registered")
         if "retired" in zone:
             return "zone_retired", f"zone {name} is retired"
         if not zone["live"]:
@@ -72,6 +73,10 @@ class Report:
                 return home[0], f"{home[1]}; later backups are unknown"
         return group.state, None
 
+    @cached_property
+    def _groups(self) -> list[tuple[bytes, Group, ServerState, int]]:
+        return list(self._selected())
+
     def _selected(self) -> Iterator[tuple[bytes, Group, ServerState, int]]:
         """Yield the groups: the beginning of their rows in the index, what they are, their state and size."""
         prefix, wanted = GROUPS + self._scope, self._selection
@@ -88,46 +93,59 @@ class Report:
     def _age_s(self, time_us: int) -> int:
         return max(0, self._now_us - time_us) // 1_000_000
 
+    def _is_restorable(self, group: Group) -> bool:
+        return group.state != "owner_unknown" and None in map(self._trouble, group.holders)
+
     def sums(self) -> ServerSums:
-        """Of the selected servers, but `ages`: they are those of all."""
+        """Of the selected servers. There are `ages` only if all are selected."""
         zones: dict[str, ZoneServers] = {}
-        total = _no_servers()
+        total, doubtful = _no_servers(), 0
         for prefix, group, state, count in self._groups:
             made_s = int.from_bytes(self._view.first_key(prefix)[len(prefix) :][:TIME_BYTES], "big")
-            for sums in (total, zones.setdefault(group.zone or "", _no_servers())):
+            is_restorable = self._is_restorable(group)
+            doubtful += count if group.holders and not is_restorable else 0
+            for sums in (total, zones.get(group.zone or "") or zones.setdefault(group.zone or "", _no_servers())):
                 sums["servers"] += count
                 sums["states"][state] += count
-                if group.holders:
+                if is_restorable:
                     sums["oldest_s"] = max(sums["oldest_s"] or 0, self._age_s(made_s * 1_000_000))
                 else:
                     sums["without_copy"] += count
+        is_filtered = any(astuple(self._selection))
+        ages = [] if is_filtered else self._ages(total["servers"] - total["without_copy"], doubtful)
         applying = self._view.get(PASS) is not None or changes.has_work(self._view)
-        return {**total, "zones": dict(sorted(zones.items())), "ages": self._ages(), "applying": applying}
+        return {**total, "zones": dict(sorted(zones.items())), "ages": ages, "applying": applying}
 
-    def _ages(self) -> list[AgeRange]:
-        now_h, found = self._now_us // 3_600_000_000, Counter[int]()
-        for key, row in self._view.scan(HOURS + max(1, now_h + 1 - AGES_H[-1]).to_bytes(4, "big"), prefix_end(HOURS)):
-            age_h = now_h + 1 - int.from_bytes(key.removeprefix(HOURS), "big")
-            found[next(most for most in AGES_H if age_h <= most)] += unpack_row(row)[0]
-        groups = (unpack_row(row) for _, row in self._view.scan(GROUPS + ALL, prefix_end(GROUPS + ALL)))
-        older = sum(count for count, _, _, holders in groups if holders) - found.total()
+    def _ages(self, servers: int, doubtful: int) -> list[AgeRange]:
+        """The hours also count the `doubtful` copies. They are taken from the youngest, which never flatters."""
+        now_h, found = self._now_us / 3_600_000_000, Counter[int]()
+        first = HOURS + max(1, math.ceil(now_h - AGES_H[-1])).to_bytes(4, "big")
+        for key, row in self._view.scan(first, prefix_end(HOURS), reverse=True):
+            age_h, (count,) = now_h - int.from_bytes(key.removeprefix(HOURS), "big"), unpack_row(row)
+            found[next((most for most in AGES_H if age_h <= most), 0)] += max(0, count - doubtful)
+            doubtful = max(0, doubtful - count)
         ranges: list[AgeRange] = [{"max_s": most * 3600, "servers": found[most]} for most in AGES_H]
-        return [*ranges, {"max_s": None, "servers": older}]
+        return [*ranges, {"max_s": None, "servers": servers - sum(found[most] for most in AGES_H)}]
 
     def page(self, after: bytes, rows_max: int) -> tuple[list[ServerReport], bytes | None]:
-        """Return servers, those without a copy first and then by its age; and the next `after`, or None at the end."""
+        """Return servers, and the next `after`, or None at the end.
 
-        def following(prefix: bytes, place: bytes) -> list[tuple[bytes, bytes]]:
-            key = self._view.first_key(prefix + place + b"\x00")
-            return [(key.removeprefix(prefix), prefix)] if key.startswith(prefix) else []
+        Those at risk come first, then those behind, then the safe ones; each without a copy first, then the oldest.
+        """
 
-        heads = sorted(head for prefix, *_ in self._groups for head in following(prefix, after))
+        def following(prefix: bytes, rank: bytes) -> list[tuple[bytes, bytes]]:
+            key = self._view.first_key(prefix + (after[1:] + b"\x00" if rank == after[:1] else b""))
+            return [(rank + key.removeprefix(prefix), prefix)] if rank >= after[:1] and key.startswith(prefix) else []
+
+        heads = sorted(
+            one for prefix, _, state, _ in self._groups for one in following(prefix, _RANKS.get(state, b"0"))
+        )
         servers: list[ServerReport] = []
         while heads and len(servers) < rows_max:
             after, prefix = heapq.heappop(heads)
-            key = rows.key_in(self._scope, prefix[-GROUP_BYTES:] + after)
+            key = rows.key_in(self._scope, prefix[-GROUP_BYTES:] + after[1:])
             servers.append(self._described(rows.read(self._view, key)))
-            for head in following(prefix, after):
+            for head in following(prefix, after[:1]):
                 heapq.heappush(heads, head)
         return servers, after if heads else None
 
@@ -146,13 +164,12 @@ class Report:
         verdict = rows.judge(self._view, row)
         (server, project), group, newest, copy = verdict
         state, reason = self._state(group)
-        restorable = group.state != "owner_unknown" and None in map(self._trouble, group.holders)
         return {
             "server": server, "project": project, "zone": group.zone, "state": state,
             "reason": reason or _reason(row, verdict), "newest": _backup(row, newest) if row.backups else None,
             "copy": None if copy is None else {**_backup(row, copy), "zones": group.holders},
-            "age_s": None if copy is None else self._age_s(copy["created_at"]), "restorable": restorable,
-            "notes": list(self._notes(verdict)),
+            "age_s": None if copy is None else self._age_s(copy["created_at"]), "notes": list(self._notes(verdict)),
+            "restorable": self._is_restorable(group),
         }  # fmt: skip
 
     def _notes(self, verdict: Verdict) -> Iterator[str]:

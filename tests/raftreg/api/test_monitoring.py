@@ -97,12 +97,12 @@ async def test_servers_are_counted_in_few_series_and_again_without_a_new_revisio
     await back_up(client, "web-3", "lon")
     others = {
         '{state="no_rule",zone="(other)"}': 2, '_without_copy{zone="(other)"}': 1,
-        '_oldest_copy_seconds{zone="ams"}': 3, '_oldest_copy_seconds{zone="(other)"}': 200,
-        '_by_copy_age{age="0-6h"}': 1, '_by_copy_age{age="over 168h"}': 1,
+        '_oldest_copy_seconds{zone="(other)"}': 200, '_by_copy_age{age="over 168h"}': 1,
     }  # fmt: skip
-    await become({**others, '{state="safe",zone="ams"}': 1})
+    young = {'_oldest_copy_seconds{zone="ams"}': 3, '_by_copy_age{age="0-6h"}': 1}
+    await become({**others, **young, '{state="safe",zone="ams"}': 1})
     await client.set_doubts("fra", {"problem": "its store is down", "owners": [], "kept": []})
-    await become({**others, '{state="unreadable",zone="ams"}': 1})
+    await become({**others, '{state="unreadable",zone="ams"}': 1, '_without_copy{zone="ams"}': 1})
 
 
 async def test_a_scrape_reads_no_more_rows_with_many_zones_and_they_are_counted_afterwards(

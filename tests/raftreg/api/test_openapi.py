@@ -368,6 +368,18 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
     await checked("POST", "images", {"attributes": {"status": "active"}, "locations": [at]}, accept=accept)
     await checked("GET", "rules", accept=accept)
     await checked("GET", "rules/r/missing", accept=accept)
+    backup = {
+        "attributes": {"status": "active", "size": 1},
+        "properties": {"image_type": "backup", "instance_uuid": "web"},
+    }
+    copies = [{"zone": zone, "store": "s", "key": f"{zone} {accept}", "size": 1} for zone in ("fra", "ams")]
+    await checked("POST", "images", backup | {"locations": copies}, accept=accept)
+    for path in ("servers?limit=1", "servers?state=good", "servers/web", "servers/db", "zones/ams/kept"):
+        await checked("GET", path, accept=accept)
+    for owners in (["p"], ["p"], [1]):
+        doubts = {"problem": None, "owners": owners, "kept": []}
+        await checked("PUT", "zones/ams/doubts", {"doubts": doubts}, accept=accept)
+    await checked("POST", "forgotten-servers", {"servers": [{"server": "web", "project": None}]}, accept=accept)
     await checked("DELETE", "rules/r", accept=accept)
     await checked("GET", "rules/r/missing", accept=accept)
     await checked("GET", "/healthcheck", accept=accept)

@@ -75,14 +75,14 @@ async def test_the_report_on_servers_is_made_once_for_many_pages_and_reused(
     monkeypatch.setattr(servers, "REUSE_TIMES", 10**9)
     monkeypatch.setattr(servers, "REUSE_MAX_S", 3600)
     summary = servers.ServerSummary(cluster.peers["a"].reads.view, cluster.peers["a"].time.now_us)
-    assert await summary.document() is None
+    assert summary.document() is None
     await client.raise_level()
     await live_zones(client, "ams")
     await back_up(client, "web-1", "ams")
-    first, *others = await asyncio.gather(*(summary.document() for _ in range(50)))
+    first, *others = (summary.document() for _ in range(50))
     assert first is not None
     assert [one["server"] for one in first["worst"]] == ["web-1"]
-    assert all(other is first for other in (*others, await summary.document()))
+    assert all(other is first for other in (*others, summary.document()))
 
 
 async def test_of_too_many_zones_those_are_sent_that_make_a_rule_doubtful(

@@ -67,7 +67,7 @@ def populated(view: View, *, validate: bool = False) -> Life:
     life.do({"op": "set_rule", "name": "twice", "rule": {"copies": 2}})
     life.do({"op": "revoke_certificates", "role": "client", "name": "app", "issued_until": 1, "signature": b"s"})
     life.do({"op": "set_metadef", "namespace": "OS::Compute::Hypervisor", "definition": {}})
-    life.do(imported("from Glance"))
+    life.do(imported("from Glance", properties={"image_type": "backup", "instance_uuid": "web"}))
     life.do(delete(13))
     gone = life.ok(create("archived"))["number"]
     life.do(delete(gone), {"op": "add_archive_file", "digest": bytes(16), "size": 1})

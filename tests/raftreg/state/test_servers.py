@@ -219,6 +219,12 @@ def test_what_zones_doubt_and_what_the_registry_cannot_know_is_never_safe(life):
         backup(life, f"server {number}", to=["ams"])
 
     def states():
+        sums = Report(life.view, life.now_us).sums()
+        assert (
+            sum(one["servers"] for one in sums["ages"])
+            == 5 - sums["without_copy"]
+            == sum(one["restorable"] for one in listed(life))
+        )
         return {(one["state"], one["restorable"]) for one in listed(life)}
 
     doubts(life, owners=["p"])
@@ -289,6 +295,9 @@ def test_the_list_has_the_least_protected_first_and_its_filters_and_sums_agree(l
         "ab",
         "",
     )
+    doubts(life, owners=["q"])
+    assert names() == "bca"
+    doubts(life)
     sums = Report(life.view, life.now_us).sums()
     assert (sums["oldest_s"], sums["without_copy"], sums["zones"]["lon"]["oldest_s"]) == (29 * 3600, 1, 19 * 3600)
     assert [one["servers"] for one in sums["ages"]] == [0, 0, 1, 1, 0, 0]
@@ -327,7 +336,7 @@ def test_the_migration_finds_all_servers_while_they_rotate(tmp_path, monkeypatch
             life.ok(delete(rotated[-1]))
         settle(life)
         assert [last_in(life, number) for number in rotated] == [["ams"]] * len(rotated)
-        assert [one["state"] for one in listed(life)] == ["safe"] * len(old) + ["behind"] * len(rotated)
+        assert [one["state"] for one in listed(life)] == ["behind"] * len(rotated) + ["safe"] * len(old)
 
 
 def test_a_server_with_a_week_of_backups_adds_few_bytes():

@@ -1,7 +1,5 @@
 """Quotas and the map of projects as people type them."""
 
-import uuid
-
 import pytest
 
 from tests.harness.gateway import settings
@@ -10,7 +8,7 @@ from zonegw.config.quotas import COUNT, SIZE
 from zonegw.errors import ConfigError
 
 LOCAL, SHARED = "5d1f0c6be2a94c0f8f3b7a41c9e0d277", "0b7e54a1d3c84e6e9a2f61c08d4b93f5"
-SPELLINGS = [str.upper, " {} ".format, "{}\u00a0".format, lambda one: str(uuid.UUID(one))]
+SPELLINGS = [str.upper, " {} ".format, "{}\u00a0".format]
 
 
 @pytest.mark.parametrize(

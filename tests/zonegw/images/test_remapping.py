@@ -153,7 +153,7 @@ async def test_a_fixed_list_of_tenants_without_the_new_id_is_reported(tmp_path: 
         (f'{LOCAL.upper()} = "{SHARED}"', f"is read as {LOCAL};"),
         (f'"{LOCAL} " = "{SHARED}"', f"is read as {LOCAL};"),
         (f'{LOCAL} = "{SHARED}\\n"', f"is read as {SHARED};"),
-        (f'{LOCAL} = "0b7e54a1-d3c8-4e6e-9a2f-61c08d4b93f5"', f"is read as {SHARED};"),
+        (f'{LOCAL} = "0b7e54a1-d3c8-4e6e-9a2f-61c08d4b93f5"', f"did you mean {SHARED}?"),
         (f'{LOCAL} = "{SHARED}"\n[quotas.projects.{SHARED}]\nimage_count_total = 1', f"in this zone, {LOCAL}"),
     ],
 )

@@ -12,7 +12,7 @@ from zonegw.blobs.ledger.reclaim import Reclaim
 from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.prefetch import Prefetch
 from zonegw.copies.replicator import Replicator
-from zonegw.database import rotation
+from zonegw.database import replicas, rotation
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.images.activity import Activity
@@ -39,10 +39,13 @@ class DataLifecycle:
         self._activity.image_deleted(txn, uuid)
 
     def own_delete_done(self, txn: Txn, image: Image) -> None:
-        """A delete by this zone is final. Data that the zone put into others are removed there too."""
+        """A delete by this zone is final. Data that the zone put into others are removed there too, unless a
+        rule protects them."""
         self._deletions.image_deleted(txn, image)
-        far = (at for at in image["locations"] if at["zone"] != self._zone)
-        by_rule = image["replication"]["zones"] if "replication" in image else {}  # these fetch their copies
+        far = (
+            at for at in image["locations"] if at["zone"] != self._zone and not replicas.is_protected(image, at["zone"])
+        )
+        by_rule = replicas.of(image)  # these fetch their copies
         self._garbage.discard(txn, (at for at in far if "placed_by" in at or at["zone"] not in by_rule))
 
     def data_named(self, txn: Txn, keys: list[str]) -> None:

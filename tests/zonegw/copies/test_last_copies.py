@@ -173,6 +173,25 @@ async def test_no_token_and_no_command_of_the_registry_shortens_the_delay(site, 
     await until(lambda: not files(site.ams), "the removal")
 
 
+async def test_a_copy_that_the_home_zone_has_put_there_is_not_withdrawn_behind_the_back_of_the_rule(site):
+    await site.fra.gateway.sync.zones.refresh()
+    await site.links["ams"].disable()
+    await site.ams.cut_off()
+    monday = await site.fra.create(
+        disk_format="raw", container_format="bare", image_type="backup", instance_uuid="server"
+    )
+    headers = {"Content-Type": "application/octet-stream", "X-Image-Meta-Store": "ams"}
+    assert await site.fra.status("PUT", f"{monday['self']}/file", data=disk(0), headers=headers) == 204
+    await site.fra.drained()
+    await site.rotate(1)
+    await until(lambda: site.fra.gateway.status.document()["queue_depth"] == 0, "the delete")
+    await until(lambda: not site.fra.gateway.store.committed().count("far_garbage"), "withdrawals")
+    await site.stop("fra")
+    await site.links["ams"].enable()
+    await until(lambda: site.trashed() == {monday["id"]: True}, "the last copy")
+    assert await site.serves(monday) == disk(0)
+
+
 async def test_the_zones_operator_removes_a_protected_copy(site):
     image = await site.rotate(0)
     await site.ams.seen(image, stores={"fra", "ams"})

@@ -1,7 +1,7 @@
 """Mounts: whether the directories of this machine's data stores are those that it has used before.
 
 A file system that is not mounted looks like an empty one. So each directory of data has a file that names it, and while
-that differs from what this gateway knows, nothing counts as lost and nothing is written there.
+that differs from what this gateway knows, nothing is written or removed there.
 """
 
 import asyncio

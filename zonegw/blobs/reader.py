@@ -54,8 +54,8 @@ class Reader:
     async def without_link(self, image: Image) -> Data | None:
         """The data of an image, if a store of this zone or the cache can give all of them now."""
         for location in self.in_this_zone(image):
-            with suppress(Unavailable):
-                if (found := await self.find(location)) is not None:
+            with suppress(Unavailable):  # not `find`: a repair must not set off the next search
+                if (found := await self._in_store(location["store"], location["key"], location["size"])) is not None:
                     return found
         # Only a sha512 shows that the cached data under a key are this image's.
         for location in image["locations"] if sha512_of(image) else ():
@@ -66,8 +66,13 @@ class Reader:
         return None
 
     async def find(self, location: Location) -> Data | None:
-        """The data at a location of this zone. Raises Unavailable."""
-        return await self._in_store(location["store"], location["key"], location["size"])
+        """The data at a location of this zone. If that contradicts its status, the leader looks for lost data. Raises
+        Unavailable."""
+        found = await self._in_store(store := location["store"], location["key"], location["size"])
+        if found is None and self._own.is_absent(store):
+            raise DataUnavailable(f"the disk of data store {store} is not mounted")
+        self._own.misses += location.get("status") == ("active" if found is None else "pending")
+        return found
 
     async def for_zone(self, key: str) -> Data | None:
         """The data with this key, for another zone. Cached ones too: their own zone may have lost them. Raises
@@ -80,6 +85,8 @@ class Reader:
                     return found
             except Unavailable as error:
                 problem = error
+        if known and problem is None and owners.owner(self._store.committed(), known):
+            self._own.misses += 1
         if (found := await self._cached(await self._cache.find(key))) is None and problem is not None:
             raise problem
         return found

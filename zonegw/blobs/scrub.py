@@ -37,9 +37,11 @@ _LOOK_BYTES = 64 << 10
 
 
 class Recheck(Step[None]):
-    """A gateway has found that copies are missing. With `scrub`, a pass over the shared stores begins too."""
+    """A gateway has found that copies are missing. With `remote`, they may be in a store without files. With `scrub`,
+    a pass over the shared stores begins too."""
 
     scrub: bool = False
+    remote: bool = False
 
 
 class _Position(TypedDict):
@@ -86,6 +88,7 @@ class Scrub:
 
     async def _recheck(self, step: Recheck) -> None:
         self._own.rechecks += 1
+        self._own.remote_rechecks += step.remote or step.scrub
         self._shared.is_wanted |= step.scrub
         for store in manifests.usage(self._store.read()) if step.scrub else ():
             with self._store.transaction() as txn:  # a sweep finds missing packs
@@ -206,16 +209,18 @@ class Scrub:
         own, clock, retry_at = self._own, asyncio.get_running_loop().time, 0.0
         while True:
             await asyncio.sleep(LOOK_S)
-            if not (shortfalls := own.shortfalls) and clock() < retry_at:
+            shortfalls, misses = own.shortfalls, own.misses
+            if not (shortfalls or misses) and clock() < retry_at:
                 continue
             for files in own.files():
                 for key in sorted(files.damaged):
                     await self._replace(files, key)
             retry_at = clock() + self._store.limits.lost_data_retry_s
-            if shortfalls:
+            if shortfalls or misses:
                 with suppress(GatewayError):
-                    await self._ask(Recheck())
+                    await self._ask(Recheck(remote=misses > 0))
                     own.shortfalls -= shortfalls
+                    own.misses -= misses
 
     async def _replace(self, files: FilesystemStore, key: str) -> None:
         with _attempt(f"the repair of data {key}"):

@@ -54,6 +54,8 @@ class OwnStores:
         self.checks = StoreChecks(made.values(), config.limits)
         # Missing copies that this gateway has yet to report to the leader; and the reports that it has got.
         self.shortfalls = self.rechecks = 0
+        # The same for reads that contradict the catalogue. Only these have the stores without files asked again.
+        self.misses = self.remote_rechecks = 0
         self.scratch = config.data_dir
         self._wait_max_s = config.limits.upload_wait_max_s
         self.deduplicating = {one.name for one in entries if isinstance(one, DeduplicableConfig) and one.deduplicate}
@@ -103,6 +105,13 @@ class OwnStores:
         """The names of all stores: files first, unless their file system hangs."""
         hanging = {store.name for store in self.files() if store.disk.problem}
         return sorted(self._stores, key=lambda name: name in hanging)
+
+    def has(self, name: str) -> bool:
+        return name in self._stores
+
+    def is_absent(self, name: str) -> bool:
+        """Whether the store's directory at this gateway is not the one that it has used before (`mounts`)."""
+        return any(store.name == name and store.is_absent for store in self.files())
 
     def is_shared(self, name: str) -> bool:
         """Whether all gateways of the zone see the same objects in this store."""

@@ -3,6 +3,7 @@
 import argparse
 from collections import deque
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
@@ -12,8 +13,8 @@ from zonegw.cli.export import documents, verified
 _DESCRIPTION = """\
 Read the image data of this zone at full speed, and compare them with their sha512.
 
-Nothing changes in the gateway, which must be running. In a group, run it at each gateway. The exit status is 1 if data
-are damaged or missing. `zonegw data scrub` then replaces them if another gateway or zone has a good copy, and otherwise
+The gateway must be running. In a group, run it at each gateway. If data are damaged or missing, the exit status is 1,
+and the gateway begins a scrub. That replaces them if another gateway or zone has a good copy, and otherwise
 `raftreg image lost` lists the image.
 """
 
@@ -33,6 +34,9 @@ def _verify(arguments: argparse.Namespace) -> int:
             except RuntimeError as error:
                 place = {"image": document["uuid"], "store": copy["store"], "key": copy["key"]}
                 damaged.append({**place, "why": str(error)})
+    if damaged:
+        with suppress(RuntimeError):  # a group without a leader: the result matters more
+            ask(arguments, "POST", "/data/scrub")
     problems = (f"image {copy['image']}: {copy['why']}" for copy in damaged)
     summary = f"copies intact: {intact}, damaged or missing: {len(damaged)}"
     show(arguments, {"intact": intact, "damaged": damaged}, *problems, summary)

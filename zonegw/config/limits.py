@@ -317,7 +317,8 @@ class Limits(ListenerLimits):
     lost_data_check_s: Amount = 3600
     """Interval at which the files of this zone are compared with the catalogue: one `stat` for each."""
     lost_data_retry_s: Amount = 60
-    """First pause while data are missing; it doubles up to that interval. Also how soon a mount is noticed."""
+    """First pause while data are missing; it doubles up to that interval. Stores get six spot checks in this time,
+    and after half of it the copies in a store that seems empty count as missing."""
     lost_remote_check_s: Amount = 86_400
     """Interval at which stores without files are asked for the data of each image."""
     lost_remote_pause_s: Amount = 0.1

@@ -101,6 +101,10 @@ class Copier:
         copying, name, image = self._copying, self._own.chosen(store).name, self._image(uuid)
         if (uuid, name) not in copying.running and has_copy(image, self._own.zone, name):
             return
+        for lost in self._reader.in_this_zone(image) if request is None else ():
+            # Nothing is fetched for a disk that is not mounted, nor when it is back.
+            if (lost["store"], lost["status"]) == (name, "pending") and await self._reader.find(lost) is not None:
+                raise DataUnavailable(f"its data are back in store {name}, which the registry will learn soon")
         project = image["owner"] or ""
         needs_place = request is None and (uuid, name) not in copying.running
         if needs_place:

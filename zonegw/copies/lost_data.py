@@ -4,16 +4,18 @@ The registry is told by the status of the location: `pending` while the data are
 lost ones (`raftreg image lost`) unless another zone has a copy. The copier then brings the data back, from a
 copy or from another zone's cache.
 
-Nothing counts as lost in a file system that is not mounted (`mounts`).
+A store is *in doubt* if its file system is not mounted (`mounts`), if it is no longer configured, or if it has no files
+and none of its data, like a wrong container. Its data may well exist. So only those of replicated images count as
+missing there, and only once the doubt has lasted.
 
-Stores without files are asked about one image after the other, slowly. If one has no data at all, it may be the wrong
-container, and nothing counts as lost there.
+Stores without files are asked about one image after the other, slowly while they have the data.
 """
 
 import asyncio
 import logging
 import time
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Callable
+from functools import partial
 from heapq import merge
 from itertools import islice
 from typing import Literal, cast
@@ -28,7 +30,7 @@ from zonegw.blobs.mounts import Mounts
 from zonegw.blobs.remote.expected import Copy as Source
 from zonegw.blobs.stores import OwnStores
 from zonegw.copies.copier import Copier
-from zonegw.copies.steps import has_copy
+from zonegw.copies.steps import has_copy, totals
 from zonegw.database import replicas
 from zonegw.database.feed_state import FeedState
 from zonegw.database.quarantine import skipped
@@ -36,7 +38,6 @@ from zonegw.database.store import pack, uuid_text
 from zonegw.errors import DataUnavailable, GatewayError
 from zonegw.images.images import Changes, Images, Request
 from zonegw.records import Image, Location, StoredLocation
-from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import DataStore
 from zonegw.sync.zones import Zones
 
@@ -58,10 +59,14 @@ class LostData:
         self._images, self._own, self._mounts, self._copier = images, own, mounts, copier
         self._zones, self._feed, self._limits = zones, feed, images.limits
         self._was_current = False
+        self._checking = asyncio.Lock()  # two checks would repair the same file
         self._lost = {FILES: 0, REMOTE: 0}
         self._untold = {FILES: False, REMOTE: False}  # what the registry does not know yet
-        self._empty: str | None = None
+        self._in_doubt: dict[str, dict[str, float]] = {FILES: {}, REMOTE: {}}  # since when, by store
+        self._doubt_s = self._limits.lost_data_retry_s / 2  # a mount that is late by less than this changes nothing
+        self._checked_at = {FILES: 0.0, REMOTE: 0.0}
         self._silent: set[str] = set()  # stores whose file system hung or failed during the last check
+        self._was_cut_short = False  # whether a store without files did not answer in the last check
 
     @property
     def count(self) -> int:
@@ -70,12 +75,15 @@ class LostData:
 
     @property
     def problem(self) -> str | None:
-        """Names a store whose file system hangs or may not be mounted, or that may be the wrong container."""
-        hangs = next(filter(None, (store.disk.problem for store in self._own.files())), None)
-        return hangs or self._mounts.unmounted or self._empty
-
-    def _usable(self) -> dict[str, FilesystemStore]:
-        return {store.name: store for store in self._own.files() if not (store.is_absent or store.name in self._silent)}
+        """Names a store whose file system hangs, or that is in doubt."""
+        hangs = (store.disk.problem for store in self._own.files())
+        removed = (
+            f"data store {name} has data of images, but is not in zonegw.toml: put it back"
+            for name in self._in_doubt[FILES]
+            if not self._own.has(name)
+        )
+        empty = map(_seems_empty, self._in_doubt[REMOTE])
+        return next(filter(None, (*hangs, self._mounts.unmounted, *removed, *empty)), None)
 
     # Background.
 
@@ -85,47 +93,63 @@ class LostData:
         limits = self._limits
         backoff = Backoff(limits.lost_data_retry_s, limits.lost_data_check_s)
         while True:
-            if self._images.catalogue.position(self._images.store.read()) is None:
-                await asyncio.sleep(limits.retry_delay_max_s)
-                continue
+            await self._has_catalogue()
             self._was_current = self._was_current or self._feed.is_current
-            rechecks = self._own.rechecks
+            has_news = partial(self._has_news, self._own.rechecks, self._mounts.unmounted)
             await self.check()
-            if not self._lost[FILES]:
+            if not (is_missing := self._lost[FILES] or self._in_doubt[FILES]):
                 backoff.reset()
-            is_over = not self._lost[FILES] and not self._untold[FILES] and not self._silent
-            await self._pause(limits.lost_data_check_s if is_over else backoff.next_s(), rechecks)
+            is_over = not (is_missing or self._untold[FILES] or self._silent)
+            await self._pause(FILES, limits.lost_data_check_s if is_over else backoff.next_s(), has_news)
 
-    async def _pause(self, seconds: float, rechecks: int) -> None:
-        """Wait. A file system that gets mounted ends the pause, and so does the first contact with the registry, which
-        may know data as missing that are here: another process had this gateway's name, or a wrong directory."""
-        end = asyncio.get_running_loop().time() + seconds
-        while (left_s := end - asyncio.get_running_loop().time()) > 0:
-            await asyncio.sleep(min(left_s, self._limits.lost_data_retry_s, scrub.LOOK_S))
-            if self._own.rechecks != rechecks or (self._feed.is_current and not self._was_current):
-                return
-            if self._mounts.unmounted is not None:
-                self._silent |= await self._mounts.identify()
-                if self._mounts.unmounted is None:
-                    return
+    def _has_news(self, rechecks: int, unmounted: str | None) -> bool:
+        """The first contact with the registry is news too. That may know data as missing that are here: another
+        process had this gateway's name, or a wrong directory."""
+        is_first_contact = self._feed.is_current and not self._was_current
+        return is_first_contact or (rechecks, unmounted) != (self._own.rechecks, self._mounts.unmounted)
 
     async def run_remote(self) -> None:
-        """Ask the stores without files at start and every `lost_remote_check_s`; never returns."""
+        """Ask the stores without files at start and every `lost_remote_check_s`, sooner while data are missing; never
+        returns."""
+        limits, store = self._limits, self._images.store
+        backoff = Backoff(limits.lost_data_retry_s, limits.lost_remote_check_s)
         while True:
-            if self._images.catalogue.position(self._images.store.read()) is None:
-                await asyncio.sleep(self._limits.retry_delay_max_s)
-                continue
+            await self._has_catalogue()
+            has_news = partial(self._has_remote_news, self._own.remote_rechecks, totals(store.committed()).copies)
             await self.check_remote()
-            limits = self._limits
-            await asyncio.sleep(limits.lost_data_retry_s if self._untold[REMOTE] else limits.lost_remote_check_s)
+            is_over = not (self._lost[REMOTE] or self._untold[REMOTE] or self._in_doubt[REMOTE] or self._was_cut_short)
+            if is_over or self._untold[REMOTE]:
+                backoff.reset()
+            await self._pause(REMOTE, limits.lost_remote_check_s if is_over else backoff.next_s(), has_news)
+
+    def _has_remote_news(self, rechecks: int, copies: int) -> bool:
+        may_have_data = bool(self._in_doubt[REMOTE]) and totals(self._images.store.committed()).copies != copies
+        return may_have_data or self._own.remote_rechecks != rechecks
+
+    async def _has_catalogue(self) -> None:
+        while self._images.catalogue.position(self._images.store.read()) is None:  # noqa: ASYNC110
+            await asyncio.sleep(self._limits.retry_delay_max_s)
+
+    async def _pause(self, kind: str, seconds: float, has_news: Callable[[], bool]) -> None:
+        """Wait, but only until there is news, or a doubt has lasted."""
+        clock = asyncio.get_running_loop().time
+        ends = (since + self._doubt_s for since in self._in_doubt[kind].values())
+        end = min([clock() + seconds, *(end for end in ends if end > self._checked_at[kind])])
+        while (left_s := end - clock()) > 0:
+            await asyncio.sleep(min(left_s, self._limits.lost_data_retry_s, scrub.LOOK_S))
+            if kind == FILES and self._mounts.unmounted is not None:
+                self._silent |= await self._mounts.identify()
+            if has_news():
+                return
 
     async def check(self) -> None:
         """Compare catalogue and files."""
-        self._silent = await self._mounts.identify()
-        if len(self._zones.endpoints(self._own.zone)) > 1:
-            return  # what is missing here may be in files of the zone's other gateway
-        lost, found = await self._compare()
-        await self._settle(FILES, lost + self._withheld(), found)
+        async with self._checking:
+            self._silent = await self._mounts.identify()
+            if len(self._zones.endpoints(self._own.zone)) > 1:
+                return  # what is missing here may be in files of the zone's other gateway
+            lost, found = await self._compare()
+            await self._settle(FILES, lost + self._withheld(), found)
 
     def _withheld(self) -> list[Copy]:
         """Damaged objects that are still in their stores."""
@@ -149,11 +173,32 @@ class LostData:
         self._untold[kind] = not (missing and back) or (bool(lost) and not self._images.is_connected)
         async for uuid, location in self._oldest_first(lost):
             with skipped(f"lost data of image {uuid}"):
-                is_owed = replicas.owed(
-                    self._images.catalogue.registered(self._images.store.read(), uuid), self._own.zone
-                )
-                if is_owed or await self._fetch(uuid, location):  # the replicator makes the copies that a rule wants
+                if self._is_owed(uuid, location) or await self._fetch(uuid, location):
                     self._lost[kind] -= 1
+
+    def _is_owed(self, uuid: str, lost: Location) -> bool:
+        """Whether the replicator makes the copy. It brings an original only into the store that has lost it."""
+        image, own = self._images.catalogue.registered(self._images.store.read(), uuid), self._own
+        if image is None or not replicas.owed(image, own.zone):
+            return False
+        return own.zone in replicas.of(image) or own.has(lost["store"])
+
+    def _counted(self, kind: str, lost: list[Copy], in_doubt: set[str]) -> list[Copy]:
+        """Note which stores are in doubt now; returns the copies that count as missing."""
+        now = self._checked_at[kind] = asyncio.get_running_loop().time()
+        since = self._in_doubt[kind] = {name: self._in_doubt[kind].get(name, now) for name in sorted(in_doubt)}
+        return [
+            (uuid, at)
+            for uuid, at in lost
+            if at["store"] not in since or (now >= since[at["store"]] + self._doubt_s and self._is_spare(uuid))
+        ]
+
+    def _is_spare(self, uuid: str) -> bool:
+        """Whether this zone's data are a rule's copy, or a replicated original that another zone can bring back."""
+        image, zone = self._images.catalogue.registered(self._images.store.read(), uuid), self._own.zone
+        if image is None or not (zones := replicas.of(image)):
+            return False
+        return zone in zones or any(at["zone"] != zone and at["status"] == "active" for at in image["locations"])
 
     async def _oldest_first(self, lost: list[Copy]) -> AsyncIterator[Copy]:
         """So each backup builds on the chunks of the one before."""
@@ -168,19 +213,23 @@ class LostData:
 
     async def _compare(self) -> tuple[list[Copy], list[Copy]]:
         """Copies that are missing, and those that are here but count as missing."""
+        own, remote = self._own, {store.name for store in self._own.remote()}
         lost: list[Copy] = []
         found: list[Copy] = []
         after: bytes | None = None
-        seen = 0
-        while files := self._usable():
+        seen, absent = 0, set[str]()
+        while True:
             began = time.perf_counter()
-            if not (copies := self._copies(after, files)):
+            if not (rows := self._copies(after, lambda name: name not in remote and name not in self._silent)):
                 break
-            after, seen, busy_s = copies[-1][0], seen + self._limits.list_chunk_rows, time.perf_counter() - began
-            for store in files.values():
-                here = [(uuid, at) for _, uuid, locations in copies for at in locations if at["store"] == store.name]
+            after, seen, busy_s = rows[-1][0], seen + self._limits.list_chunk_rows, time.perf_counter() - began
+            copies = [(uuid, at) for _, uuid, locations in rows for at in locations]
+            lost += [copy for copy in copies if not own.has(copy[1]["store"])]
+            for store in own.files():
+                here = [copy for copy in copies if copy[1]["store"] == store.name]
+                absent |= {store.name} if store.is_absent else set()
                 try:
-                    sizes = await self._own.sizes(store, [location["key"] for _, location in here])
+                    sizes = await own.sizes(store, [location["key"] for _, location in here]) if here else []
                 except DataUnavailable:
                     self._silent.add(store.name)
                     continue
@@ -189,12 +238,14 @@ class LostData:
                         lost.append((uuid, location))
                     elif location["status"] == "pending":
                         found.append((uuid, location))
-            if seen > _UNPACED_IMAGES:
-                await asyncio.sleep(busy_s * (1 / _BUSY_PART - 1))
+            await asyncio.sleep(busy_s * (1 / _BUSY_PART - 1) if seen > _UNPACED_IMAGES else 0)
         if lost:  # an operator may have unmounted a file system meanwhile, because it hung
             self._silent |= await self._mounts.identify()
-        usable = self._usable()
-        return [copy for copy in lost if copy[1]["store"] in usable], found
+        left_out = self._silent | {name for name in absent if not own.is_absent(name)}  # or mounted one
+        lost = [copy for copy in lost if copy[1]["store"] not in left_out]
+        stores = {location["store"] for _, location in lost}
+        in_doubt = {name for name in stores if own.is_absent(name) or not own.has(name)}
+        return self._counted(FILES, lost, in_doubt), found
 
     async def _ask(self) -> tuple[list[Copy], list[Copy]]:
         """The same for stores without files. One that doesn't answer is left out until the next check."""
@@ -203,7 +254,7 @@ class LostData:
         found: list[Copy] = []
         used: set[str] = set()
         after: bytes | None = None
-        while stores and (copies := self._copies(after, stores)):
+        while stores and (copies := self._copies(after, stores.__contains__)):
             await asyncio.sleep(self._limits.lost_remote_pause_s)  # also if no image has data there
             after = copies[-1][0]
             for uuid, location in [(uuid, location) for _, uuid, locations in copies for location in locations]:
@@ -213,17 +264,16 @@ class LostData:
                     found += [(uuid, location)] if location["status"] == "pending" else []
                 elif there is False:
                     lost.append((uuid, location))
-        empty = sorted({location["store"] for _, location in lost} - used)
-        self._empty = f"data store {empty[0]} has no data of any image: is it the right container?" if empty else None
-        if self._empty:
-            logger.error("%s", self._empty)
+        empty = {location["store"] for _, location in lost} & stores.keys() - used
+        for name in empty:
+            logger.error("%s", _seems_empty(name))
         # Ask again: a store may have been wrong for a moment, or the image was deleted meanwhile.
-        lost = [copy for copy in lost if copy[1]["store"] in used and await self._is_there(stores, copy[1]) is False]
+        lost = [copy for copy in self._counted(REMOTE, lost, empty) if await self._is_there(stores, copy[1]) is False]
+        self._was_cut_short = len(stores) < len(self._own.remote())
         return lost, found
 
     async def _is_there(self, stores: dict[str, DataStore], location: Location) -> bool | None:
         """Whether a store has the data, with their size; None if it can't say."""
-        await asyncio.sleep(self._limits.lost_remote_pause_s)
         name = location["store"]
         if name not in stores:
             return None
@@ -233,31 +283,35 @@ class LostData:
             logger.warning("data store %s can't be asked for its data now: %s", name, error)
             del stores[name]
             return None
+        if found is not None and location["status"] == "active":  # a store that has changed is searched at full speed
+            await asyncio.sleep(self._limits.lost_remote_pause_s)
         return found is not None and location["size"] in (None, found.size)
 
-    def _copies(self, after: bytes | None, stores: Collection[str]) -> list[tuple[bytes, str, list[Location]]]:
-        """Of the next images, the last one and those with data in this zone: key, UUID, locations in these stores.
+    def _copies(self, after: bytes | None, chosen: Callable[[str], bool]) -> list[tuple[bytes, str, list[Location]]]:
+        """Of the next images, the last one and those with data in this zone: key, UUID, locations in `chosen` stores.
         In a large cloud most images are elsewhere, so rows are read in their order and searched without decoding."""
         read, catalogue = self._images.store.read(), self._images.catalogue
-        start, here = b"" if after is None else after + b"\x00", pack("zone") + pack(self._own.zone)
+        start, zone = b"" if after is None else after + b"\x00", pack("zone") + pack(self._own.zone)
         stored = merge(read.scan("catalogue", start), read.scan("overlay", start))
         found = list(islice(stored, self._limits.list_chunk_rows))
         rows: list[tuple[bytes, str, list[Location]]] = []
-        for key in dict.fromkeys(key for key, row in found if here in row or key == found[-1][0]):
+        for key in dict.fromkeys(key for key, row in found if zone in row or key == found[-1][0]):
             uuid = uuid_text(key)
             rows.append((key, uuid, []))
             with skipped(f"image {uuid}"):
                 image = catalogue.registered(read, uuid)
                 if catalogue.has_pending(read, uuid) and catalogue.get(read, uuid) is None:
                     continue  # deleted here
-                checked = [at for at in (image["locations"] if image else ()) if self._is_in(stores, at)]
-                checked = [at for at in checked if not owners.is_damaged(read, at["key"])]
+                here = [at for at in (image["locations"] if image else ()) if self._is_here(at)]
+                checked = [at for at in here if chosen(at["store"]) and not owners.is_damaged(read, at["key"])]
+                if any(at["status"] == "active" and self._own.has(at["store"]) for at in here):
+                    # This copy has replaced those in stores that are no longer configured.
+                    checked = [at for at in checked if at["status"] == "active" or self._own.has(at["store"])]
                 rows[-1][2].extend(at for at in checked if image and owners.owns(read, image, at))
         return rows
 
-    def _is_in(self, stores: Collection[str], location: Location) -> bool:
-        is_own = location["zone"] == self._own.zone and location["store"] in stores
-        return is_own and location["status"] != "deleted" and is_valid(location["key"])
+    def _is_here(self, location: Location) -> bool:
+        return location["zone"] == self._own.zone and location["status"] != "deleted" and is_valid(location["key"])
 
     # Registry.
 
@@ -315,6 +369,11 @@ class LostData:
         """The data keep their key, except in a deduplicating store. That gets a new copy, of only the chunks that it
         lacks, and so must wait until the registry can exchange the locations: whole images might not fit."""
         images, own, uuid, store, key = self._images, self._own, image["uuid"], lost["store"], lost["key"]
+        if not own.has(store) and own.zone not in replicas.of(image):  # a rule's copy goes where the rule says
+            await self._copier.bring(uuid)
+            return True
+        if own.is_absent(store):
+            return False
         is_damaged = owners.is_damaged(images.store.read(), key)
         if is_damaged or await own.find_in(store, key, lost["size"]) is None:  # else they are back since
             having = {at["zone"] for at in image["locations"] if at["status"] == "active"}
@@ -337,3 +396,7 @@ class LostData:
                 return False
         await self._tell([(uuid, lost)], "active")
         return True
+
+
+def _seems_empty(store: str) -> str:
+    return f"data store {store} has no data of any image: is it the right container?"

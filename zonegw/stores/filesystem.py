@@ -112,8 +112,9 @@ class FilesystemStore:
             self.used_bytes += size
 
     async def mounted(self, is_mounted: bool) -> None:
-        """Whether the directory is the one that was used before. Raises DiskHangs."""
+        """Whether the directory is the one that was used before. Raises DiskHangs, OSError."""
         if is_mounted and self.is_absent:
+            await self.disk.call(partial(self._incoming.mkdir, exist_ok=True))  # the disk may be a new one
             await self.measure()
         self.is_absent = not is_mounted
 

@@ -1,6 +1,7 @@
 """Reads the image that a manifest describes."""
 
 import asyncio
+import random
 from bisect import bisect_right
 from collections import deque
 from collections.abc import AsyncGenerator, Iterable
@@ -53,6 +54,12 @@ class Manifest:
     async def has_packs(self) -> bool:
         """Whether all that it refers to are there."""
         return all([await self._pack_store.index(pack) is not None async for pack, _ in self.used()])
+
+    async def has_a_pack(self) -> bool:
+        """Whether one of its packs, chosen at random, is there now. A missing one sets off a sweep."""
+        pages = len(self.description.ends)
+        used = await in_thread(layout.used_by, await self.page(random.randrange(pages))) if pages else {}
+        return not used or await self._pack_store.index(random.choice(list(used)), is_fresh=True) is not None
 
     async def _runs(self, start: int, end: int) -> AsyncGenerator[tuple[int, Run]]:
         """The runs that overlap the range, each with its offset in the image."""

@@ -19,6 +19,7 @@ from zonegw.blobs.dedup.manifest import Manifest
 from zonegw.blobs.dedup.pack_store import PackStore
 from zonegw.blobs.dedup.parents import entries_of
 from zonegw.blobs.ledger import manifests, owners
+from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store, Txn
 from zonegw.errors import StorageFull
 from zonegw.stores.interface import is_key
@@ -153,10 +154,17 @@ class Sweep:
     def _give_up(self, manifest: Counted) -> None:
         """Any chunk may be one of this manifest, and it may come back."""
         self._unreadable.add(manifest.id)
-        image = owners.owner(self._database.read(), manifest.id.hex())
-        self.problem = f"the manifest {manifest.id.hex()} is damaged or missing: restore it, or delete " + (
-            f"image {image}" if image else "it with `zonegw data orphan delete`"
-        )
+        read, key = self._database.read(), manifest.id.hex()
+        advice = "restore it, or delete it with `zonegw data orphan delete`"
+        if uuid := owners.owner(read, key):
+            image = Catalogue().get(read, uuid)
+            if image is None:
+                advice = f"restore it, or wait until the deleted image {uuid} has left the trash"
+            elif any(at["zone"] != self._zone and at["status"] == "active" for at in image["locations"]):
+                advice = f"image {uuid} will be copied again from another zone"
+            else:
+                advice = f"restore it, or delete image {uuid}"
+        self.problem = f"the manifest {key} is damaged or missing: {advice}"
 
     async def _judge(self, counted: Counted) -> None:
         """Withhold an image that lacks chunks, so that it is fetched as lost data; release one that is whole again."""

@@ -4,6 +4,7 @@ Use cases, drainer and feed consumer call it in the transaction of the change, s
 remove data that an image still owns. Removal itself happens after the commit, in the background.
 """
 
+from collections.abc import Callable
 from functools import partial
 
 from zonegw.blobs.keys import is_borrowed
@@ -13,6 +14,7 @@ from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.prefetch import Prefetch
 from zonegw.copies.replicator import Replicator
 from zonegw.database import replicas, rotation
+from zonegw.database.catalogue import key_of
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.images.activity import Activity
@@ -30,6 +32,11 @@ class DataLifecycle:
         self.reclaim = Reclaim(self._zone, db.catalogue, self._garbage, blobs.ledger.staged)
         self.prefetch = Prefetch(db, blobs.cache, blobs.machine.cached)
         self.replicator = Replicator(db.store, db.catalogue, uplink, self._zone)
+        self._on_replicated: list[Callable[[Image], None]] = []
+
+    def on_replicated(self, listener: Callable[[Image], None]) -> None:
+        """Call `listener(image)` for each version of an image under a replication rule that the registry sends."""
+        self._on_replicated.append(listener)
 
     # This zone's own writes.
 
@@ -91,6 +98,9 @@ class DataLifecycle:
         """The changefeed or a bootstrap has brought a version of the image."""
         self.reclaim.image_arrived(txn, uuid)
         self.replicator.image_arrived(txn, uuid)
+        if replicas.may_have_any(txn.get("catalogue", key_of(uuid))) and (image := self._catalogue.get(txn, uuid)):
+            for listener in self._on_replicated:
+                txn.after_commit(partial(listener, image))
 
     def image_changed(self, txn: Txn, image: Image) -> None:
         """The changefeed has a new version of the image."""

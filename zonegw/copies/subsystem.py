@@ -7,13 +7,16 @@ from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.cache_management import CacheManagement
 from zonegw.copies.conversion import Conversion
 from zonegw.copies.copier import Copier, Copying
+from zonegw.copies.doubts import Doubts
 from zonegw.copies.kept_bounds import KeptBounds
 from zonegw.copies.lifecycle import DataLifecycle
 from zonegw.copies.lost_data import LostData
 from zonegw.copies.orders import Orders
 from zonegw.copies.remote_uploads import RemoteUploads
+from zonegw.copies.spot_checks import SpotChecks
 from zonegw.copies.steps import CopySteps, totals
 from zonegw.database.subsystem import Database
+from zonegw.identity.copy_owners import CopyOwners
 from zonegw.images.images import Images
 from zonegw.subsystem import Problems, Subsystem, Tasks
 from zonegw.sync.subsystem import Sync
@@ -25,8 +28,9 @@ class Copies(Subsystem):
     OF_LEADER = ("images_lacking_data",)
 
     def __init__(
-        self, db: Database, blobs: Blobs, sync: Sync, images: Images, lifecycle: DataLifecycle, copying: Copying
-    ) -> None:
+        self, db: Database, blobs: Blobs, sync: Sync, images: Images, lifecycle: DataLifecycle, copying: Copying,
+        owners: CopyOwners,
+    ) -> None:  # fmt: skip
         self._db, self.prefetch, self.replicator = db, lifecycle.prefetch, lifecycle.replicator
         self.copier = Copier(images, blobs.ingest, blobs.reader, copying)
         self.kept_bounds = KeptBounds(db, blobs, images.quotas, sync.uplink)
@@ -36,6 +40,10 @@ class Copies(Subsystem):
         self.lost_data = LostData(
             images, blobs.own_stores, blobs.machine.mounts, self.copier, sync.zones, db.feed_state
         )
+        self.spot_checks = SpotChecks(db, blobs.own_stores, blobs.ledger.trash)
+        self.doubts = Doubts(db.store, sync.uplink, self.spot_checks, owners)
+        lifecycle.on_replicated(self.spot_checks.note)
+        lifecycle.on_replicated(owners.note)
         self.cache_management = CacheManagement(images, blobs.cache, blobs.machine.cached, self.prefetch)
         blobs.steps.add(self.remote_uploads, CopySteps(images, blobs.ledger.arrivals))
 
@@ -45,7 +53,8 @@ class Copies(Subsystem):
             "replicator": partial(self.replicator.run, self.copier, self.kept_bounds),
             "remote uploads": self.remote_uploads.run,
             "conversion": self.conversion.run, "lost data": self.lost_data.run,
-            "lost data in remote stores": self.lost_data.run_remote,
+            "lost data in remote stores": self.lost_data.run_remote, "spot checks": self.spot_checks.run_stores,
+            "spot checks of last copies": self.spot_checks.run_last_copies, "doubts": self.doubts.run,
         }  # fmt: skip
         return {"journals": self.copier.sweep, **prefetch, **self._db.at_leader(writers)}
 
@@ -58,7 +67,7 @@ class Copies(Subsystem):
         }
 
     def problems(self) -> Problems:
-        return {"data": self.lost_data.problem}
+        return {"data": self.lost_data.problem or self.spot_checks.problem}
 
     def zone_problems(self) -> Problems:
         return {"replication": self.replicator.problem, "kept": self.kept_bounds.problem}

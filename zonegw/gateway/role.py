@@ -68,7 +68,7 @@ class Role:
         self.metadata = Metadata(db, sync, lifecycle, activity, self.identity.unified_limits, events.notifier)
         self.images = images = self.metadata.images
         self.data = DataUseCases(db, blobs, images, sync.zones, lifecycle.reclaim.adopted)
-        self.copies = Copies(db, blobs, sync, images, lifecycle, machine.copying)
+        self.copies = Copies(db, blobs, sync, images, lifecycle, machine.copying, self.identity.copy_owners)
         self.importing = Importing(db, blobs, images, self.data, self.copies.copier)
         self.glance_copies = GlanceCopies(self.store, blobs)
         self.subsystems = db, sync, self.identity, blobs, events, self.metadata, self.data, self.copies, self.importing

@@ -8,15 +8,17 @@ import asyncio
 import logging
 import time
 from collections import Counter
+from contextlib import suppress
 from itertools import islice
 
-from zonegw.access.project_map import ProjectMap
-from zonegw.blobs.ledger import owners
+from zonegw.blobs.ledger import owners, trash
 from zonegw.database import replicas
-from zonegw.database.catalogue import Catalogue
+from zonegw.database.catalogue import key_of
 from zonegw.database.quarantine import skipped
-from zonegw.database.store import Store
+from zonegw.database.store import Txn, uuid_text
+from zonegw.database.subsystem import Database
 from zonegw.identity.keystone import Keystone, KeystoneAway
+from zonegw.records import Image, TrashRow
 
 logger = logging.getLogger(__name__)
 
@@ -28,42 +30,80 @@ _PRESENT_S, AGAIN_S = 86_400.0, 60.0
 
 
 class CopyOwners:
-    """`problem` names the owners that this zone's Keystone lacks, or about which it can't be asked."""
+    """`doubted` are the projects that this zone's Keystone lacks, or about which it has not answered; None until the
+    first look. `problem` names them."""
 
-    def __init__(
-        self, store: Store, catalogue: Catalogue, keystone: Keystone | None, projects: ProjectMap, zone: str
-    ) -> None:
-        self._store, self._catalogue, self._keystone = store, catalogue, keystone
-        self._projects, self._zone = projects, zone
+    def __init__(self, db: Database, keystone: Keystone | None) -> None:
+        config, rules = db.config, db.config.auth.keystone
+        self._store, self._catalogue, self._keystone = db.store, db.catalogue, keystone
+        self._projects, self._zone = config.projects, config.zone
+        self.is_on = rules is not None and rules.check_owners
+        self._copies: Counter[str] = Counter()
+        # The projects of copies that were owed or made since the last count began.
+        self._noted: set[str] = set()
+        self._wake = asyncio.Event()
         # By owner: whether Keystone has its project, and when it said so.
         self._answers: dict[str, tuple[bool, float]] = {}
         self._refusal, self._retry_at = "", 0.0
         self.problem: str | None = None
+        self.doubted: set[str] | None = None if self.is_on else set()
+
+    def note(self, image: Image) -> None:
+        """The registry has sent this image. If it brings a new project here, Keystone is asked at once."""
+        is_here = self._zone in replicas.of(image) or any(at["zone"] == self._zone for at in image["locations"])
+        for project in self._projects_of(image) if self.is_on and is_here else ():
+            self._noted.add(project)
+            if project not in self._copies:
+                self._wake.set()
 
     async def run(self) -> None:
         """Never returns."""
+        count_at = 0.0
         while True:
-            copies = await self._count()
-            await self._ask(copies)
-            if (problem := self._described(copies)) not in (None, self.problem):
+            self._wake.clear()
+            if time.monotonic() >= count_at:
+                self._noted.clear()
+                self._copies = await self._count()
+                count_at = time.monotonic() + _REST_PER_ROW_S * self._store.committed().count(owners.TABLE)
+            self._copies.update(dict.fromkeys(self._noted, 0))
+            if self.doubted is not None:  # Keystone may take long
+                self.doubted = set().union(*self._unconfirmed())
+            await self._ask(self._copies)
+            self.doubted = set().union(*self._unconfirmed())
+            if (problem := self._described()) not in (None, self.problem):
                 logger.warning("%s", problem)
             self.problem = problem
-            await asyncio.sleep(max(LOOK_S, _REST_PER_ROW_S * self._store.committed().count(owners.TABLE)))
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LOOK_S):
+                    await self._wake.wait()
+
+    def _projects_of(self, image: Image) -> set[str]:
+        """Who must be able to log in, if it is another zone's image that not everyone may see: its owner, and the
+        project of the server that an administrator has backed up."""
+        is_own = image["home_zone"] == self._zone and self._zone not in replicas.of(image)
+        if is_own or image["visibility"] in ("public", "community"):
+            return set()
+        of_server = image["properties"].get("owner_id")
+        if "backup_of" in image:
+            of_server = image["backup_of"]["project"]
+        elif of_server not in image["members"]:
+            of_server = None
+        return {project for project in (image["owner"], of_server) if project is not None}
 
     async def _count(self) -> Counter[str]:
-        """By owner: the copies of other zones' images that not everyone may see."""
+        """The copies by project, with last copies in the trash. A project whose copies are only owed has 0."""
         copies: Counter[str] = Counter()
-        start = b""
-        while rows := list(islice((read := self._store.committed()).scan(owners.TABLE, start), _ROWS_AT_ONCE)):
-            for key, row in rows:
-                with skipped("the owner of a copy"):
-                    image = self._catalogue.get(read, read.decode(owners.TABLE, key, row)["uuid"])
-                    if image is None or image["owner"] is None or image["visibility"] in ("public", "community"):
-                        continue
-                    if image["home_zone"] != self._zone or self._zone in replicas.of(image):
-                        copies[image["owner"]] += 1
-            start = rows[-1][0] + b"\x00"
-            await asyncio.sleep(0)
+        # The backlog comes first: a copy that leaves it has a row of the owners.
+        for table, prefix in (("meta", replicas.BACKLOG), (owners.TABLE, b"")):
+            start, end = prefix, prefix + b"\xff" * 64
+            while rows := list(islice((read := self._store.committed()).scan(table, start, end), _ROWS_AT_ONCE)):
+                for key, row in rows:
+                    with skipped("the owner of a copy"):
+                        uuid = uuid_text(key[-16:]) if prefix else read.decode(table, key, row)["uuid"]
+                        if (image := self._catalogue.get(read, uuid) or _last_copy(read, uuid)) is not None:
+                            copies.update(dict.fromkeys(self._projects_of(image), 0 if prefix else 1))
+                start = rows[-1][0] + b"\x00"
+                await asyncio.sleep(0)
         return copies
 
     async def _ask(self, copies: Counter[str]) -> None:
@@ -81,21 +121,32 @@ class CopyOwners:
         except KeystoneAway as error:
             self._refusal, self._retry_at = str(error), time.monotonic() + AGAIN_S
 
-    def _described(self, copies: Counter[str]) -> str | None:
+    def _unconfirmed(self) -> tuple[list[str], list[str]]:
+        """The projects that Keystone lacks, and the unmapped ones without an answer; those with most copies first."""
+        ranked, answers = sorted(self._copies, key=lambda owner: (-self._copies[owner], owner)), self._answers
+        absent = [owner for owner in ranked if owner in answers and not answers[owner][0]]
+        return absent, [owner for owner in ranked if owner not in answers and not self._projects.has(owner)]
+
+    def _described(self) -> str | None:
         def named(some: list[str]) -> str:
-            names = ", ".join(f"{owner} ({copies[owner]})" for owner in some[:_NAMED_MAX])
+            names = ", ".join(f"{owner} ({self._copies[owner]})" for owner in some[:_NAMED_MAX])
             return names + (f" and {len(some) - _NAMED_MAX} more" if len(some) > _NAMED_MAX else "")
 
-        ranked = sorted(copies, key=lambda owner: (-copies[owner], owner))
-        if absent := [owner for owner in ranked if owner in self._answers and not self._answers[owner][0]]:
+        absent, unchecked = self._unconfirmed()
+        if absent:
             return (
                 f"no user of this zone can use the copies that it holds for the projects {named(absent)}: its Keystone "
                 "has no project for them. Map each to a local one in [auth.projects], or create it with the same ID"
             )
-        if unchecked := [owner for owner in ranked if owner not in self._answers and not self._projects.has(owner)]:
+        if unchecked:
             return (
                 f"this zone holds copies for the projects {named(unchecked)}, which are not in [auth.projects], and "
                 f"can't ask whether its Keystone has them: {self._refusal}. If all zones share one Keystone, set "
                 "auth.keystone.check_owners = false"
             )
         return None
+
+
+def _last_copy(read: Txn, uuid: str) -> Image | None:
+    trashed: TrashRow | None = read.row("graves", key_of(uuid))
+    return trashed["image"] if trashed is not None and trash.is_last(trashed) else None

@@ -13,12 +13,12 @@ class Identities(Subsystem):
         self._db, self._authenticator, self._keystone = db, authenticator, keystone
         service_type = config.auth.keystone.service_type if config.auth.keystone else ""
         self.unified_limits = UnifiedLimits(config.quotas, keystone, service_type, db.store, config.projects)
-        self.copy_owners = CopyOwners(db.store, db.catalogue, keystone, config.projects, config.zone)
+        self.copy_owners = CopyOwners(db, keystone)
 
     def tasks(self) -> Tasks:
-        db, rules = self._db, self._db.config.auth.keystone
+        db = self._db
         tasks: Tasks = {"keystone": self._keystone.keep_logged_in} if self._keystone else {}
-        if rules is not None and rules.check_owners and db.store.is_writable:
+        if self.copy_owners.is_on and db.store.is_writable:
             tasks["check of owners"] = self.copy_owners.run
         return tasks | db.at_leader({"unified limits": self.unified_limits.run} if db.config.quotas.keystone else {})
 

@@ -379,6 +379,11 @@ class Uplink:
         with _translated():
             await self._client.confirm_deletions(self._config.zone, numbers)
 
+    async def set_doubts(self, problem: str | None, owners: list[str], kept: list[int]) -> None:
+        """Replace what this zone knows against its copies."""
+        with _translated():
+            await self._client.set_doubts(self._config.zone, {"problem": problem, "owners": owners, "kept": kept})
+
     async def directory(self, known: str | None) -> Directory:
         """The zones by name, with the endpoints of their gateways, unless `known` is still their digest."""
         if self._slack_s and not self.up:

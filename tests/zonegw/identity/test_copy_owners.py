@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -11,10 +12,12 @@ import pytest
 from ops.dev.keystone import Keystone, keystone
 from raftreg.client import Client
 from raftreg.service.settings import literal
-from tests.harness.gateway import Zone, running, until
+from tests.harness.gateway import FORMATS, Zone, running, until
 from tests.zonegw.copies.test_replication import BACKUPS, reported
+from tests.zonegw.copies.test_unreadable_copies import servers_are
 from tests.zonegw.identity import test_keystone
 from tests.zonegw.test_zones_that_end import PROMPT, retire
+from zonegw.copies import doubts
 from zonegw.identity import copy_owners
 
 pytestmark = test_keystone.pytestmark
@@ -37,6 +40,15 @@ async def problem(zone: Zone, text: str) -> str:
     return shown()
 
 
+def with_keystone(server: Keystone, directory: Path, cluster: Any, account: str, more: str = "") -> Any:
+    lines = [
+        "[auth.keystone]", f"url = {literal(server.auth_url)}", f'user = "{account}"', 'project = "service"',
+        f"password_file = {literal(str(server.password_file))}", "wait_max_s = 60", more,
+    ]  # fmt: skip
+    options = {"registry": cluster, "zone": "ams", "methods": ("tokens", "keystone")}
+    return running(directory / "ams", more="\n".join(lines), **options, **PROMPT)
+
+
 async def test_owners_that_keystone_lacks_are_named_until_they_are_mapped(
     server: Keystone, tmp_path: Path, cluster: Any, client: Client
 ) -> None:
@@ -45,14 +57,7 @@ async def test_owners_that_keystone_lacks_are_named_until_they_are_mapped(
     local, common = server.add_user("alice", "demo", "member"), server.add_user("bob", "other", "member")
     user, role = server.ask("GET", "users?name=zonegw")["users"][0], server.ask("GET", "roles?name=reader")["roles"][0]
 
-    def ams_with(account: str, more: str = "") -> Any:
-        lines = [
-            "[auth.keystone]", f"url = {literal(server.auth_url)}", f'user = "{account}"', 'project = "service"',
-            f"password_file = {literal(str(server.password_file))}", "wait_max_s = 60", more,
-        ]  # fmt: skip
-        options = {"registry": cluster, "zone": "ams", "methods": ("tokens", "keystone")}
-        return running(tmp_path / "ams", more="\n".join(lines), **options, **PROMPT)
-
+    ams_with = partial(with_keystone, server, tmp_path, cluster)
     await client.raise_level()
     async with ams_with("zonegw") as ams:
         await ams.drained()
@@ -82,3 +87,46 @@ async def test_owners_that_keystone_lacks_are_named_until_they_are_mapped(
         await until(lambda: "owners" not in ams.gateway.status.document()["errors"], "no error")
     async with ams_with("zonegw", "check_owners = false") as ams:
         assert "check of owners" not in ams.gateway.tasks()
+
+
+async def test_the_report_by_server_has_the_owners_that_keystone_lacks_without_waiting_for_a_count(
+    server: Keystone, tmp_path: Path, cluster: Any, client: Client, fra: Zone, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(copy_owners, "_REST_PER_ROW_S", 3600)
+    admins = server.add_user("zonegw", "service", "admin")
+    known, tenant = server.add_user("alice", "demo", "member"), server.add_user("bob", "other", "member")
+    ams_with = partial(with_keystone, server, tmp_path, cluster, "zonegw")
+
+    def enable(is_enabled: bool) -> None:
+        server.ask("PATCH", f"projects/{tenant}", {"project": {"enabled": is_enabled}})
+
+    async def backup(name: str, owner: str) -> dict[str, Any]:
+        return await fra.create_active(b"disk", user="root", owner=owner, image_type="backup", instance_uuid=name)
+
+    enable(False)
+    await client.raise_level()
+    async with ams_with() as ams:
+        await ams.drained()
+        await client.set_rule("backups", BACKUPS)
+        await backup("a", known)
+        await servers_are(client, "safe")
+    async with ams_with() as ams:  # it counts at its start, and then not for an hour
+        await until(lambda: ams.gateway.identity.copy_owners.doubted is not None, "the count")
+        rotated = await backup("b", OF_FRA)
+        # Nova shares an administrator's backup with the server's project.
+        made = {"owner": admins, "owner_id": tenant, "image_type": "backup", "instance_uuid": "c", **FORMATS}
+        shared = await fra.create(user="root", visibility="shared", **made)
+        assert await fra.status("POST", f"{shared['self']}/members", user="root", json={"member": tenant}) == 200
+        await fra.upload(shared, b"disk", user="root")
+        await reported(client, 3)
+        await servers_are(client, "safe", "owner_unknown", "owner_unknown")
+        await fra.create(user="root", owner=OF_FRA, image_type="backup", instance_uuid="b")
+        assert await fra.status("DELETE", rotated["self"], user="root") == 204
+        await ams.gone(rotated)
+    await client.set_doubts("ams", {"problem": None, "owners": [], "kept": []})
+    async with ams_with() as ams:
+        await servers_are(client, "safe", "owner_unknown", "owner_unknown")
+        enable(True)
+        await servers_are(client, "safe", "owner_unknown", "safe")
+        monkeypatch.setattr(doubts, "OWNERS_MAX", 0)
+        await servers_are(client, "unreadable", "unreadable", "unreadable", reason="projects can't log in")

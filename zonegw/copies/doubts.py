@@ -1,0 +1,71 @@
+"""Doubts: what this zone knows against its copies, beside lost locations. The leader keeps them up to date in the
+registry, whose report by server would otherwise call those copies safe."""
+
+import asyncio
+import logging
+from typing import NamedTuple
+
+from zonegw.copies.spot_checks import SpotChecks
+from zonegw.database import level, replicas
+from zonegw.database.store import Store
+from zonegw.errors import RegistryAway, RegistryRefused
+from zonegw.identity.copy_owners import CopyOwners
+from zonegw.records import Position
+from zonegw.sync.uplink import Uplink
+
+logger = logging.getLogger(__name__)
+
+# What the registry takes.
+OWNERS_MAX, KEPT_MAX, _CHARS_MAX = 1000, 256, 255
+_LOOK_S = 0.5
+
+
+class _Report(NamedTuple):
+    problem: str | None
+    owners: list[str]
+    kept: list[int]
+
+
+class Doubts:
+    """Sends nothing before its sources have looked, so those of an earlier leader or process stay until then."""
+
+    def __init__(self, store: Store, link: Uplink, checks: SpotChecks, owners: CopyOwners) -> None:
+        self._store, self._link, self._checks, self._owners = store, link, checks, owners
+        # After a change of either, the registry may have been restored.
+        self._epoch = self._link_changes = 0
+        link.on_position(self._heard)
+        link.on_link_change(self._link_changed)
+
+    def _heard(self, position: Position, _age_s: float) -> None:
+        self._epoch = position[0]
+
+    def _link_changed(self, _is_up: bool) -> None:
+        self._link_changes += 1
+
+    async def run(self) -> None:
+        """Never returns."""
+        sent = None
+        while True:
+            await asyncio.sleep(_LOOK_S)
+            if not self._link.up or level.in_force(self._store.committed()) < replicas.SERVERS_LEVEL:
+                continue
+            if (report := self._report()) is None or (due := (report, self._epoch, self._link_changes)) == sent:
+                continue
+            try:
+                sent = None  # a request that fails may have been applied
+                await self._link.set_doubts(*report)
+                sent = due
+            except (RegistryAway, RegistryRefused) as error:
+                logger.warning("the registry can't be told what this zone doubts of its copies: %s", error)
+                await asyncio.sleep(self._store.limits.retry_delay_max_s)
+
+    def _report(self) -> _Report | None:
+        stores, kept, owners = self._checks.stores, self._checks.kept, self._owners.doubted
+        if stores is None or kept is None or owners is None:
+            return None
+        problem = next((f"data store {name} can't be read; `zonegw status` says why" for name in stores), None)
+        if len(kept) > KEPT_MAX:
+            problem = problem or f"the last copies of more than {KEPT_MAX} servers can't be read"
+        if len(owners) > OWNERS_MAX:
+            problem = problem or f"more than {OWNERS_MAX} projects can't log in; `zonegw status` says why"
+        return _Report(problem and problem[:_CHARS_MAX], sorted(owners)[:OWNERS_MAX], list(kept)[:KEPT_MAX])

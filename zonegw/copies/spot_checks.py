@@ -1,0 +1,175 @@
+"""Spot checks: every few seconds the leader looks for a few copies in each store, and for last copies in the trash.
+
+A copy that is missing sets off the search for lost data, which can take hours. That copy is looked for until it is back
+or the registry knows of its loss, and meanwhile its store counts as unreadable.
+"""
+
+import asyncio
+from collections import defaultdict, deque
+from collections.abc import AsyncIterator, Awaitable, Callable
+from itertools import chain, islice
+from typing import TypeVar
+
+from zonegw.blobs.dedup.chunks import Damaged
+from zonegw.blobs.keys import is_valid
+from zonegw.blobs.ledger import owners
+from zonegw.blobs.ledger.trash import Trash
+from zonegw.blobs.stores import OwnStores
+from zonegw.database import replicas
+from zonegw.database.quarantine import skipped
+from zonegw.database.subsystem import Database
+from zonegw.errors import GatewayError
+from zonegw.records import Image, Location
+
+# Requests are billed. A look takes one sample of each group and a few last copies, with up to six requests each.
+_LOOKS_PER_RETRY, _LAST_COPIES_AT_ONCE = 6, 2
+_LOOK_MIN_S = 0.1
+# Rows of the owners among which a look finds its next samples; they take some milliseconds.
+_ROWS_AT_ONCE, _REST_S = 128, 0.01
+_SAMPLES_MAX = 8
+_ANSWER_MAX_S = 20.0
+_MISSING = "data are missing or damaged"
+
+Key = TypeVar("Key")
+_Group = tuple[str, bool]
+"""A store, and whether the copies are of other zones' images."""
+_Sample = tuple[str, str]
+"""UUID and key."""
+
+
+class SpotChecks:
+    """`stores` are those with copies of other zones that can't be read, each with the reason. `kept` are the numbers of
+    the deleted images whose last copies can't. Both have what failed twice in a row, and are None until that is known.
+    """
+
+    def __init__(self, db: Database, own: OwnStores, trash: Trash) -> None:
+        self._store, self._catalogue, self._own, self._trash = db.store, db.catalogue, own, trash
+        self._samples: dict[_Group, deque[_Sample]] = defaultdict(lambda: deque(maxlen=_SAMPLES_MAX))
+        self._after = b""
+        self._failed: dict[_Group, tuple[_Sample, str]] = {}
+        # Why each last copy can't be read, by number; the one that was looked for longest ago is first.
+        self._last: dict[int, str | None] = {}
+        self._rechecks = 0
+        self.stores: dict[str, str] | None = None
+        self.kept: dict[int, str] | None = None
+
+    @property
+    def problem(self) -> str | None:
+        stores = (f"data store {name} can't be read: {why}" for name, why in (self.stores or {}).items())
+        kept = self.kept or {}
+        last = (f"{len(kept)} last copies can't be read, such as image {number}: {why}" for number, why in kept.items())
+        return next(chain(stores, last), None)
+
+    def note(self, image: Image) -> None:
+        """Make the image's copies in this zone the next samples."""
+        is_foreign = image["home_zone"] != self._own.zone or self._own.zone in replicas.of(image)
+        for at in self._active(image):
+            if (sample := (image["uuid"], at["key"])) not in (samples := self._samples[at["store"], is_foreign]):
+                samples.appendleft(sample)
+
+    def _active(self, image: Image) -> list[Location]:
+        here = (at for at in image["locations"] if (at["zone"], at["status"]) == (self._own.zone, "active"))
+        return [at for at in here if is_valid(at["key"]) and owners.owns(self._store.committed(), image, at)]
+
+    async def run_stores(self) -> None:
+        """Never returns."""
+        while self._catalogue.position(self._store.committed()) is None:  # noqa: ASYNC110
+            await asyncio.sleep(self._store.limits.retry_delay_max_s)
+        await self._collect_all()
+        async for found in self._lasting(self._look_at_stores):
+            self.stores = found
+            self._collect()
+
+    async def run_last_copies(self) -> None:
+        """Never returns."""
+        async for found in self._lasting(self._look_at_last_copies):
+            self.kept = found
+
+    async def _lasting(self, look: Callable[[], Awaitable[dict[Key, str]]]) -> AsyncIterator[dict[Key, str]]:
+        """The failures that each look has in common with the one before."""
+        before = None
+        while True:
+            now = await look()
+            if before is not None or not now:
+                yield {key: why for key, why in now.items() if key in (before or ())}
+            before = now
+            await asyncio.sleep(max(_LOOK_MIN_S, self._store.limits.lost_data_retry_s / _LOOKS_PER_RETRY))
+
+    async def _collect_all(self) -> None:
+        """Find a sample of each group, however small."""
+        self._after = b""
+        while self._collect():  # noqa: ASYNC110
+            await asyncio.sleep(_REST_S)
+
+    def _collect(self) -> bool:
+        """Take samples from the next rows of the owners, whose keys are random; False after the last."""
+        read = self._store.committed()
+        rows = list(islice(read.scan(owners.TABLE, self._after), _ROWS_AT_ONCE))
+        for key, row in rows:
+            with skipped("the owner of a copy"):
+                if image := self._catalogue.registered(read, read.decode(owners.TABLE, key, row)["uuid"]):
+                    self.note(image)
+        self._after = rows[-1][0] + b"\x00" if len(rows) == _ROWS_AT_ONCE else b""
+        return bool(self._after)
+
+    def _location(self, sample: _Sample) -> Location | None:
+        """None if the registry no longer counts on this copy."""
+        with skipped(f"image {sample[0]}"):
+            image = self._catalogue.registered(self._store.committed(), sample[0])
+            return next((at for at in (self._active(image) if image else ()) if at["key"] == sample[1]), None)
+        return None
+
+    async def _look_at_stores(self) -> dict[str, str]:
+        if spent := [group for group in self._samples if self._chosen(group) is None]:
+            for group in spent:
+                del self._samples[group]
+            await self._collect_all()
+        failed, silent = dict[_Group, tuple[_Sample, str]](), dict[str, str]()
+        for group in list(self._samples):
+            self._samples[group].rotate(-1)
+            if (chosen := self._chosen(group)) is None:
+                continue
+            sample, location = chosen
+            if why := await self._fault(location, silent):
+                failed[group] = sample, why
+            self._own.misses += (why == _MISSING) != (self._failed.get(group) == (sample, _MISSING))
+        self._failed = failed
+        return {store: why for (store, is_foreign), (_, why) in sorted(failed.items()) if is_foreign}
+
+    def _chosen(self, group: _Group) -> tuple[_Sample, Location] | None:
+        """The sample that has failed, or else the next one."""
+        samples = (*self._failed.get(group, ())[:1], *self._samples[group])
+        return next(((sample, at) for sample in samples if (at := self._location(sample))), None)
+
+    async def _look_at_last_copies(self) -> dict[int, str]:
+        """Looks for new ones, and for a few others; for all, if one of those has changed or data were found missing."""
+        copies, silent, after = dict[int, list[Location]](), dict[str, str](), ""
+        while rows := list(islice(self._trash.last_copies(self._store.committed(), after), _ROWS_AT_ONCE)):
+            copies |= {number: row["locations"] for row in rows if (number := row["image"]["number"])}
+            after = rows[-1]["image"]["uuid"]
+            await asyncio.sleep(_REST_S)
+        last = self._last = {number: why for number, why in self._last.items() if number in copies}
+        has_news, self._rechecks = self._rechecks != self._own.rechecks, self._own.rechecks
+        for place, number in enumerate([*last, *copies.keys() - last.keys()]):
+            if has_news or place < _LAST_COPIES_AT_ONCE or number not in last:
+                faults = [await self._fault(at, silent) for at in copies[number]]
+                why = None if None in faults else next(iter(faults), _MISSING)
+                has_news |= bool(last.pop(number, why)) != bool(why)
+                last[number] = why
+        return {number: why for number, why in sorted(last.items()) if why}
+
+    async def _fault(self, at: Location, silent: dict[str, str]) -> str | None:
+        """Why the data at this location can't be read, as far as a few requests can tell. `silent` has the stores that
+        have not answered in this look, with the reason."""
+        if (store := at["store"]) in silent:
+            return silent[store]
+        if not self._own.has(store) or owners.is_damaged(self._store.committed(), at["key"]):
+            return _MISSING
+        try:
+            async with asyncio.timeout(_ANSWER_MAX_S):
+                data = await self._own.find_in(store, at["key"], at["size"])
+                return None if data is not None and (not data.chunked or await data.chunked.has_a_pack()) else _MISSING
+        except Damaged:
+            return _MISSING
+        except (GatewayError, OSError) as error:
+            return silent.setdefault(store, str(error) or f"it has not answered for {_ANSWER_MAX_S:g} s")

@@ -157,8 +157,8 @@ class ImageData:
             removed = [location["key"] for location in image["locations"] if store_name(location) == store]
             if not removed:
                 raise NotFound(f"Image {uuid} has no data in store {store!r:.80}")
-            sound = (at for at in image["locations"] if at["key"] in removed and at["status"] == "active")
-            if not by_operator and any(replicas.is_protected(image, at["zone"]) for at in sound):
+            zones = (at["zone"] for at in image["locations"] if at["key"] in removed)
+            if not by_operator and any(replicas.is_protected(image, zone) for zone in zones):
                 raise Forbidden(
                     f"A replication rule protects the copy in store {store}: only `zonegw data remove` in its zone "
                     "removes it"

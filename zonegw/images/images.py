@@ -443,7 +443,7 @@ class Images:
             if image["protected"]:
                 raise Forbidden(f"Image {uuid} is protected and cannot be deleted.")
             is_rotated = rotation.deleted(txn, self.catalogue, image)
-            withdrawn = not self._registry.available() and self._withdraw(txn, image)
+            withdrawn = not self._registry.available() and self._withdraw(txn, image["uuid"])
             if withdrawn:
                 self._data.withdrawn(txn, image)
                 if self.events:
@@ -461,17 +461,17 @@ class Images:
         else:
             await self.settle(image, position, request)
 
-    def _withdraw(self, txn: Txn, image: Image) -> bool:
+    def _withdraw(self, txn: Txn, uuid: str) -> bool:
         """Remove the create of an image and all later writes to it from the queue, if none of them was ever sent. That
         is certain only for writes of this process: the database may be an older copy."""
-        uuid = image["uuid"]
-        if any(owners.had_another(txn, at["key"]) for at in image["locations"]):  # undeleted, maybe under a rule
-            return False
         create = self.catalogue.pending_create(txn, uuid)
         if create is None or create["position"] <= self._earlier or self.catalogue.registered(txn, uuid) is not None:
             return False
         most = self.limits.park_batch_max
         positions = self.catalogue.pending_positions(txn, uuid, 0, most + 1)
+        # The registry must hear of an undeleted copy, to give it its delay.
+        if any((write := self.queue.get(txn, at)) and "undeleted" in write.command for at in positions):
+            return False
         if len(positions) > most or not self.queue.withdraw(txn, positions):
             return False
         self.catalogue.withdraw(txn, uuid)

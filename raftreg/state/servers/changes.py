@@ -8,7 +8,16 @@ from itertools import islice, takewhile
 from raftreg.state.context import Context, Refused
 from raftreg.state.image_rows import unpack_image
 from raftreg.state.queries import get_zone, is_retired
-from raftreg.state.schema import Actor, DeleteImage, DoubtsSet, ForgetServers, Image, ServersForgotten, SetDoubts
+from raftreg.state.schema import (
+    Actor,
+    DeleteImage,
+    DoubtsSet,
+    ForgetServers,
+    Image,
+    Location,
+    ServersForgotten,
+    SetDoubts,
+)
 from raftreg.state.servers import backups, kept, rows
 from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, WORK, Group, Row
 from raftreg.state.tables import IMAGES, View, pack, prefix_end, unpack_row
@@ -55,10 +64,13 @@ def _newer(view: View, row: Row, image: Image, most: int = _BACKUPS_MAX) -> list
 def deleted(ctx: Context, command: DeleteImage, image: Image) -> None:
     """Note the copies that zones keep of an image which was just removed."""
     replicas = image["replication"]["zones"] if "replication" in image else {}
-    zones = [zone for zone in backups.holders(image) if zone in replicas and not is_retired(ctx.view, zone)]
+    # A copy that counts as missing may be on a disk that comes back. Until then its zone doubts it.
+    there: list[Location] = [at | {"status": "active"} for at in image["locations"] if at["status"] != "deleted"]
+    copy: Image = {**image, "locations": there}
+    zones = [zone for zone in backups.holders(copy) if zone in replicas and not is_retired(ctx.view, zone)]
     for zone in zones:
         if replicas[zone].get("keep_s"):
-            kept.put(ctx, zone, image, is_last=False)
+            kept.put(ctx, zone, copy, is_last=False)
     if (server := backups.server_of(image)) is None:
         return
     row = rows.read(ctx.view, rows.key_of(server))
@@ -73,7 +85,7 @@ def deleted(ctx: Context, command: DeleteImage, image: Image) -> None:
         for zone in zones:
             if zone not in spared and (zone not in last or backups.order(last[zone]) < backups.order(image)):
                 _release(ctx, row, [zone])
-                kept.put(ctx, zone, image, is_last=True)
+                kept.put(ctx, zone, copy, is_last=True)
                 row.last[zone] = image["number"]
     _save(ctx, row)
 
@@ -156,12 +168,12 @@ def removal_confirmed(ctx: Context, zone: str, number: int) -> None:
 
 
 def check_copies(before: Image, image: Image, actor: Actor) -> None:
-    """Refuse an update that takes a protected copy away. Only that copy's zone may, and not for one of its users."""
-    zone = None if actor.get("project") else actor.get("zone")
+    """Refuse an update that takes a protected copy away. Only that copy's zone may; for a user, only a lost one."""
     replicas = before["replication"]["zones"] if "replication" in before else {}
     for at in before["locations"]:
         replica = replicas.get(at["zone"] or "")
-        if replica is None or at["zone"] == zone or at["status"] != "active" or at in image["locations"]:
+        is_entitled = at["zone"] == actor.get("zone") and not (actor.get("project") and at["status"] == "active")
+        if replica is None or is_entitled or at in image["locations"]:
             continue
         if replica.get("keep_s") or backups.server_of(before):
             raise Refused(

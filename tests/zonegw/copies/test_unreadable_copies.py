@@ -333,3 +333,28 @@ async def test_a_group_reports_a_store_only_while_no_gateway_can_read_it(tmp_pat
         assert await ams["b"].data(images[1]) == disk(1)
         await servers_are(client, "safe")
         assert [(await client.get_image(image["id"]))["version"] for image in images] == versions
+
+
+async def test_a_copy_on_a_disk_that_is_away_during_the_rotation_is_the_last_one_when_it_is_back(
+    tmp_path, client, fra, ams_with
+):
+    directory = tmp_path / "ams" / "default"
+    async with ams_with(in_files()) as ams:
+        old = await backup(fra, 0)
+        await servers_are(client, "safe")
+        directory.rename(tmp_path / "disk")
+        directory.mkdir()
+        await reported(client, 1, missing=1)
+        assert await ams.status("DELETE", f"/v2/stores/ams/{old['id']}", user="root") == 403
+        await fra.create(image_type="backup", instance_uuid="server")
+        assert await fra.status("DELETE", old["self"]) == 204
+        await ams.gone(old)
+        assert not (await client.server("server"))[0]["restorable"]
+        directory.rmdir()
+        (tmp_path / "disk").rename(directory)
+
+        async def is_back():
+            return (await client.server("server"))[0]["restorable"]
+
+        await until_registry(is_back, 60)
+        assert [file.read_bytes() for file in directory.glob("??/*")] == [disk(0)]

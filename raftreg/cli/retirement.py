@@ -9,13 +9,14 @@ from typing import TypedDict
 from raftreg import errors
 from raftreg.cli.connection import DONE, Commands, add_command, ask, print_json, rows_table
 from raftreg.cli.progress import bar
-from raftreg.cli.server import age, collect, servers_table
+from raftreg.cli.server import age, collect, is_current, servers_table
 from raftreg.client.client import Client
 from raftreg.service.printing import print_table
 from raftreg.state.schema import LostImage, Rule, ServerReport
 
 # A longer table takes minutes to print. --json has all images.
 LOST_SHOWN_MAX = 1000
+_SERVERS_SHOWN_MAX = 20
 _LOST_COLUMNS = ("number", "uuid", "name", "owner", "size")
 _DESCRIPTION = """\
 End a zone for good. This can't be undone, and the zone's name can't be used again: try --dry-run first.
@@ -157,17 +158,12 @@ def _print_servers(report: Report) -> None:
         return
     back = [one for one in servers if one["restorable"]]
     oldest = f", the oldest from {age(max(one['age_s'] or 0 for one in back))} ago" if back else ""
-    print(f"servers of {zone} that can come back in another zone: {len(back)}{oldest}")
-    print(f"servers of {zone} with backups that can't: {len(servers) - len(back)}")
-    if worse := [one for one in servers if not one["restorable"] or one["notes"] or not _is_current(one)]:
-        print("These don't come back, or not from their newest backup, or have a note:")
-        print_table(servers_table(worse[:LOST_SHOWN_MAX]))
+    if worse := [one for one in servers if one["notes"] or not is_current(one)]:
+        print("These servers don't come back, or not from their newest backup, or have a note:")
+        print_table(servers_table(sorted(worse, key=lambda one: one["restorable"])[:_SERVERS_SHOWN_MAX]))
     if servers:
         print(f"`raftreg server list --zone {zone}` has all, and `raftreg server show ID` the backup to start from.")
+    print(f"servers of {zone} that can come back in another zone: {len(back)}{oldest}")
+    print(f"servers of {zone} with backups that can't: {len(servers) - len(back)}")
     if report["exposed"]:
         print(f"servers of other zones that lose their only copy: {report['exposed']}")
-
-
-def _is_current(server: ServerReport) -> bool:
-    newest, copy = server["newest"], server["copy"]
-    return newest is not None and copy is not None and newest["uuid"] == copy["uuid"]

@@ -33,6 +33,7 @@ from raftreg.cli.typed_options import add_exact, read_rule
 from raftreg.client.client import Client
 from raftreg.service.mistakes import nearest
 from raftreg.service.typed_values import counted, listed
+from raftreg.state.rule_format import KEEP_S_MAX
 from raftreg.state.schema import Image, Rule
 
 _EXAMPLES = """\
@@ -96,6 +97,8 @@ def _delay_s(text: str) -> int:
     """Backup tools take `--keep 7` for seven backups. Seven seconds would protect none."""
     if (seconds := duration_s(text)) and not any(map(str.isalpha, text)):
         raise argparse.ArgumentTypeError(f"add a unit: {seconds}d for days, or h, m or s")
+    if seconds > KEEP_S_MAX:
+        raise argparse.ArgumentTypeError(f"the most is {KEEP_S_MAX // 86_400}d")
     return seconds
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import re
 import time
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Any
 from uuid import UUID
 
@@ -26,12 +26,12 @@ from raftreg.cli.connection import (
     print_result,
     rows_table,
 )
-from raftreg.cli.typed_options import project_id
+from raftreg.cli.typed_options import project_id, zone_named
 from raftreg.client.client import Client, ServerPage
 from raftreg.service.printing import plain
 from raftreg.service.typed_values import counted
 from raftreg.state.commands import SERVERS_MAX
-from raftreg.state.schema import ServerBackup, ServerRef, ServerReport, ServerSums, ZoneServers
+from raftreg.state.schema import ServerBackup, ServerRef, ServerReport, ServerState, ServerSums, ZoneServers
 from raftreg.state.servers.report import STATES
 
 _EXAMPLES = """\
@@ -48,13 +48,15 @@ Its age is that of the newest backup which another zone can read.
 
 The registry knows no server that was never backed up, and no volume that is attached to one. The exit status is 0 only
 if there are servers, and all that match are safe. With --max-age, they may be behind, but no copy may be older.
+It is also 0 if there are servers, but none in the --state that you ask for.
 """
 _FORGET = """\
 Take servers that are gone out of the report. Their backups stay, and a new backup brings a server back.
 
-If a deleted backup is kept as a server's last copy, its delay begins, and then its data are removed. That needs --yes,
-and so does choosing servers by options. Without it, the command only lists them.
+A last copy, which is a deleted backup that another zone keeps, does not stay. Its data are removed after the rule's
+--keep, or at once. So forgetting a server that has one needs --lose-last-copies.
 """
+_FIRST = f"{'state':13} {'age':7} server"
 _APPLYING = "A change has not reached all servers yet: this is not complete."
 
 
@@ -73,7 +75,8 @@ def add(commands: Commands) -> None:
     forgetting.add_argument("servers", nargs="*", metavar="ID", type=_server_id)
     _add_filters(forgetting)
     forgetting.add_argument("--older-than", type=_age_s, metavar="TIME", help="without a backup for so long: 30d")
-    forgetting.add_argument("--yes", action="store_true", help="do it")
+    forgetting.add_argument("--yes", action="store_true", help="forget the servers that options choose; else list them")
+    forgetting.add_argument("--lose-last-copies", action="store_true", help="even if that removes their only data")
 
 
 def _add_filters(parser: argparse.ArgumentParser) -> None:
@@ -106,6 +109,8 @@ def _server_id(text: str) -> str:
 
 def _project_id(text: str) -> str:
     """An ID with dashes may be real."""
+    if "," in text:
+        raise argparse.ArgumentTypeError("name one project")
     return text.strip() if "-" in text else project_id(text)
 
 
@@ -117,6 +122,9 @@ def _age_s(text: str) -> int:
 
 async def collect(client: Client, limit: int | None, **filters: Any) -> ServerPage:
     """Return the first servers that match the filters of `Client.servers`, or all, as one page."""
+    if any(zone != zone.lower() for zone in filters.get("zones", ())):
+        zones = await client.zones()
+        filters["zones"] = [zone_named(zone, zones) for zone in filters["zones"]]
     found = page = await client.servers(**filters, limit=min(limit or 1000, 1000))
     while page["next"] is not None and (left := 1000 if limit is None else limit - len(found["servers"])) > 0:
         page = await client.servers(**filters, after=page["next"], limit=min(left, 1000))
@@ -131,26 +139,29 @@ def _filters(arguments: argparse.Namespace) -> dict[str, Any]:
 def _list(arguments: argparse.Namespace) -> int:
     found = ask(arguments, lambda client: collect(client, arguments.limit, **_filters(arguments)))
     sums, servers = found["sums"], found["servers"]
-    risk = _risk(sums, arguments.max_age, by_state=bool(arguments.states))
+    if arguments.states and not servers:
+        of_all = ask(arguments, lambda client: collect(client, 1, **_filters(arguments) | {"states": ()}))["sums"]
+        risk = _risk(of_all, arguments.max_age, accepted=STATES)
+    else:
+        risk = _risk(sums, arguments.max_age, accepted=["safe"] if arguments.max_age is None else ["safe", "behind"])
     zones = [f"zone {zone or 'unknown'}: {summary(own)}" for zone, own in sums["zones"].items()]
     print_result(
         arguments, {"servers": servers, "sums": sums, "more": found["next"] is not None, "at_risk": risk},
         servers_table(servers) if servers else None,
-        f"These are the first {len(servers)}: raise --limit, or use --state at_risk." if found["next"] else None,
+        f"These are the first {len(servers)}: raise --limit for more." if found["next"] else None,
         *(zones if 1 < len(zones) <= 20 else ()), summary(sums), risk,
     )  # fmt: skip
     return DONE if risk is None else AT_RISK
 
 
-def _risk(sums: ServerSums, max_age_s: int | None, *, by_state: bool) -> str | None:
-    """Return why the exit status is not 0. Whoever asks for a state may well hope for no server."""
-    states = sums["states"]
+def _risk(sums: ServerSums, max_age_s: int | None, accepted: Collection[ServerState]) -> str | None:
+    """Return why the exit status is not 0."""
     if sums["applying"]:
         return _APPLYING
     if not sums["servers"]:
-        return None if by_state else "No such server has a backup. --project takes a project's ID, not its name."
-    if at_risk := sums["servers"] - states["safe"] - (0 if max_age_s is None else states["behind"]):
-        return f"Not safe: {at_risk} of {sums['servers']}. `raftreg server show ID` has the details."
+        return "No such server has a backup. --project takes a project's ID, not its name."
+    if at_risk := sums["servers"] - sum(sums["states"][state] for state in accepted):
+        return f"Not {' or '.join(accepted)}: {at_risk} of {sums['servers']}. `raftreg server show ID` has the details."
     if max_age_s is not None and (sums["without_copy"] or (sums["oldest_s"] or 0) > max_age_s):
         return f"Not every server has a copy that is at most {age(max_age_s)} old."
     return None
@@ -175,15 +186,24 @@ def age(seconds: int) -> str:
 
 
 def servers_table(servers: Iterable[ServerReport]) -> Table:
-    rows = [
-        {
-            **one, "newest_backup": _named(one["newest"]), "copy": _named(one["copy"]),
-            "age": None if one["age_s"] is None else age(one["age_s"]),
-            "state": "; ".join([f"{one['state']}: {one['reason']}", *one["notes"]]),
-        }
-        for one in servers
-    ]  # fmt: skip
-    return rows_table(("server", "project", "zone", "newest_backup", "copy", "age", "state"), rows)
+    """It has two columns, so that it is never split, and `grep` finds all of a server in one line."""
+    rows = []
+    for one in servers:
+        first = f"{one['state']:13} {'-' if one['age_s'] is None else age(one['age_s']):7} {one['server']}"
+        newest, copy = one["newest"], one["copy"]
+        backups = f"newest backup {_named(newest)}" + ("" if _is_same(newest, copy) else f"; copy {_named(copy)}")
+        where = f"zone {one['zone']}, project {one['project']}"
+        rows.append({_FIRST: first, "details": "; ".join([one["reason"], *one["notes"], backups, where])})
+    return rows_table((_FIRST, "details"), rows)
+
+
+def _is_same(newest: ServerBackup | None, copy: ServerBackup | None) -> bool:
+    return newest is not None and copy is not None and newest["uuid"] == copy["uuid"]
+
+
+def is_current(server: ServerReport) -> bool:
+    """Whether it comes back from its newest backup."""
+    return server["restorable"] and _is_same(server["newest"], server["copy"])
 
 
 def _named(backup: ServerBackup | None) -> str:
@@ -222,14 +242,19 @@ def _forget(arguments: argparse.Namespace) -> int:
     if bool(arguments.servers) == bool(by_options or (arguments.project and not arguments.servers)):
         raise WrongUsage("name servers by their IDs, or choose them with --zone, --project, --state or --older-than")
     servers = ask(arguments, lambda client: _chosen(client, arguments))
-    last = sum(any(copy and copy["deleted"] for copy in one.get("backups", [one["copy"]])) for one in servers)
-    ends = f"Last copies that are removed after their delay: {last}." if last else None
-    if servers and not arguments.yes and (last or not arguments.servers):
-        table = servers_table(servers[:100])
-        print_result(arguments, {"servers": servers, "forgotten": 0}, table, ends)
-        raise WrongUsage(f"nothing was changed; --yes forgets {len(servers)} servers")
+    last = [one for one in servers if any(copy and copy["deleted"] for copy in one.get("backups", [one["copy"]]))]
+    if last and not arguments.lose_last_copies:
+        print_result(arguments, {"servers": last, "forgotten": 0}, servers_table(last[:100]))
+        raise WrongUsage(
+            f"nothing was changed: {counted(len(last), 'server')} would lose a last copy, perhaps the only data. "
+            "Keep it with `zonegw data undelete UUID` in its zone, or give --lose-last-copies"
+        )
+    if servers and not (arguments.yes or arguments.servers):
+        print_result(arguments, {"servers": servers, "forgotten": 0}, servers_table(servers[:100]))
+        raise WrongUsage(f"nothing was changed; --yes forgets {counted(len(servers), 'server')}")
     forgotten = ask(arguments, lambda client: _forget_all(client, servers))
-    line = f"Servers forgotten: {forgotten}. Their backups stay until they are deleted."
+    line = f"Servers forgotten: {forgotten}. Their images stay until they are deleted."
+    ends = f"Last copies that are removed after their rule's --keep, or at once: {len(last)}." if last else None
     return print_result(arguments, {"servers": servers, "forgotten": forgotten}, line, ends)
 
 

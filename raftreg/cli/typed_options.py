@@ -47,7 +47,7 @@ async def read_rule(
     rule: dict[str, Any] = {name: value for name in FIELDS if (value := getattr(arguments, name)) is not None}
     for field in {"from_zones", "to_zones"} & rule.keys():
         names = [name for text in rule[field] for name in _items(text, r"[,;\s]")]
-        rule[field] = [*dict.fromkeys(_zone(name, zones) for name in names)]
+        rule[field] = [*dict.fromkeys(zone_named(name, zones) for name in names)]
     typed = [Option("--project", "", text) for text in rule.pop("projects", ())]
     typed += [Option("--tag", "", text) for text in rule.pop("tags", ())]
     typed += [Option("--property", *pair) for pair in rule.pop("properties", ())]
@@ -72,7 +72,7 @@ def _items(text: str, separator: str = "[,;]") -> list[str]:
     return [item for part in re.split(separator, plain(text)) if (item := part.strip())] or [text]
 
 
-def _zone(name: str, zones: Collection[str]) -> str:
+def zone_named(name: str, zones: Collection[str]) -> str:
     alike = [zone for zone in zones if zone.lower() == name.lower()]
     return alike[0] if len(alike) == 1 else name
 

@@ -39,7 +39,9 @@ def add(commands: Commands) -> None:
     _add_deleted(verbs)
     undelete = add_verb(verbs, "undelete", "create a new image from a deleted one whose data are kept", _undelete)
     undelete.add_argument("image", metavar="IMAGE", help="UUID of the deleted image")
-    remove = add_verb(verbs, "remove", "remove this zone's copy of an image at once, despite a rule", _remove)
+    remove = add_verb(
+        verbs, "remove", "remove this zone's copy despite a rule; the image's zone must be there", _remove
+    )
     remove.add_argument("image", metavar="IMAGE", help="UUID")
 
 
@@ -96,15 +98,16 @@ def _delete(arguments: argparse.Namespace) -> int:
 
 def _list_deleted(arguments: argparse.Namespace) -> int:
     document = ask(arguments, "GET", "/data/deleted")
-    columns = "image", "name", "owner", "server", "made", "size", "deleted at", "kept for"
-    table = PlainTable(*columns, title="deleted images with data")
+    table = PlainTable("image", "details", title="deleted images with data")  # two columns are never split
     for row in (*document["images"], *document.get("held", ())):
         left = f"{row['left_s'] / 3600:.1f} h" if "left_s" in row else "the outage"
-        made = moment(row["created_us"]) if "created_us" in row else ""
-        table.add_row(
-            row["image"], row["name"] or "", row["owner"] or "", row.get("server") or "", made,
-            decimal(row["size"] or 0), moment(row["deleted_us"]), "last copy" if row.get("is_last") else left,
-        )  # fmt: skip
+        facts = [
+            "last copy" if row.get("is_last") else f"kept for {left}", row["name"], decimal(row["size"] or 0),
+            row.get("server") and f"server {row['server']}",
+            "created_us" in row and f"made {moment(row['created_us'])}",
+            f"deleted {moment(row['deleted_us'])}", f"project {row['owner']}",
+        ]  # fmt: skip
+        table.add_row(row["image"], ", ".join(filter(None, facts)))
     has_last = any(row.get("is_last") for row in document["images"])
     return show(arguments, document, table, *["A server's last copy stays until a newer backup is here."] * has_last)
 

@@ -80,7 +80,7 @@ class KeptBounds:
         if time.monotonic() - self._asked_at > _QUOTAS_S:
             self._of_registry, self._asked_at = {}, time.monotonic()
         if project not in self._of_registry:
-            quota = await self._registry.bytes_max(project)
+            quota = (await self._registry.project(project))["bytes_max"]
             self._of_registry[project] = quota
         quotas = (self._of_registry[project], self._quotas.size_max(project))
         days = 2 + replicas.keep_s(image, config.zone) // 86_400

@@ -101,7 +101,7 @@ class Listeners:
             SalvageHandlers(store, db.catalogue, db.queue, blobs.own_stores, self._config.limits),
             ConversionHandlers(role.copies.conversion), IncompleteHandlers(store, db.catalogue, blobs.reader),
             CacheHandlers(role.images, blobs.cache, blobs.machine.cached, role.copies.cache_management),
-            DataHandlers(role.images, blobs, role.data),
+            DataHandlers(role.images, blobs, role.data, role.uplink),
         ]  # fmt: skip
         return [route for noun in nouns for route in noun.routes()]
 

@@ -1,5 +1,6 @@
 """Operator socket: orphans, the scrub, and data of deleted images that are still kept."""
 
+from contextlib import suppress
 from typing import Any
 
 from aiohttp import web
@@ -11,18 +12,19 @@ from zonegw.blobs.subsystem import Blobs
 from zonegw.blobs.unconfirmed_deletes import Held
 from zonegw.data.store_names import store_name
 from zonegw.data.subsystem import DataUseCases
-from zonegw.errors import BadRequest, NotFound
+from zonegw.errors import BadRequest, NotFound, QuotaExceeded, RegistryAway, RegistryRefused
 from zonegw.images.images import Images, Request
 from zonegw.operators.app import json_object, json_response
 from zonegw.records import TrashRow
+from zonegw.sync.uplink import Uplink
 
 
 class DataHandlers:
     """Handlers of /data."""
 
-    def __init__(self, images: Images, blobs: Blobs, data: DataUseCases) -> None:
+    def __init__(self, images: Images, blobs: Blobs, data: DataUseCases, registry: Uplink) -> None:
         self._images, self._undelete, self._trash = images, data.undelete, blobs.ledger.trash
-        self._image_data = data.image_data
+        self._image_data, self._registry = data.image_data, registry
         self._orphans, self._held, self._scrub = blobs.orphans, blobs.unconfirmed, blobs.scrub
 
     def routes(self) -> list[web.RouteDef]:
@@ -73,8 +75,23 @@ class DataHandlers:
 
     async def undelete(self, request: web.Request) -> web.Response:
         deleted = _uuid(request)
+        with suppress(RegistryAway, RegistryRefused):
+            await self._check_quota(deleted)
         image = await self._undelete.undelete(deleted)
         return json_response({"image": image["uuid"], "number": image["number"], "undeleted_from": deleted})
+
+    async def _check_quota(self, uuid: str) -> None:
+        """The registry would refuse the new image only after it has taken the kept copy's place."""
+        trashed = self._trash.get(self._images.store.read(), uuid)
+        if trashed is None or (owner := trashed["image"]["owner"]) is None or not self._registry.up:
+            return
+        project = await self._registry.project(owner)
+        images, size = project["images"] + 1, project["bytes"] + (trashed["image"]["size"] or 0)
+        if any(
+            most is not None and used > most
+            for used, most in ((images, project["images_max"]), (size, project["bytes_max"]))
+        ):
+            raise QuotaExceeded(f"project {owner} has no quota left for the image: raise it with `raftreg project set`")
 
     async def purge(self, request: web.Request) -> web.Response:
         return json_response(self._row(await self._undelete.purge(_uuid(request))))
@@ -82,6 +99,8 @@ class DataHandlers:
     async def remove(self, request: web.Request) -> web.Response:
         """Remove this zone's copies of an image that exists, whatever a rule says."""
         operator, uuid = Request(Identity("operator", "", frozenset({"admin"}))), _uuid(request)
+        if self._trash.get(self._images.store.read(), uuid) is not None:
+            raise NotFound(f"image {uuid} is deleted: `zonegw data deleted purge` removes its data")
         image = self._images.find_committed(operator.who, uuid)
         if not (stores := sorted({store_name(at) for at in image["locations"] if at["zone"] == self._images.zone})):
             raise NotFound(f"this zone has no copy of image {uuid}")

@@ -24,6 +24,7 @@ from raftreg.protocol import cloud_size, wire
 from raftreg.protocol.zone_report import BYTES_MAX, ERRORS_CHARS_MAX, FIGURE_MAX, STORES_CHARS_MAX, ZoneReport
 from raftreg.service.age_clock import age_now
 from raftreg.service.logs import STATE_CHANGE
+from raftreg.state.schema import Project
 from zonegw.config.gateway import Config
 from zonegw.errors import AnswerUnreadable, FeedGone, RegistryAway, RegistryFull, RegistryRefused
 from zonegw.records import (
@@ -355,10 +356,10 @@ class Uplink:
             async for images in self._client.kept_copies(self._config.zone):
                 yield [cast("Image", image) for image in images if registry_images.is_valid(image)]
 
-    async def bytes_max(self, project: str) -> int | None:
-        """The project's quota at the registry."""
+    async def project(self, project: str) -> Project:
+        """What the project owns in all zones, and its quota at the registry."""
         with _translated():
-            return (await self._client.project(project))["bytes_max"]
+            return await self._client.project(project)
 
     async def image(self, uuid: str) -> Image | None:
         """The image as the registry has it now; None if it has none with this UUID, or only a deleted one."""

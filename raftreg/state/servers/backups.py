@@ -57,9 +57,9 @@ def _project(image: Image, claimed: str | None, actor: Actor) -> str | None:
     if actor.get("project") and not actor.get("admin") and "admin" not in (actor.get("roles") or ()):
         return image["owner"]
     named = image["properties"].get("owner_id")
-    if named in (None, image["owner"]) or len(image["members"]) != 1:
+    if named in (None, "", image["owner"]) or image["visibility"] != "shared" or len(image["members"]) > 1:
         return claimed
-    return next(iter(image["members"]))  # `owner_id` is the ID in the zone's own Keystone
+    return next(iter(image["members"]), (named or "")[:SERVER_CHARS_MAX])  # `owner_id` is the ID in the zone's Keystone
 
 
 def is_of_volumes(image: Image) -> bool:
@@ -74,10 +74,8 @@ def order(image: Image) -> tuple[int, int]:
 
 def zone_of(image: Image) -> str | None:
     """Return the zone in which the backup was made. It may be retired."""
-    if "replication" in image:
-        zone = image["replication"].get("origin", image["home_zone"])
-    else:
-        zone = image.get("lost_with", image["home_zone"])
+    origin = image["replication"].get("origin") if "replication" in image else None
+    zone = origin or image.get("lost_with") or image["home_zone"]
     return zone or next((at["zone"] for at in image["locations"]), None)
 
 

@@ -177,6 +177,8 @@ class Report:
             return
         if copy["owner"] != verdict.server[1]:
             yield f"its copy belongs to project {copy['owner']}, whose administrator has made it"
+        if copy["status"] == "deactivated":
+            yield "an administrator must reactivate its copy, which needs its zone to be there, or retired"
         base = copy["properties"].get("base_image_ref", "")
         if _is_uuid(base):
             found = get_image(self._view, {"uuid": base})
@@ -208,9 +210,11 @@ def _reason(row: Row, verdict: Verdict) -> str:
         by_admin = f"; an administrator made it, so it belongs to project {newest['owner']}"
         return "no rule covers its newest backup" + ("" if newest["owner"] == project else by_admin)
     if not row.backups:
-        return "its backups are deleted, and their successor is unfinished, refused or lost"
+        return f"its backups are deleted, and their successor is unfinished, or in `zonegw parked list` of {group.zone}"
     if not newest["size"]:
         return "its newest backup is empty"
+    if newest["status"] == "deactivated":
+        return "its newest backup is deactivated"
     if not backups.holders(newest):
         return "the data of its newest backup are lost"
     awaited = sorted(newest["replication"]["zones"].keys() - backups.holders(newest))

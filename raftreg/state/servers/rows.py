@@ -132,6 +132,6 @@ def judge(view: View, row: Row) -> Verdict:
         state = "no_rule"
     elif holders and not usable:
         state = "owner_unknown"
-    elif live is not None and live["number"] == newest["number"] and live is copy:
+    elif live is not None and live["number"] == newest["number"] and live is copy and live["status"] == "active":
         state = "safe"
     return Verdict(server, Group(zone, state, usable or holders), newest, copy)

@@ -113,11 +113,11 @@ def test_another_project_cannot_add_a_successor(life):
     assert {one["project"]: one["state"] for one in listed(life)} == {"p": "behind", "q": "safe"}
 
 
-@pytest.mark.parametrize("owner_id", ["p", "its ID in the zone's Keystone"])
-def test_an_administrators_backup_is_the_servers_and_is_named_if_the_rule_leaves_it_out(life, owner_id):
+@pytest.mark.parametrize(("owner_id", "members"), [("p", ["p"]), ("p", []), ("its ID in the zone's Keystone", ["p"])])
+def test_an_administrators_backup_is_the_servers_and_is_named_if_the_rule_leaves_it_out(life, owner_id, members):
     life.ok(rule(**BACKUPS, projects=["p"]))
     monday = backup(life, actor=TENANT, to=["ams"])
-    backup(life, owner="admin", actor=ADMIN, properties={"owner_id": owner_id}, members=["p"])
+    backup(life, owner="admin", actor=ADMIN, properties={"owner_id": owner_id}, members=members)
     life.ok(delete(monday))
     server = the_server(life)
     assert (server["project"], server["state"], last_in(life, monday)) == ("p", "no_rule", ["ams"])
@@ -301,6 +301,11 @@ def test_the_list_has_the_least_protected_first_and_its_filters_and_sums_agree(l
     sums = Report(life.view, life.now_us).sums()
     assert (sums["oldest_s"], sums["without_copy"], sums["zones"]["lon"]["oldest_s"]) == (29 * 3600, 1, 19 * 3600)
     assert [one["servers"] for one in sums["ages"]] == [0, 0, 1, 1, 0, 0]
+
+
+def test_a_deactivated_backup_is_not_safe(life):
+    life.ok(update(backup(life, to=["ams"]), set={"status": "deactivated"}))
+    assert (the_server(life)["state"], the_server(life)["reason"]) == ("behind", "its newest backup is deactivated")
 
 
 def test_a_base_image_that_would_burn_is_noted(life):

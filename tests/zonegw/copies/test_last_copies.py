@@ -209,6 +209,9 @@ async def test_an_undeleted_backup_keeps_its_place_and_its_protection(site, is_c
     await site.server("safe")
     await site.rotate(1)
     await until(lambda: site.trashed() == {monday["id"]: False}, "the delay")
+    await site.client.set_quota("demo", images_max=1)
+    assert "no quota left" in await site.zonegw("data", "undelete", monday["id"], status=1)
+    await site.client.set_quota("demo")
     if is_cut_off:
         await site.links["ams"].disable()
         await site.ams.cut_off()
@@ -311,6 +314,10 @@ async def test_the_commands_speak_of_servers(site):
     assert "1 server: 1 safe; the oldest copy is" in listed
     assert f"{monday['id']} in ams" in await said("server", "show", "server")
     await said("server", "list", "--state", "At risk")
+    await said("server", "list", "--state", "at_risk", "--project", "a name", status=5)
+    assert [
+        line.split()[0] for line in (await raftreg(site.cluster, "server", "list")).splitlines() if "in ams" in line
+    ] == ["safe"]
     assert "raftreg zone list" in await said("server", "list", "--zone", "far", status=1)
     await site.stop("ams")
     await site.rotate(1)
@@ -337,10 +344,15 @@ async def test_the_commands_speak_of_servers(site):
         assert "servers of fra with backups that can't: 1" in report
         assert "rule backups ends" in report
     assert f"zonegw data undelete {monday['id']}" in await said("server", "show", "server", status=5)
-    assert "--yes forgets 1" in await said("server", "forget", "server", status=2)
+    await site.client.set_rule("backups", None)
+    await site.client.set_rule("ams", {"from_zones": ["ams"], "copies": 2})
+    await reported(site.client, 2, missing=2, rule="ams")
+    assert f"{monday['id']} in ams" in await said("server", "show", "server", status=5)
+    assert "would lose a last copy" in await said("server", "forget", "server", "--yes", status=2)
+    assert "--yes forgets 1 server" in await said("server", "forget", "--state", "volumes", status=2)
     assert "forgotten: 0" in await said("server", "forget", "--older-than", "1d", "--yes")
-    assert "forgotten: 2" in await said("server", "forget", "--zone", "fra", "--yes")
-    assert "no backup of a server" in await said("server", "show", "server", status=1)
+    assert "forgotten: 2" in await said("server", "forget", "--zone", "FRA", "--yes", "--lose-last-copies")
+    assert "or was forgotten" in await said("server", "show", "server", status=1)
     await site.restart("ams")
     await until(lambda: not files(site.ams), "the removal of the last copy")
 

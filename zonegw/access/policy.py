@@ -38,12 +38,13 @@ class Policy:
 
     def __init__(
         self, overrides: Mapping[str, Any] | None = None, file: Path | None = None,
-        directories: Sequence[Path] | None = None,
+        directories: Sequence[Path] | None = None, *, enforce_new_defaults: bool = True,
     ) -> None:  # fmt: skip
         self.file = file
         self.version = 0  # rises with each `reload`
         self.directories = policy_files.directories_beside(file) if directories is None else directories
-        self._rules = Rules(policy_files.written_rules(file, self.directories, overrides or {}))
+        written = policy_files.written_rules(file, self.directories, overrides or {})
+        self._rules = Rules(written, enforce_new_defaults=enforce_new_defaults)
         options = cfg.ConfigOpts()
         options([], default_config_files=[], default_config_dirs=[])
         self._enforcer = oslo.Enforcer(options, use_conf=False)

@@ -75,3 +75,21 @@ ONLY_IN_GLANCE: Mapping[str, str] = {
     **dict.fromkeys(("get_task", "get_tasks", "add_task", "modify_task"), "rule:default"),
 }
 """No request to a gateway needs these, but a file may have them and refer to them."""
+
+_OPEN_BEFORE = (
+    "add_image", "get_image", "get_images", "modify_image", "delete_image", "communitize_image", "upload_image",
+    "download_image", "deactivate", "reactivate", "delete_image_location", "get_image_location", "set_image_location",
+    "add_member", "get_member", "get_members", "modify_member", "delete_member",
+)  # fmt: skip
+DEPRECATED: Mapping[str, str] = {
+    **dict.fromkeys(_OPEN_BEFORE, "rule:default"),
+    **dict.fromkeys(("get_metadef_namespaces", *_METADEF_READS), "rule:metadef_default"),
+    **dict.fromkeys(("cache_image", "cache_list", "cache_delete"), "rule:manage_image_cache"),
+}
+"""Glance's earlier defaults. With `enforce_new_defaults = false`, a client needs only this rule or the new one."""
+
+
+def defaults(*, enforce_new: bool) -> dict[str, str]:
+    """All rules of a policy in which none is written."""
+    rules = {**DEFAULTS, **ONLY_IN_GLANCE}
+    return rules if enforce_new else rules | {name: f"({rules[name]}) or {old}" for name, old in DEPRECATED.items()}

@@ -58,7 +58,7 @@ def written_rules(file: Path | None, directories: Sequence[Path], overrides: Map
             continue
         for one in files:
             found |= _extra_rules(one, {*DEFAULTS, *found})
-    known = {*DEFAULTS, *ONLY_IN_GLANCE, *found, "file", "dirs"}
+    known = {*DEFAULTS, *ONLY_IN_GLANCE, *found, "file", "dirs", "enforce_new_defaults"}
     if unknown := [name for name in overrides if name not in known]:
         raise ConfigError(*(f"policy.{name} is an unknown action; {advice(name, known)}" for name in unknown))
     return found | {name: Written(name, rule) for name, rule in overrides.items()}

@@ -16,7 +16,7 @@ from oslo_policy import policy as oslo
 
 from raftreg.service.mistakes import ConfigError, advice, nearest, warn
 from raftreg.service.typed_files import odd_character, plain
-from zonegw.access.policy_defaults import DEFAULTS, ONLY_IN_GLANCE
+from zonegw.access.policy_defaults import DEFAULTS, ONLY_IN_GLANCE, defaults
 from zonegw.access.policy_files import UNREADABLE, WORD, Written
 from zonegw.access.policy_values import ATTRIBUTES, CREDENTIALS, fields_of
 
@@ -38,8 +38,8 @@ _EXAMPLE = '"role:member and project_id:%(project_id)s"'
 class Rules:
     """The default rules with the written ones. Raises ConfigError, and warns of mistakes that allow a start."""
 
-    def __init__(self, written: Mapping[str, Written]) -> None:
-        self._checks = {name: _parsed(rule) for name, rule in {**DEFAULTS, **ONLY_IN_GLANCE}.items()}
+    def __init__(self, written: Mapping[str, Written], *, enforce_new_defaults: bool = True) -> None:
+        self._checks = {name: _parsed(rule) for name, rule in defaults(enforce_new=enforce_new_defaults).items()}
         self._errors: list[str] = []
         # Terms that match nothing, and terms that hardly match what their writer wants.
         self._broken: set[str] = set()

@@ -82,7 +82,9 @@ def _policy(value: Any, _key: str, base: Path) -> Policy:
         directories = None if listed is None else [path_of(one, "policy.dirs", base) for one in listed]
     except ValueError:
         raise ConfigError("policy.file must be a path, and policy.dirs a list of paths") from None
-    return Policy(rules, file, directories)
+    if not isinstance(is_new := rules.pop("enforce_new_defaults", True), bool):
+        raise ConfigError("policy.enforce_new_defaults must be true or false, without quotes")
+    return Policy(rules, file, directories, enforce_new_defaults=is_new)
 
 
 def _warn_of_unused_policy(policy: Policy, base: Path) -> None:
@@ -201,7 +203,8 @@ class Config:
     """How clients are authenticated."""
     policy: Annotated[Policy, Parsed(_policy), Meta(description="a table [policy]")] = field(default_factory=Policy)
     """Rules by action, which replace Glance's default ones and those of files: `file` is an existing `policy.yaml`, and
-    `dirs` lists directories with further ones; default: `policy.d` beside `file`."""
+    `dirs` lists directories with further ones; default: `policy.d` beside `file`. With `enforce_new_defaults = false`,
+    as in Glance, the default rules ask for neither the role `reader` nor `member`."""
     protections: Annotated[
         PropertyProtections, Parsed(_protections), Key("property_protections"), Meta(description="a list of tables")
     ] = field(default_factory=PropertyProtections)

@@ -161,6 +161,16 @@ def test_releases_read_each_others_identities_and_an_unknown_domain_grants_nothi
     assert policy.allows("add_image", old)
 
 
+def test_the_earlier_defaults_follow_the_rule_default_and_yield_to_written_rules():
+    who = Identity("u", "p", frozenset({"_member_"}))
+    written = ({}, {"default": "role:admin"}, {"get_images": "role:reader"})
+    assert [Policy(one, enforce_new_defaults=False).allows("get_images", who) for one in written] == [
+        True,
+        False,
+        False,
+    ]
+
+
 def test_a_reload_forgets_earlier_decisions():
     policy, who = Policy(), Identity("u", "p", frozenset({"admin"}))
     targets = (None, {"owner": "p", "visibility": "shared", "members": {}})

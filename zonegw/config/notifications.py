@@ -18,6 +18,13 @@ _EVENTS = re.compile(
     r"(image|task|metadef_(namespace|object|property|resource_type|tag))"
     r"(\.((member\.)?(create|update|delete)|prepare|upload|activate|send|run|processing|success|failure|delete_\w+))?"
 )
+QueueLimit = Annotated[int, Meta(ge=0, le=1 << 62, description="a whole number, or 0 for no limit")]
+OSLO_OPTIONS = {
+    "amqp_durable_queues": "durable", "amqp_auto_delete": "auto_delete", "rabbit_quorum_queue": "quorum", "ssl": "tls",
+    **{f"rabbit_quorum_{n}": f"quorum_{n}" for n in ("delivery_limit", "max_memory_length", "max_memory_bytes")},
+    **{f"ssl_{name}_file": f"{name}_file" for name in ("ca", "cert", "key")},
+}  # fmt: skip
+"""The keys, by their names in [oslo_messaging_rabbit] and in the query of a URL."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +32,8 @@ class NotificationRules:
     """Notifications in the format of oslo.messaging. An exchange or a queue that exists is used as it is."""
 
     transport_url_file: ExistingFile
-    """File with Glance's `transport_url`: rabbit://USER:PASSWORD@HOST:PORT,USER:PASSWORD@HOST:PORT/VHOST."""
+    """File with Glance's `transport_url`: rabbit://USER:PASSWORD@HOST:PORT,USER:PASSWORD@HOST:PORT/VHOST. Options
+    in its query, like `?ssl=1&ssl_ca_file=FILE`, set those of the keys below that have their default."""
     exchange: Name = "glance"
     """Glance's `control_exchange`."""
     topics: tuple[Name, ...] = ("notifications",)
@@ -38,6 +46,12 @@ class NotificationRules:
     """Create the exchange and queues durable, as `amqp_durable_queues` does."""
     quorum: bool = False
     """Create quorum queues, as `rabbit_quorum_queue` does."""
+    quorum_delivery_limit: QueueLimit = 0
+    """The listeners' `rabbit_quorum_delivery_limit`. They can't use a queue that was created with another value."""
+    quorum_max_memory_length: QueueLimit = 0
+    """The same for `rabbit_quorum_max_memory_length`."""
+    quorum_max_memory_bytes: QueueLimit = 0
+    """The same for `rabbit_quorum_max_memory_bytes`."""
     auto_delete: bool = False
     """Create them as `amqp_auto_delete` does."""
     tls: bool = False

@@ -5,21 +5,27 @@ from __future__ import annotations
 import asyncio
 import importlib.util
 import logging
+import os
+import re
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from datetime import datetime, timedelta
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
-from urllib.parse import parse_qs, quote, unquote
+from urllib.parse import parse_qsl, quote, unquote
 from uuid import UUID, uuid5
 
 import orjson
+from oslo_config import types
 from yarl import URL
 
 from raftreg.service.causes import cause_of
+from raftreg.service.mistakes import warn
 from raftreg.service.settings import split_address
 from raftreg.service.typed_files import decoded
-from zonegw.config.notifications import NotificationRules
+from zonegw.config.notifications import OSLO_OPTIONS, NotificationRules
 from zonegw.errors import ConfigError
 from zonegw.http_client.outside import trusting
 from zonegw.notifications.outbox import Event
@@ -31,6 +37,7 @@ CONNECT_MAX_S = 10.0
 # For a batch. A broker that lacks memory or disk space confirms nothing.
 CONFIRM_MAX_S = 30.0
 _CLOSE_MAX_S = 1.0
+_READY_MAX_S = 0.1
 
 
 def check(rules: NotificationRules) -> None:
@@ -38,21 +45,50 @@ def check(rules: NotificationRules) -> None:
     if importlib.util.find_spec("aiormq") is None:
         raise ConfigError('[notifications] needs the library aiormq: install "raftreg[notifications]" with pip')
     if addresses(rules)[0].scheme == "amqps":
-        _context(rules)
+        _context(_with_options(rules))
+
+
+def _url(rules: NotificationRules) -> str:
+    try:
+        return decoded(rules.transport_url_file.read_bytes(), rules.transport_url_file).strip()
+    except OSError as error:
+        raise ConfigError(f"notifications.transport_url_file: {cause_of(error)}") from None
 
 
 def addresses(rules: NotificationRules) -> list[URL]:
     """The brokers that the file names now. Raises ConfigError, which doesn't repeat the secret."""
     file = rules.transport_url_file
     try:
-        return _parsed(decoded(file.read_bytes(), file).strip(), rules)
-    except OSError as error:
-        raise ConfigError(f"notifications.transport_url_file: {cause_of(error)}") from None
+        return _parsed(_url(rules), _with_options(rules))
     except ValueError:
         raise ConfigError(
             f"notifications.transport_url_file: {file} must have only rabbit://USER:PASSWORD@HOST:PORT/VHOST, with "
             "commas between several USER:PASSWORD@HOST:PORT; in a password, write %2C for , and %2F for / and %3F for ?"
         ) from None
+
+
+def _with_options(rules: NotificationRules) -> NotificationRules:
+    """With the options in the query of the URL, for the keys that have their default. Raises ConfigError."""
+    query = dict(parse_qsl(_url(rules).partition("?")[2]))
+    found: dict[str, Any] = {}
+    for option, key in OSLO_OPTIONS.items():
+        if option not in query or (default := getattr(rules, key)):
+            continue
+        about = f"notifications.transport_url_file: {option} in the URL"
+        if default is not None:
+            is_flag = default is False
+            try:
+                found[key] = (types.Boolean() if is_flag else types.Integer(min=0))(query[option])
+            except ValueError:
+                raise ConfigError(f"{about} must be {'true or false' if is_flag else 'a whole number'}") from None
+        elif found.get("tls") or rules.tls or rules.ca_file or rules.cert_file:  # oslo ignores the files without `ssl`
+            if os.path.exists(query[option]):
+                found[key] = Path(query[option])
+            else:
+                warn(f"{about} names no file of this machine, and is ignored: set notifications.{key}")
+    if not (found.get("cert_file") or rules.cert_file):
+        found.pop("key_file", None)
+    return replace(rules, **found)
 
 
 def _parsed(text: str, rules: NotificationRules) -> list[URL]:
@@ -65,8 +101,7 @@ def _parsed(text: str, rules: NotificationRules) -> list[URL]:
     is_clear = "@" not in vhost + query and len({at for _, at, _ in entries}) == 1
     if scheme.lower() not in ("rabbit", "kombu") or not (is_one_word and is_clear):
         raise ValueError
-    asks_tls = parse_qs(query).get("ssl", [""])[-1].lower() in ("1", "true", "yes", "on")
-    scheme, usual = ("amqps", 5671) if rules.tls or rules.ca_file or rules.cert_file or asks_tls else ("amqp", 5672)
+    scheme, usual = ("amqps", 5671) if rules.tls or rules.ca_file or rules.cert_file else ("amqp", 5672)
     found = []
     for login, _, place in entries:
         host, port = split_address(place if ":" in place.rpartition("]")[2] else f"{place}:{usual}")
@@ -91,11 +126,12 @@ async def connected(url: URL, rules: NotificationRules) -> AsyncIterator[Broker]
     import aiormq
 
     logging.getLogger("aiormq").setLevel(logging.CRITICAL)  # it logs each attempt, and the publisher has the reason
+    rules = _with_options(rules)
     context = await asyncio.to_thread(_context, rules) if url.scheme == "amqps" else None
     connection = aiormq.Connection(url, context=context)
     try:
         async with asyncio.timeout(CONNECT_MAX_S):
-            await connection.connect()
+            await _connect(connection, is_tls=context is not None)
             broker = Broker(connection, await connection.channel(), rules)
             await broker.declare("info")
         yield broker
@@ -103,6 +139,26 @@ async def connected(url: URL, rules: NotificationRules) -> AsyncIterator[Broker]
         with suppress(Exception):
             async with asyncio.timeout(_CLOSE_MAX_S):
                 await connection.close()
+
+
+async def _connect(connection: AbstractConnection, *, is_tls: bool) -> None:
+    """Names the causes for which aiormq has only symptoms."""
+    import aiormq
+
+    try:
+        await connection.connect()
+    except (aiormq.AMQPError, OSError) as error:
+        if "Connection.OpenOk" in str(error):
+            raise ConnectionError("its virtual host does not exist, is down, or is closed to this user") from None
+        if "WRONG_VERSION_NUMBER" in str(error):
+            raise ConnectionError("this port has no TLS: correct the port in the URL") from None
+        if not is_tls and re.search("reset|unexpectedly closed|protocol", str(error), re.IGNORECASE):
+            raise ConnectionError(
+                "it ends the connection at once; if the port has TLS, add ?ssl=1 to the URL"
+            ) from None
+        if isinstance(error.__cause__, OSError):
+            raise ConnectionError(cause_of(error.__cause__)) from None
+        raise
 
 
 class Broker:
@@ -117,8 +173,13 @@ class Broker:
         rules, channel = self._rules, type(self._channel)
         kind = {"durable": rules.durable or rules.quorum, "auto_delete": rules.auto_delete}
         await self._ensure(channel.exchange_declare, rules.exchange, exchange_type="topic", **kind)
+        of_quorum = {
+            "x-queue-type": "quorum", "x-delivery-limit": rules.quorum_delivery_limit,
+            "x-max-in-memory-length": rules.quorum_max_memory_length,
+            "x-max-in-memory-bytes": rules.quorum_max_memory_bytes,
+        }  # fmt: skip
+        arguments = {name: value for name, value in of_quorum.items() if value and rules.quorum}
         for queue in (f"{topic}.{priority}" for topic in rules.topics):
-            arguments = {"x-queue-type": "quorum"} if rules.quorum else {}
             await self._ensure(channel.queue_declare, queue, arguments=arguments, **kind)
             await self._channel.queue_bind(queue, rules.exchange, routing_key=queue)
         self._declared.add(priority)
@@ -136,10 +197,22 @@ class Broker:
         """Returns when queues have all events, in this order. Without events it checks the connection."""
         if not self._connection.is_opened:
             raise ConnectionError("the connection was closed")
-        async with asyncio.timeout(CONFIRM_MAX_S):
-            for priority in {event.priority for event in events} - self._declared:
-                await self.declare(priority)
-            await asyncio.gather(*(self._publish(event, topic) for event in events for topic in self._rules.topics))
+        try:
+            async with asyncio.timeout(CONFIRM_MAX_S):
+                for priority in {event.priority for event in events} - self._declared:
+                    await self.declare(priority)
+                await asyncio.gather(*(self._publish(one, topic) for one in events for topic in self._rules.topics))
+        except TimeoutError:
+            if not self._connection.is_closed and await self._is_blocked():
+                raise ConnectionError("it lacks memory or disk space: see `rabbitmq-diagnostics alarms`") from None
+            raise
+
+    async def _is_blocked(self) -> bool:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_READY_MAX_S):
+                await self._connection.ready()
+                return False
+        return True
 
     async def _publish(self, event: Event, topic: str) -> None:
         from aiormq import spec

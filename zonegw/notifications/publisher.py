@@ -33,16 +33,18 @@ class Publisher:
         """Tries the brokers in turn; never returns."""
         task = asyncio.current_task()
         for attempt in count():
-            urls = broker.addresses(self._rules)
-            url = urls[attempt % len(urls)]
+            place = "the broker"
             try:
+                urls = broker.addresses(self._rules)
+                url = urls[attempt % len(urls)]
+                place += f" {url.host}:{url.port}"
                 async with broker.connected(url, self._rules) as link:
                     while True:
                         await self._send_batch(link)
             except (Exception, asyncio.CancelledError) as error:  # aiormq cancels calls on a connection that ends
                 if (task and task.cancelling()) or (isinstance(error, Exception) and is_fatal(error)):
                     raise
-                self._note(f"the broker {url.host}:{url.port} takes no notifications, so they wait: {_reason(error)}")
+                self._note(f"{place} takes no notifications, so they wait: {_reason(error)}")
             await asyncio.sleep(self._backoff.next_s())
 
     async def _send_batch(self, link: broker.Broker) -> None:

@@ -125,6 +125,16 @@ def test_a_transport_url_means_what_it_does_in_oslo(tmp_path):
     assert parsed(tmp_path, "rabbit://one/cloud?ssl=1") == [("amqps", None, None, "one", 5671, "/cloud")]
 
 
+def test_options_in_the_url_set_only_keys_that_have_their_default(tmp_path):
+    (url := tmp_path / "url").write_text(f"rabbit://one/?ssl=0&ssl_ca_file={url}&rabbit_quorum_delivery_limit=5")
+    rules = NotificationRules(url)
+    assert broker._with_options(rules) == NotificationRules(url, quorum_delivery_limit=5)
+    rules = NotificationRules(url, ca_file=tmp_path, quorum_delivery_limit=2)
+    assert (broker._with_options(rules), broker.addresses(rules)[0].scheme) == (rules, "amqps")
+    with pytest.raises(ConfigError, match="ssl in the URL must be true or false"):
+        parsed(tmp_path, "rabbit://one/?ssl=perhaps")
+
+
 @pytest.mark.parametrize(
     "text",
     ["", "rabbit://", "kafka://u:secret@h", "rabbit://u:secret", "rabbit://u:1/secret@h", "rabbit://u:1,secret@h"],

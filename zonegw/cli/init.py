@@ -49,7 +49,8 @@ def add(commands: Commands) -> None:
     init.add_argument(
         "--from-glance", metavar="FILE", type=Path, action="append",
         help="take the settings of this glance-api.conf and of the files that Glance reads with it, and list the "
-        "options that are left out; repeat it for further files or directories",
+        "options that are left out; repeat it for further files or directories. With --join, the exit status is 1 if "
+        "any of them changes who may do what",
     )  # fmt: skip
     init.add_argument("--tls-cert", metavar="FILE", type=Path, help="serve the Images API with this certificate (PEM)")
     init.add_argument("--tls-key", metavar="FILE", type=Path, help="its private key, unless that is in the same file")
@@ -167,6 +168,8 @@ def _init(arguments: argparse.Namespace) -> int:
         raise ConfigError(*error.problems, f"wrote {file}: correct it, then run `zonegw config check`") from None
     start = "systemctl enable --now zonegw" if file == PACKAGED_CONFIG else f"zonegw serve --config {file}"
     first = "run `zonegw group init` or `zonegw join`, then " if "group" in values else ""
+    if carried.problems:
+        first = f"solve or accept the problems above, which change who may do what; then {first}"
     said = (
         f"wrote {file} for gateway {invitation.gateway} of zone {invitation.zone}\n"
         f"  Images API:   {'https' if 'tls_cert' in values['images'] else 'http'}://{values['images']['listen']}\n"
@@ -175,7 +178,8 @@ def _init(arguments: argparse.Namespace) -> int:
         f"{first}start it with: {start}"
     )
     document = {"config": str(file), "gateway": invitation.gateway, "zone": invitation.zone, "changed": True}
-    return show(arguments, document | (_remarks(carried) if arguments.from_glance else {}), said)
+    show(arguments, document | (_remarks(carried) if arguments.from_glance else {}), said)
+    return 1 if carried.problems else 0
 
 
 def _carried(arguments: argparse.Namespace) -> Carried:
@@ -184,7 +188,10 @@ def _carried(arguments: argparse.Namespace) -> Carried:
 
 
 def _remarks(carried: Carried) -> dict[str, Any]:
-    return {"not_carried_over": carried.left_out, "to_do": carried.to_do}
+    return {
+        "read": [str(file) for file in carried.read], "not_carried_over": carried.left_out,
+        "problems": carried.problems, "to_do": [*carried.problems, *carried.to_do],
+    }  # fmt: skip
 
 
 def _preview(arguments: argparse.Namespace) -> int:
@@ -276,7 +283,8 @@ def _values(
         values["images"]["trusted_proxies"] = ["127.0.0.0/8", "::1/128"]
     if arguments.keystone:
         account = {"user": arguments.keystone_user, "project": arguments.keystone_project, "password_file": _PASSWORD}
-        values["auth"] |= {"methods": ["tokens", "keystone"], "keystone": {"url": arguments.keystone, **account}}
+        keystone = {"url": arguments.keystone, **account, **values["auth"].get("keystone", {})}
+        values["auth"] |= {"methods": ["tokens", "keystone"], "keystone": keystone}
     return values
 
 

@@ -115,6 +115,114 @@ def test_a_mistake_is_named_by_its_line_and_not_quoted(line, tmp_path):
     assert "SECRET" not in output
 
 
+def test_files_override_each_other_in_glances_order(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    (tmp_path / "home/.glance/glance.conf.d").mkdir(parents=True)
+    (tmp_path / "home/.glance/glance.conf.d/a.conf").write_text("[DEFAULT]\napi_limit_max = 9")
+    assert translated([written(tmp_path, "[a]\nb = c")]).values["limits"]["page_images_max"] == 9
+    order = ["glance.conf", "glance-image-import.conf", "glance-api.conf", "glance.conf.d/10.conf"]
+    order += ["glance.conf.d/9.conf", "glance-api.conf.d/0.conf"]
+    ignored = dict.fromkeys(("glance.conf.d/.a.conf", "glance.conf.d/z.conf.old", "own.conf"), "broken")
+    conf = written(tmp_path, "", {name: f"[DEFAULT]\napi_limit_max = {n}" for n, name in enumerate(order)} | ignored)
+    for given in (conf, tmp_path):
+        carried = translated([given])
+        assert (carried.read, carried.values["limits"]["page_images_max"]) == ([tmp_path / one for one in order], 5)
+        assert "own.conf, add it" in carried.report()
+
+
+def test_a_glance_may_have_only_a_directory_of_files(tmp_path):
+    (tmp_path / "glance.conf.d").mkdir()
+    files = [tmp_path / f"glance.conf.d/{name}.conf" for name in "ab"]
+    for one in files:
+        one.write_text("[DEFAULT]\nworkers = 1")
+    (tmp_path / "policy.yaml").write_text("{}")
+    for given in (tmp_path, files[0].parent, files[1]):
+        carried = translated([given])
+        assert (carried.read, carried.values["policy"]) == (files, {"file": "policy.yaml"})
+
+
+@pytest.mark.parametrize(
+    ("text", "later", "expected"),
+    [("[image_format]\ndisk_formats = new\n[DEFAULT]\ndisk_formats = old", "", "new"),
+     ("[image_format]\ndisk_formats = new", "[DEFAULT]\ndisk_formats = old", "old"),
+     ("[DEFAULT]\na = 1\n[image_format]\ndisk_formats = $a${cors.b}$$a\\$a$1", "[CORS]\nb = ${a}2", "112$a$a$1")],
+)  # fmt: skip
+def test_deprecated_names_and_variables_mean_what_they_do_in_oslo(text, later, expected, tmp_path):
+    carried = translated([written(tmp_path, text, {"glance.conf.d/a.conf": later})])
+    assert carried.values["images"]["disk_formats"] == [expected]
+
+
+def test_an_empty_file_is_refused_also_beside_that_for_imports(tmp_path):
+    conf = written(tmp_path, "", {"glance-image-import.conf": BESIDE["glance-image-import.conf"]})
+    assert "sets no option" in said(zonegw, "init", "--dry-run", "--from-glance", conf, status=2)
+
+
+def test_the_delay_of_deletion_is_the_scrubbers(tmp_path):
+    scrubber = {"glance-scrubber.conf": "[DEFAULT]\nscrub_time = 7200"}
+    assert translated([written(tmp_path, "[DEFAULT]\ndelayed_delete = 1", scrubber)]).values["deletion"]["delay_h"] == 2
+
+
+PASTE = """[composite:glance-api]
+paste.composite_factory = glance.api:root_app_factory
+/: api
+[composite:api]
+paste.composite_factory = glance.api:pipeline_factory
+default = first
+unused = other
+[filter:first]
+paste.filter_factory = """
+
+
+@pytest.mark.parametrize(
+    ("text", "beside", "named"),
+    [*((f"[DEFAULT]\n{line}", {}, line.split()[0]) for line in (
+        "allow_anonymous_access = yes", "admin_role = boss", "owner_is_tenant = False", "image_member_quota = 0",
+        "image_location_quota = 0", "config_source = remote", "cert_file = /gone/a.pem", "policy_file = /gone/a.yaml",
+        "policy_dirs = /gone/policy.d", "property_protection_file = /gone/a")),
+     ("[image_format]\nvmdk_allowed_types =", {}, "vmdk_allowed_types"),
+     ("[keystone_authtoken]\nadmin_user = glance", {}, "--keystone"),
+     ("[image_import_opts]\nimage_import_plugins = [scan]", {}, "scan"),
+     ("[paste_deploy]\nconfig_file = /gone/a.ini", {}, "config_file"),
+     ("[paste_deploy]\nflavor = own", {"glance-api-paste.ini": f"{PASTE}a:b"}, "flavor"),
+     ("[a]\nb = c", {"glance-api-paste.ini": f"{PASTE}site.allow_list:factory"}, "first"),
+     ("[a]\nb = c", {"glance-api-paste.ini": f"{PASTE}glance.api.middleware.context:UnauthenticatedContext"}, "tokens"),
+     ("[a]\nb = c", {"policy.yaml": "get_image: http://127.0.0.1:1/ask"}, "HTTP server"),
+     ("[a]\nb = c", {"policy.d/a": "get_image: not rol:guest"}, "rol:guest"),
+     ("[a]\nb = c", {"schema-image.json": '{"os_distro": {"type": "string", "enum": ["debian"]}}'}, "os_distro"),
+     ("[a]\nb = c", {"schema-image.json": '{"properties": {}, "required": ["licence"]}'}, "licence")],
+)  # fmt: skip
+def test_what_changes_who_may_do_what_is_a_problem_and_stops_no_dry_run(text, beside, named, tmp_path):
+    output = said(zonegw, "init", "--dry-run", "--json", "--from-glance", written(tmp_path, text, beside))
+    (problem,) = json.loads(output)["problems"]
+    assert named in problem
+
+
+def test_a_problem_makes_the_exit_status_1_and_lost_protections_allow_nothing(token, file, tmp_path, monkeypatch):
+    monkeypatch.setattr("sys.stdin", io.StringIO("password\n"))
+    text = f"{PROTECTED}[glance_store]\nfilesystem_store_datadir = {tmp_path}\n"
+    text += "[keystone_authtoken]\nservice_token_roles = a"
+    arguments = ("--from-glance", written(tmp_path, text), "--keystone", "http://127.0.0.1:1/v3")
+    assert "problem: [DEFAULT] property_prot" in said(zonegw, "init", "--join", token, *arguments, status=1)
+    made = load(file)
+    assert not made.protections.allows("read", Identity("alice", "demo", frozenset({"member"})), "a")
+    assert made.auth.keystone.service_token_roles == ("a",)
+
+
+def test_the_paste_file_overrides_options_and_switches_cors_off(tmp_path):
+    paste = f"{PASTE}keystonemiddleware.auth_token:filter_factory\npassword = a$b"
+    carried = translated([written(tmp_path, SAMPLE, {"glance-api-paste.ini": paste})])
+    assert (carried.files["keystone-password"], carried.values.get("cors")) == (b"a$b", None)
+    assert "[cors] allowed_origin" in carried.left_out
+
+
+@pytest.mark.parametrize(("query", "port", "ca"), [("?ssl=0", "", None), ("", ":5672", "rabbit-ca.pem")])
+def test_rabbitmq_is_reached_with_tls_only_if_glance_does_so(query, port, ca, tmp_path):
+    text = f"[oslo_messaging_notifications]\ndriver = messaging\ntransport_url = rabbit://a:1@host/{query}\n"
+    carried = translated([written(tmp_path, f"{text}[oslo_messaging_rabbit]\nssl = 1\nssl_ca_file = ca", {"ca": "a"})])
+    assert carried.files["transport-url"].decode() == f"rabbit://a:1@host{port}/"
+    assert carried.values["notifications"].get("ca_file") == ca
+
+
 async def test_a_store_answers_under_its_old_name(tmp_path):
     stores = [{"name": name, "type": "filesystem", "directory": name, "aliases": [f"old.{name}"]} for name in "ab"]
     async with running(tmp_path, more=to_toml({"stores": stores})) as zone:
@@ -128,4 +236,4 @@ async def test_a_store_answers_under_its_old_name(tmp_path):
 def test_the_guide_shows_what_would_be_carried_over(tmp_path):
     with Guide(tmp_path) as guide:
         written(guide.path("/etc/glance"), SAMPLE)
-        assert 'pool = "fast"' in guide.run("glance-settings.md")
+        assert 'pool = "fast"' in guide.run("glance-settings.md", "See what is carried over")

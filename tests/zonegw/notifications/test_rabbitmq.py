@@ -4,6 +4,8 @@ import asyncio
 import json
 import re
 import signal
+import subprocess
+from contextlib import ExitStack
 from functools import partial
 from itertools import groupby
 from urllib.error import HTTPError
@@ -12,11 +14,14 @@ import pytest
 
 from chaos.cluster.ports import Reservation
 from chaos.cluster.processes import wait_until
-from ops.dev import glance
+from ops.dev import glance, setup
+from ops.dev.rabbitmq import RabbitMq
+from raftreg.service.settings import to_toml
 from tests.harness.gateway import FORMATS, WAIT_S, running, until
 from tests.harness.group import group
 from tests.harness.rabbitmq import rabbitmq
 from tests.zonegw.notifications.test_outbox import table
+from zonegw.cli.from_glance.translation import translated
 from zonegw.notifications import broker
 
 pytestmark = [pytest.mark.needs("glance", "rabbitmq"), pytest.mark.timeout(400)]
@@ -135,6 +140,76 @@ async def test_quorum_queues_of_several_topics_get_events_over_tls_also_after_th
         await until(
             lambda: "certificate" in str(zone.gateway.notifications.notifier.publisher.problem), "an unknown authority"
         )
+
+
+LISTENER = """
+import os, sys, oslo_messaging
+from oslo_config import cfg
+
+class Endpoint:
+    def info(self, context, publisher, event, payload, metadata):
+        print(payload["id"], flush=True)
+        os._exit(0)
+
+cfg.CONF(["--config-file", sys.argv[1]], default_config_dirs=[])
+transport = oslo_messaging.get_notification_transport(cfg.CONF)
+targets = [oslo_messaging.Target(exchange=sys.argv[2], topic=sys.argv[2])]
+server = oslo_messaging.get_notification_listener(transport, targets, [Endpoint()], executor="threading")
+server.start()
+server.wait()
+"""
+
+
+@pytest.mark.parametrize("way", ["translated", "pasted"])
+async def test_a_listener_with_glances_options_can_use_the_queue(way, tmp_path, rabbit):
+    limits = "&".join(f"rabbit_quorum_{name}=5" for name in ("delivery_limit", "max_memory_length", "max_memory_bytes"))
+    url = f"{rabbit.url(rabbit.tls_port)}?ssl=1&ssl_ca_file={rabbit.ca_file}&rabbit_quorum_queue=true&{limits}"
+    (conf := tmp_path / "glance-api.conf").write_text(
+        f"[DEFAULT]\ncontrol_exchange = {way}\n[oslo_messaging_notifications]\ndriver = messagingv2\n"
+        f"topics = {way}\ntransport_url = {url}\n[oslo_messaging_rabbit]\nrabbit_quorum_delivery_limit = 9\n"
+    )
+    more = table(tmp_path, url, f'exchange = "{way}"\ntopics = ["{way}"]')
+    if way == "translated":
+        carried = translated([conf])
+        for name, content in carried.files.items():
+            (tmp_path / name).write_bytes(content)
+        more = to_toml({"notifications": carried.values["notifications"]})
+    async with running(tmp_path, more=more) as zone:
+        image = await zone.create()
+        await until(lambda: not zone.gateway.status.document()["notifications_waiting"], "the confirmation")
+    command = [setup.GLANCE.command("python"), "-c", LISTENER, conf, way]
+    heard = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=WAIT_S)
+    assert heard.stdout.strip() == image["id"], heard.stderr
+
+
+def cause(zone):
+    return str(zone.gateway.status.document()["errors"].get("notifications"))
+
+
+async def test_the_status_names_what_keeps_events_from_leaving(tmp_path, rabbit, request):
+    request.addfinalizer((dead := Reservation()).release)
+    async with running(tmp_path, more=table(tmp_path, rabbit.url(dead.port), 'topics = ["causes"]')) as zone:
+        await zone.create()
+        for url, words in (
+            (rabbit.url(dead.port), "refused"), (rabbit.url().replace("images:", "images:x"), "Login was refused"),
+            (f"{rabbit.url()}x", "virtual host"), (rabbit.url(rabbit.tls_port), "?ssl=1"),
+            (f"{rabbit.url()}?ssl=1", "TLS"), ("http://host", "must have only"),
+        ):  # fmt: skip
+            (tmp_path / "url").write_text(url)
+            await until(lambda words=words: words in cause(zone), words, partial(cause, zone))
+        (tmp_path / "url").write_text(rabbit.url())
+        await until(lambda: "notifications" not in zone.gateway.status.document()["errors"], "calm")
+
+
+@pytest.mark.release
+async def test_the_status_names_an_alarm_of_the_broker(tmp_path, monkeypatch):
+    monkeypatch.setattr(broker, "CONFIRM_MAX_S", 1.0)
+    with ExitStack() as stack:
+        server = RabbitMq(tmp_path, stack, f"{{disk_free_limit, {1 << 60}}}")
+        await asyncio.to_thread(server.start)
+        async with running(tmp_path / "zone", more=table(tmp_path, f"rabbit://127.0.0.1:{server.port}")) as zone:
+            await zone.create()
+            await until(lambda: "lacks memory or disk space" in cause(zone), "the alarm", partial(cause, zone))
 
 
 @pytest.mark.release

@@ -1,16 +1,46 @@
-"""Keystone, policy and property protections of a Glance."""
+"""Who may do what in a Glance: Keystone, policy, property protections, and restrictions that a gateway lacks."""
 
+import json
+import os
 import re
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Any
 
-from raftreg.service.mistakes import ConfigError, at
+from raftreg.service.mistakes import ConfigError, at, collected
 from zonegw.access import policy_files
-from zonegw.access.policy_defaults import DEFAULTS
+from zonegw.access.policy_defaults import defaults
+from zonegw.access.policy_rules import Rules
 from zonegw.access.property_protection import EVERYONE, NOBODY, OPERATIONS
-from zonegw.cli.from_glance.carried import Carried
-from zonegw.cli.from_glance.options import Options, Section, sections_in, text_of
+from zonegw.api.schema import USUAL_PROPERTIES
+from zonegw.cli.from_glance.carried import MISSING, Carried
+from zonegw.cli.from_glance.files import files_in, sections_in, text_of
+from zonegw.cli.from_glance.options import Options, Section
 from zonegw.config.keystone import CACHE_MAX_S
+
+_FALSE, _TRUE = "false|no|off|0", "true|yes|on|1"
+# Options that a gateway lacks, of today's Glance and of earlier ones: the values with which Glance behaves like a
+# gateway, and the difference with any other value.
+_FIXED = {
+    "DEFAULT.allow_anonymous_access": (_FALSE, "a gateway refuses clients without a token: give them one"),
+    "DEFAULT.admin_role": ("admin|__not_a_role.*", "add this role to the rule policy.context_is_admin"),
+    "DEFAULT.owner_is_tenant": (_TRUE, "images belong to projects, never to users: give them new owners first"),
+    "DEFAULT.allow_additional_image_properties": (_TRUE, "any property is allowed: use [[property_protections]]"),
+    "DEFAULT.enable_v2_api": (_TRUE, "a gateway always serves the Images API v2"),
+    "DEFAULT.image_location_quota": (r"-?[1-9]\d*", 'clients can add locations: set policy.add_image_location = "!"'),
+    "DEFAULT.ca_file": ("", "a gateway asks clients for no certificate: let a proxy do that"),
+    "DEFAULT.config_source": ("", "options from this source were not read: name a file with them by --from-glance"),
+    "image_format.vmdk_allowed_types": (
+        r"streamOptimized\s*,\s*monolithicSparse|monolithicSparse\s*,\s*streamOptimized",
+        "a gateway accepts streamOptimized and monolithicSparse: to refuse both, edit images.disk_formats",
+    ),
+    "oslo_policy.enforce_scope": (_TRUE, "a gateway refuses tokens of a domain or the system: use those of a project"),
+    "keystone_authtoken.enforce_token_bind": ("permissive|disabled", "a gateway doesn't check the binding of tokens"),
+    "keystone_authtoken.certfile": ("", "a gateway shows Keystone no certificate: let it log in without one"),
+    "keystone_authtoken.service_token_roles_required": (
+        _TRUE, "a service token counts only with one of service_token_roles: give one to the users of Nova and Cinder",
+    ),
+}  # fmt: skip
 
 
 def v3(url: str) -> str:
@@ -28,20 +58,52 @@ def domains(value_of: Callable[[str], str | None], section: Section, carried: Ca
     return found
 
 
-def keystone(options: Options, carried: Carried) -> None:
+def fixed(options: Options, carried: Carried) -> None:
+    """The options in which a gateway has no choice."""
+    for key, (same, difference) in _FIXED.items():
+        section, name = options.section(key.partition(".")[0]), key.partition(".")[2]
+        if (value := section.parsed(name, str, "a string")) is None:
+            continue
+        if re.fullmatch(same, value, re.IGNORECASE):
+            carried.leave_out(section, name, "not needed")
+        else:
+            carried.problem(section, name, difference)
+
+
+def keystone(options: Options, carried: Carried, *, with_account: bool) -> None:
+    """Without the account, only what Glance asks of tokens."""
     middleware = options.section("keystone_authtoken")
-    account = options.section(middleware.text("auth_section") or "keystone_authtoken")
+    if with_account and not _account(middleware, carried):
+        return
+    cache_s = middleware.number("token_cache_time")
+    if cache_s is not None and not 1 <= cache_s <= CACHE_MAX_S:
+        cache_s = max(1, min(cache_s, CACHE_MAX_S))
+        carried.leave_out(middleware, "token_cache_time", f"the nearest possible value is {cache_s}")
+    carried.set(
+        "auth.keystone", token_cache_max_s=cache_s, service_type=middleware.text("service_type"),
+        service_token_roles=middleware.items("service_token_roles"),
+    )  # fmt: skip
+    if middleware.flag("service_token_roles_required") is None:
+        carried.to_do.append("check that the users of Nova and Cinder have `service`, or their service tokens fail")
+
+
+def _account(middleware: Section, carried: Carried) -> bool:
+    """Returns whether Glance has one."""
+    account = middleware.options.section(middleware.text("auth_section") or "keystone_authtoken")
     if (url := account.text("auth_url")) is None:
         carried.to_do.append("Glance has no auth_url in [keystone_authtoken], so only static tokens are accepted")
-        return
-    account.text("auth_type")
+        if any(one.section == "keystone_authtoken" for one in middleware.options.assignments):
+            carried.problems.append("Glance's users can't log in: name an account in Keystone with --keystone")
+        return False
+    if account.text("auth_type") not in (None, "password", "v3password", "v3applicationcredential"):
+        carried.leave_out(account, "auth_type", "a gateway logs in by password or application credential, with API v3")
     if credential := account.text("application_credential_id"):
         secret = carried.file("keystone-secret", account.secret("application_credential_secret"))
         login = {"application_credential_id": credential, "application_credential_secret_file": secret}
     else:
         login = {
-            "user": account.text("username") or account.text("user_name"),
-            "project": account.text("project_name") or account.text("tenant_name"),
+            "user": account.text("username"),
+            "project": account.text("project_name"),
             "password_file": carried.file("keystone-password", account.secret("password")),
         }
     if not all(login.values()):
@@ -49,45 +111,66 @@ def keystone(options: Options, carried: Carried) -> None:
             f"[{account.names[0]}] of Glance has neither username, password and project_name, nor "
             "application_credential_id with its secret: name the account with --keystone"
         )
-    cache_s = middleware.number("token_cache_time")
-    if cache_s is not None and not 1 <= cache_s <= CACHE_MAX_S:
-        cache_s = max(1, min(cache_s, CACHE_MAX_S))
-        carried.leave_out(middleware, "token_cache_time", f"the nearest possible value is {cache_s}")
     carried.set("auth", methods=["tokens", "keystone"])
     carried.set(
-        "auth.keystone", url=v3(url), **login, **domains(account.text, account, carried), token_cache_max_s=cache_s,
-        ca_file=carried.copy("keystone-ca.pem", middleware, "cafile"), service_type=middleware.text("service_type"),
-        service_token_roles=middleware.items("service_token_roles"),
+        "auth.keystone", url=v3(url), **login, **domains(account.text, account, carried),
+        ca_file=carried.copy("keystone-ca.pem", middleware, "cafile"),
     )  # fmt: skip
+    return True
 
 
 def policy(options: Options, carried: Carried) -> None:
     """The files are copied: a cut-over freezes Glance by changing its own."""
-    section = options.section("oslo_policy", "DEFAULT")
+    section = options.section("oslo_policy")
     named = section.text("policy_file")
-    files = map(options.path, [named] if named else ["policy.yaml", "policy.json"])
-    if file := next((one for one in files if one.exists()), None):
+    file = _policy_path(section, "policy_file", named or "policy.yaml", carried)
+    if not (file or named) and (file := options.files.find("policy.json")):
+        carried.to_do.append(f"{file} was read, as by earlier releases of Glance: check that yours reads it")
+    if file:
         carried.set("policy", file=carried.file("policy.yaml", text_of(file)))
-    elif named:
-        carried.leave_out(section, "policy_file", "the file does not exist, so the default rules hold")
-    directories = [one for one in map(options.path, section.repeated("policy_dirs") or ["policy.d"]) if one.is_dir()]
+    names = [name for name in section.repeated("policy_dirs") or ["policy.d"] if name]
+    found = [_policy_path(section, "policy_dirs", name, carried) for name in names]
+    directories = [one for one in found if one and one.is_dir()]
     for number, directory in enumerate(directories):
-        for one in sorted(directory.iterdir()):
-            if one.is_file() and not one.name.startswith("."):
-                carried.file(f"policy.d/{number:02}-{one.name}", text_of(one))
-                carried.set("policy", dirs=["policy.d"])
-    rules = {**DEFAULTS, **{name: one.rule for name, one in policy_files.written_rules(file, directories, {}).items()}}
+        for one in files_in(directory):
+            carried.file(f"policy.d/{number:02}-{one.name}", text_of(one))
+            carried.set("policy", dirs=["policy.d"])
+    is_new = section.flag("enforce_new_defaults")
+    carried.set("policy", enforce_new_defaults=is_new)
+    if is_new is None:
+        carried.to_do.append("if Glance is older than 26 (2023.1), write enforce_new_defaults = false in [policy]")
+    written = policy_files.written_rules(file, directories, {})
+    with collected() as warnings:
+        try:
+            Rules(written)
+        except ConfigError as error:
+            carried.problems += error.problems
+    carried.problems += [text for text in warnings if re.search("grants nothing|needs both", text)]
+    rules = defaults(enforce_new=is_new is not False) | {name: one.rule for name, one in written.items()}
     if rules["add_image"] == NOBODY:
         carried.to_do.append('Glance is frozen: remove the rules with "!" from the copy of its policy')
     _protections(options.section("DEFAULT"), rules, carried)
 
 
+def _policy_path(section: Section, option: str, name: str, carried: Carried) -> Path | None:
+    """Glance does without a missing one. It is surely missing only if it would be beside the configuration."""
+    files = section.options.files
+    if found := files.find(name):
+        return found
+    if (files.home / name).parent != files.home or os.path.islink(files.home / name):
+        carried.problem(section, option, f"{MISSING}, so its rules are lost: if Glance has it, copy it there")
+    elif section.repeated(option):
+        carried.leave_out(section, option, "the file does not exist, so the default rules hold")
+    return None
+
+
 def _protections(section: Section, rules: Mapping[str, Any], carried: Carried) -> None:
-    by_policy = section.text("property_protection_rule_format") == "policies"
     if not (named := section.text("property_protection_file")):
         return
-    file, rows = section.options.path(named), []
-    for pattern, operations in sections_in(file).items():
+    if (file := section.options.files.find(named)) is None:
+        carried.problem(section, "property_protection_file", f"{MISSING}, so no role has any property: copy it there")
+    by_policy, rows = section.text("property_protection_rule_format") == "policies", []
+    for pattern, operations in sections_in(file).items() if file else ():
         rows.append(row := dict[str, Any](pattern=pattern))
         for name in OPERATIONS:
             if (text := operations.get(name)) is None:
@@ -96,7 +179,7 @@ def _protections(section: Section, rules: Mapping[str, Any], carried: Carried) -
             found = _roles(f"rule:{text}", rules) if by_policy and text not in ("", EVERYONE, NOBODY) else roles
             if found is None:
                 reason = "a rule that is no list of roles allows no role, until you edit [[property_protections]]"
-                carried.leave_out(section, f"property_protection_file: {name} of [{pattern}]", reason)
+                carried.problem(section, f"property_protection_file: {name} of [{pattern}]", reason)
             row[name] = found or [NOBODY]
     carried.values["property_protections"] = rows or [{"pattern": ".*"} | {name: [NOBODY] for name in OPERATIONS}]
 
@@ -115,3 +198,27 @@ def _roles(rule: Any, rules: Mapping[str, Any]) -> list[str] | None:
         elif term != NOBODY:
             return None
     return roles
+
+
+def schema(options: Options, carried: Carried) -> None:
+    """Glance refuses images that don't fit schema-image.json. A gateway has the usual content of that file built in."""
+    if (file := options.files.find("schema-image.json")) is None:
+        return
+    try:
+        found = json.loads(text_of(file))
+        properties, required = (found["properties"], found.get("required")) if "properties" in found else (found, [])
+        own = [name for name, one in properties.items() if _demands(one) != _demands(USUAL_PROPERTIES.get(name, {}))]
+        demanded, more = sorted({*own, *(required or ())}), sorted(properties.keys() - USUAL_PROPERTIES.keys())
+    except (ValueError, TypeError, AttributeError):
+        raise ConfigError(at(file, None, "this is not JSON with a schema for each property")) from None
+    if demanded:
+        remedy = "restrict who sets them with [[property_protections]]"
+        carried.problems.append(f"{file}: a gateway doesn't check its demands on {', '.join(demanded)}: {remedy}")
+    if demanded or more:
+        carried.left_out[f"{file.name}: {', '.join(sorted({*demanded, *more}))}"] = "a gateway's schema is fixed"
+
+
+def _demands(schema: Mapping[str, Any]) -> dict[str, Any]:
+    return {"type": "string"} | {
+        key: to for key, to in schema.items() if key not in ("description", "title", "is_base")
+    }

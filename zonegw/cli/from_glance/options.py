@@ -3,21 +3,34 @@
 No message has the value of an option, which may be a secret.
 """
 
-import configparser
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from oslo_config import iniparser, types
+from oslo_config import cfg, iniparser, types
 
 from raftreg.service import typed_files
-from raftreg.service.causes import cause_of
 from raftreg.service.mistakes import ConfigError, at
+from zonegw.cli.from_glance.files import Files, text_of
 
-_VARIABLE = re.compile(r"[$\\]\$|\$([_a-z][._a-z0-9]*)|\$\{([_a-z][._a-z0-9]*)\}", re.IGNORECASE)
-_VARIABLES_DEPTH_MAX = 8
+_NOTIFICATIONS, _RABBIT = "oslo_messaging_notifications", "oslo_messaging_rabbit"
+# Deprecated names that some release of Glance reads. First those that hold in any section.
+_RENAMED = {
+    "auth_plugin": "auth_type", "user_name": "username", "user-name": "username", "tenant_name": "project_name",
+    "tenant-name": "project_name", "rabbit_use_ssl": "ssl", "rabbit_durable_queues": "amqp_durable_queues",
+    "kombu_ssl_ca_certs": "ssl_ca_file", "kombu_ssl_certfile": "ssl_cert_file", "kombu_ssl_keyfile": "ssl_key_file",
+}  # fmt: skip
+_MOVED_FROM_DEFAULT = {
+    **{name: ("image_format", name) for name in ("disk_formats", "container_formats")},
+    **{name: ("oslo_policy", name) for name in ("policy_file", "policy_dirs", "policy_default_rule")},
+    **{f"notification_{name}": (_NOTIFICATIONS, name) for name in ("driver", "topics", "transport_url")},
+    **{name: (_RABBIT, name) for name in ("amqp_durable_queues", "amqp_auto_delete")},
+    **{name: (_RABBIT, new) for name, new in _RENAMED.items() if name.startswith(("rabbit_", "kombu_"))},
+}
+_OF_OTHER_PROGRAMS = {"glance-scrubber.conf": "scrub_time", "glance-cache.conf": "image_cache_max_size"}
 
 
 @dataclass
@@ -29,28 +42,14 @@ class Assignment:
     line: int
     is_used: bool = False
 
+    @property
+    def option(self) -> tuple[str, str]:
+        """Section and name that the option has today."""
+        moved = _MOVED_FROM_DEFAULT.get(self.name) if self.section == "DEFAULT" else None
+        return moved or (self.section, _RENAMED.get(self.name, self.name))
+
     def error(self, problem: str) -> ConfigError:
         return ConfigError(at(self.file, self.line, f"[{self.section}] {self.name} {problem}"))
-
-
-def text_of(file: Path) -> str:
-    """Raises ConfigError."""
-    try:
-        return typed_files.decoded(file.read_bytes(), file)
-    except OSError as error:
-        raise ConfigError(f"a file of Glance can't be read: {cause_of(error)}") from None
-
-
-def sections_in(file: Path) -> dict[str, dict[str, str]]:
-    """One of the files that Glance reads with Python's own parser. Raises ConfigError."""
-    parser = configparser.ConfigParser()
-    try:
-        parser.read_string(text_of(file))
-        return {name: dict(parser[name]) for name in parser.sections()}
-    except configparser.Error as error:
-        line = getattr(error, "lineno", None) or getattr(error, "errors", [[None]])[0][0]
-        problem = "write each [SECTION] and each NAME = VALUE once, and %% for a percent sign"
-        raise ConfigError(at(file, line, problem)) from None
 
 
 class _Parser(iniparser.BaseParser):
@@ -78,31 +77,48 @@ def _normal(section: str) -> str:
     return section if section == "DEFAULT" else section.lower()
 
 
-def _files(given: Sequence[Path]) -> list[Path]:
-    """With those that Glance reads beside the first one. Later files override earlier ones."""
-    first = given[0] / "glance-api.conf" if (given[0] / "glance-api.conf").is_file() else given[0]
-    imports, more = first.parent / "glance-image-import.conf", first.parent / f"{first.name}.d"
-    places = [*filter(Path.exists, [imports]), first, *filter(Path.exists, [more]), *given[1:]]
-    found = [file for place in places for file in (sorted(place.glob("*.conf")) if place.is_dir() else [place])]
-    return list(dict.fromkeys(reversed(found)))[::-1]
-
-
 class Options:
-    """All options in the files and directories. Raises ConfigError."""
+    """All options in the files and directories; of two assignments, the later one holds. Raises ConfigError."""
 
     def __init__(self, given: Sequence[Path]) -> None:
-        self.assignments = [one for file in _files([path.absolute() for path in given]) for one in _Parser(file).found]
-        if not self.assignments:
+        self.files = Files(given)
+        self.assignments: list[Assignment] = []
+        for file in self.files.read:  # within a file, today's name overrides a deprecated one
+            self.assignments += sorted(_Parser(file).found, key=lambda one: one.option == (one.section, one.name))
+        if all(one.file.name == "glance-image-import.conf" for one in self.assignments):
             raise ConfigError(f"{given[0]} sets no option: name the glance-api.conf that Glance runs with")
+        for other, name in _OF_OTHER_PROGRAMS.items():
+            for file in self.files.beside(other):
+                self.assignments += [one for one in _Parser(file).found if one.option == ("DEFAULT", name)]
+
+    def override(self, section: str, values: Mapping[str, str], file: Path) -> None:
+        """Add options that Glance takes from elsewhere, without substitution."""
+        self.assignments += [Assignment(section, name, to.replace("$", "$$"), file, 0) for name, to in values.items()]
+
+    def expanded(self, one: Assignment) -> str:
+        """The value after oslo.config's substitution of `$NAME`.
+
+        It gets the values as defaults. With the files themselves it would fetch what `config_source` names.
+        """
+        if "$" not in one.value:
+            return one.value
+        conf = cfg.ConfigOpts()
+        conf([], default_config_files=[], default_config_dirs=[], use_env=False)
+        latest = {other.option: other.value for other in self.assignments} | {(one.section, "asked"): one.value}
+        for (section, name), value in latest.items():
+            for group in (section, None) if section == "DEFAULT" else (section,):
+                with suppress(ValueError, cfg.DuplicateOptError):  # no name that an option of Glance can have
+                    conf.register_opt(cfg.StrOpt(name, default=value), group)
+        for section, name in re.findall(r"\$\{?(?:(\w+)\.)?(\w+)", re.sub(r"[$\\]\$", "", one.value)):
+            self.section(section or one.section, "DEFAULT").assignments(name)  # its value is carried over
+        try:
+            return str(conf[one.section]["asked"])
+        except (cfg.Error, RecursionError):
+            raise one.error("refers to an option that has no value: write the value, or $$ for a dollar sign") from None
 
     def section(self, *names: str) -> "Section":
         """An option that the first section lacks is taken from the next."""
         return Section(self, [_normal(name) for name in names])
-
-    def path(self, name: str) -> Path:
-        """A file that an option names. Relative names are sought beside the configuration files."""
-        places = [directory / name for directory in dict.fromkeys(one.file.parent for one in self.assignments)]
-        return next(filter(Path.exists, places), places[0])
 
 
 @dataclass
@@ -112,31 +128,19 @@ class Section:
     options: Options
     names: list[str]
 
-    def _assignments(self, name: str) -> list[Assignment]:
+    def assignments(self, name: str) -> list[Assignment]:
         for section in self.names:
-            if found := [one for one in self.options.assignments if (one.section, one.name) == (section, name)]:
+            if found := [one for one in self.options.assignments if one.option == (section, name)]:
                 for one in found:
                     one.is_used = True
                 return found
         return []
 
-    def _expanded(self, one: Assignment, depth: int = 0) -> str:
-        def value_of(found: re.Match[str]) -> str:
-            if not (variable := found[1] or found[2]):
-                return "$"
-            section, _, name = variable.rpartition(".")
-            others = self.options.section(section or one.section, "DEFAULT")._assignments(name)
-            if not others or depth == _VARIABLES_DEPTH_MAX:
-                raise one.error("refers to an option that has no value: write the value, or $$ for a dollar sign")
-            return self._expanded(others[-1], depth + 1)
-
-        return _VARIABLE.sub(value_of, one.value)
-
     def parsed(self, name: str, kind: Callable[[str], Any], wanted: str) -> Any:
         """None if the option is not set."""
-        if not (found := self._assignments(name)):
+        if not (found := self.assignments(name)):
             return None
-        text = self._expanded(found[-1])
+        text = self.options.expanded(found[-1])
         if re.search(r"\s[#;]\s|\n\w+\s*=", text) or typed_files.odd_character(text):
             raise found[-1].error("has a comment, an indented option or an odd character in its value: remove that")
         try:
@@ -149,10 +153,10 @@ class Section:
         return self.parsed(name, str, "a string") or None
 
     def secret(self, name: str) -> str | None:
-        return self.repeated(name)[-1] or None if self._assignments(name) else None
+        return self.options.expanded(found[-1]) or None if (found := self.assignments(name)) else None
 
     def repeated(self, name: str) -> list[str]:
-        return [self._expanded(one) for one in self._assignments(name)]
+        return [self.options.expanded(one) for one in self.assignments(name)]
 
     def flag(self, name: str) -> bool | None:
         found: bool | None = self.parsed(name, types.Boolean(), "true or false")

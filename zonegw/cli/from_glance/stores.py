@@ -1,13 +1,16 @@
 """The stores of a Glance as [[stores]], so that their data can stay where they are."""
 
+import os
 import re
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 from raftreg.service.mistakes import ConfigError
 from zonegw.cli.from_glance.access import domains, v3
-from zonegw.cli.from_glance.carried import Carried, given
-from zonegw.cli.from_glance.options import Options, Section, sections_in
+from zonegw.cli.from_glance.carried import MISSING, Carried, given
+from zonegw.cli.from_glance.files import sections_in, text_of
+from zonegw.cli.from_glance.options import Options, Section
 from zonegw.config.stores import STAGING
 from zonegw.stores.interface import DEFAULT_STORE
 
@@ -68,16 +71,29 @@ def _files(_name: str, section: Section, carried: Carried) -> Entry:
     if not all(path.startswith("/") for path in paths):
         raise ConfigError(f"[{section.names[0]}] of Glance has a relative directory: write its full path")
     carried.to_do.append(f"let the gateway's user read and write {' and '.join(paths)}; in systemd: ReadWritePaths")
+    for path in paths:
+        if not os.path.isdir(path):
+            carried.to_do.append(f"{path} is not on this machine: mount Glance's volume there before the first start")
     if paths[1:]:
         carried.leave_out(section, "filesystem_store_datadirs", f"all are read, but new data go to {paths[0]} only")
     return {"type": "filesystem", "directory": paths[0], "more_directories": paths[1:] or None}
 
 
-def _rbd(_name: str, section: Section, carried: Carried) -> Entry:
-    user = section.text("rbd_store_user") or "admin"
+def _rbd(name: str, section: Section, carried: Carried) -> Entry:
+    """Ceph's files are used in place, unless they are a container's: those vanish with it."""
+    user, named = section.text("rbd_store_user") or "admin", section.text("rbd_store_ceph_conf")
+    entry = {"type": "rbd", "pool": section.text("rbd_store_pool") or "images", "user": user, "ceph_conf": named}
+    conf = Path(named or "/etc/ceph/ceph.conf")
+    if (found := section.options.files.find(str(conf))) is None:
+        carried.to_do.append(f"{conf} was not found: copy it to this machine, with the keyring of client.{user}")
+        return entry
+    if found != conf:
+        entry["ceph_conf"] = carried.file(f"store-{name}-ceph.conf", text_of(found))
+        for keyring in (found.with_name(f"{cluster}.client.{user}.keyring") for cluster in (conf.stem, "ceph")):
+            if os.path.exists(keyring):
+                return entry | {"keyring_file": carried.file(f"store-{name}-keyring", text_of(keyring))}
     carried.to_do.append(f"let the gateway's user read the keyring of client.{user}")
-    pool = section.text("rbd_store_pool") or "images"
-    return {"type": "rbd", "pool": pool, "user": user, "ceph_conf": section.text("rbd_store_ceph_conf")}
+    return entry
 
 
 def _swift(name: str, section: Section, carried: Carried) -> Entry:
@@ -86,8 +102,11 @@ def _swift(name: str, section: Section, carried: Carried) -> Entry:
     account = given(
         **{key: section.secret(f"swift_store_{key}") for key in ("auth_address", "auth_version", "user", "key")}
     )
-    if file := section.text("swift_store_config_file"):
-        references = sections_in(section.options.path(file))
+    if named := section.text("swift_store_config_file"):
+        if (file := section.options.files.find(named)) is None:
+            carried.leave_out(section, "swift_store_config_file", MISSING)
+            raise _Unusable(f"its account is in {named}, which was not found")
+        references = sections_in(file)
         reference = references.get(section.text("default_swift_reference") or "ref1", {})
         account |= {key: re.sub(r"""^(["'])(.*)\1$""", r"\2", value) for key, value in reference.items()}
     if not all(account.get(key) for key in ("auth_address", "user", "key")):

@@ -1,17 +1,20 @@
 """Translates Glance's options. Each one that is set ends up in the settings or in the list of those left out."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
+from urllib.parse import parse_qsl
 
 from zonegw.cli.from_glance import access
-from zonegw.cli.from_glance.carried import Carried
+from zonegw.cli.from_glance.carried import MISSING, Carried
 from zonegw.cli.from_glance.options import Options, Section
+from zonegw.cli.from_glance.pipeline import pipeline
 from zonegw.cli.from_glance.stores import stores
 from zonegw.config.imports import METHODS, WEB_DOWNLOAD
 from zonegw.config.limits import WIDE_ITEMS_MAX
+from zonegw.config.notifications import OSLO_OPTIONS
 
-_PLUGINS = ("image_decompression", "image_conversion", "inject_image_metadata")
+_PLUGINS = ("image_decompression", "image_conversion", "inject_image_metadata", "no_op")
 # By the start of SECTION.NAME; the first match holds.
 _REASONS = {
     r"DEFAULT\.bind_": "Glance keeps its address until the cut-over; choose the gateway's with --listen",
@@ -20,20 +23,25 @@ _REASONS = {
     r"DEFAULT\.hashing_algorithm": "imported images keep their hashes, and new ones get sha512",
     r"DEFAULT\.(debug|log|use_(syslog|stderr|journal|json)|default_log)": "a gateway logs to standard error; see [log]",
     r"(barbican|key_manager)": "a gateway neither verifies signatures nor deletes keys",
-    r"(database|paste_deploy|os_glance_\w+|oslo_concurrency|task|taskflow_executor|wsgi)\.|.*\.memcache"
-    r"|.*(chunk_size|thin_provisioning|large_object_size|www_authenticate_uri|auth_uri)$"
+    r"oslo_policy\.policy_default_rule": "a gateway refuses a policy that refers to an undefined rule",
+    r"(database|os_glance_\w+|oslo_concurrency|task|taskflow_executor|wsgi)\.|.*\.memcache"
+    r"|.*(chunk_size|thin_provisioning|large_object_size|www_authenticate_uri|auth_uri|ha_queues|delay_auth_decision)$"
     r"|DEFAULT\.(worker|node_staging_uri|image_cache_|metadata_encryption_key|transport_url)": "not needed",
-    "": "a gateway has no such setting, or the option has no effect in this Glance",
+    "": "a gateway has no such setting, or it belongs to something that is not carried over or not in use",
 }
 
 
 def translated(files: Sequence[Path], *, with_keystone: bool = True) -> Carried:
     """Raises ConfigError."""
     options, carried = Options(files), Carried()
-    if with_keystone:
-        access.keystone(options, carried)
-    for part in (access.policy, stores, _api, _limits, _quotas, _imports, _plugins, _notifications):
+    pipeline(options, carried)
+    access.keystone(options, carried, with_account=with_keystone)
+    for part in (access.policy, access.schema, stores, _api, _limits, _quotas, _imports, _plugins, _notifications):
         part(options, carried)
+    access.fixed(options, carried)
+    carried.to_do += [f"check this: {text}" for text in dict.fromkeys(options.files.guesses)]
+    carried.to_do += [f"if Glance is started with {one}, add it with --from-glance" for one in options.files.unread()]
+    carried.read = options.files.read
     unused = [one for one in options.assignments if not one.is_used]
     for pattern, reason in _REASONS.items():
         for one in unused:
@@ -45,10 +53,14 @@ def translated(files: Sequence[Path], *, with_keystone: bool = True) -> Carried:
 def _api(options: Options, carried: Carried) -> None:
     main, cors = options.section("DEFAULT"), options.section("cors")
     shown = [main.flag("show_image_direct_url"), main.flag("show_multiple_locations")]
+    tls = {"tls_cert": carried.copy("images-cert.pem", main, "cert_file")}
+    if tls["tls_cert"]:
+        tls["tls_key"] = carried.copy("images-key.pem", main, "key_file")
+    elif main.text("cert_file"):
+        carried.problem(main, "cert_file", f"{MISSING}, so the gateway has no TLS: copy it there")
     carried.set(
         "images", public_url=main.text("public_endpoint"), show_locations=any(shown) or None, list_new="here",
-        tls_cert=carried.copy("images-cert.pem", main, "cert_file"),
-        tls_key=carried.copy("images-key.pem", main, "key_file"),
+        v1=main.flag("enable_v1_api"), **tls,
     )  # fmt: skip
     carried.set(
         "cors", allowed_origin=cors.items("allowed_origin", lambda origin: origin.rstrip("/")),
@@ -60,13 +72,14 @@ def _api(options: Options, carried: Carried) -> None:
 
 
 def _limits(options: Options, carried: Carried) -> None:
-    main, formats = options.section("DEFAULT"), options.section("image_format", "DEFAULT")
+    main, formats = options.section("DEFAULT"), options.section("image_format")
     for key, item in (("properties_max", "property"), ("tags_max", "tag"), ("members_max", "member")):
         if (quota := main.number(f"image_{item}_quota")) is not None:
             nearest = WIDE_ITEMS_MAX if quota < 0 else max(1, min(quota, WIDE_ITEMS_MAX))
             carried.set("limits", **{key: nearest})
             if nearest != quota:
-                carried.leave_out(main, f"image_{item}_quota", f"the nearest possible value is {nearest}")
+                note = carried.leave_out if quota else carried.problem  # 0 forbids them
+                note(main, f"image_{item}_quota", f"the nearest possible value is {nearest}")
     carried.set(
         "limits", image_max_bytes=main.number("image_size_cap") or 1 << 40,
         page_images_default=main.number("limit_param_default"), page_images_max=main.number("api_limit_max"),
@@ -95,20 +108,23 @@ def _quotas(options: Options, carried: Carried) -> None:
         carried.set("quotas", image_size_total=main.parsed("user_storage_quota", _mebibytes, "like 500GB") or None)
 
 
-def _among(section: Section, option: str, known: Sequence[str], carried: Carried) -> list[str] | None:
+def _among(section: Section, option: str, known: Sequence[str], note: Callable[..., None]) -> list[str] | None:
     """The items of a list that a gateway knows."""
     if (items := section.items(option)) is None:
         return None
     for item in items:
         if item not in known:
-            carried.leave_out(section, f"{option}: {item}", f"a gateway has only {', '.join(known)}")
+            note(section, f"{option}: {item}", f"a gateway has only {', '.join(known)}")
     return [item for item in items if item in known]
 
 
 def _imports(options: Options, carried: Carried) -> None:
-    methods = _among(options.section("DEFAULT"), "enabled_import_methods", METHODS, carried)
+    methods = _among(main := options.section("DEFAULT"), "enabled_import_methods", METHODS, carried.leave_out)
+    if main.flag("enable_image_import") is False:
+        methods = []
     web = options.section("import_filtering_opts")
-    schemes, ports = _among(web, "allowed_schemes", ("http", "https"), carried), web.items("allowed_ports", int)
+    schemes = _among(web, "allowed_schemes", ("http", "https"), carried.leave_out)
+    ports = web.items("allowed_ports", int)
     if not schemes and web.items("allowed_schemes"):  # an empty list would allow all
         methods = [method for method in (METHODS if methods is None else methods) if method != WEB_DOWNLOAD]
     carried.set("import", methods=methods)
@@ -126,7 +142,7 @@ def _imports(options: Options, carried: Carried) -> None:
 
 
 def _plugins(options: Options, carried: Carried) -> None:
-    plugins = _among(options.section("image_import_opts"), "image_import_plugins", _PLUGINS, carried) or ()
+    plugins = _among(options.section("image_import_opts"), "image_import_plugins", _PLUGINS, carried.problem) or ()
     if "image_decompression" in plugins:
         carried.set("import", unpack=True)
     if "image_conversion" in plugins:
@@ -140,20 +156,36 @@ def _plugins(options: Options, carried: Carried) -> None:
 def _notifications(options: Options, carried: Carried) -> None:
     main, rabbit = options.section("DEFAULT"), options.section("oslo_messaging_rabbit")
     section = options.section("oslo_messaging_notifications")
-    drivers = {*(section.repeated("driver") or main.repeated("notification_driver"))} - {"noop", ""}
+    drivers = {*section.repeated("driver")} - {"noop", ""}
     for driver in sorted(drivers - {"messaging", "messagingv2"}):
         carried.leave_out(section, f"driver: {driver}", "notifications go to RabbitMQ only")
     if not drivers & {"messaging", "messagingv2"}:
         return
     url = section.secret("transport_url") or main.secret("transport_url") or ""
-    if not url.startswith("rabbit://"):
-        carried.leave_out(section, "transport_url", "notifications go to RabbitMQ only")
+    if not url.startswith(("rabbit://", "kombu://")):
+        carried.leave_out(section, "transport_url", "notifications go to RabbitMQ only, which a URL must name")
         return
+    if "@" not in (query := url.partition("?")[2]):  # or it is a part of a password
+        options.override("oslo_messaging_rabbit", dict(parse_qsl(query)), options.files.read[-1])
+        url = url.partition("?")[0]
+    if is_tls := rabbit.flag("ssl"):
+        url = _with_ports(url)
+        carried.to_do.append("check that RabbitMQ's certificate names the hosts of the URL: a gateway verifies it")
+    for option, key in OSLO_OPTIONS.items():
+        if not key.endswith("_file"):
+            carried.set("notifications", **{key: (rabbit.number if "quorum_" in key else rabbit.flag)(option)})
+        elif is_tls and (key != "key_file" or "cert_file" in carried.values["notifications"]):
+            carried.set("notifications", **{key: carried.copy(f"rabbit-{key[:-5]}.pem", rabbit, option)})
     carried.set(
         "notifications", transport_url_file=carried.file("transport-url", url), exchange=main.text("control_exchange"),
-        topics=section.items("topics") or main.items("notification_topics"),
-        publisher_id=main.text("default_publisher_id"), disabled=main.items("disabled_notifications"),
-        tls=rabbit.flag("ssl"), durable=rabbit.flag("amqp_durable_queues"), quorum=rabbit.flag("rabbit_quorum_queue"),
-        auto_delete=rabbit.flag("amqp_auto_delete"),
-        **{f"{n}_file": carried.copy(f"rabbit-{n}.pem", rabbit, f"ssl_{n}_file") for n in ("ca", "cert", "key")},
+        topics=section.items("topics"), publisher_id=main.text("default_publisher_id"),
+        disabled=main.items("disabled_notifications"),
     )  # fmt: skip
+
+
+def _with_ports(url: str) -> str:
+    """oslo.messaging takes the port 5672 also with TLS, and a gateway 5671."""
+    scheme, _, rest = url.partition("://")
+    hosts, slash, vhost = rest.partition("/")
+    entries = [one if re.search(r":\d+$", one) else f"{one}:5672" for one in hosts.split(",") if one]
+    return f"{scheme}://{','.join(entries)}{slash}{vhost}"

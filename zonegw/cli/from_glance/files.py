@@ -1,0 +1,107 @@
+"""Finds Glance's files where Glance does, also if it runs in a container and sees them under other paths."""
+
+import configparser
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+from oslo_config import cfg
+
+from raftreg.service import typed_files
+from raftreg.service.causes import cause_of
+from raftreg.service.mistakes import ConfigError, at
+
+_USUAL = Path("/etc/glance")
+_MAIN = "glance-api.conf"
+_OF_OTHER_PROGRAMS = ("glance-cache", "glance-manage", "glance-scrubber", "glance-registry", "rootwrap", "logging")
+
+
+def text_of(file: Path) -> str:
+    """Raises ConfigError."""
+    try:
+        return typed_files.decoded(file.read_bytes(), file)
+    except OSError as error:
+        raise ConfigError(f"a file of Glance can't be read: {cause_of(error)}") from None
+
+
+def files_in(directory: Path, suffix: str = "") -> list[Path]:
+    """In the order in which oslo's libraries read them. Raises ConfigError."""
+    try:
+        found = sorted(one for one in directory.iterdir() if one.name.endswith(suffix) and not one.is_dir())
+    except OSError as error:
+        raise ConfigError(f"a directory of Glance can't be read: {cause_of(error)}") from None
+    return [one for one in found if not one.name.startswith(".")]
+
+
+def sections_in(file: Path, parser: configparser.RawConfigParser | None = None) -> dict[str, dict[str, str]]:
+    """One of the files that Glance reads with Python's own parser. Raises ConfigError."""
+    parser = configparser.ConfigParser() if parser is None else parser
+    try:
+        parser.read_string(text_of(file))
+        return {name: dict(parser[name]) for name in parser.sections()}
+    except configparser.Error as error:
+        line = getattr(error, "lineno", None) or getattr(error, "errors", [[None]])[0][0]
+        problem = "write each [SECTION] and each NAME = VALUE once, and %% for a percent sign"
+        raise ConfigError(at(file, line, problem)) from None
+
+
+class Files:
+    """`home` is the directory that Glance knows as /etc/glance. `read` are the files with options; later ones override
+    earlier ones. `guesses` says where this may differ from the running Glance. Raises ConfigError."""
+
+    def __init__(self, given: Sequence[Path]) -> None:
+        first, *more = given = [path.absolute() for path in given]
+        self.home = first if os.path.isdir(first) else first.parent
+        if self.home.name.endswith(".conf.d"):
+            self.home, first, more = self.home.parent, self.home.parent, given
+        self.guesses: list[str] = []
+        self._found: set[Path] = set()
+        # A container's files are a copy of its tree, or lie in one directory with Kolla's list of them.
+        is_tree = self.home != _USUAL and self.home.parts[-2:] == _USUAL.parts[-2:]
+        self._root = self.home.parents[1] if is_tree else None
+        self._is_kolla = os.path.exists(self.home / "config.json")
+        self._is_moved = is_tree or self._is_kolla
+        if first == self.home and os.path.exists(first / _MAIN):
+            first /= _MAIN
+        self._directories = [*filter(os.path.isdir, more), *(one.parent for one in reversed(more)), self.home]
+        places = [*self.beside("glance.conf", "glance-image-import.conf"), first, *self._conf_dirs(first), *more]
+        found = [file for one in places for file in (files_in(one, ".conf") if os.path.isdir(one) else [one])]
+        self.read = list(dict.fromkeys(reversed(found)))[::-1]
+        if self.beside("glance.conf") and self.home / "glance.conf" not in given:
+            self.guesses.append("glance.conf was read, as by the program glance-api; a WSGI server doesn't read it")
+
+    def beside(self, *names: str) -> list[Path]:
+        return [self.home / name for name in names if os.path.exists(self.home / name)]
+
+    def _conf_dirs(self, main: Path) -> list[Path]:
+        by_oslo = {one.name: one for one in map(Path, cfg.find_config_dirs("glance", "glance-api"))}
+        found = []
+        for name in dict.fromkeys(("glance.conf.d", f"{_MAIN}.d", f"{main.name}.d")):
+            found += (beside := self.beside(name))
+            if not beside and (other := by_oslo.get(name)) and not (self._is_moved and other.is_relative_to("/etc")):
+                self.guesses.append(f"{other} was read, as by a Glance that runs on this machine")
+                found.append(other)
+        return found
+
+    def find(self, name: str) -> Path | None:
+        """The file or directory that Glance means by a name."""
+        path = Path(name)
+        if path.is_absolute():
+            exact = [path]
+            beside = [self.home.joinpath(*path.parts[start:]) for start in range(1, len(path.parts))]
+            in_tree = [self._root / path.relative_to(path.anchor)] if self._root else []
+            is_inside = self._is_kolla or (path.is_relative_to(_USUAL) and not self.home.is_relative_to(_USUAL))
+            places = [*in_tree, *(beside if is_inside else []), path, *beside]
+        else:
+            exact = [directory / path for directory in self._directories]
+            places = [*exact, *([] if self._is_moved else [_USUAL / path])]
+        if found := next(filter(os.path.exists, places), None):
+            self._found.add(found)
+            if found not in exact:
+                self.guesses.append(f"{found} was taken for {name}")
+        return found
+
+    def unread(self) -> list[Path]:
+        """Files in `home` that Glance reads if it is started with --config-dir, and that no option has named."""
+        beside = files_in(self.home, ".conf") if os.path.exists(self.home / _MAIN) else []
+        return [one for one in beside if one not in (*self.read, *self._found) and one.stem not in _OF_OTHER_PROGRAMS]

@@ -1,0 +1,67 @@
+"""Glance's paste file: the middleware that requests pass. It can authenticate, restrict and override options."""
+
+import configparser
+import re
+from collections.abc import Iterator, Mapping
+
+from zonegw.cli.from_glance.carried import MISSING, Carried
+from zonegw.cli.from_glance.files import sections_in
+from zonegw.cli.from_glance.options import Options
+
+# The parts of Glance's own file, whose work a gateway does too or doesn't need.
+_USUAL = re.compile(
+    r"glance\.api(:(root_app|pipeline)_factory|\.(versions|v\d\.router):"
+    r"|\.middleware\.(version_negotiation|cache|cache_manage|gzip|context):)"
+    r"|oslo[._]middleware\W(cors|healthcheck|http_?proxy_?to_?wsgi|request_?id)|osprofiler\W|egg:paste#urlmap",
+    re.IGNORECASE,
+)
+
+
+def pipeline(options: Options, carried: Carried) -> None:
+    """Call it before [keystone_authtoken] and [cors] are read."""
+    section = options.section("paste_deploy")
+    flavor, named = section.text("flavor"), section.text("config_file")
+    if (file := options.files.find(named or "glance-api-paste.ini")) is None:
+        if named:
+            carried.problem(section, "config_file", f"{MISSING}, so its middleware is unknown: copy it there")
+        else:
+            carried.to_do.append("glance-api-paste.ini was not found: check that it has no middleware of your own")
+        if flavor:
+            carried.leave_out(section, "flavor", "the paste file was not found")
+        return
+    found = sections_in(file, configparser.ConfigParser(interpolation=None, strict=False))
+    parts = {name.partition(":")[2].strip(): part for name, part in found.items()}
+    if (top := f"glance-api-{flavor}" if flavor else "glance-api") not in parts:
+        carried.problem(section, "flavor", f"{file} has no such pipeline, so Glance's middleware is unknown")
+        return
+    factories = []
+    for name in dict.fromkeys(_reached(top, parts, flavor or "default")):
+        part, about = parts.get(name, {}), f"config_file: {name}"
+        factory = next((to for key, to in part.items() if key == "use" or key.startswith("paste.")), name)
+        own = {key: to for key, to in part.items() if not re.match(r"use$|paste\.|oslo_config_", key)}
+        factories.append(factory.lower())
+        if re.search(r"keystonemiddleware\Wauth_token", factory):
+            options.override("keystone_authtoken", own, file)
+        elif re.search(r"keystonemiddleware\Waudit", factory):
+            carried.leave_out(section, about, "a gateway sends no CADF events")
+        elif "UnauthenticatedContext" in factory:
+            carried.problem(section, about, "Glance takes every client for an administrator; a gateway needs tokens")
+        elif not (_USUAL.search(factory) or "pipeline" in part):
+            carried.problem(section, about, "a gateway runs no middleware: if this one restricts, use a proxy for it")
+        elif "cors" in factory.lower():
+            options.override("cors", own, file)
+    if not any("cors" in factory for factory in factories):
+        for one in [one for one in options.assignments if one.section == "cors"]:
+            options.assignments.remove(one)
+            carried.leave_out(options.section("cors"), one.name, "Glance's pipeline lacks the filter `cors`")
+
+
+def _reached(
+    name: str, parts: Mapping[str, Mapping[str, str]], flavor: str, above: tuple[str, ...] = ()
+) -> Iterator[str]:
+    """A part of the file, and all to which it passes requests."""
+    yield name
+    for key, value in parts.get(name, {}).items() if name not in above else ():
+        if key in ("pipeline", "next", "filter-with", flavor) or key.startswith("/"):
+            for inner in value.split():
+                yield from _reached(inner, parts, flavor, (*above, name))

@@ -189,7 +189,7 @@ async def test_a_packed_qcow2_from_the_web_becomes_a_clone_in_the_ceph_of_anothe
     ceph, second_ceph, cluster, users, service, tmp_path
 ):
     original, steps = qcow2(tmp_path / "disk.qcow2"), '[import]\nunpack = true\nconvert_to = "raw"\n'
-    here, there = (one.store(pool=one.new_pool()) | {"aliases": ["ceph"]} for one in (ceph, second_ceph))
+    here, there = (one.store(pool=one.new_pool()) | {"aliases": ["rbd"]} for one in (ceph, second_ceph))
     async with (
         web_source(lzma.compress(original.read_bytes(), preset=0)) as web,
         zone_with(here, "fra", cluster, users, tmp_path, steps + web.allowed()) as fra,
@@ -200,7 +200,7 @@ async def test_a_packed_qcow2_from_the_web_becomes_a_clone_in_the_ceph_of_anothe
         wanted = {"method": {"name": "web-download", "uri": web.url("/image")}}
         assert await fra.status("POST", f"{image['self']}/import", json=wanted, user="root") == 202
         await ams.seen(image, status="active", disk_format="raw", stores={"fra"})
-        disk = await to_thread(boot, service("nova", ams, second_ceph, store="ceph"), image)
+        disk = await to_thread(boot, service("nova", ams, second_ceph, store="rbd"), image)
         assert [task.method for task in ams.gateway.activity.jobs.committed()] == ["copy-image"]
         assert f"parent: {there['pool']}/" in second_ceph.rbd("info", f"vms/{disk}")
         second_ceph.rbd("export", f"vms/{disk}", tmp_path / "clone")

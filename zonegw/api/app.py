@@ -42,8 +42,9 @@ def images_routes(
     limits, links = config.limits, Links(config.public_url, config.trusted_proxies)
     importing = ImportV2(images, data, imports, stores, limits)
     members, pages = Members(images, shared_only=False), CachedPages(images)
+    v2 = ImagesV2(images, data, limits, links, downloads, importing.headers, config.show_locations, pages, stores)
     return [
-        *ImagesV2(images, data, limits, links, downloads, importing.headers, config.show_locations, pages).routes(),
+        *v2.routes(),
         *importing.routes(),
         *cache.routes(),
         *TasksV2(images, imports).routes(),

@@ -29,12 +29,13 @@ from zonegw.api.data_transfer import (
     received,
     upload_of,
 )
-from zonegw.api.schema import present
+from zonegw.api.schema import IMPORT_STATE, present
 from zonegw.api.v2_import import snapshot_in_patch
 from zonegw.api.v2_patch import PATCH_V21, parse_create, parse_patch
 from zonegw.blobs.steps import Body, in_steps
 from zonegw.config.limits import Limits
 from zonegw.data.image_data import ImageData
+from zonegw.data.store_names import StoreNames
 from zonegw.database.decoded import text_of
 from zonegw.errors import UnsupportedMediaType
 from zonegw.images.images import Images
@@ -44,6 +45,8 @@ from zonegw.records import Image
 
 # With the value "all", images are shown with the attributes that only this API has.
 ATTRIBUTES_HEADER = "X-Zonegw-Attributes"
+# The attributes that list stores.
+_OF_STORES = ("stores", *IMPORT_STATE)
 
 
 @dataclass(slots=True)
@@ -59,6 +62,7 @@ class ImagesV2:
     import_headers: Callable[[], dict[str, str]]
     show_locations: bool
     pages: CachedPages
+    stores: StoreNames
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -105,7 +109,7 @@ class ImagesV2:
     def _shown(self, request: web.Request) -> Made:
         who = identity(request)
         image = self.images.show(who, request.match_info["id"])
-        return [self._encoder(request)(image)], self._may_cache(who, [image])
+        return [self._encoder(request, with_aliases=True)(image)], self._may_cache(who, [image])
 
     async def update(self, request: web.Request) -> web.Response:
         uuid = request.match_info["id"]
@@ -119,17 +123,24 @@ class ImagesV2:
         image = await self.images.update(caller(request), current["uuid"], changes)
         return encoded_response(self._encoder(request)(image))
 
-    def _encoder(self, request: web.Request) -> Callable[[Image], bytes]:
-        """Makes JSON of images; for clients that may know them, with the locations of their data."""
+    def _encoder(self, request: web.Request, with_aliases: bool = False) -> Callable[[Image], bytes]:
+        """Makes JSON of images; for clients that may know them, with the locations of their data. Nova is
+        such a client, and waits for a copy by showing the image `with_aliases`."""
         who = identity(request)
         may_know = self.show_locations or who.is_service
         plain_in = None if request.headers.get(ATTRIBUTES_HEADER) == "all" else self.images.zone
 
         def encode(image: Image) -> bytes:
-            if not (may_know and image["locations"] and (locations := self._shown_locations(who, image))):
+            is_located = may_know and image["locations"]
+            locations = self._shown_locations(who, image) if is_located else ()
+            if not (locations or (is_located and with_aliases)):
                 return text_of(self.images.projects.shown(image), _without_locations, plain_in)
-            more = {"locations": locations, "direct_url": locations[0]["url"]}
-            return orjson.dumps(present(self.images.projects.shown(image), plain_in) | more)
+            shown = present(self.images.projects.shown(image), plain_in)
+            if locations:
+                shown |= {"locations": locations, "direct_url": locations[0]["url"]}
+            if with_aliases:
+                shown |= {name: self.stores.with_aliases(shown[name]) for name in _OF_STORES if name in shown}
+            return orjson.dumps(shown)
 
         return encode
 

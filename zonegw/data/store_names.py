@@ -67,6 +67,15 @@ class StoreNames:
         store = None if name in self._own_names else self._own.aliases.get(name)
         return name if store is None else named(self._own.zone, store)
 
+    def with_aliases(self, names: str) -> str:
+        """Add the aliases of Ceph stores to a list of stores with commas. Nova waits for its copy by searching such
+        lists for the name that it knows, so an alias that is a part of the store's name is not needed."""
+        listed = names.split(",")
+        for alias in self._own.aliases:
+            if (name := self.without_alias(alias)) in listed and alias not in name and self.kind(name) == "rbd":
+                names += f",{alias}"
+        return names
+
     def target(self, name: str) -> Target:
         """Zone and store for a name that `choose` returned."""
         if name in self._own_names:

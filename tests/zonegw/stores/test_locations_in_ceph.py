@@ -1,5 +1,6 @@
 """Who learns where an image lies in Ceph, and who may add a location there."""
 
+import asyncio
 import hashlib
 
 import pytest
@@ -89,3 +90,30 @@ async def test_any_gateway_of_a_group_takes_a_snapshot_and_the_leader_hashes_it(
             assert (await zone.get(image["self"], user="nova"))["direct_url"] == url
         await until(lambda: all(one["checksum"] for one in role.db.catalogue.all(role.store.committed())), "hashes")
         assert (await zone.get(image["self"]))["os_hash_value"] == hashlib.sha512(b"disk").hexdigest()
+
+
+async def test_nova_finds_the_alias_of_a_store_wherever_it_looks_for_its_copy(ceph, tmp_path):
+    """The name of the other store has the alias in it, so Nova must see that its own copy is under way."""
+    pool = ceph.new_pool()
+    files = {"name": "not-rbd", "type": "filesystem", "directory": "files", "aliases": ["file"]}
+    stores = [files, ceph.store(pool=pool) | {"aliases": ["rbd", "ceph"]}]
+    copy = {"method": {"name": "copy-image"}, "stores": ["rbd"]}
+
+    async def after_import(image):
+        while (shown := await zone.get(image["self"], user="nova")).get("os_glance_importing_to_stores"):
+            assert shown["os_glance_importing_to_stores"] == "fra.ceph,rbd"
+            await asyncio.sleep(0.05)
+        return shown
+
+    async with running(tmp_path, more=to_toml({"stores": stores})) as zone:
+        image, refused = [await with_nova_of_alice(zone).create_active(b"disk") for _ in range(2)]
+        with ceph.paused():
+            assert await zone.status("POST", f"{image['self']}/import", json=copy, user="root") == 202
+            assert (await zone.get(image["self"], user="nova"))["os_glance_importing_to_stores"] == "fra.ceph,rbd"
+        assert (await after_import(image))["stores"] == "fra.ceph,fra.not-rbd,rbd"
+        assert (await zone.get(image["self"]))["stores"] == "fra.ceph,fra.not-rbd"
+
+        key = zone.known(refused)["locations"][0]["key"]
+        zone.gateway.blobs.own_stores.get("not-rbd").path(key).write_bytes(b"junk")
+        assert await zone.status("POST", f"{refused['self']}/import", json=copy, user="root") == 202
+        assert (await after_import(refused))["os_glance_failed_import"] == "fra.ceph,rbd"

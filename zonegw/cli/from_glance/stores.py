@@ -41,8 +41,6 @@ def stores(options: Options, carried: Carried) -> None:
             carried.leave_out(where, f"{option}: {old}", f"{reason}; its data are copied into the default store")
             continue
         entries.append(given(name=name, aliases=[old], default=old == default or None, **entry))
-        if old not in name and kind == "rbd":
-            carried.to_do.append(f"in nova.conf, replace {old} by ZONE.{name} in images_rbd_glance_store_name")
     if entries:
         carried.values["stores"] = entries
     if not any(entry.get("default") for entry in entries):

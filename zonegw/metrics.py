@@ -73,6 +73,7 @@ _GAUGES = {
 _LABELLED = {
     "state": ("state", "1 for the state of this gateway, 0 for the others"),
     "error": ("part", "1 for each part that has an error in the status"),
+    "space_kept": ("store", "1 for each data store in which deleted data still take space; the status says why"),
     "data_used_bytes": ("store", "Bytes of image data in a data store in files"),
     "data_limit_bytes": ("store", "Bytes in that data store beyond which uploads are refused"),
     "data_free_bytes": ("store", "Free bytes on the disk of that data store"),

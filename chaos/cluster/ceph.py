@@ -98,9 +98,9 @@ class Ceph:
             raise ProcessError(f"Ceph refused {prefix} ({os.strerror(-status)}): {remark.decode()}")
         return json.loads(answer.strip() or "null")
 
-    def new_pool(self) -> str:
+    def new_pool(self, name: str = "") -> str:
         """Make an empty pool, and a user of the same name."""
-        name = f"pool-{uuid4().hex[:8]}"
+        name = name or f"pool-{uuid4().hex[:8]}"
         self._create_pool(name)
         rights = ["mon", "profile rbd", "osd", f"profile rbd pool={name}"]
         (user,) = self.command("auth get-or-create", entity=f"client.{name}", caps=rights)
@@ -111,6 +111,24 @@ class Ceph:
 
     def _create_pool(self, name: str) -> None:
         self.command("osd pool create", pool=name, pg_num=4)
+
+    @contextmanager
+    def mirroring(self, source: Ceph, pool: str) -> Iterator[None]:
+        """This cluster gets a pool of that name, and rbd-mirror fills it with the journaled images of `source`."""
+        self.new_pool(pool)
+        for cluster in (source, self):
+            cluster.rbd("mirror", "pool", "enable", f"--site-name={cluster.fsid}", pool, "pool")
+        token = source.run("rbd", "mirror", "pool", "peer", "bootstrap", "create", pool)
+        self.run("rbd", "mirror", "pool", "peer", "bootstrap", "import", "--direction=rx-only", pool, "-", data=token)
+        # It ignores -c for its connections to both clusters, and would ask DNS for monitors. So this file has no fsid.
+        conf = self.directory / "rbd-mirror.conf"
+        conf.write_text(self.conf.read_text().replace(f"fsid = {self.fsid}\n", ""))
+        daemon = Process("rbd-mirror", ["rbd-mirror", "-d"], log=self.directory / "rbd-mirror.log")
+        try:
+            daemon.start({"CEPH_CONF": str(conf)})
+            yield
+        finally:
+            daemon.kill()
 
     @contextmanager
     def paused(self) -> Iterator[None]:

@@ -284,9 +284,9 @@ def web_servers() -> str:
 
 def ceph() -> str:
     """Ceph's servers, tools and Python binding. Without a configuration, none of them listens."""
-    if all(map(program, ("ceph-mgr", "ceph-mon", "ceph-osd", "radosgw", "rbd"))):
+    if all(map(program, ("ceph-mgr", "ceph-mon", "ceph-osd", "radosgw", "rbd", "rbd-mirror"))):
         return "is installed"
-    packages = ("ceph-mgr", "ceph-mon", "ceph-osd", "ceph-common")
+    packages = ("ceph-mgr", "ceph-mon", "ceph-osd", "ceph-common", "rbd-mirror")
     _install_package(*packages, "radosgw", or_else=f"dnf install {' '.join(packages)} ceph-radosgw")
     return "installed"
 

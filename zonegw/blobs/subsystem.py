@@ -112,7 +112,7 @@ class Blobs(Subsystem):
             "deposits": read.count("deposits"), "far_garbage": read.count("far_garbage"),
             "unseen_images": read.count("unseen"), "deletions_to_confirm": read.count("confirmations"),
             "deleted_images_kept": read.count("graves"), "deleted_data_held_bytes": self.unconfirmed.size,
-            "data_removals_refused": self.collector.refused,
+            "data_removals_refused": self.collector.refused, "space_kept": dict(self.own_stores.checks.space_kept),
         }  # fmt: skip
 
     def problems(self) -> Problems:

@@ -190,6 +190,7 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
         **_empty_start(document.get("began_empty")),
         "sessions lost": str(len(document["sessions_lost"])),
         "writes sent again": str(sum(reoffer["writes"] for reoffer in document["reoffers"])),
+        **{f"space not freed: store {name}": text for name, text in document.get("space_kept", {}).items()},
         **{f"error: {name}": text for name, text in document["errors"].items()},
     }
     for name, value in rows.items():

@@ -115,7 +115,7 @@ class Status:
             "data_scrub_age_seconds": document["data_scrub_age_s"], "full_in_seconds": document["full_in_s"],
             "notifications_oldest_seconds": document["notifications_oldest_s"],
             "notifications_dropped_total": document["notifications_dropped"],
-            "error": dict.fromkeys(document["errors"], 1),
+            "error": dict.fromkeys(document["errors"], 1), "space_kept": dict.fromkeys(document["space_kept"], 1),
             "queue_oldest_seconds": document["queue_oldest_s"] or 0, "runway_seconds": document["runway_s"],
             "feed_revision": position[1] if position else 0, "queue_depth_limit": limits.queue_depth_max,
             "store_soft_limit_bytes": limits.store_soft_limit_bytes, "disk_reserve_bytes": limits.disk_reserve_bytes,

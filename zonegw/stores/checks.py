@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Collection
+from contextlib import suppress
 
 from zonegw.config.limits import Limits
 from zonegw.errors import GatewayError
@@ -10,18 +11,23 @@ from zonegw.stores.interface import Checked, Maintained
 
 logger = logging.getLogger(__name__)
 
-# Requests are billed, so a store that works is asked seldom.
+# Requests are billed, so a store that works is asked seldom, unless it sets `recheck`.
 WORKING_EVERY_S = 300
 FAILING_EVERY_S = 10
 
 
 class StoreChecks:
-    """`problems` has what is wrong with each store, under the name `store NAME`."""
+    """`problems` has what is wrong with each store, under the name `store NAME`.
+
+    `space_kept` says, by the name of the store, why deletes free no space. That is no error: deleted images with clones
+    are usual, and versions may be wanted.
+    """
 
     def __init__(self, stores: Collection[object], limits: Limits) -> None:
         self._stores = [store for store in stores if isinstance(store, Checked)]
         self._maintained = [store for store in stores if isinstance(store, Maintained)]
         self.problems: dict[str, str] = {}
+        self.space_kept: dict[str, str] = {}
         self._wait_s = limits.store_idle_max_s
 
     async def run(self) -> None:
@@ -35,6 +41,7 @@ class StoreChecks:
     async def _watch(self, store: Checked) -> None:
         name = f"store {store.name}"
         while True:
+            store.recheck.clear()
             problem = await self._problem(store)
             before = self.problems.pop(name, None)
             if problem is not None:
@@ -43,7 +50,23 @@ class StoreChecks:
                     logger.error("%s", problem)
             elif before is not None:
                 logger.warning("%s works again", name)
-            await asyncio.sleep(FAILING_EVERY_S if problem else WORKING_EVERY_S)
+            await self._ask_about_space(store)
+            await asyncio.sleep(FAILING_EVERY_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(0 if problem else WORKING_EVERY_S - FAILING_EVERY_S):
+                    await store.recheck.wait()
+
+    async def _ask_about_space(self, store: Checked) -> None:
+        """Also if the check has failed: the store may be full. Without an answer, the last one stands."""
+        was_due = store.recheck.is_set()
+        with suppress(TimeoutError, GatewayError):
+            async with asyncio.timeout(self._wait_s):
+                if reason := await store.space_kept():
+                    self.space_kept[store.name] = reason
+                else:
+                    self.space_kept.pop(store.name, None)
+        if not was_due:  # a server that always fails at these requests must not be checked more often
+            store.recheck.clear()
 
     async def _problem(self, store: Checked) -> str | None:
         try:

@@ -1,5 +1,6 @@
 """Requests to a data store over HTTP: time limits, retries, ranges and errors, as Swift and S3 share them."""
 
+import asyncio
 import logging
 import ssl
 from abc import ABC, abstractmethod
@@ -71,6 +72,8 @@ class Connection(ABC):
         self._tls = tls
         self._retries = Retries(limits)
         self._session: aiohttp.ClientSession | None = None
+        # Set whenever a request fails.
+        self.failed = asyncio.Event()
 
     @abstractmethod
     async def _authorized(self, request: Request) -> aiohttp.ClientResponse:
@@ -174,6 +177,7 @@ class Connection(ABC):
             raise self._failure(error) from None
 
     def _failure(self, error: Exception) -> GatewayError:
+        self.failed.set()
         away = f"store {self._name} can't be reached"
         if isinstance(error, PermissionError):
             return DataUnavailable(f"store {self._name} denies access to this gateway", cause=error)
@@ -189,11 +193,12 @@ class Connection(ABC):
     def _refusal(self, request: Request, answer: aiohttp.ClientResponse, text: bytes) -> GatewayError:
         status, cause = self._explained(answer, " ".join(text.decode(errors="replace").split()))
         cause, store = f"{request.method} /{request.path}: {cause}", f"store {self._name}"
+        if status == 404 and not request.is_write and not request.params:
+            return NotFound("the image's data are gone")
+        self.failed.set()
         if status in TRANSIENT:
             wait = answer.headers.get("Retry-After", "")
             return Temporary(f"{store} can't be used now", cause=cause, wait_s=float(wait) if wait.isdecimal() else 0)
-        if status == 404 and not request.is_write and not request.params:
-            return NotFound("the image's data are gone")
         logger.warning("%s: %s", store, cause)
         if status in FULL:
             return StorageFull(f"{store} is full or over its quota; nothing was kept of this upload", cause=cause)

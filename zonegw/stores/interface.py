@@ -1,5 +1,6 @@
 """The interface of data stores: named objects, each written as a whole. Further protocols are their capabilities."""
 
+import asyncio
 import re
 from collections.abc import AsyncGenerator, AsyncIterator
 from dataclasses import dataclass
@@ -94,9 +95,15 @@ class Checked(Protocol):
     """A store whose settings or service can be wrong without an upload showing it yet."""
 
     name: str
+    # The store sets it when the last answers of the two methods may be outdated, as after a failed transfer.
+    recheck: asyncio.Event
 
     async def check(self) -> None:
         """Raises the error that an upload would meet, and leaves nothing."""
+        ...
+
+    async def space_kept(self) -> str | None:
+        """Why deleted data still take space, and what to do; None if they don't. Raises DataUnavailable."""
         ...
 
 

@@ -26,6 +26,7 @@ from zonegw.stores.part_memory import Part, PartMemory, new_part
 from zonegw.stores.retries import Temporary
 from zonegw.stores.s3_connection import SHA256, S3Connection
 from zonegw.stores.s3_uploads import UnfinishedUploads
+from zonegw.stores.s3_versions import why_kept
 from zonegw.stores.sending import PIECE_BYTES, Body, Pieces
 
 # S3's bounds for every part but the last.
@@ -58,6 +59,7 @@ class S3Store:
         self._config = config
         self._limits = limits
         self._s3 = S3Connection(config, limits)
+        self.recheck = self._s3.failed
         self._uploads = UnfinishedUploads(self._s3)
         self._memory = PartMemory(limits)
 
@@ -219,6 +221,9 @@ class S3Store:
             pass
         await self._begin(key, attempts)  # for the delete to abort
         await self.delete(key, attempts)
+
+    async def space_kept(self) -> str | None:
+        return await why_kept(self._s3, self._config.bucket)
 
     async def properties(self) -> dict[str, Any]:
         return {"endpoint": self._config.endpoint, "bucket": self._config.bucket}

@@ -45,6 +45,8 @@ class S3Connection(Connection):
             tls.load_default_certs()
         super().__init__(config.name, limits, tls)
         self._config = config
+        # Whether a delete has only hidden an object, as in a bucket that has or had versioning.
+        self.has_seen_marker = False
 
     async def xml(self, request: Request, root: str, attempts: int | None = None) -> ElementTree.Element:
         """The response, whose outer element must begin with `root`. It is empty for a status in `also`."""
@@ -65,7 +67,10 @@ class S3Connection(Connection):
             sha256 = (request.headers or {}).get(SHA256) or hashlib.sha256(request.data or b"").hexdigest()
             host, now = endpoint.host_port_subcomponent or "", datetime.now(UTC)
             credentials = signed(request.method, host, path, request.query, config, now, sha256, request.headers)
-        return await self._send(request, f"{endpoint.origin()}{quote(bucket)}", credentials, proxy=proxy_for(endpoint))
+        base = f"{endpoint.origin()}{quote(bucket)}"
+        answer = await self._send(request, base, credentials, proxy=proxy_for(endpoint))
+        self.has_seen_marker |= answer.headers.get("x-amz-delete-marker") == "true"
+        return answer
 
     def _is_failure(self, body: bytes) -> bool:
         """S3 sends the status 200 before it joins the parts of an upload."""

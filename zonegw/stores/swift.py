@@ -9,7 +9,7 @@ before the upload began. Glance's large objects are dynamic ones, with the segme
 import hashlib
 import json
 import re
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import aclosing
 from functools import partial
 from pathlib import Path
@@ -58,6 +58,7 @@ class SwiftStore:
         self._segments = f"{config.container}_segments"
         self._limits = limits
         self._swift = SwiftConnection(config, limits)
+        self.recheck = self._swift.failed
         self._memory = PartMemory(limits)
 
     def path(self, key: str) -> Path | None:
@@ -221,6 +222,14 @@ class SwiftStore:
                 await self._remove(f"{container}/{PROBE}")
             await self._listed(container, prefix=PROBE)
 
+    async def space_kept(self) -> str | None:
+        reasons = []
+        for container in (self._container, self._segments):
+            async with self._swift.ask("HEAD", container, also=(404,), attempts=1) as answer:
+                if reason := _versioning(answer.headers):
+                    reasons.append(f"versioning of container {container} {reason}")
+        return "; ".join(reasons) or None
+
     async def reachable(self) -> bool:
         try:
             async with self._swift.ask("HEAD", self._container, also=(404,), attempts=1):
@@ -238,6 +247,18 @@ class SwiftStore:
 
     async def close(self) -> None:
         await self._swift.close()
+
+
+def _versioning(headers: Mapping[str, str]) -> str | None:
+    """What a container with these headers keeps, and what to do."""
+    for header, kept in (("X-History-Location", "deleted"), ("X-Versions-Location", "overwritten")):
+        if archive := headers.get(header):
+            return f"moves {kept} data to {archive:.256}: remove its header {header}, then delete them there"
+    advice = "the old versions, which its list shows with ?versions"
+    return {
+        "true": f"keeps all data after their deletion: set X-Versions-Enabled to false, then delete {advice}",
+        "false": f"is suspended, but data from before that stay after their deletion: delete {advice}",
+    }.get(headers.get("X-Versions-Enabled", "").lower())
 
 
 def _segment(key: str, index: int) -> str:

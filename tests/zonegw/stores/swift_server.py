@@ -62,7 +62,14 @@ allow_async_delete = false
     for name in ("catch_errors", "gatekeeper", "proxy_logging", "copy", "container_quotas", "dlo")
 )
 _PROXY = """[pipeline:main]
-pipeline = catch_errors gatekeeper proxy_logging s3api tempauth copy container_quotas slo dlo proxy-server
+pipeline = catch_errors gatekeeper proxy_logging s3api tempauth copy container_quotas slo dlo versions symlink
+    proxy-server
+[filter:versions]
+use = egg:swift#versioned_writes
+allow_versioned_writes = true
+allow_object_versioning = true
+[filter:symlink]
+use = egg:swift#symlink
 [filter:s3api]
 use = egg:swift#s3api
 location = us-east-1

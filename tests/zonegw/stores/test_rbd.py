@@ -1,9 +1,12 @@
 """The store in a real Ceph, beyond the common contract: clones, the trash, holes, others' images, and faults."""
 
 import asyncio
+import base64
 import contextlib
 import json
 import random
+import re
+import struct
 from uuid import uuid4
 
 import aiohttp
@@ -13,12 +16,14 @@ from chaos.cluster.ports import listens
 from chaos.cluster.processes import Process, ProcessError, python_command, until
 from tests.harness.ceph import entry
 from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, running
+from tests.harness.gateway import until as until_true
 from tests.harness.registry import free_ports
 from tests.zonegw.stores.test_contract import MIB, broken, pieces, read
 from tests.zonegw.stores.test_in_gateways import put
 from zonegw.config.limits import Limits
 from zonegw.config.stores import RbdConfig
 from zonegw.errors import BadRequest, ConfigError, DataUnavailable, NotFound
+from zonegw.stores import checks
 from zonegw.stores.interface import mint_key
 from zonegw.stores.rbd import RbdStore, library
 from zonegw.stores.rbd.image import opened
@@ -81,10 +86,33 @@ async def test_a_deleted_parent_is_purged_after_its_last_clone_also_by_a_later_p
     ceph.rbd("rm", first)
     await store.purge()
     assert (await store.properties())["images_in_trash"] == 1
+    assert "because clones need them" in await store.space_kept()
     assert ceph.run("rbd", "export", last, "-") == SMALL
     ceph.rbd("rm", last)
     async with gateway(tmp_path, ceph, pool):
         await soon(lambda: not ceph.objects(pool))
+    await store.purge()
+    assert await store.space_kept() is None
+
+
+async def test_the_status_names_a_snapshot_that_keeps_deleted_data_and_its_advice_frees_them(
+    ceph, pool, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(checks, "FAILING_EVERY_S", 0.1)
+    async with gateway(tmp_path, ceph, pool) as zone:
+        image, status = await zone.create_active(SMALL), zone.gateway.status
+        ceph.rbd("snap", "create", f"{pool}/{zone.known(image)['locations'][0]['key']}@kept")
+        assert await zone.status("DELETE", image["self"]) == 204
+        await until_true(lambda: "snapshots" in status.document()["space_kept"].get("default", ""), "the reason")
+        assert (status.gauges()["space_kept"], "store default" in status.document()["errors"]) == (
+            {"default": 1},
+            False,
+        )
+        text = (await zone.get("/zonegw/v1/status", user="root"))["space_kept"]["default"]
+        image_id, advice = re.search(r"ID (\w+).*`rbd (.*)`", text).groups()
+        ceph.rbd(*advice.replace("POOL", pool).replace("ID", image_id).split())
+        await until_true(lambda: not status.document()["space_kept"], "the purge")
+    assert ceph.objects(pool) == []
 
 
 async def test_the_trash_of_others_and_their_snapshots_of_our_images_stay(ceph, pool, store):
@@ -159,6 +187,7 @@ async def test_a_download_outlasts_the_delete_of_its_image(ceph, pool, store):
     first = await anext(download := store.read(key, 0, len(DATA)))
     await store.delete(key)
     assert await store.size(key) is None
+    assert "they are open" in await store.space_kept()
     assert first + b"".join([piece async for piece in download]) == DATA
     await store.purge()
     assert ceph.objects(pool) == []
@@ -282,7 +311,10 @@ async def test_a_gateway_killed_in_an_upload_leaves_nothing_and_a_retry_works(ce
 
 async def test_wrong_settings_are_explained_and_a_corrected_keyring_needs_no_restart(ceph, pool, tmp_path):
     (keyring := tmp_path / "keyring").write_text(f"[client.{pool}]\nkey = AQAAAAAAAAAAABAA{'A' * 22}==\n")
+    newer = base64.b64encode(struct.pack("<HQH", 2, 0, 32) + bytes(32)).decode()
+    (of_newer_ceph := tmp_path / "aes256k").write_text(f"[client.{pool}]\nkey = {newer}\n")
     for options, advice in (
+        ({"keyring_file": of_newer_ceph}, "too old for its key"),
         ({"pool": "none"}, "the cluster has no pool none"),
         ({"pool": "vms"}, "denies access.*profile rbd pool=vms"),
         ({"user": "nobody"}, "keyring of client.nobody"),

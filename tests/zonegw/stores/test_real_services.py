@@ -240,7 +240,8 @@ async def test_a_check_names_a_wrong_setting(kind, wrong, named):
 @at("rgw")
 async def test_the_permissions_of_the_manual_suffice_and_a_check_names_one_that_is_missing(kind):
     """This release of RGW may let a user read the objects that it wrote, whatever the policy says."""
-    actions = set(re.findall(r"s3:\w+", (ROOT / "docs/guide/stores.md").read_text()))
+    row = re.search(r"^\| S3 \|.*", (ROOT / "docs/guide/stores.md").read_text(), re.MULTILINE)[0]
+    actions = set(re.findall(r"s3:\w+", row))
     assert len(actions) == 6
 
     async def allow(allowed):

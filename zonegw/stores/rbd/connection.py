@@ -39,6 +39,10 @@ class Connection:
         self._connected: Call[Pool] | None = None
         # Known from the first connection on.
         self.fsid: str | None = None
+        # Set whenever a call fails.
+        self.failed = asyncio.Event()
+        # Pools that have denied access to the data of an image. New images may have another data pool.
+        self.denying: set[str] = set()
 
     async def pool(self) -> Pool:
         """All callers share one attempt to connect."""
@@ -49,6 +53,7 @@ class Connection:
         try:
             pool = await self._threads.outcome(call)
         except OSError as error:
+            self.failed.set()
             raise self._unavailable(error) from error
         self.fsid = pool.fsid
         return pool
@@ -69,6 +74,9 @@ class Connection:
             if error.errno == errno.ESHUTDOWN:  # this connection is on the cluster's blocklist
                 self.disconnect()
             raise self._translated(error) from error
+        except DataUnavailable:  # the deadline has passed
+            self.failed.set()
+            raise
 
     async def call(self, work: Callable[[Pool], T], lane: Lane | None = None, max_s: float = 0) -> T:
         pool = await self.pool()
@@ -94,27 +102,35 @@ class Connection:
                     await self._threads.outcome(call)
 
     def _translated(self, error: OSError) -> GatewayError:
-        if error.errno == errno.ENOENT:
+        if error.errno == errno.ENOENT and not error.filename2:
             return NotFound("the image's data are gone")
+        self.failed.set()
+        if isinstance(error, PermissionError) and error.filename == "rbd_read":
+            self.denying.add(error.filename2)
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             message = f"store {self._config.name} is full or over its quota; nothing was kept of this upload"
-            return StorageFull(message, cause=f"pool {self._config.pool}: {error.strerror}")
+            return StorageFull(message, cause=f"pool {error.filename2 or self._config.pool}: {error.strerror}")
         return self._unavailable(error)
 
     def _unavailable(self, error: OSError) -> DataUnavailable:
-        config, what = self._config, "can't be used now"
-        cause = f"pool {config.pool}: {error.filename or 'librbd'}: {error.strerror}"
+        config, what, pool = self._config, "can't be used now", error.filename2 or self._config.pool
+        cause = f"pool {pool}: {error.filename or 'librbd'}: {error.strerror}"
         if error.filename == "rados_conf_read_file":
             cause = f"{config.ceph_conf} can't be read as Ceph's configuration: {error.strerror}"
         elif isinstance(error, TimeoutError):
             return StoreAway(f"store {config.name} can't be reached", cause=cause)
         elif isinstance(error, PermissionError):
             what = "denies access to this gateway"
-            cause += f"; check the keyring of client.{config.user}, and its right `profile rbd pool={config.pool}`"
+            cause += f"; check the keyring of client.{config.user}, and its right `profile rbd pool={pool}`"
+        elif error.filename == "rados_connect" and error.errno == errno.EIO:
+            cause += f"; the keyring of client.{config.user} is damaged, or librbd is too old for its key (aes256k)"
         elif error.filename == "rados_connect":
             cause += f"; check `mon host` in {config.ceph_conf}, and the keyring of client.{config.user}"
         elif error.filename == "rados_ioctx_create" and error.errno == errno.ENOENT:
-            cause = f"the cluster has no pool {config.pool}"
+            cause = f"the cluster has no pool {pool}"
+            cause += ", which Ceph's settings name for new RBD images" if error.filename2 else ""
+        elif error.filename == "rados_write" and error.errno == errno.EOPNOTSUPP:
+            cause += "; an erasure-coded pool can only be a data pool, and needs `allow_ec_overwrites`"
         return DataUnavailable(f"store {config.name} {what}", cause=cause)
 
     def disconnect(self) -> Call[None]:

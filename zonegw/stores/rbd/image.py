@@ -4,16 +4,18 @@ import ctypes
 import errno
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from ctypes import byref, c_long, c_size_t, c_uint64, c_void_p, create_string_buffer
+from ctypes import byref, c_int, c_long, c_size_t, c_uint64, c_void_p, create_string_buffer
 from typing import Literal
 
-from zonegw.stores.rbd.library import Users, Watcher, ignoring, library, listed
+from zonegw.stores.rbd.library import MirrorInfo, SnapshotInfo, Users, Watcher, ignoring, in_pool, library, listed
 from zonegw.stores.rbd.pool import Pool
 from zonegw.stores.sparse import data_runs
 
 SNAPSHOT = "snap"
 # Images that a gateway has written have their own name under this key. Clones and copies inherit it, but not the name.
 _MARK = b"zonegw.name"
+# Values of librbd: an image's state of mirroring, and the namespace of snapshots that only wait for their clones.
+_MIRROR_DISABLED, _TRASHED = 2, 2
 # A read-only handle is cheaper, but does not keep others from removing the image.
 Opener = Literal["rbd_open", "rbd_open_read_only", "rbd_open_by_id"]
 # Bytes that are yet to be filled: this saves a copy of all that is read.
@@ -60,16 +62,41 @@ class Image:
             library().rbd_metadata_get(self._handle, _MARK, value, byref(c_size_t(len(value))))
         return value.value == self._name.encode()
 
+    def is_replica(self) -> bool:
+        """Whether rbd-mirror keeps it as the copy of an image in another cluster."""
+        library().rbd_mirror_image_get_info(self._handle, byref(info := MirrorInfo()), ctypes.sizeof(info))
+        library().rbd_mirror_image_get_info_cleanup(byref(info))
+        return info.state != _MIRROR_DISABLED and not info.is_primary
+
     def is_open_elsewhere(self) -> bool:
         with listed(library().rbd_watchers_list, library().rbd_watchers_list_cleanup, self._handle, Watcher) as rows:
             return len(rows) > 1
+
+    def has_snapshots(self) -> bool:
+        """Other than removed ones that clones still need."""
+        lib, count, kind = library(), c_int(), c_int()
+        while True:
+            rows = (SnapshotInfo * (count.value + 1))()
+            with ignoring(errno.ERANGE):  # which sets `count`
+                ids = [row.id for row in rows[: lib.rbd_snap_list(self._handle, rows, byref(count))]]
+                break
+        lib.rbd_snap_list_end(rows)
+        for snapshot in ids:
+            lib.rbd_snap_get_namespace_type(self._handle, snapshot, byref(kind))
+            if kind.value != _TRASHED:
+                return True
+        return False
 
     # Reading.
 
     def read(self, start: int, size: int) -> bytes:
         data: bytes = _new_bytes(None, size)
-        if library().rbd_read(self._handle, start, size, data) != size:
-            raise OSError(errno.EIO, "the image has shrunk")
+        try:
+            if library().rbd_read(self._handle, start, size, data) != size:
+                raise OSError(errno.EIO, "the image has shrunk")
+        except PermissionError:
+            with in_pool(self._pool.name_of(library().rbd_get_data_pool_id(self._handle))):
+                raise
         self._check_there()
         return data
 

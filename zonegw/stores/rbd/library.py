@@ -9,7 +9,7 @@ import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from ctypes import c_bool, c_char_p, c_int, c_long, c_size_t, c_ssize_t, c_uint64, c_void_p
+from ctypes import c_bool, c_char_p, c_int, c_int64, c_long, c_size_t, c_ssize_t, c_uint64, c_void_p
 from functools import cache
 from typing import Any
 
@@ -22,9 +22,11 @@ _FUNCTIONS: dict[str, tuple[Any, ...]] = {
     "rados_create": (c_int, _P, _TEXT),
     "rados_conf_read_file": (c_int, _P, _TEXT),
     "rados_conf_set": (c_int, _P, _TEXT, _TEXT),
+    "rados_conf_get": (c_int, _P, _TEXT, _P, c_size_t),
     "rados_connect": (c_int, _P),
     "rados_cluster_fsid": (c_int, _P, _P, c_size_t),
     "rados_shutdown": (None, _P),
+    "rados_pool_reverse_lookup": (c_int, _P, c_int64, _P, c_size_t),
     "rados_ioctx_create": (c_int, _P, _TEXT, _P),
     "rados_ioctx_destroy": (None, _P),
     "rados_set_pool_full_try": (None, _P),
@@ -32,6 +34,8 @@ _FUNCTIONS: dict[str, tuple[Any, ...]] = {
     "rados_write": (c_int, _P, _TEXT, _P, c_size_t, c_uint64),
     "rados_remove": (c_int, _P, _TEXT),
     "rados_exec": (c_int, _P, _TEXT, _TEXT, _TEXT, _P, c_size_t, _P, c_size_t),
+    "rbd_pool_metadata_get": (c_int, _P, _TEXT, _P, _P),
+    "rbd_mirror_mode_get": (c_int, _P, _P),
     "rbd_create2": (c_int, _P, _TEXT, c_uint64, c_uint64, _P),
     "rbd_remove": (c_int, _P, _TEXT),
     "rbd_list2": (c_int, _P, _P, _P),
@@ -45,6 +49,9 @@ _FUNCTIONS: dict[str, tuple[Any, ...]] = {
     "rbd_open_by_id": (c_int, _P, _TEXT, _P, _TEXT),
     "rbd_close": (c_int, _P),
     "rbd_get_id": (c_int, _P, _P, c_size_t),
+    "rbd_get_data_pool_id": (c_int64, _P),
+    "rbd_mirror_image_get_info": (c_int, _P, _P, c_size_t),
+    "rbd_mirror_image_get_info_cleanup": (None, _P),
     "rbd_get_size": (c_int, _P, _P),
     "rbd_get_create_timestamp": (c_int, _P, _P),
     "rbd_metadata_get": (c_int, _P, _TEXT, _P, _P),
@@ -60,6 +67,9 @@ _FUNCTIONS: dict[str, tuple[Any, ...]] = {
     "rbd_aio_release": (None, _P),
     "rbd_flush": (c_int, _P),
     "rbd_snap_create": (c_int, _P, _TEXT),
+    "rbd_snap_list": (c_int, _P, _P, _P),
+    "rbd_snap_list_end": (None, _P),
+    "rbd_snap_get_namespace_type": (c_int, _P, c_uint64, _P),
     "rbd_snap_get_id": (c_int, _P, _TEXT, _P),
     "rbd_snap_protect": (c_int, _P, _TEXT),
     "rbd_snap_unprotect": (c_int, _P, _TEXT),
@@ -75,8 +85,16 @@ class TrashEntry(ctypes.Structure):
     _fields_ = (("id", _TEXT), ("name", _TEXT), ("source", c_int), ("deleted_s", c_long), ("deferred_s", c_long))
 
 
+class SnapshotInfo(ctypes.Structure):
+    _fields_ = (("id", c_uint64), ("size", c_uint64), ("name", _TEXT))
+
+
+class MirrorInfo(ctypes.Structure):
+    _fields_ = (("global_id", _TEXT), ("state", c_int), ("is_primary", c_bool))
+
+
 class Watcher(ctypes.Structure):
-    _fields_ = (("address", _TEXT), ("id", ctypes.c_int64), ("cookie", c_uint64))
+    _fields_ = (("address", _TEXT), ("id", c_int64), ("cookie", c_uint64))
 
 
 @cache
@@ -103,6 +121,16 @@ def ignoring(*numbers: int) -> Iterator[None]:
     except OSError as error:
         if error.errno not in numbers:
             raise
+
+
+@contextmanager
+def in_pool(name: str) -> Iterator[None]:
+    """Give an OSError the pool that it is about as its `filename2`."""
+    try:
+        yield
+    except OSError as error:
+        error.filename2 = name
+        raise
 
 
 @contextmanager

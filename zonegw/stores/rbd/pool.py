@@ -2,17 +2,19 @@
 
 import errno
 from contextlib import ExitStack
-from ctypes import byref, c_int, c_void_p, create_string_buffer
+from ctypes import byref, c_int, c_size_t, c_void_p, create_string_buffer
 from math import ceil
 
 from zonegw.config.stores import RbdConfig
-from zonegw.stores.rbd.library import ImageSpec, Users, ignoring, library, listed
+from zonegw.stores.rbd.library import ImageSpec, Users, ignoring, in_pool, library, listed
 
 # Objects of 8 MiB, as Glance's.
 ORDER = 23
-# The only feature that clones need. An exclusive lock would have to be broken after a crash, which bans its holder from
-# the cluster; the other features depend on that lock.
-_LAYERING = 1
+# Features of images. Clones need the first.
+_LAYERING, _JOURNALING = 1, 64
+# The mode of mirroring that takes every image with a journal.
+_MIRROR_POOL = 2
+_TEXT_MAX_BYTES = 4096
 _PROBE = b"zonegw.probe"
 
 
@@ -28,6 +30,8 @@ class Pool:
             "rbd_cache": "false",  # a write would succeed without the cluster
             "rbd_disable_zero_copy_writes": "true",  # a write that has timed out may still be sent
             "rbd_move_to_trash_on_remove": "false",
+            # Gateways break only the locks of images that they delete. A ban would end the holder's other transfers.
+            "rbd_blocklist_on_break_lock": "false",
             # The library's lines would break the gateway's log, and report expected results as errors.
             "log_to_stderr": "false",
             "err_to_stderr": "false",
@@ -45,11 +49,37 @@ class Pool:
             made.callback(lib.rados_ioctx_destroy, self.handle)
             lib.rados_set_pool_full_try(self.handle)  # writes fail instead of waiting, and deletes work
             self.users = Users(made.pop_all().close)
-        self.fsid = fsid.value.decode()
+        self.fsid, self._cluster = fsid.value.decode(), cluster
 
     def create(self, name: str, size: int) -> None:
+        """As Glance does it: the features are those of Ceph's configuration, and librbd adds its other defaults."""
         self._prepare_trash()
-        library().rbd_create2(self.handle, name.encode(), size, _LAYERING, byref(c_int(ORDER)))
+        library().rbd_create2(self.handle, name.encode(), size, self._features(), byref(c_int(ORDER)))
+
+    def _features(self) -> int:
+        return int(self._option("rbd_default_features") or 0) | _LAYERING  # Ceph has turned names into a number
+
+    def mirror_misses_new_images(self) -> bool:
+        library().rbd_mirror_mode_get(self.handle, byref(mode := c_int()))
+        return mode.value == _MIRROR_POOL and not self._features() & _JOURNALING
+
+    def _option(self, name: str) -> str:
+        value = create_string_buffer(_TEXT_MAX_BYTES)
+        library().rados_conf_get(self._cluster, name.encode(), value, len(value))
+        return value.value.decode()
+
+    def _option_of_pool(self, name: str) -> str:
+        """What `rbd config pool set` has set comes first."""
+        value = create_string_buffer(_TEXT_MAX_BYTES)
+        with ignoring(errno.ENOENT):
+            library().rbd_pool_metadata_get(self.handle, f"conf_{name}".encode(), value, byref(c_size_t(len(value))))
+            return value.value.decode()
+        return self._option(name)
+
+    def name_of(self, pool_id: int) -> str:
+        name = create_string_buffer(_TEXT_MAX_BYTES)
+        library().rados_pool_reverse_lookup(self._cluster, pool_id, name, len(name))
+        return name.value.decode()
 
     def _prepare_trash(self) -> None:
         """Every removal needs this object, and a full pool takes no new one."""
@@ -71,7 +101,25 @@ class Pool:
             return [row.name.decode(errors="replace") for row in rows]
 
     def try_writing(self) -> None:
+        """To each pool that a new image would use."""
         self._prepare_trash()
-        library().rados_write(self.handle, _PROBE, b"?", 1, 0)
-        with ignoring(errno.ENOENT):  # another gateway does the same
-            library().rados_remove(self.handle, _PROBE)
+        _try_writing(self.handle)
+        options = ["rbd_default_data_pool", *(["rbd_journal_pool"] if self._features() & _JOURNALING else [])]
+        for name in filter(None, map(self._option_of_pool, options)):
+            self.try_writing_to(name)
+
+    def try_writing_to(self, name: str) -> None:
+        """To another pool of the cluster."""
+        with in_pool(name):
+            library().rados_ioctx_create(self._cluster, name.encode(), byref(handle := c_void_p()))
+            try:
+                library().rados_set_pool_full_try(handle)
+                _try_writing(handle)
+            finally:
+                library().rados_ioctx_destroy(handle)
+
+
+def _try_writing(pool: c_void_p) -> None:
+    library().rados_write(pool, _PROBE, b"?", 1, 1)  # not at 0: an erasure-coded pool must allow more than appends
+    with ignoring(errno.ENOENT):  # another gateway does the same
+        library().rados_remove(pool, _PROBE)

@@ -43,6 +43,8 @@ _GROWTH_MAX_BYTES = 256 * MIB
 _PURGE_MAX_S = 6 * 3600
 # Trying the images in the trash takes at most this part of the time, but rests for no longer than this.
 _PURGING_SHARE, _REST_MAX_S = 0.05, 900
+# The status has so many IDs for each reason that keeps images in the trash.
+_NAMED_MAX = 3
 # The place of an image of Glance's that has no snapshot.
 _HEAD = "head"
 
@@ -54,9 +56,12 @@ class RbdStore:
 
     def __init__(self, config: RbdConfig, limits: Limits) -> None:
         self.name = config.name
-        self._pool, self._limits = config.pool, limits
+        self._pool, self._user, self._limits = config.pool, config.user, limits
         self._ceph = Connection(config, limits)
+        self.recheck = self._ceph.failed
         self._transfers = 0
+        # Why images stay in the trash, by their IDs.
+        self._kept: dict[str, str] = {}
 
     def path(self, key: str) -> Path | None:
         return None
@@ -181,14 +186,37 @@ class RbdStore:
 
     async def purge(self, only: str | None = None) -> None:
         """Remove the deleted images that nothing needs, or `only` those of one name. Raises DataUnavailable."""
-        for image_id, name in (await self._ceph.call(trash.entries)).items():
+        entries = await self._ceph.call(trash.entries)
+        for image_id in self._kept.keys() - entries.keys():
+            self._note(image_id, None)
+        for image_id, name in entries.items():
             if only in (None, name):
                 try:
-                    await self._ceph.call(partial(trash.purge, image_id=image_id), self._ceph.purges, _PURGE_MAX_S)
+                    purging = partial(trash.purge, image_id=image_id)
+                    self._note(image_id, await self._ceph.call(purging, self._ceph.purges, _PURGE_MAX_S))
                 except GatewayError as error:
                     if not await self.reachable():
                         raise
                     logger.warning("%s stays in the trash of store %s, will retry: %s", name, self.name, error)
+                    self._note(image_id, f"their removal fails: {error}")
+
+    def _note(self, image_id: str, reason: str | None) -> None:
+        if self._kept.pop(image_id, None) != reason:
+            self.recheck.set()
+        if reason:
+            self._kept[image_id] = reason
+
+    async def space_kept(self) -> str | None:
+        """As the last purge of each image has found it."""
+        by_reason: dict[str, list[str]] = {}
+        for image_id, reason in sorted(self._kept.items()):
+            by_reason.setdefault(reason, []).append(image_id)
+        text = "; ".join(
+            f"deleted images stay in the trash of pool {self._pool} ({len(ids)}, such as ID "
+            f"{', '.join(ids[:_NAMED_MAX])}), because {reason}"
+            for reason, ids in by_reason.items()
+        )
+        return text or None
 
     async def maintain(self) -> None:
         """Purge at random times: gateways that open an image at the same moment both leave it alone."""
@@ -206,6 +234,12 @@ class RbdStore:
         """A new connection may help, as after a new key, or with a pool that was made anew."""
         try:
             await self._ceph.call(Pool.try_writing, self._ceph.probes)
+            for name in sorted(self._ceph.denying):
+                await self._ceph.call(partial(_try_writing_if_there, name), self._ceph.probes)
+                self._ceph.denying.discard(name)
+            if await self._ceph.call(Pool.mirror_misses_new_images, self._ceph.probes):
+                advice = f"add `journaling` to rbd_default_features of client.{self._user}"
+                raise DataUnavailable(f"the mirror of pool {self._pool} gets no new images", cause=advice)
         except NotFound:
             self._ceph.disconnect()
             raise DataUnavailable(f"store {self.name} can't be used now", cause=f"pool {self._pool} is gone") from None
@@ -246,6 +280,11 @@ def _create(name: str, size: int, pool: Pool) -> None:
         image.mark()
 
 
+def _try_writing_if_there(name: str, pool: Pool) -> None:
+    with ignoring(errno.ENOENT):
+        pool.try_writing_to(name)
+
+
 def _size(name: str, pool: Pool) -> int | None:
     with ignoring(errno.ENOENT), opened(pool, *_source(name)) as image:
         return image.size()
@@ -254,5 +293,5 @@ def _size(name: str, pool: Pool) -> int | None:
 
 def _described(name: str, pool: Pool) -> tuple[str, int, float] | None:
     with ignoring(errno.ENOENT), opened(pool, name) as image:
-        return (name, image.size(), image.created_s()) if image.is_marked() else None
+        return (name, image.size(), image.created_s()) if image.is_marked() and not image.is_replica() else None
     return None

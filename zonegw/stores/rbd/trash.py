@@ -12,6 +12,9 @@ from zonegw.stores.rbd.pool import Pool
 # This deferment tells the gateways' entries from those of Glance, Cinder and operators, and must never change. Unlike a
 # mark in the image, it is written with the entry, outlasts a half-done removal, and ends with `rbd trash restore`.
 _DEFERMENT_S = 31_415_926
+_CLONES = "clones need them: delete or flatten the servers and volumes that were made from them"
+_SNAPSHOTS = "they have snapshots that no gateway made: remove those with `rbd snap purge --pool POOL --image-id ID`"
+_OPEN = "they are open, as during a download: wait, or end the client that has them open"
 
 
 def put(pool: Pool, name: str) -> None:
@@ -32,11 +35,19 @@ def entries(pool: Pool) -> dict[str, str]:
         return {row.id.decode(): row.name.decode() for row in rows if row.deferred_s - row.deleted_s == _DEFERMENT_S}
 
 
-def purge(pool: Pool, image_id: str) -> None:
-    """Remove one of the `entries`, unless it is open, or has clones, or snapshots that others have made."""
-    with ignoring(errno.EBUSY, errno.ENOTEMPTY, errno.ECHILD, errno.ENOENT):
+def purge(pool: Pool, image_id: str) -> str | None:
+    """Remove one of the `entries`. If something still needs it, returns what, and what to do."""
+    try:
         with ignoring(errno.ENOENT), opened(pool, image_id, opener="rbd_open_by_id") as image:
             if image.is_open_elsewhere():
-                return
+                return _OPEN
             image.unpublish()
-        library().rbd_trash_remove(pool.handle, image_id.encode(), True)
+            if image.has_snapshots():
+                return _SNAPSHOTS
+        with ignoring(errno.ENOENT):
+            library().rbd_trash_remove(pool.handle, image_id.encode(), True)
+    except OSError as error:
+        if error.errno not in (errno.EBUSY, errno.ECHILD, errno.ENOTEMPTY):
+            raise
+        return _OPEN if (error.errno, error.filename) == (errno.EBUSY, "rbd_trash_remove") else _CLONES
+    return None

@@ -335,6 +335,10 @@ class Fuzzer:
         doubts = {"problem": None, "owners": ["p1"] * self.maybe(0.5), "kept": self.numbers[-2:] * self.maybe(0.5)}
         return {"op": "set_doubts", "zone": self.random.choice(ZONES), "doubts": doubts}
 
+    def set_places(self) -> Document:
+        places = {store: self.random.choice((None, [""], ["a"], ["b"], ["a", "c"])) for store in ("default", "s")}
+        return {"op": "set_places", "zone": self.random.choice(ZONES), "places": places}
+
     def begin_epoch(self) -> Document:
         epoch = self.epoch[0] + self.random.choice((0, 1, 1, 2, 100))
         command: Document = {"op": "begin_epoch", "epoch": epoch}

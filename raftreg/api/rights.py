@@ -80,6 +80,7 @@ ROUTES: Mapping[str, Rights] = {
     f"POST {_V1}/zones/{{zone}}/deletions": _GATEWAY,
     f"GET {_V1}/zones/{{zone}}/kept": _GATEWAY,
     f"PUT {_V1}/zones/{{zone}}/doubts": _GATEWAY,
+    f"PUT {_V1}/zones/{{zone}}/places": _GATEWAY,
     f"GET {_V1}/zones/{{zone}}/imports": _GATEWAY,
     f"POST {_V1}/zones/{{zone}}/imports": _GATEWAY,
     f"PUT {_V1}/metadefs/{{namespace}}": _GATEWAY,
@@ -124,6 +125,7 @@ COMMANDS: Mapping[str, Rights] = {
     "heartbeat": _GATEWAY,  # not a command of the log: the leader keeps leases in memory
     "confirm_deletions": _GATEWAY,
     "set_doubts": _GATEWAY,
+    "set_places": _GATEWAY,
     "import_image": _GATEWAY,
     "withdraw_import": _GATEWAY,
     "finish_import": _GATEWAY,

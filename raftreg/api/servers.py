@@ -5,15 +5,17 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from typing import Any
+from typing import Annotated, Any
 
 from aiohttp import web
+from msgspec import Meta
 
 from raftreg import errors
 from raftreg.api.bodies import Body
 from raftreg.api.context import Context, Document, Handlers, number_parameter, refuse_unknown
 from raftreg.protocol import wire
-from raftreg.state import queries
+from raftreg.state import places, queries
+from raftreg.state.commands import STORES_MAX
 from raftreg.state.servers import backups, kept, rows
 from raftreg.state.servers.report import STATES, Report, Selection
 from raftreg.state.tables import View
@@ -31,8 +33,13 @@ class DoubtsBody(Body):
     doubts: dict[str, Any]
 
 
+class PlacesBody(Body):
+    places: dict[str, list[str] | None]
+    others: Annotated[tuple[Annotated[str, Meta(max_length=255)], ...], Meta(max_length=STORES_MAX)] = ()
+
+
 class Servers(Handlers):
-    """Handlers of /registry/v1/servers, forgotten-servers, and a zone's kept and doubts."""
+    """Handlers of /registry/v1/servers, forgotten-servers, and a zone's kept, doubts and places."""
 
     def __init__(self, context: Context) -> None:
         super().__init__(context)
@@ -45,6 +52,7 @@ class Servers(Handlers):
             web.post(f"{wire.PREFIX}/forgotten-servers", self.forget),
             web.get(f"{wire.PREFIX}/zones/{{zone}}/kept", self.kept, allow_head=False),
             web.put(f"{wire.PREFIX}/zones/{{zone}}/doubts", self.set_doubts),
+            web.put(f"{wire.PREFIX}/zones/{{zone}}/places", self.set_places),
         ]
 
     async def _view(self, request: web.Request) -> View:
@@ -116,3 +124,15 @@ class Servers(Handlers):
         if doubts == rows.doubts_of(view, zone[:255]):
             return context.answer(request, {"changed": False, "revision": queries.revision(view)})
         return await context.write(request, {"op": "set_doubts", "zone": zone, "doubts": doubts})
+
+    async def set_places(self, request: web.Request) -> web.Response:
+        """{"zones": the places of this zone, of those that share one with it, and of the `others`}. Gateways repeat
+        it regularly, so the same places cost no command."""
+        context, zone = self._context, request.match_info["zone"]
+        body, view = await context.body(request, PlacesBody), await self._view(request)
+        old = places.places_of(view, zone[:255])
+        if not old or old != places.updated(old, body.places, STORES_MAX):
+            await context.propose(request, {"op": "set_places", "zone": zone, "places": body.places})
+            view = await context.view(request)
+        zones = (zone, *places.sharers(view, zone, places.places_of(view, zone).values()), *body.others)
+        return context.answer(request, {"zones": {one: places.places_of(view, one) for one in zones}})

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import TypedDict, cast
 
 from raftreg.client.requests import Requests, path_of
-from raftreg.state.schema import Doubts, Image, ServerRef, ServerReport, ServerSums
+from raftreg.state.schema import Doubts, Image, Places, ServerRef, ServerReport, ServerSums
 
 
 class ServerPage(TypedDict):
@@ -50,3 +50,14 @@ class ServerRequests(Requests):
     async def set_doubts(self, zone: str, doubts: Doubts) -> None:
         """Replace what the zone knows against its copies."""
         await self.request("PUT", path_of("zones", zone, "doubts"), body={"doubts": doubts}, safe=True)
+
+    async def set_places(
+        self, zone: str, places: Mapping[str, list[str] | None], others: Sequence[str] = ()
+    ) -> dict[str, Places]:
+        """Report the IDs of the zone's data stores; None keeps those of a store. Return the places of this zone, of the
+        zones that share one with it, and of the `others`."""
+        body = {"places": places, "others": others}
+        found: dict[str, Places] = (await self.request("PUT", path_of("zones", zone, "places"), body=body, safe=True))[
+            "zones"
+        ]
+        return found

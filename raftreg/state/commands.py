@@ -124,6 +124,8 @@ IDEMPOTENCY_PRUNE_MAX = 2
 CONFIRMATIONS_MAX = 512
 # Servers that one command forgets or judges again; and projects that a zone names as unknown to it.
 SERVERS_MAX, OWNERS_MAX = 256, 1000
+# Data stores of a zone whose places are known; and the IDs of one, which has several if it has further directories.
+STORES_MAX, PLACE_IDS_MAX = 256, 64
 # Changes that one command removes. The proposer repeats it until the floor is reached.
 COMPACT_ROWS_MAX = 1000
 # It also ends once it has removed as many bytes: each row is read and hashed. Twice COMPACT_ROWS_MAX usual changes.
@@ -167,6 +169,14 @@ _doubts = _whole({
     "problem": or_null(_short), "owners": _list_of(_short, "a project", OWNERS_MAX),
     "kept": _list_of(_number, "a number", SERVERS_MAX),
 })  # fmt: skip
+
+
+def check_places(value: Any, name: str) -> None:
+    """Check a map from the names of data stores to their IDs, or to null. Raises Invalid."""
+    check_map(value, name)
+    _list_of(_short, "a store", STORES_MAX)(list(value), name)
+    for ids in value.values():
+        or_null(_list_of(text(64), "an ID", PLACE_IDS_MAX))(ids, name)
 
 
 def check_reference(value: Any, name: str) -> None:
@@ -330,6 +340,7 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
     "apply_rules": ({}, ()),
     "forget_servers": ({"servers": _servers}, ("servers",)),
     "set_doubts": ({"zone": identifier, "doubts": _doubts}, ("zone", "doubts")),
+    "set_places": ({"zone": identifier, "places": check_places}, ("zone", "places")),
     "begin_epoch": (
         {
             "epoch": integer(2, EPOCH_MAX), "id_floor": or_null(integer(1)),
@@ -354,6 +365,7 @@ NEWER: Mapping[str, int] = {
     "apply_rules": 4,
     "compact_changes.history_keep_s": 3,
     "update_image.late_hashes": 4,
+    "set_places": 5,
     **dict.fromkeys(("forget_servers", "set_doubts", "delete_image.rotated", "update_image.undeleted"), 5),
 }
 """The feature level of each op, and of each field (as OP.FIELD), that is newer than level 1. Until that level is in

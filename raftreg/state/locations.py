@@ -4,6 +4,7 @@
 - A gateway names, changes and removes copies in its own zone, and those that it put into another zone (`placed_by`).
   Nobody else but an operator can take a copy away from an image.
 - The data of an active image never change: a new copy has the size and the sha512 of the image.
+- An object in a place that two zones use is a location of one of them.
 - A retired zone gets no copy.
 """
 
@@ -11,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from raftreg.state import places
 from raftreg.state.context import Context, Refused
 from raftreg.state.schema import Actor, Image, Location, NewLocation
 from raftreg.state.zones import refuse_retired
@@ -33,6 +35,9 @@ def added(ctx: Context, image: Image, new: Iterable[NewLocation], actor: Actor |
             check_right(zone, old, "changed")
         elif ctx.layout.number_with_data(ctx.view, key) not in (None, image["number"]):
             raise Refused("data_key_taken", f"the data under key {key} belong to another image", key=key)
+        elif twin := places.twin_of(ctx.view, given, (at for at in by_key.values() if at["zone"] != given["zone"])):
+            message = f"zone {twin['zone']} has this very object already, in its store {twin['store']}"
+            raise Refused("data_key_taken", message, key=key)
         by_key[key] = _location(given, zone, old)
     return list(by_key.values())
 

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from itertools import chain, islice
 
+from raftreg.state import places
 from raftreg.state.context import Context
 from raftreg.state.image_rows import unpack_image
 from raftreg.state.queries import get_zone, is_retired
@@ -83,12 +84,14 @@ def plan(ctx: Context, before: Image | None, image: Image, undeleted: Undeleted 
     origin = image["home_zone"] if before is None or old is None else old.get("origin", before["home_zone"])
     new: Replication = {"rules": {}, "zones": {}}
     has_servers = ctx.head.level >= backups.LEVEL
+    if has_servers and before is not None and "without_data" in before:  # it comes from where its data turn up
+        origin = image["home_zone"]
     # The data may have been in a cut-off zone for long.
     is_new = has_servers and "imported" not in image and (before is None or before["status"] not in _WITH_DATA)
     stores: dict[str, list[str | None]] = {}
     for name, rule in rules.items():
         if covers(rule, image, origin):
-            zones, is_complete = _place(ctx.view, rule, image, new["zones"], origin if has_servers else None)
+            zones, is_complete = _place(ctx, rule, image, new["zones"], origin if has_servers else None)
             for zone in zones:
                 stores.setdefault(zone, []).append(rule.get("store"))
             since = image["created_at"] if is_new and not undeleted else old and old["rules"].get(name)
@@ -137,17 +140,19 @@ def covers(rule: Rule, image: Image, origin: str | None) -> bool:
 
 
 def _place(
-    view: View, rule: Rule, image: Image, replicas: dict[str, Replica], origin: str | None
+    ctx: Context, rule: Rule, image: Image, replicas: dict[str, Replica], origin: str | None
 ) -> tuple[list[str], bool]:
     """Add the zones that the rule wants to `replicas`; return them, and whether the image is in all of them.
 
     An image that has got its home in the zone of its copy needs a second one: at its `origin`, if that still exists.
     """
-    holders: dict[str, bool] = {}  # whether the zone can read its copy
+    view, home = ctx.view, image["home_zone"]
+    counted = places.separate(view, image, home) if ctx.head.level >= places.LEVEL else image["locations"]
+    holders: dict[str, bool] = {}  # whether the zone can read its copy, and that is in a place of its own
     for at in image["locations"]:
         if at["zone"] is not None and at["status"] != "deleted" and not is_retired(view, at["zone"]):
-            holders[at["zone"]] = holders.get(at["zone"]) or at["status"] == "active"
-    wanted, home = rule.get("copies") or len(rule["to_zones"]), image["home_zone"]
+            holders[at["zone"]] = holders.get(at["zone"]) or (at["status"] == "active" and at in counted)
+    wanted = rule.get("copies") or len(rule["to_zones"])
     has_moved = origin not in (None, home)
     back = [origin] if origin and has_moved and (row := get_zone(view, origin)) and "retired" not in row else []
     zones = list(islice(_once(_candidates(view, rule, image, holders, [*back, *replicas])), wanted))

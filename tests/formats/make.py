@@ -97,6 +97,9 @@ async def fill(client: Client, peer: Peer) -> None:
     await client.create_image(attributes={"status": "active"}, home_zone="lon", locations=[location("k5", "lon")])
     for _ in range(2):  # the zone, then its images
         await client.retire_zone("lon", "ams")
+    await client.set_places("fra", {"default": ["1f"]})
+    await client.set_doubts("fra", {"problem": None, "owners": ["other"], "kept": []})
+    await client.forget_servers([{"server": "web", "project": "demo"}])
     await client.set_rule("twice", {"copies": 2, "projects": ["demo"], "keep_s": 60})
     await peer.proposer.propose([{"op": "apply_rules", "actor": {}}])
     await client.compact(floor=(await client.image_history(gone["number"]))["acts"][-1]["revision"] + 1)

@@ -310,6 +310,12 @@ class SetDoubts(_Command):
     doubts: Doubts
 
 
+class SetPlaces(_Command):
+    op: Literal["set_places"]
+    zone: str
+    places: dict[str, list[str] | None]
+
+
 class BeginEpoch(_Command):
     """Image numbers continue at `id_floor`, or by default at `id_offset` in the epoch's own range."""
 
@@ -361,6 +367,7 @@ Command = (
     | ApplyRules
     | ForgetServers
     | SetDoubts
+    | SetPlaces
     | BeginEpoch
     | RaiseLevel
     | Atomic

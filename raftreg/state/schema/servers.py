@@ -18,6 +18,17 @@ class Doubts(TypedDict):
     kept: list[int]
 
 
+class Place(TypedDict):
+    """Where a data store keeps its objects. `is_used`: its zone still has the store."""
+
+    ids: list[str]
+    is_used: bool
+
+
+Places = dict[str, Place]
+"""By the name of the store."""
+
+
 class ServerBackup(TypedDict):
     """A backup, and the zones that can read it. One that is `deleted` is a last copy there."""
 

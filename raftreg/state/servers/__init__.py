@@ -12,5 +12,6 @@ A *group* is the servers with the same zone, state and zones of their copy; a *s
 | `h`, hour | how many servers have their copy from that hour |
 | `k`, zone, 0, number | a kept copy (`kept`) |
 | `d`, zone | what the zone doubts of its copies |
+| `p`, zone | where its data stores are (`raftreg.state.places`) |
 | `w`, scope | from where on servers must be judged again |
 """

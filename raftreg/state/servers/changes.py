@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from itertools import islice, takewhile
 
+from raftreg.state import places, replication
+from raftreg.state.commands import STORES_MAX
 from raftreg.state.context import Context, Refused
 from raftreg.state.image_rows import unpack_image
 from raftreg.state.queries import get_zone, is_retired
@@ -17,10 +19,12 @@ from raftreg.state.schema import (
     Location,
     ServersForgotten,
     SetDoubts,
+    SetPlaces,
 )
 from raftreg.state.servers import backups, kept, rows
 from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, WORK, Group, Row
 from raftreg.state.tables import IMAGES, View, pack, prefix_end, unpack_row
+from raftreg.state.zones import require_zone
 
 # Older backups of a server leave its row, and remain ordinary images.
 _BACKUPS_MAX = 256
@@ -212,6 +216,23 @@ def set_doubts(ctx: Context, command: SetDoubts) -> DoubtsSet:
         ctx.put(WORK + rows.project_scope(project), b"")
     for number in sorted({*old["kept"]} ^ {*new["kept"]}):
         _refresh(ctx, zone, number)
+    return {"changed": new != old, "revision": ctx.head.revision}
+
+
+def set_places(ctx: Context, command: SetPlaces) -> DoubtsSet:
+    """Note where a zone's data stores are. That may change which copies count, for rules and for servers."""
+    zone, view = command["zone"], ctx.view
+    require_zone(ctx, zone)
+    old = places.places_of(view, zone)
+    new = places.updated(old, command["places"], STORES_MAX)
+    if new != old:
+        ctx.put(places.PLACES + zone.encode(), pack(new))
+        has_data = any(view.first_key(one).startswith(one) for one in ctx.layout.lists(view, "data_zone", zone))
+        is_relevant = has_data or any(places.sharers(view, zone, (*old.values(), *new.values())))
+        if is_relevant and view.first_key(ROWS).startswith(ROWS):
+            ctx.put(WORK + ALL, b"")
+        if is_relevant and replication.rules_of(view):
+            replication.begin_pass(ctx)
     return {"changed": new != old, "revision": ctx.head.revision}
 
 

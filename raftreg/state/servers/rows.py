@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import NamedTuple
 
+from raftreg.state import places
 from raftreg.state.image_rows import read_image
-from raftreg.state.queries import is_retired
 from raftreg.state.schema import Doubts, Image, ServerState
 from raftreg.state.servers import backups, kept
 from raftreg.state.tables import SERVERS, View, hash16, pack, unpack_row
@@ -117,9 +117,11 @@ def judge(view: View, row: Row) -> Verdict:
     assert server is not None, f"image {newest['number']} is no backup"
 
     def elsewhere(image: Image) -> list[str]:
-        return [one for one in backups.holders(image) if one != zone and not is_retired(view, one)]
+        separate = {at["zone"] for at in places.separate(view, image, zone)}
+        return [one for one in backups.holders(image) if one != zone and one in separate]
 
     copies = [one for at, one in last.items() if elsewhere(one) and one["number"] not in doubts_of(view, at)["kept"]]
+    copies = [one for one in copies if places.is_beyond(view, one, zone)]
     if live := next(filter(elsewhere, row.images(view, copied=True)), None):
         copies.append(live)
     copy = max(copies, key=backups.order, default=None)

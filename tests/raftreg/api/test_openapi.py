@@ -379,6 +379,8 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
     for owners in (["p"], ["p"], [1]):
         doubts = {"problem": None, "owners": owners, "kept": []}
         await checked("PUT", "zones/ams/doubts", {"doubts": doubts}, accept=accept)
+    for ids in (["1f"], ["1f"], [1]):
+        await checked("PUT", "zones/ams/places", {"places": {"s": ids}, "others": ["fra"]}, accept=accept)
     await checked("POST", "forgotten-servers", {"servers": [{"server": "web", "project": None}]}, accept=accept)
     await checked("DELETE", "rules/r", accept=accept)
     await checked("GET", "rules/r/missing", accept=accept)

@@ -66,6 +66,7 @@ GOOD: list[dict[str, Any]] = [
     {"op": "set_rule", "name": "r", "rule": {"to_zones": ["ams"], "copies": 2, "properties": {"a": "b"}}},
     {"op": "apply_rules"},
     {"op": "forget_servers", "servers": [{"server": "web", "project": None}]},
+    {"op": "set_places", "zone": "fra", "places": {"ceph": ["1f"], "swift": None}},
     {"op": "set_doubts", "zone": "fra", "doubts": {"problem": None, "owners": ["p"], "kept": [1]}},
     {"op": "add_archive_file", "digest": bytes(16), "size": 1},
     {"op": "archive_images", "serial": 1, "numbers": [1], "checksums": [0]},

@@ -21,6 +21,7 @@ from chaos.workloads.image_set import number
 from chaos.workloads.images_api import OCTETS
 from chaos.workloads.recording import ZoneClient
 from chaos.workloads.workload import Site, Workload, new_uuid
+from zonegw.blobs.mounts import IDENTITY_FILE
 
 _SERVERS_PER_ZONE, _KEPT = 2, 3
 # A disk has blocks, a third of them holes. Enough change in a day that packs are soon worth repacking.
@@ -149,4 +150,4 @@ def _single(cluster: DedupCluster) -> list[str]:
 
 async def _left_over(cluster: DedupCluster) -> list[str]:
     files = [f"file {name}" for name, _ in await asyncio.to_thread(_files, cluster)]
-    return files + [f"object {name}" for name in await seaweed.names(cluster.bucket)]
+    return files + [f"object {name}" for name in await seaweed.names(cluster.bucket) if name != IDENTITY_FILE]

@@ -4,6 +4,7 @@ The ledger accounts for nearly all objects. The others are searched for in all m
 database, or set a row aside, knows some data from there only. Rows move between tables during that search, which reads
 a few at a time. The tables are therefore read in the order in which keys move through them, and `parked` twice, because
 a retry moves keys back. Objects whose names are not keys were put there by others, and are never orphans.
+A store that another zone has too is left out: nobody here knows what that zone has in its trash or its queue.
 """
 
 import asyncio
@@ -17,6 +18,7 @@ from itertools import islice
 from zonegw.blobs.keys import is_adopted
 from zonegw.blobs.ledger import fates, owners
 from zonegw.blobs.ledger.garbage import Garbage
+from zonegw.blobs.places import Places
 from zonegw.config.limits import Limits
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import TABLES, Store, Txn, unpack
@@ -55,13 +57,20 @@ class Audit:
     """Finds and deletes orphans."""
 
     def __init__(
-        self, store: Store, catalogue: Catalogue, stores: list[Listing], garbage: Garbage, limits: Limits
+        self,
+        store: Store,
+        catalogue: Catalogue,
+        stores: list[Listing],
+        garbage: Garbage,
+        limits: Limits,
+        places: Places,
     ) -> None:
         self._store = store
         self._catalogue = catalogue
         self._stores = stores
         self._garbage = garbage
         self._limits = limits
+        self._places = places
 
     async def find(self, older_than_h: float | None = None) -> tuple[list[Orphan], bool]:
         """At most `orphans_list_max` orphans, and whether there may be more. Raises BadRequest, Conflict."""
@@ -113,7 +122,7 @@ class Audit:
     async def _unaccounted(self, age_s: float) -> AsyncGenerator[Orphan]:
         """Old objects for which the ledger has no live image. Raises DataUnavailable."""
         seen = 0
-        for store in self._stores:
+        for store in (one for one in self._stores if not self._places.rival(one.name)):
             async with aclosing(store.names()) as objects:
                 async for listed, size, modified_s in objects:
                     name = listed.removesuffix(".manifest")  # its packs go with it

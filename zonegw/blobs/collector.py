@@ -1,8 +1,9 @@
 """The collector: deletes the image data that are listed as garbage, in this zone and in others.
 
-The registry is asked right before whether an image has the data: then they stay. A row is deleted after its data, so
-that a crash repeats a removal and never forgets one. A store or zone that does not answer is asked again after
-`far_garbage_retry_s`. Data that a store refuses to delete wait by themselves, ever longer, and hold up no others.
+The registry is asked right before whether an image has the data, under this key or another (`other_users`): then they
+stay. A row is deleted after its data, so that a crash repeats a removal and never forgets one. A store or zone that
+does not answer is asked again after `far_garbage_retry_s`. Data that a store refuses to delete wait by themselves, ever
+longer, and hold up no others.
 """
 
 import asyncio
@@ -12,9 +13,11 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
 from zonegw.blobs.deletions import Deletions, Registry
-from zonegw.blobs.keys import is_valid
+from zonegw.blobs.keys import is_adopted, is_borrowed, is_valid
 from zonegw.blobs.ledger import manifests
 from zonegw.blobs.ledger.garbage import Garbage
+from zonegw.blobs.other_users import OtherUsers
+from zonegw.blobs.places import Places
 from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import zone_end
@@ -28,6 +31,7 @@ logger = logging.getLogger(__name__)
 _REGISTRY = "the registry"  # among the stores and zones that are asked again later
 _FAILURES_MAX = 3  # then the store or zone counts as away; one alone may be due to the data
 _RETRY_MAX_S = 3600
+_TO_KNOW = "The zones find that out at feature level 5, once they run and may write to these stores"
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,9 +54,12 @@ class Collector:
         others: InterzoneClient,
         registry: Registry,
         deletions: Deletions,
+        places: Places,
+        users: OtherUsers,
     ) -> None:
         self._store, self._quarantine, self._limits, self._garbage = db.store, db.quarantine, db.config.limits, garbage
         self._own, self._others, self._registry, self._deletions = own, others, registry, deletions
+        self._places, self._users = places, users
         self._refused: dict[str, dict[str, _Refused]] = {"garbage": {}, "far_garbage": {}}
 
     @property
@@ -103,7 +110,8 @@ class Collector:
         # A crash could take back a row that is not committed yet, and with it the reason to delete the data.
         await self._store.durable()
         for at in range(0, len(keys), self._limits.deletions_batch_max):
-            for key in await self._unowned(table, keys[at : at + self._limits.deletions_batch_max], away):
+            unowned = await self._unowned(table, keys[at : at + self._limits.deletions_batch_max], away)
+            for key in await self._unshared(unowned, away) if table == "garbage" else unowned:
                 yield key
 
     async def _unowned(self, table: str, keys: list[bytes], away: Counter[str]) -> list[bytes]:
@@ -125,6 +133,48 @@ class Collector:
                 return unsent
         kept = {key for key, image in found.items() if self._keep(table, key, image)}
         return [key for key in keys if key.decode(errors="replace") not in kept]
+
+    async def _unshared(self, keys: list[bytes], away: Counter[str]) -> list[bytes]:
+        """The keys whose objects nothing else uses. The others are left to their last user, or wait until that is
+        known. An orphan in a store that another zone has too may be that zone's."""
+        adopted: dict[str, str] = {}
+        orphans: dict[str, str] = {}
+        for key in keys:
+            with self._quarantine.row("garbage", key):
+                text, row = key.decode(), self._store.read().row("garbage", key) or {}
+                if is_adopted(text) and not is_borrowed(text):
+                    adopted[text] = row.get("store", DEFAULT_STORE)
+                elif row.get("is_orphan"):
+                    orphans[text] = row.get("store", DEFAULT_STORE)
+        try:
+            users = await self._users.of(adopted)
+            if orphans:
+                await self._places.exchange()
+        except (RegistryAway, RegistryRefused):
+            away[_REGISTRY] += 1
+            staying = {*adopted, *orphans}
+        else:
+            rivals = {key: one[0] for key, store in orphans.items() if (one := self._places.rival(store))}
+            staying = {*users, *rivals}
+            for text, zone in rivals.items():
+                self._leave(text, f"they may belong to zone {zone}, which has the same store")
+            for text, user in users.items():
+                what = f"image {user.uuid} has an object of that name in store {user.store} of zone {user.zone}"
+                if user.is_certain:
+                    self._leave(text, f"{what}, which is the same place")
+                else:
+                    self._put_off("garbage", text, f"{text}: {what}, which may be the same place. {_TO_KNOW}")
+        read = self._store.read()  # rows may have been set aside
+        return [key for key in keys if key.decode(errors="replace") not in staying and read.get("garbage", key)]
+
+    def _leave(self, key: str, why: str) -> None:
+        """The data are no longer this zone's, and are not deleted."""
+        with self._store.transaction() as txn:
+            if (row := txn.row("garbage", key.encode())) is not None:
+                self._garbage.removed(txn, "garbage", key)
+                self._deletions.data_removed(txn, key, row)
+        self._refused["garbage"].pop(key, None)
+        logger.warning("data %s stay: %s", key, why)
 
     def _keep(self, table: str, key: str, image: DataOwner) -> bool:
         """Whether the image really has the data: then they are not garbage any more. Another zone's gateway can name

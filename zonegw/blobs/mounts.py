@@ -79,18 +79,18 @@ class Mounts:
         if recorded is not None:
             return found == recorded
         if found is None:
-            found = str(uuid4())
-            with file.open("w") as out:  # durable before the row
-                out.write(f"{found}\n")
+            with file.open("a") as out:  # durable before the row; another gateway may do the same just now
+                out.write(f"{uuid4()}\n")
                 out.flush()
                 os.fsync(out.fileno())
             fsync_directory(file.parent)
+            found = _identity(store)
         with self._store.transaction() as txn:
             txn.put_row("meta", f"data_store.{store.name}".encode(), found)
         return True
 
 
 def _identity(store: FilesystemStore) -> str | None:
-    """What the store's directory calls itself."""
+    """What the store's directory calls itself. Further lines tell a copy from its original (`places`)."""
     file = store.directory / IDENTITY_FILE
-    return (file.read_text().strip() or None) if file.exists() else None
+    return (file.read_text().strip().partition("\n")[0] or None) if file.exists() else None

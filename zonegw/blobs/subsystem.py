@@ -1,9 +1,10 @@
 """Image data: the parts that last as long as the process, and those that work on the zone's database."""
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Protocol
 
 from raftreg.service.capacity.forecast import RoomForecast
+from zonegw.blobs import last_copies, other_users, places
 from zonegw.blobs.audit import Audit
 from zonegw.blobs.cache.cached_images import CachedImages
 from zonegw.blobs.cache.data_cache import DataCache
@@ -14,7 +15,7 @@ from zonegw.blobs.dedup.steps import ManifestSteps
 from zonegw.blobs.dedup.upkeep import Upkeep
 from zonegw.blobs.deletions import Deletions
 from zonegw.blobs.ingest import Ingest, RunningTransfers
-from zonegw.blobs.last_copies import LastCopies, Registry
+from zonegw.blobs.last_copies import LastCopies
 from zonegw.blobs.leases import Jobs, Leases
 from zonegw.blobs.ledger import Ledger
 from zonegw.blobs.mounts import Mounts
@@ -32,6 +33,10 @@ from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store, Txn, free_bytes
 from zonegw.database.subsystem import Database
 from zonegw.subsystem import Problems, Subsystem, Tasks
+
+
+class Registry(last_copies.Registry, other_users.Registry, places.Registry, Protocol):
+    """What the parts need of the registry link."""
 
 
 class MachineBlobs:
@@ -83,9 +88,11 @@ class Blobs(Subsystem):
         self.upkeep = Upkeep(store, own, machine.findings, ask, lambda: len(client.endpoints(zone)) > 1)
         self.deletions = Deletions(db, ledger, registry)
         self.last_copies = LastCopies(db, ledger.trash, self.deletions, registry, client.reaches)
-        self.collector = Collector(db, ledger.garbage, own, client, registry, self.deletions)
+        self.places = places.Places(config, own, registry)
+        users = other_users.OtherUsers(db, self.places, registry)
+        self.collector = Collector(db, ledger.garbage, own, client, registry, self.deletions, self.places, users)
         self.unconfirmed = UnconfirmedDeletes(db, ledger, self.deletions, own, registry, ask)
-        self.orphans = Audit(store, catalogue, own.listing(), ledger.garbage, limits)
+        self.orphans = Audit(store, catalogue, own.listing(), ledger.garbage, limits, self.places)
         self.forecast = RoomForecast(self.room_left)
         self.steps.add(self.leases, self.checks, self.scrub, self.unconfirmed, ManifestSteps(store, catalogue, zone))
 
@@ -99,7 +106,7 @@ class Blobs(Subsystem):
         writers: Tasks = {
             "garbage": self.collector.remove, "far garbage": self.collector.withdraw, "leases": self.leases.run,
             "receipts": self.leases.drop_receipts, "held data": self.unconfirmed.run, "deletions": self.deletions.run,
-            "last copies": self.last_copies.run, "lost zones": self.last_copies.watch_homes,
+            "last copies": self.last_copies.run, "lost zones": self.last_copies.watch_homes, "places": self.places.run,
         }  # fmt: skip
         return everywhere | (self._db.at_leader(writers) or {"mounts": mounts.watch})
 
@@ -125,7 +132,11 @@ class Blobs(Subsystem):
         }
 
     def zone_problems(self) -> Problems:
-        return {"removal": self.collector.problem, "held data": self.unconfirmed.problem}
+        return {
+            "removal": self.collector.problem,
+            "held data": self.unconfirmed.problem,
+            "shared stores": self.places.problem,
+        }
 
     def room_left(self) -> dict[str, int]:
         """Bytes until writes are refused, by what is full then. The cache gives way, so it counts as free."""

@@ -30,6 +30,13 @@ class OwnerRow(TypedDict):
     before: NotRequired[list[str]]
 
 
+class Place(TypedDict):
+    """Where a data store keeps its objects; an empty ID is an unknown one. `is_used`: its zone still has the store."""
+
+    ids: list[str]
+    is_used: bool
+
+
 class DataOwner(TypedDict):
     """The image that has certain data in this zone, as the registry says. `placed_by` is the zone that put them into
     another one."""

@@ -91,6 +91,15 @@ class Addressed(Protocol):
 
 
 @runtime_checkable
+class Identified(Protocol):
+    """A store whose service says which one it is. Others get an object that does (`zonegw.blobs.places`)."""
+
+    async def identity(self) -> str:
+        """The same for all who use these objects, and for nobody else."""
+        ...
+
+
+@runtime_checkable
 class Checked(Protocol):
     """A store whose settings or service can be wrong without an upload showing it yet."""
 

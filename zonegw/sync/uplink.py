@@ -40,6 +40,7 @@ from zonegw.records import (
     ImageReference,
     Metadef,
     OperationResult,
+    Place,
     Position,
     SessionOperation,
 )
@@ -374,6 +375,13 @@ class Uplink:
         with _translated():
             found = await self._client.images_with_data(keys)
             return {key: image for key, image in zip(keys, found, strict=True) if image is not None}
+
+    async def set_places(
+        self, places: Mapping[str, list[str] | None], others: list[str]
+    ) -> dict[str, dict[str, Place]]:
+        """Report the IDs of this zone's stores. Returns its places, those of zones that share one, and of `others`."""
+        with _translated():
+            return await self._client.set_places(self._config.zone, places, others)
 
     async def confirm_deletions(self, numbers: list[int]) -> None:
         """Confirm that this zone holds no data of these deleted images."""

@@ -91,6 +91,9 @@ class RbdStore:
             return f"rbd://{image}"
         return self._ceph.fsid and f"rbd://{self._ceph.fsid}/{quote(self._pool, safe='')}/{image}/{snapshot}"
 
+    async def identity(self) -> str:
+        return f"rbd://{(await self._ceph.pool()).fsid}/{self._pool}"
+
     async def name_at(self, url: str) -> str | None:
         """The inverse of `url`, for snapshots in this cluster and pool. Raises DataUnavailable."""
         match [unquote(part) for part in url.split("/")]:

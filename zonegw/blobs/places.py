@@ -1,0 +1,147 @@
+"""Places: which of this zone's data stores are also stores of other zones, under whatever name and address.
+
+A Ceph pool is known by its cluster's fsid and its name. Any other store is known by the content of its object
+`store.id`, which the first gateway that misses it writes. The registry collects these IDs from feature level 5 on.
+"""
+
+import asyncio
+import hashlib
+import logging
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from contextlib import suppress
+from typing import Protocol
+from uuid import uuid4
+
+from zonegw.blobs.mounts import IDENTITY_FILE
+from zonegw.blobs.stores import OwnStores
+from zonegw.config.gateway import Config
+from zonegw.config.stores import FilesystemConfig
+from zonegw.errors import GatewayError, RegistryAway, RegistryRefused
+from zonegw.records import Place, Position
+from zonegw.stores.filesystem import FilesystemStore
+from zonegw.stores.interface import DataStore, Identified, placed
+
+logger = logging.getLogger(__name__)
+
+LEVEL = 5
+# Two zones may both miss the object and write it. The later one wins, so each reads it only after this time.
+_SETTLE_S = 1.0
+_IDENTITY_MAX_BYTES = 4096
+_UNKNOWN = ""
+
+
+class Registry(Protocol):
+    level: int
+
+    @property
+    def slack_s(self) -> int: ...
+
+    def on_position(self, listener: Callable[[Position, float], None]) -> None: ...
+
+    async def set_places(
+        self, places: Mapping[str, list[str] | None], others: list[str]
+    ) -> dict[str, dict[str, Place]]: ...
+
+
+class Places:
+    """What the registry has last said of the places, by zone and store. `run` keeps that and the registry current."""
+
+    def __init__(self, config: Config, own: OwnStores, registry: Registry) -> None:
+        self._own, self._registry, self._limits = own, registry, config.limits
+        entries = (one for one in config.stores if isinstance(one, FilesystemConfig) and one.zone is None)
+        self._further = {one.name: len(one.more_directories) for one in entries}
+        self._ids: dict[str, list[str] | None] = dict.fromkeys(own.offered)
+        self._zones: dict[str, dict[str, Place]] = {}
+        self._turn, self._heard = asyncio.Lock(), asyncio.Event()
+        registry.on_position(lambda _position, _age_s: self._heard.set())
+
+    def is_same(self, store: str, zone: str, other: str) -> bool | None:
+        """Whether this zone's `store` and the store `other` of `zone` are one place; None if that is not known."""
+        if (zone, other) == (self._own.zone, store):
+            return True
+        ours, theirs = self._known(self._own.zone, store), self._known(zone, other)
+        return True if ours & theirs - {_UNKNOWN} else None if _UNKNOWN in ours | theirs else False
+
+    def _known(self, zone: str, store: str) -> set[str]:
+        place = self._zones.get(zone, {}).get(store)
+        return {_UNKNOWN} if place is None else set(place["ids"])
+
+    def rival(self, store: str) -> tuple[str, str] | None:
+        """Zone and name of another zone's own store that is the same place."""
+        others = ((zone, places) for zone, places in self._zones.items() if zone != self._own.zone)
+        used = ((zone, name) for zone, places in others for name, place in places.items() if place["is_used"])
+        return next((one for one in used if self.is_same(store, *one)), None)
+
+    @property
+    def problem(self) -> str | None:
+        rivals = {store: one for store in self._own.offered if (one := self.rival(store))}
+        if not rivals:
+            return None
+        pairs = "; ".join(
+            f"store {store} is also store {name} of zone {zone}" for store, (zone, name) in rivals.items()
+        )
+        return (
+            f"{pairs}. A copy there is no copy in another zone, and no orphans are searched there. Leave each store to "
+            'one zone, and add zone = "THAT ZONE" to its [[stores]] entry in the others; if one store is only a copy '
+            f"of the other, add a line to its {IDENTITY_FILE} (docs/guide/regions.md)"
+        )
+
+    async def run(self) -> None:
+        """Never returns."""
+        while True:
+            await self._heard.wait()
+            self._heard.clear()
+            if self._registry.level >= LEVEL:
+                with suppress(RegistryAway, RegistryRefused):
+                    await self.report(anew=True)
+                await asyncio.sleep(self._limits.zones_refresh_s * (1 + self._registry.slack_s))
+
+    async def report(self, *, anew: bool = False) -> None:
+        """Identify the stores that are not known yet, or all `anew`, and `exchange`."""
+        if self._registry.level >= LEVEL:
+            async with self._turn:
+                await asyncio.gather(*(self._identify(name) for name, ids in self._ids.items() if anew or ids is None))
+            await self.exchange()
+
+    async def exchange(self, zones: Collection[str] = ()) -> None:
+        """Tell the registry what is known, and learn the places of the zones that share one, and of these `zones`.
+        Raises RegistryAway, RegistryRefused."""
+        if self._registry.level >= LEVEL:
+            self._zones = await self._registry.set_places(dict(self._ids), sorted(zones))
+
+    async def _identify(self, name: str) -> None:
+        """A store that does not answer keeps its IDs; its own check reports it."""
+        store = self._own.get(name)
+        try:
+            async with asyncio.timeout(self._limits.store_idle_max_s):
+                if not self._own.is_shared(name):  # the gateways of a group, each with a directory of its own
+                    found = [f"{self._own.zone}/{name}".encode()]
+                elif isinstance(store, Identified):
+                    found = [(await store.identity()).encode()]
+                elif isinstance(store, FilesystemStore) and store.is_absent:
+                    return
+                else:
+                    further = (placed(IDENTITY_FILE, str(n + 1)) for n in range(self._further.get(name, 0)))
+                    found = [await _marker(store, one) for one in (IDENTITY_FILE, *further)]
+        except (GatewayError, OSError) as error:  # TimeoutError is one
+            logger.info("store %s can't be identified now: %s", name, error)
+        else:
+            self._ids[name] = [hashlib.sha256(one).hexdigest()[:32] if one else _UNKNOWN for one in found]
+
+
+async def _marker(store: DataStore, name: str) -> bytes:
+    """The content of the object with this name; empty if it is missing, and the store may only be read."""
+
+    async def body() -> AsyncIterator[bytes]:
+        yield new
+
+    if await store.size(name) is None:
+        new = f"{uuid4()}\n".encode()
+        try:
+            await store.write(name, body(), len(new))
+        except GatewayError as error:
+            logger.info("%s can't be written to store %s: %s", name, store.name, error)
+            return b""
+        await asyncio.sleep(_SETTLE_S)
+    size = min(await store.size(name) or 0, _IDENTITY_MAX_BYTES)
+    return b"".join([piece async for piece in store.read(name, 0, size)]) if size else b""

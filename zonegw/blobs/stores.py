@@ -9,6 +9,7 @@ import logging
 import socket
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 
@@ -70,7 +71,9 @@ class OwnStores:
         self.shared: dict[str, list[DataStore]] = {}
         for entry in config.stores:
             if entry.zone is not None:
-                self.shared.setdefault(entry.zone, []).append(opened(entry, config.limits))
+                # Opening a directory that is not shared would remove the uploads of its zone.
+                theirs = replace(entry, shared=True) if isinstance(entry, FilesystemConfig) else entry
+                self.shared.setdefault(entry.zone, []).append(opened(theirs, config.limits))
 
     @staticmethod
     def _local(made: dict[str, DataStore], config: Config) -> FilesystemStore:

@@ -84,8 +84,7 @@ class StoreConfig:
 
     def __post_init__(self) -> None:
         require((self.zone is None or not self.aliases, f"{self.key}: only this zone's own stores have aliases"))
-        is_readable = self.zone is None or (isinstance(self, SwiftConfig | S3Config) and not self.default)
-        require((is_readable, f"{self.key}: a store of another zone is read through Swift or S3, and is no default"))
+        require((self.zone is None or not self.default, f"{self.key}: a store of another zone is no default"))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

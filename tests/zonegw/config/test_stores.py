@@ -69,7 +69,6 @@ def test_paths_in_entries_are_relative_to_the_file(tmp_path: Path) -> None:
         ([S3 | {"secret_key": "hunter2"}], "did you mean .*secret_key_file"),
         ([{name: value for name, value in S3.items() if name != "access_key"}], "belong together"),
         ([{"name": "s", "type": "s3", "endpoint": "https://x", "bucket": "b"}], "writes to its own stores"),
-        ([FILES | {"zone": "ams"}], "is read through Swift or S3"),
         ([S3 | {"zone": "ams", "default": True}], "is no default"),
         ([PUBLIC | {"url": ""}], "url must be a URL"),
         ({"name": "default"}, "write each store as a table"),

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple, cast
 
-from raftreg.state import archived, images, locations
+from raftreg.state import archived, images, locations, places
 from raftreg.state.context import Context, Refused
 from raftreg.state.image_rows import read_image, unpack_image
 from raftreg.state.image_rules import (
@@ -162,7 +162,7 @@ def _merge(ctx: Context, command: ImportImage, before: Image, record: Image) -> 
     wrong: list[str] = [name for name in ("owner", "size", "disk_format", "container_format") if name in differs]
     wrong += [] if all(hashes) else ["hash"]
     is_proven = hashes and before["status"] in _WITH_DATA and record["status"] in _WITH_DATA
-    if wrong or not (exists or is_proven):
+    if wrong or not (exists or is_proven or _is_of_one_glance(ctx, command, before, record)):
         why = f"another {' and '.join(wrong)}" if wrong else "no hash shows that both have the same data"
         raise Refused(
             "uuid_taken", f"image {before['number']} has this UUID too, and {why}; give one of them a new UUID",
@@ -179,7 +179,19 @@ def _merge(ctx: Context, command: ImportImage, before: Image, record: Image) -> 
     if max(len(image["imported"]), len(image.get("listed_in", ()))) > LISTING_ZONES_MAX:
         raise Refused("invalid", f"{LISTING_ZONES_MAX} zones have this image; finish their imports and make it global")
     image = _with_copies(ctx, before, image, given)
+    is_first = "without_data" in before and image["locations"] and "outlives_import" not in image
+    if is_first and ctx.head.level >= places.LEVEL and before["created_at"] == record["created_at"]:
+        image["home_zone"] = zone  # or its only data would count as a copy in another zone
     return _Plan("merged" if is_new else "unchanged" if image == before else "updated", before, image, differs)
+
+
+def _is_of_one_glance(ctx: Context, command: ImportImage, before: Image, record: Image) -> bool:
+    """Whether another zone has imported the very same record, or one that is as old and has all of these data."""
+    is_same = (before["created_at"], before["status"]) == (record["created_at"], record["status"]) and all(
+        any(at["key"] == new["key"] or places.is_same_object(ctx.view, at, new) for at in before["locations"])
+        for new in command["image"].get("locations", ())
+    )
+    return ctx.head.level >= places.LEVEL and (is_same or command["mark"] in before.get("imported", {}).values())
 
 
 def _marked(image: Image, command: ImportImage) -> Image:
@@ -198,7 +210,7 @@ def _with_copies(ctx: Context, before: Image | None, image: Image, given: list[N
     known = {"size": image["size"], "md5": image["checksum"], "sha512": locations.sha512_of(image)}
     new = [
         cast(NewLocation, known | {name: value for name, value in location.items() if value is not None})
-        for location in given
+        for location in places.without_twins(ctx.view, given, image["locations"])
         if not (had_data and location["key"] in present)
     ]
     image["locations"] = locations.added(ctx, image, new, None)

@@ -1,4 +1,5 @@
-"""Finds the object that a location of Glance's names in this zone's stores, so that it can be borrowed."""
+"""Finds the object that a location of Glance's names in this zone's stores, so that it can be borrowed; or in those
+of other zones, so that it is left to them."""
 
 import re
 from dataclasses import dataclass
@@ -67,3 +68,21 @@ async def locate(own: OwnStores, url: str, store_hint: str | None = None) -> InP
             else:
                 return InPlace(store.name, name, size)
     return MustCopy(reason)
+
+
+async def zone_with(own: OwnStores, uuid: str, size: int | None, urls: list[str]) -> str | None:
+    """The other zone in whose stores, as far as they are configured here, an image of Glance's has its data: at one of
+    the `urls`, or without those under its UUID. Raises DataUnavailable if such a store does not answer."""
+    for zone, stores in own.shared.items():
+        for store in stores:
+            names = [] if urls else [uuid]
+            for url in urls:
+                names += await store.glance_names(without_secrets(url)) if isinstance(store, GlanceLayout) else ()
+            for name in names:
+                if (
+                    re.fullmatch(NAME_PATTERN, name)
+                    and (found := await store.size(name)) is not None
+                    and size in (None, 0, found)
+                ):
+                    return zone
+    return None

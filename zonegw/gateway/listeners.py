@@ -202,7 +202,7 @@ def _glance_handlers(role: Role) -> GlanceHandlers:
         role.blobs.own_stores,
         role.uplink,
     )
-    zone = Zone(config, store, catalogue, own, role.blobs.ledger.garbage, uplink)
+    zone = Zone(config, store, catalogue, own, role.blobs.ledger.garbage, uplink, role.blobs.places)
     return GlanceHandlers(
         config,
         store,

@@ -9,8 +9,9 @@ from typing import Any, TypeVar
 import msgspec
 
 from zonegw.blobs import keys
-from zonegw.blobs.in_place import InPlace, MustCopy, locate, readable_size
+from zonegw.blobs.in_place import InPlace, MustCopy, locate, readable_size, zone_with
 from zonegw.blobs.ledger.garbage import Garbage
+from zonegw.blobs.places import Places
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.gateway import Config
 from zonegw.database.catalogue import Catalogue
@@ -86,14 +87,17 @@ class Zone:
     """Each method can be repeated. All raise RegistryAway, RegistryRefused, and DataUnavailable if a store is down."""
 
     def __init__(
-        self, config: Config, store: Store, catalogue: Catalogue, own: OwnStores, garbage: Garbage, uplink: Uplink
-    ) -> None:
+        self, config: Config, store: Store, catalogue: Catalogue, own: OwnStores, garbage: Garbage, uplink: Uplink,
+        places: Places,
+    ) -> None:  # fmt: skip
+        self._places = places
         self._zone, self._projects = config.zone, config.projects
         self._store, self._catalogue, self._own, self._garbage, self._uplink = store, catalogue, own, garbage, uplink
 
     # Import.
 
     async def put(self, offers: list[Offer], *, dry_run: bool) -> list[Result]:
+        await self._places.report()  # so that the registry knows the objects that another zone has imported already
         names = [offer.record["uuid"] for offer in offers if offer.urls is None]
         files = {store.name: await store.survey(names) for store in self._own.files() if names}
         prepared, registry = await for_each(partial(self._prepared, files), offers), self._uplink.takeover
@@ -154,7 +158,10 @@ class Zone:
             result.in_place_bytes = places[0].size
             return [self._borrowed(uuid, place) for place in places]
         if not (earlier := self._earlier_copies(offer.record)):
-            result.outcome, result.notes = "unplaced", reasons
+            if zone := await zone_with(self._own, uuid, size, [url for url, _ in offer.urls or ()]):
+                result.notes.append(f"its data are in a store of zone {zone}, whose import adds them")
+            else:
+                result.outcome, result.notes = "unplaced", reasons
         return earlier
 
     async def _by_name(self, files: Files, uuid: str, size: int | None) -> list[InPlace]:

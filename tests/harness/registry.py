@@ -57,11 +57,11 @@ async def until(condition: Callable[[], Awaitable[bool]], timeout_s: float = REA
 class Registry:
     """The peers of one cluster; each can be stopped and started again."""
 
-    def __init__(self, directory: Path, names: str, limits: Limits, api_tls: bool) -> None:
+    def __init__(self, directory: Path, names: str, limits: Limits, api_tls: bool, level: int = 1) -> None:
         self.directory = directory
         ports = iter(free_ports(2 * len(names)))
         peers = [PlannedPeer(name, f"127.0.0.1:{next(ports)}", f"127.0.0.1:{next(ports)}") for name in names]
-        self.cluster_id = cluster_init.initialise(directory, Plan(peers, GATEWAYS, ["app"]), offline=True)
+        self.cluster_id = cluster_init.initialise(directory, Plan(peers, GATEWAYS, ["app"], level=level), offline=True)
         self.configs = {name: self._settings(name, limits, api_tls) for name in names}
         self._stacks: dict[str, contextlib.AsyncExitStack] = {}
         self.peers: dict[str, Peer] = {}
@@ -182,9 +182,10 @@ async def registry(
     *,
     limits: Limits = Limits(),  # noqa: B008 - frozen
     api_tls: bool = True,
+    level: int = 1,
 ) -> AsyncIterator[Registry]:
     """A running cluster with a leader. Each letter of `names` is a peer."""
-    cluster = Registry(directory / "cluster", names, limits, api_tls)
+    cluster = Registry(directory / "cluster", names, limits, api_tls, level)
     try:
         for name in names:
             await cluster.start(name)

@@ -52,7 +52,7 @@ def test_users_image_data_and_the_life_of_a_zone(tmp_path: Path) -> None:
         guide.run("image-data.md", "Find incomplete images", "Find and repair damage", "Make room in a cut-off zone")
         guide.until(f"{CURL} http://{AMS}:9292/v2/images/{copied} | jq -e '.stores | contains(\"fra\")'", on=AMS)
 
-        assert "1 more image is listed in all zones" in guide.run("regions.md")
+        assert "1 more image is listed in all zones" in guide.run("regions.md", "Where an image is listed")
         guide.patient.append("^zonegw data convert")
         assert "images deduplicated: 1;" in guide.run("deduplication.md")
         assert guide.sh("cat disk.img", on=AMS) == "copied"

@@ -86,6 +86,10 @@ gc.enable()
 """
 
 
+def is_installed() -> bool:
+    return setup.GLANCE.command("gunicorn").exists()
+
+
 class Glance:
     """By default it has the store `local`, with its files in `files`. With `stores={}` it has these files as its one,
     unnamed store, like an older site. `settings` are further options by section."""
@@ -94,6 +98,8 @@ class Glance:
         self, directory: Path, *, stores: Stores | None = None, keystone: Keystone | None = None,
         settings: Mapping[str, Options] | None = None, threads: int = 4,
     ) -> None:  # fmt: skip
+        if not is_installed():
+            raise RuntimeError("Glance is not installed: run `make test-all`")
         self.directory, self._keystone, self._port = directory, keystone, Reservation()
         self.url = f"http://{self._port.address}"
         self.files, self.conf = directory / "images", directory / "glance-api.conf"

@@ -33,6 +33,13 @@ server.wait()
 """
 
 
+def _start(server, *ports):
+    if not server.running:
+        server.start()
+    for port in ports:
+        server.wait_listening(f"127.0.0.1:{port}", broker.START_S)
+
+
 class RabbitMq:
     def __init__(self, directory, stack):
         stack.callback((tls := Reservation()).release)
@@ -47,12 +54,12 @@ class RabbitMq:
         command = [setup.GLANCE.command("python"), "-c", _LISTENER, self.url(), self._heard]
         self.listener = Process("listener", command, log=directory / "listener.log", cwd=directory)
         stack.callback(self.listener.kill)
+        self._broker.start()
         self.start()
 
     def start(self):
         """Start the server and the listener."""
-        self._broker.start()
-        self.server.wait_listening(f"127.0.0.1:{self.tls_port}", broker.START_S)
+        _start(self.server, self.port, self.tls_port)
         self.listener.start()
 
     def kill(self):

@@ -5,14 +5,16 @@ adopted object: those of several images, and those of several zones whose stores
 """
 
 import re
+from collections import defaultdict
 from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple, Protocol
 
 from zonegw.blobs import keys
 from zonegw.blobs.places import Places
+from zonegw.database.catalogue import key_of
 from zonegw.database.quarantine import skipped
-from zonegw.database.store import uuid_text
+from zonegw.database.store import Txn, uuid_text
 from zonegw.database.subsystem import Database
 from zonegw.records import Image
 from zonegw.stores.interface import NAME_PATTERN, split_place
@@ -38,10 +40,27 @@ class User(NamedTuple):
 
 
 class OtherUsers:
-    """Asks the registry for the image after which an object is named, and searches the catalogue for others."""
+    """Asks the registry for the image after which an object is named, and knows the others of the catalogue.
+
+    Only an import makes those. They are searched for once, and then noted as they arrive.
+    """
 
     def __init__(self, db: Database, places: Places, registry: Registry) -> None:
         self._store, self._catalogue, self._places, self._registry = db.store, db.catalogue, places, registry
+        self._by_name: defaultdict[str, set[str]] = defaultdict(set)
+        self._resyncs, self._searched = 0, -1
+
+    def image_arrived(self, txn: Txn, uuid: str) -> None:
+        self._note(key_of(uuid), txn.get("catalogue", key_of(uuid)) or b"")
+
+    def resynced(self) -> None:
+        self._resyncs += 1
+
+    def _note(self, key: bytes, row: bytes) -> None:
+        """The row is not decoded."""
+        for name in _names_in(row):
+            if name.lower() != (uuid := uuid_text(key)):
+                self._by_name[name].add(uuid)
 
     async def of(self, stores: dict[str, str]) -> dict[str, User]:
         """The user of each object that has one. `stores` has the store of each key. Raises RegistryAway,
@@ -66,20 +85,23 @@ class OtherUsers:
         return found
 
     async def _naming(self, names: set[str]) -> dict[str, Image | None]:
-        """Rows are searched without decoding them."""
-        images: dict[str, Image | None] = {}
-        wanted, after = {name.encode() for name in names}, b""
-        while rows := list(islice(self._store.read().scan("catalogue", after), self._store.limits.list_chunk_rows)):
-            for uuid in (uuid_text(key) for key, row in rows if not wanted.isdisjoint(_names_in(row))):
-                with skipped(f"image {uuid}"):
-                    images[uuid] = self._catalogue.registered(self._store.read(), uuid)
+        after, resyncs, most = b"", self._resyncs, self._store.limits.list_chunk_rows
+        while self._searched != resyncs and (rows := list(islice(self._store.read().scan("catalogue", after), most))):
+            for key, row in rows:
+                self._note(key, row)
             after = rows[-1][0] + b"\x00"
             await self._store.pause()
+        self._searched = resyncs
+        images: dict[str, Image | None] = {}
+        for name in names:
+            for uuid in (*self._by_name.get(name, ()), *filter(_is_uuid, [name.lower()])):
+                with skipped(f"image {uuid}"):
+                    images[uuid] = self._catalogue.registered(self._store.read(), uuid)
         return images
 
 
-def _names_in(row: bytes) -> Iterator[bytes]:
-    return (name.partition(b"..")[0] for name in _NAMES.findall(row))
+def _names_in(row: bytes) -> Iterator[str]:
+    return (name.partition(b"..")[0].decode() for name in _NAMES.findall(row))
 
 
 def _name(key: str) -> str:

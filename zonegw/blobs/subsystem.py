@@ -89,7 +89,7 @@ class Blobs(Subsystem):
         self.deletions = Deletions(db, ledger, registry)
         self.last_copies = LastCopies(db, ledger.trash, self.deletions, registry, client.reaches)
         self.places = places.Places(config, own, registry)
-        users = other_users.OtherUsers(db, self.places, registry)
+        self.other_users = users = other_users.OtherUsers(db, self.places, registry)
         self.collector = Collector(db, ledger.garbage, own, client, registry, self.deletions, self.places, users)
         self.unconfirmed = UnconfirmedDeletes(db, ledger, self.deletions, own, registry, ask)
         self.orphans = Audit(store, catalogue, own.listing(), ledger.garbage, limits, self.places)

@@ -28,7 +28,7 @@ class DataLifecycle:
     def __init__(self, db: Database, blobs: Blobs, activity: Activity, uplink: Uplink) -> None:
         self._zone, self._activity, self._cache = db.config.zone, activity, blobs.cache
         self._garbage, self._deletions = blobs.ledger.garbage, blobs.deletions
-        self._catalogue, self._last_copies = db.catalogue, blobs.last_copies
+        self._catalogue, self._last_copies, self._other_users = db.catalogue, blobs.last_copies, blobs.other_users
         self.reclaim = Reclaim(self._zone, db.catalogue, self._garbage, blobs.ledger.staged)
         self.prefetch = Prefetch(db, blobs.cache, blobs.machine.cached)
         self.replicator = Replicator(db.store, db.catalogue, uplink, self._zone)
@@ -97,6 +97,7 @@ class DataLifecycle:
     def image_arrived(self, txn: Txn, uuid: str) -> None:
         """The changefeed or a bootstrap has brought a version of the image."""
         self.reclaim.image_arrived(txn, uuid)
+        self._other_users.image_arrived(txn, uuid)
         self.replicator.image_arrived(txn, uuid)
         if replicas.may_have_any(txn.get("catalogue", key_of(uuid))) and (image := self._catalogue.get(txn, uuid)):
             for listener in self._on_replicated:
@@ -123,4 +124,5 @@ class DataLifecycle:
         """The catalogue was read anew from the registry."""
         self._deletions.ask()
         self._last_copies.resynced()
+        self._other_users.resynced()
         self.prefetch.scan()

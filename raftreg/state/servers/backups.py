@@ -83,3 +83,8 @@ def holders(image: Image) -> list[str]:
     """Return the zones that can read a disk from the image. An empty one has none."""
     zones = {at["zone"] for at in image["locations"] if at["zone"] and at["status"] == "active"}
     return sorted(zones) if image["size"] else []
+
+
+def keepers(image: Image) -> list[str]:
+    """Return the holders whose copy a rule protects. A copy that a user has asked for ends with its image."""
+    return [zone for zone in holders(image) if "replication" in image and zone in image["replication"]["zones"]]

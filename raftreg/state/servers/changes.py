@@ -71,7 +71,7 @@ def deleted(ctx: Context, command: DeleteImage, image: Image) -> None:
     # A copy that counts as missing may be on a disk that comes back. Until then its zone doubts it.
     there: list[Location] = [at | {"status": "active"} for at in image["locations"] if at["status"] != "deleted"]
     copy: Image = {**image, "locations": there}
-    zones = [zone for zone in backups.holders(copy) if zone in replicas and not is_retired(ctx.view, zone)]
+    zones = [zone for zone in backups.keepers(copy) if not is_retired(ctx.view, zone)]
     for zone in zones:
         if replicas[zone].get("keep_s"):
             kept.put(ctx, zone, copy, is_last=False)
@@ -84,7 +84,7 @@ def deleted(ctx: Context, command: DeleteImage, image: Image) -> None:
         _release(ctx, row, list(row.last))  # the last backup, on purpose
     elif zones:
         remaining = [] if is_rotated else islice(row.images(ctx.view, copied=True), _SUCCESSORS_MAX)
-        spared = {backups.zone_of(image), *(zone for one in remaining for zone in backups.holders(one))}
+        spared = {backups.zone_of(image), *(zone for one in remaining for zone in backups.keepers(one))}
         last = row.last_copies(ctx.view)
         for zone in zones:
             if zone not in spared and (zone not in last or backups.order(last[zone]) < backups.order(image)):
@@ -109,7 +109,7 @@ def _release(ctx: Context, row: Row, zones: list[str]) -> None:
 def _is_over(view: View, row: Row, zone: str, copy: Image) -> bool:
     """Whether a newer backup has arrived in the zone; or elsewhere, if the rules send none there any more."""
     newer = _newer(view, row, copy, _SUCCESSORS_MAX)
-    if is_retired(view, zone) or any(zone in backups.holders(one) for one in newer):
+    if is_retired(view, zone) or any(zone in backups.keepers(one) for one in newer):
         return True
     wanted = [one["replication"] for one in newer if "replication" in one and one["size"]]
     is_replaced = any(set(one["rules"].values()) == {None} for one in wanted)

@@ -135,5 +135,5 @@ def judge(view: View, row: Row) -> Verdict:
     elif holders and not usable:
         state = "owner_unknown"
     elif live is not None and live["number"] == newest["number"] and live is copy and live["status"] == "active":
-        state = "safe"
+        state = "safe" if backups.keepers(live) else "behind"
     return Verdict(server, Group(zone, state, usable or holders), newest, copy)

@@ -104,6 +104,27 @@ def test_only_a_whole_backup_in_that_zone_is_a_successor(life, successor):
     assert last_in(life, monday) == ["ams"]
 
 
+@pytest.mark.parametrize("newest_first", [False, True])
+def test_a_copy_that_no_rule_protects_does_not_replace_the_last_one(life, newest_first):
+    life.ok(rule(**BACKUPS, tags=["chosen"]))
+    chosen, others = (lambda: backup(life, tags=["chosen"], to=["ams"])), (lambda: backup(life, to=["ams"]))
+    if newest_first:
+        unprotected, protected = others(), chosen()
+    else:
+        protected, unprotected = chosen(), others()
+    life.ok(delete(protected))
+    backup(life)
+    life.ok(delete(unprotected))
+    assert last_in(life, protected) == ["ams"]
+
+
+def test_a_copy_that_no_rule_protects_does_not_make_a_server_safe(life):
+    monday = backup(life, to=["lon"])
+    assert the_server(life)["reason"] == "its newest backup has not arrived in ams"
+    life.ok(copy(monday, "ams"))
+    assert the_server(life)["state"] == "safe"
+
+
 def test_another_project_cannot_add_a_successor(life):
     monday, _ = backup(life, to=["ams"]), backup(life)
     life.ok(delete(monday))

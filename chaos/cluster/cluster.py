@@ -353,6 +353,11 @@ class Cluster:
         """Run a `raftreg` command and return its output. Raises ProcessError if it fails."""
         return run_module("raftreg.cli.main", *arguments, timeout_s=timeout_s)
 
+    def zonegw(self, gateway: str, *arguments: object, timeout_s: float = 60.0) -> str:
+        """Run a `zonegw` command at a gateway or a group, and return its output. Raises ProcessError."""
+        configuration = self.wiring.gateway_dir(self.wiring.processes_of(gateway)[0]) / "zonegw.toml"
+        return run_module("zonegw.cli.main", *arguments, "--config", configuration, timeout_s=timeout_s)
+
     def add_voter(self, name: str) -> None:
         """Add a voter while the registry runs: `raftreg peer add`, and `raftreg join` and `serve` on its machine."""
         addresses = ("--raft", self.wiring.listen(f"raft-{name}"), "--api", self.wiring.listen(f"api-{name}"))

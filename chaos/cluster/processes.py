@@ -155,8 +155,8 @@ short_command = python_command
 popen: Callable[..., subprocess.Popen[bytes]] = subprocess.Popen
 
 
-def run_module(module: str, *arguments: object, timeout_s: float) -> str:
-    """Run a module of this checkout to its end and return its standard output. Raises ProcessError if it fails."""
+def run_module(module: str, *arguments: object, timeout_s: float, status: int = 0) -> str:
+    """Run a module of this checkout and return its standard output. Raises ProcessError for another exit status."""
     command, shown = short_command(module, *arguments), " ".join(map(str, (module, *arguments)))
     env = environment.clean(os.environ)
     try:
@@ -166,7 +166,7 @@ def run_module(module: str, *arguments: object, timeout_s: float) -> str:
         )  # fmt: skip
     except subprocess.TimeoutExpired as error:
         raise ProcessError(f"{shown} took more than {timeout_s:.0f} s") from error
-    if done.returncode != 0:
+    if done.returncode != status:
         raise ProcessError(f"{shown} failed ({done.returncode}): {done.stdout}{done.stderr}")
     return done.stdout
 

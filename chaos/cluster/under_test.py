@@ -15,7 +15,7 @@ from chaos import config
 from chaos.checker.parked import ParkedWrite, parked_write
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.disturbances import Disturbances
-from chaos.cluster.processes import ProcessError, run_module, wait_until
+from chaos.cluster.processes import ProcessError, wait_until
 from chaos.cluster.small_disks import SmallDisks
 from raftreg.storage.identity import store_path
 from zonegw.identity import static_tokens as auth
@@ -258,7 +258,6 @@ class ClusterUnderTest(Cluster):
 
     def parked_at(self, gateway: str) -> list[ParkedWrite]:
         """The dead-letter queue of one gateway or group."""
-        configuration = self.wiring.gateway_dir(self.wiring.processes_of(gateway)[0]) / "zonegw.toml"
-        arguments = ("parked", "list", "--limit", config.HISTORY_EVENTS_MAX, "--json", "--config", configuration)
-        rows = run_module("zonegw.cli.main", *arguments, timeout_s=config.COMMAND_TIMEOUT_S)
+        arguments = ("parked", "list", "--limit", config.HISTORY_EVENTS_MAX, "--json")
+        rows = self.zonegw(gateway, *arguments, timeout_s=config.COMMAND_TIMEOUT_S)
         return [parked_write(row) for row in json.loads(rows)]

@@ -17,7 +17,7 @@ from chaos.cluster import ceph
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.links import Mode
 from chaos.cluster.ports import HOST
-from chaos.cluster.processes import Process, wait_until
+from chaos.cluster.processes import Process, run_module, wait_until
 from chaos.cluster.state_file import ClusterError
 from ops.cloud import guest, neutron
 from ops.cloud.identity import Identity, Way
@@ -135,9 +135,15 @@ class Cloud:
         if not wait_until(lambda: self.status(zone).get("state") == state, WAIT_MAX_S, LOOK_EVERY_S):
             raise ClusterError(f"{zone} is not {state} after {WAIT_MAX_S:.0f} s: {self.status(zone)}")
 
-    def raftreg(self, line: str) -> str:
-        """Run a command of the registry's operator, and return its output."""
-        return self.cluster.raftreg(*line.split(), "--config", self.cluster.wiring.registry, timeout_s=WAIT_MAX_S)
+    def raftreg(self, line: str, status: int = 0) -> str:
+        """Run a command of the registry's operator that must end with this exit status, and return its output."""
+        words = (*line.split(), "--config", self.cluster.wiring.registry)
+        return run_module("raftreg.cli.main", *words, timeout_s=WAIT_MAX_S, status=status)
+
+    def reported(self, server_id: str) -> dict[str, Any]:
+        """The server's line of `raftreg server list`; empty if it has none."""
+        page = self.cluster.ask_peer(self.cluster.peers[0], "/registry/v1/servers") or {"servers": []}
+        return next((one for one in page["servers"] if one["server"] == server_id), {})
 
     def cut(self, zone: str, mode: Mode = "blackhole") -> None:
         """Cut the links between the zone and the rest of the cloud."""

@@ -23,6 +23,7 @@ The cloud keeps running. In another terminal, as root:
   openstack --os-cloud {other}-alice image list
   openstack --os-cloud {other}-alice server create --flavor {flavor} --no-network --image tuesday {server}
   {raftreg} rule list --config {registry}
+  {raftreg} server list --max-age 1d --config {registry}
 
 The administrators are {home}-admin and {other}-admin. Logs are in {logs}.
 """

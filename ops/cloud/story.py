@@ -129,4 +129,8 @@ class Story:
 
     def _wait_for_copy(self, name: str) -> None:
         self._other.wait_for_copy(name)
-        self._say(f"  {OTHER} has a copy of {name}.")
+        self._home.wait_reported(SERVER, "safe", name)
+        self._say(f"  {OTHER} has a copy of {name}. The operator asks which servers would come back:")
+        self._say("  $ raftreg server list")
+        for line in self._cloud.raftreg("server list").splitlines():
+            self._say(f"  {line}")

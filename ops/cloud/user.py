@@ -95,9 +95,28 @@ class User:
         found = self.ask(f"{self._images}?name={name}")["images"]
         return found[0] if found else {}
 
+    def finds(self, uuid: str) -> bool:
+        """Whether the zone shows the image by its UUID."""
+        try:
+            return bool(self.ask(f"{self._images}/{uuid}"))
+        except HTTPError as error:
+            if error.code != 404:
+                raise
+            return False
+
     def wait_for_copy(self, name: str) -> None:
         """Wait until a store of this zone has the image's data."""
         until(f"a copy of {name} in {self.zone}", lambda: self.zone in self.image(name).get("stores", ""))
+
+    def wait_reported(self, server: str, state: str, newest: str) -> Document:
+        """Wait until the registry reports the server in this state and with this newest backup; returns the report."""
+        server_id = self.server(server)["id"]
+
+        def look() -> Document | None:
+            found = self.cloud.reported(server_id)
+            return found if found.get("state") == state and (found["newest"] or {}).get("name") == newest else None
+
+        return until(f"{server} to be {state} with {newest}", look)
 
     def check_whole(self, name: str) -> int:
         """Download a guest's qcow2 image, and return its size. Raises CloudError or ProcessError if it is damaged."""

@@ -36,6 +36,7 @@ def test_the_printed_commands_work_and_ctrl_c_leaves_nothing(tmp_path):
         assert processes.wait_until(lambda: "tuesday" in run(f"{lines[2]} --status active"), machine.WAIT_MAX_S, 1)
         run(f"{lines[3]} --wait")
         assert "backups" in run(lines[4])
+        assert "1 server" in run(lines[5])
         for _ in range(2):
             command.type("burn")
             command.read_until("is destroyed.")

@@ -12,6 +12,7 @@ def test_a_guest_outlives_outages_and_its_zone_with_its_data(tmp_path):
     with make_cloud(tmp_path / "cloud") as command:
         assert command.end() == 0
     assert command.output.count("at Nova's first attempt") == 2
+    assert command.output.count("1 server: 1 safe") == 2
     first, last = re.findall(r"console of web says: disk (\d+): booted at record (\d+)", command.output)
     assert first[0] == last[0]
     assert 0 == int(first[1]) < int(last[1])

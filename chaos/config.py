@@ -116,6 +116,8 @@ GROUP_SIZE, GROUP_COPIES = 3, 2
 ID_BLOCK_CUT_OFF = 500_000
 # Blocks of image numbers so small that every zone uses several of them.
 ID_BLOCK, ID_RUNWAY_H = 100, 0.02
+# Gateways remove data so soon after their delay that a run sees it.
+DELETIONS_LOOK_S = 2
 # Peers keep so little log that one which was down gets a snapshot.
 LOG_KEEP_ENTRIES = 200
 # A peer with a full disk forgets old changes. Here it keeps them, because the checker reads all.

@@ -6,6 +6,7 @@ The directory of a run contains history.jsonl, faults.jsonl, evidence.json, the 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import shutil
 import time
 from collections.abc import Callable, Coroutine, Sequence
@@ -15,7 +16,7 @@ from typing import Any
 
 from chaos import config, final_state
 from chaos.checker import history
-from chaos.checker.checks import EVIDENCE_FILE, HISTORY_FILE, Evidence, check_run
+from chaos.checker.checks import EVIDENCE_FILE, FINAL_STATE, HISTORY_FILE, Evidence, check_run
 from chaos.checker.history import History, Operation
 from chaos.checker.results import PASS, Check, overall
 from chaos.cluster.processes import ProcessError
@@ -77,7 +78,7 @@ async def run(
     """
     plan.directory.mkdir(parents=True)
     block = config.ID_BLOCK_CUT_OFF if plan.shape.cut_off else config.ID_BLOCK
-    limits = {"id_block_min": block, "runway_h": config.ID_RUNWAY_H}
+    limits = {"id_block_min": block, "runway_h": config.ID_RUNWAY_H, "deletions_look_s": config.DELETIONS_LOOK_S}
     cluster = made_by(
         plan.directory / "cluster",
         plan.shape,
@@ -127,9 +128,13 @@ async def _run(plan: Plan, cluster: ClusterUnderTest, now: Now) -> Ran:
         await noting(f"the end of {workload.name}", workload.finish(site), troubles)
     if not troubles:  # the end of a workload may have written
         troubles += await asyncio.to_thread(cluster.settle, config.DRAIN_MAX_S)
-    site.history.close()
     now("reading the final state", plan.time_s)
-    evidence = await read_evidence(site, troubles)
+    with contextlib.closing(site.history):
+        evidence = await read_evidence(site, troubles)
+        site.history.ok(site.history.invoke("suite", FINAL_STATE))
+        for workload in workloads:
+            now(f"the last part of {workload.name}", plan.time_s)
+            await noting(f"the last part of {workload.name}", workload.destroy(site), evidence.troubles)
     evidence.save(plan.directory)
     now("checking", plan.time_s)
     operations = history.read(site.history.path)

@@ -25,7 +25,7 @@ from chaos.workloads.known import WORKLOADS, workloads
 
 ON_A_CLUSTER = pytest.mark.needs("cc", "haproxy", "small disks", "toxiproxy")
 BASIC = ["kill", "pause", "partition-leader", "partition-zone", "latency-peer", "latency-zone"]
-GROUPS = (("register", "images", "ids", "feed", "set"), ("life", "conflict", "sharing", "data", "backup"))
+GROUPS = (("register", "images", "ids", "feed", "set"), ("life", "conflict", "sharing", "data", "backup", "servers"))
 OF_GROUPS = ("group",)
 ONE_GROUP = Shape(observers=0, zones=("fra",), groups=("fra",))
 SOON_S = 60.0

@@ -9,6 +9,7 @@ import json
 import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass, field
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
@@ -28,10 +29,13 @@ from chaos.checker.validators.offline import check_cut_off
 from chaos.checker.validators.peers import check_digests
 from chaos.checker.validators.privacy import check_privacy
 from chaos.checker.validators.retries import check_applied_once, check_retries, merged
+from chaos.checker.validators.servers import check_servers
 from chaos.checker.validators.sessions import check_monotonic, check_own_writes
 from chaos.checker.validators.staleness import check_staleness
 
 EVIDENCE_FILE, HISTORY_FILE = "evidence.json", "history.jsonl"
+# The kind of operation that marks when the evidence was read.
+FINAL_STATE = "final-state"
 
 
 @dataclass
@@ -67,6 +71,8 @@ class Evidence:
 
 def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check]:
     """All checks, the most important ones first."""
+    of_servers = check_servers(operations)
+    operations = list(takewhile(lambda one: one.kind != FINAL_STATE, operations))
     once = merged(operations)
     histories = histories_of(once)
     listings = evidence.zones | {peer: rows for group in evidence.groups for peer, rows in group["listings"].items()}
@@ -87,6 +93,7 @@ def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check
         check_digests(evidence.digests, evidence.processes),
         *check_groups(evidence.groups, evidence.registry, histories, operations),
         *check_dedup(operations, histories),
+        *of_servers,
     ]
     if evidence.night:
         checks += check_night(operations, evidence.night)

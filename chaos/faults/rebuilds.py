@@ -21,7 +21,7 @@ class Restore(Fault):
 
     name = "restore"
     alone = True
-    spoils = ("register", "images", "ids", "feed", "conflict")
+    spoils = ("register", "images", "ids", "feed", "conflict", "servers")
     _peer = ""
 
     def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:

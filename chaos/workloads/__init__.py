@@ -14,4 +14,5 @@ sharing          images shared between tenants
 feed             consumers of the changefeed
 data             image data with checksums, in two zones
 backup           the backup job of a cloud (`backup_job`)
+servers          backups that rotate under replication rules, until their zone is destroyed
 """

@@ -10,7 +10,8 @@ import hashlib
 import random
 import time
 import uuid
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from functools import partial
 from typing import Any
 
 from chaos.checker.history import History
@@ -23,7 +24,52 @@ BACKUP_BYTES_MIN, BACKUP_BYTES_MAX = 16 * 1024, 192 * 1024
 BACKUP_TIMEOUT_S = 60.0
 
 
-class BackupJob:
+class BackupRequests:
+    """Requests at one gateway, each repeated until it succeeds, and recorded once.
+
+    They raise ImagesApiError after a refusal, or after BACKUP_TIMEOUT_S.
+    """
+
+    def __init__(self, api: ImagesApi, gateway: str, history: History, retried: Collection[int] = RETRIED) -> None:
+        self._gateway, self._history = gateway, history
+        self._persist = partial(api.persist, patience_s=BACKUP_TIMEOUT_S, retried=retried)
+        self.longest_pause_s = 0.0
+
+    async def create(self, client: str, one: str, fields: Mapping[str, str], **noted: str) -> None:
+        body = {"id": one, "disk_format": "raw", "container_format": "bare", **fields}
+        create = self._persist("POST", "/v2/images", one, lambda image: image is not None, json=body)
+        await self._noted(client, "create", {"uuid": one, "gateway": self._gateway, **noted}, create)
+
+    async def upload(self, client: str, one: str, data: bytes) -> None:
+        asked = {"uuid": one, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
+        upload = self._persist("PUT", f"/v2/images/{one}/file", one, _is_active, data=data, headers=OCTETS)
+        await self._noted(client, "upload", asked, upload)
+
+    async def delete(self, client: str, one: str, **options: Any) -> None:
+        delete = self._persist("DELETE", f"/v2/images/{one}", one, lambda image: image is None, **options)
+        await self._noted(client, "delete", {"uuid": one, "gateway": self._gateway}, delete)
+
+    async def newest_first(self, **filters: str) -> list[str]:
+        """The UUIDs of images, as Nova lists them for a rotation. This is not recorded."""
+        query = {**filters, "sort_key": "created_at", "sort_dir": "desc"}
+        return [image["id"] for image in (await self._persist("GET", "/v2/images", "", None, params=query))["images"]]
+
+    async def _noted(self, client: str, kind: str, asked: dict[str, Any], request: Awaitable[Image]) -> None:
+        """Await a request and record it. Its duration counts as a pause of the client."""
+        operation, began = self._history.invoke(client, kind, **asked), time.monotonic()
+        try:
+            image = await request
+        except TimeoutError:
+            self._history.info(operation)
+            raise ImagesApiError(f"the {kind} of {asked['uuid']} did not succeed in {BACKUP_TIMEOUT_S} s") from None
+        except ImagesApiError:
+            self._history.fail(operation)
+            raise
+        self.longest_pause_s = max(self.longest_pause_s, time.monotonic() - began)
+        self._history.ok(operation, **({"number": image["os_glance_v1_id"]} if kind == "create" else {}))
+
+
+class BackupJob(BackupRequests):
     """`count` backups by concurrent clients. `allow` limits the progress, so that a test can place its faults.
 
     `on_done` is called with the number of finished backups after each one.
@@ -41,10 +87,9 @@ class BackupJob:
         retried: Collection[int] = RETRIED,
         on_done: Callable[[int], object] = lambda _: None,
     ) -> None:
-        self._api, self._gateway, self._history, self._seed = api, gateway, history, seed
-        self.count, self._clients, self._retried, self._on_done = count, clients, retried, on_done
+        super().__init__(api, gateway, history, retried)
+        self.count, self._seed, self._clients, self._on_done = count, seed, clients, on_done
         self.done = 0
-        self.longest_pause_s = 0.0
         self.uuids: list[str] = []
         self._next = 0
         self._allowed = 0
@@ -96,36 +141,13 @@ class BackupJob:
     async def _back_up(self, client: str, number: int) -> None:
         chance = random.Random(f"{self._seed}.{number}")
         one = str(uuid.UUID(int=chance.getrandbits(128), version=4))
-        data = chance.randbytes(chance.randint(BACKUP_BYTES_MIN, BACKUP_BYTES_MAX))
-        body = {
-            "id": one,
-            "name": f"backup-{number:04}",
-            "disk_format": "raw",
-            "container_format": "bare",
-            "image_type": "snapshot",
-        }
-        options: dict[str, Any] = {"patience_s": BACKUP_TIMEOUT_S, "retried": self._retried}
-        create = self._api.persist("POST", "/v2/images", one, lambda image: image is not None, json=body, **options)
-        await self._noted(client, "create", {"uuid": one, "gateway": self._gateway}, create)
-        asked = {"uuid": one, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
-        path = f"/v2/images/{one}/file"
-        upload = self._api.persist("PUT", path, one, _is_active, data=data, headers=OCTETS, **options)
-        await self._noted(client, "upload", asked, upload)
+        await self.create(client, one, {"name": f"backup-{number:04}", "image_type": "snapshot"})
+        await self.upload(client, one, backup_data(chance))
         self.uuids.append(one)
 
-    async def _noted(self, client: str, kind: str, asked: dict[str, Any], request: Awaitable[Image]) -> None:
-        """Await a request and record it. Its duration counts as a pause of the client."""
-        operation, began = self._history.invoke(client, kind, **asked), time.monotonic()
-        try:
-            image = await request
-        except TimeoutError:
-            self._history.info(operation)
-            raise ImagesApiError(f"the {kind} of {asked['uuid']} did not succeed in {BACKUP_TIMEOUT_S} s") from None
-        except ImagesApiError:
-            self._history.fail(operation)
-            raise
-        self.longest_pause_s = max(self.longest_pause_s, time.monotonic() - began)
-        self._history.ok(operation, **({"number": image["os_glance_v1_id"]} if kind == "create" else {}))
+
+def backup_data(chance: random.Random) -> bytes:
+    return chance.randbytes(chance.randint(BACKUP_BYTES_MIN, BACKUP_BYTES_MAX))
 
 
 def _is_active(image: Image | None) -> bool:

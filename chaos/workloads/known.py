@@ -15,11 +15,12 @@ from chaos.workloads.image_set import ImageSet
 from chaos.workloads.life import Life
 from chaos.workloads.register import Register
 from chaos.workloads.registry_images import RegistryImages
+from chaos.workloads.servers import Servers
 from chaos.workloads.sharing import Sharing
 from chaos.workloads.workload import Workload
 
 _ALL: tuple[type[Workload], ...] = (
-    Register, RegistryImages, ImageSet, Ids, Life, Conflict, Sharing, Feed, Data, Backup, GroupLife,
+    Register, RegistryImages, ImageSet, Ids, Life, Conflict, Sharing, Feed, Data, Backup, Servers, GroupLife,
 )  # fmt: skip
 WORKLOADS = {workload.name: workload for workload in _ALL}
 

@@ -59,6 +59,10 @@ class Workload(ABC):
         """Work after healing and draining, such as reading in one zone what was created in another."""
         return
 
+    async def destroy(self, site: Site) -> None:
+        """Work after the final state was read, which may leave the cluster broken. Other checks don't see it."""
+        return
+
 
 def new_uuid(chance: random.Random) -> str:
     return str(uuid.UUID(int=chance.getrandbits(128), version=4))

@@ -105,6 +105,14 @@ def blocks_not_fenced() -> None:
     numbers._holds = lambda block, command, session: True
 
 
+def last_copies_not_kept() -> None:
+    """The registry lets the copy of a rotated backup go, although its successor has not arrived."""
+    from raftreg.state.servers import kept
+
+    genuine = kept.put
+    kept.put = lambda ctx, zone, image, is_last: genuine(ctx, zone, image, is_last=False)
+
+
 DEFECTS = {
     defect.__name__.replace("_", "-"): defect
     for defect in (
@@ -114,6 +122,7 @@ DEFECTS = {
         overlay_dropped_at_ack,
         queue_not_synced,
         blocks_not_fenced,
+        last_copies_not_kept,
     )
 }
 

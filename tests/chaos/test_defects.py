@@ -92,6 +92,7 @@ HUNTS = {
         ("no acknowledged write is lost", "zones list all acknowledged images", "clients read their own writes"),
     ),
     "blocks-not-fenced": Hunt(("set",), (RolledBackZone,), ("image numbers are unique",)),
+    "last-copies-not-kept": Hunt(("servers",), (), ("safe servers come back after the loss of their zone",)),
 }
 
 

@@ -10,5 +10,6 @@ feeds       the changefeed is complete, in order and filtered
 staleness   the reported staleness is correct
 peers       all peers hold the same state
 groups      each gateway of a zone has everything, and files have their copies
+servers     P12: a server that was reported safe comes back
 night       no request of the busy night fails without an excuse
 """

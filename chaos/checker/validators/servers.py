@@ -1,0 +1,146 @@
+"""P12: a server that was reported safe comes back, with the backup that the report named or a later one.
+
+A *home* zone makes the backups, and a *target* zone copies them. Kinds of operations, beside `upload` and `delete`:
+
+    create        uuid, server, rule              a backup; the order of these operations is that of the backups
+    set-rule      rule, keep_s                    a deleted rule has no delay
+    report        -> safe, copies                 the safe servers; and by server, the backup that it comes back from
+    target-disks  -> backups                      whose bytes the target's disks have
+    give-up       server                          all its backups are about to be deleted on purpose
+    burn                                          the home zone is destroyed
+    restore       server, backup, way -> sha512   its owner reads the backup in the target, in each of the `WAYS`
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Sequence
+
+from chaos.checker.history import Operation
+from chaos.checker.results import Check
+
+SET_RULE, REPORT, DISKS, GIVE_UP, BURN, RESTORE = "set-rule", "report", "target-disks", "give-up", "burn", "restore"
+WAYS = BY_UUID, UNDELETED = "by its UUID", "after undelete"
+
+
+class _Backups:
+    """The operations of servers. `named` has, by server and backup, the first report that called it safe with that."""
+
+    def __init__(self, operations: Sequence[Operation]) -> None:
+        self.by_kind: dict[str, list[Operation]] = defaultdict(list)
+        for one in operations:
+            if one.acknowledged if one.kind in (REPORT, DISKS) else one.possible:
+                self.by_kind[one.kind].append(one)
+        self.created = {one.asked["uuid"]: one for one in self.by_kind["create"] if "server" in one.asked}
+        self.deleted = {one.asked["uuid"]: one for one in reversed(self.by_kind["delete"])}
+        self.given_up = {one.asked["server"]: one for one in self.by_kind[GIVE_UP]}
+        self.named: dict[str, dict[str, Operation]] = defaultdict(dict)
+        for report in self.by_kind[REPORT]:
+            for server in report.answered["safe"]:
+                self.named[server].setdefault(report.answered["copies"][server], report)
+
+    def rank(self, backup: str) -> int:
+        return self.created[backup].number
+
+    def newest_on(self, disks: Operation) -> dict[str, int]:
+        """By server, the rank of its newest backup there."""
+        found = sorted(disks.answered["backups"], key=self.rank)
+        return {self.created[one].asked["server"]: self.rank(one) for one in found}
+
+    def least_keep_s(self, backup: str, until: float) -> float:
+        """The shortest delay that the backup's rule may have had between its creation and `until`."""
+        create = self.created[backup]
+        own = [one for one in self.by_kind[SET_RULE] if one.asked["rule"] == create.asked["rule"]]
+        earlier = [one for one in own if one.precedes(create)]
+        later = [one for one in own if not one.precedes(create) and one.invoked < until]
+        return float(min(one.asked["keep_s"] for one in (*earlier[-1:], *later)))
+
+
+def check_servers(operations: Sequence[Operation]) -> list[Check]:
+    """No checks for a run without servers."""
+    run = _Backups(operations)
+    if not run.by_kind[SET_RULE]:
+        return []
+    return [_restored(run), _always_there(run), _delayed(run), _removed(run), _met(run)]
+
+
+def _restored(run: _Backups) -> Check:
+    check = Check("safe servers come back after the loss of their zone", "P12")
+    stored = {one.asked["uuid"]: one.asked["sha512"] for one in run.by_kind["upload"]}
+    reads = {(one.asked["server"], one.asked["way"]): one for one in run.by_kind[RESTORE] if one.acknowledged}
+    for server in sorted(run.named.keys() - run.given_up.keys()):
+        named = max(run.named[server], key=run.rank)
+        was_safe = f"server {server} was safe with {named}"
+        first = reads.get((server, BY_UUID))
+        for way in WAYS if first and first.asked["backup"] in run.deleted else (BY_UUID,):
+            if (read := reads.get((server, way))) is None:
+                check.reject(f"{was_safe}, but no backup was read {way}", run.named[server][named].number)
+            elif run.rank(backup := read.asked["backup"]) < run.rank(named):
+                check.reject(f"{was_safe}, but came back with the older {backup}", read.number)
+            else:
+                is_right = run.created[backup].asked["server"] == server and read.answered["sha512"] == stored[backup]
+                check.verify(is_right, f"{was_safe}, but other bytes than its own were read {way}", read.number)
+    return check
+
+
+def _always_there(run: _Backups) -> Check:
+    """The zone may burn at any time. A server that is given up has a backup for the rule's delay."""
+    check = Check("the other zone always has a safe server's backup", "P12")
+    samples = [(disks, run.newest_on(disks)) for disks in run.by_kind[DISKS]]
+    for server, reports in run.named.items():
+        end = run.given_up[server].invoked if server in run.given_up else math.inf
+        waiting, named = list(reports.items())[::-1], None
+        for disks, newest in samples:
+            while waiting and waiting[-1][1].precedes(disks):
+                named = max(filter(None, (named, waiting.pop()[0])), key=run.rank)
+            if named is None:
+                continue
+            if disks.completed > end and disks.completed > end + run.least_keep_s(named, disks.completed):
+                break
+            if newest.get(server, 0) < run.rank(named):
+                sentence = f"server {server} was safe with {named}; then the target had neither that nor a later backup"
+                check.reject(sentence, reports[named].number, disks.number)
+                break
+            check.verified += 1
+    return check
+
+
+def _delayed(run: _Backups) -> Check:
+    """What becomes of the rule or the image after the report doesn't count."""
+    check = Check("a deleted backup stays for its rule's delay", "P12")
+    for backup, report in (pair for reports in run.named.values() for pair in reports.items()):
+        if backup not in run.deleted or not (keep_s := run.least_keep_s(backup, report.completed)):
+            continue
+        delete = run.deleted[backup]
+        due = (one for one in run.by_kind[DISKS] if report.precedes(one) and one.completed < delete.invoked + keep_s)
+        if without := next((disks for disks in due if backup not in disks.answered["backups"]), None):
+            after = f"{without.completed - delete.invoked:.1f} s after its delete"
+            check.reject(f"backup {backup} has a delay of {keep_s:g} s, but was gone {after}", delete.number)
+        else:
+            check.verified += 1
+    return check
+
+
+def _removed(run: _Backups) -> Check:
+    check = Check("the copies of a server that is given up are removed", "P12")
+    for disks in run.by_kind[DISKS][-1:]:
+        for server in run.given_up.keys() & run.named.keys():
+            left = sorted(run.named[server].keys() & disks.answered["backups"])
+            check.verify(not left, f"server {server} was given up, but the target still has {left}", disks.number)
+    return check
+
+
+def _met(run: _Backups) -> Check:
+    """Without such a server, the run has not needed the protection."""
+    check = Check("the zone burns between a rotation and a copy", "P12")
+    for burn in run.by_kind[BURN]:
+        for disks in [one for one in run.by_kind[DISKS] if burn.precedes(one)][:1]:
+            newest = run.newest_on(disks)
+            for server in run.named.keys() - run.given_up.keys():
+                own = [one for one, create in run.created.items() if create.asked["server"] == server]
+                living = [run.rank(one) for one in own if one not in run.deleted]
+                check.verified += newest.get(server, 0) < min(living, default=0)
+    if not check.verified:
+        check.reject("no safe server was between its rotation and the next copy when the zone was destroyed")
+    return check

@@ -1,0 +1,315 @@
+"""Servers are backed up as Nova does it with `--rotate 1`, under rules that change. At the end their zone burns.
+
+The last zone is their home, and the first one the target of the rules. A cluster with one zone has no servers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import json
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
+from dataclasses import dataclass, field
+from itertools import product
+from typing import Any, ClassVar
+
+from chaos import config
+from chaos.checker.validators.servers import BURN, BY_UUID, DISKS, GIVE_UP, REPORT, RESTORE, SET_RULE, UNDELETED
+from chaos.cluster.groups import disks
+from chaos.cluster.state_file import ClusterError
+from chaos.cluster.wiring import PROJECT
+from chaos.workloads.backup import RETRIED_LATER
+from chaos.workloads.backup_job import BackupRequests, backup_data
+from chaos.workloads.data import arrived
+from chaos.workloads.images_api import PATCH, RETRY_PAUSE_S, ImagesApi
+from chaos.workloads.recording import RegistryClient, Values, ZoneClient
+from chaos.workloads.workload import Site, Workload, new_uuid
+from raftreg import errors
+from raftreg.state.schema import Rule
+
+# Longer than a fault, and so short that a run sees delays end.
+KEEP_S = 8
+# The delays that a server's rule may have; None: the rule is deleted.
+_WITHOUT_DELAY, _WITH_DELAY, _CHANGING = _RULES = (0,), (KEEP_S,), (KEEP_S, 0, None)
+# What a server does at the end. It rotates while no data can cross; or also while its zone is cut off; or it is safe.
+# Only the last kind is ever given up, and replaced by a new server.
+_UNCOPIED, _CUT_OFF, _SHORT_LIVED = _ENDS = "uncopied", "cut-off", "short-lived"
+_ROTATIONS_CUT_OFF = 3
+# Some backups are rotated before their copy is made, and several during one fault.
+_PAUSE_MAX_S = 1.5
+_SAMPLE_S = 0.25
+_PROPERTIES = ("image_type", "backup_type", "instance_uuid")
+
+
+@dataclass
+class _Seen:
+    """`backups` are by SHA-512. `ever_…` are from all reports, `copies` and `on_disks` from the last samples."""
+
+    backups: dict[str, str] = field(default_factory=dict)
+    ever_safe: dict[str, set[str]] = field(default_factory=dict)
+    ever_newest: set[str] = field(default_factory=set)
+    copies: dict[str, str] = field(default_factory=dict)
+    on_disks: set[str] = field(default_factory=set)
+
+
+class _Server:
+    """One client with a rule of its own name, and its present server. `backups` are not deleted, the oldest first."""
+
+    def __init__(self, site: Site, seen: _Seen, name: str, delays: Sequence[int | None], end: str) -> None:
+        self._site, self._seen, self._name, self._delays, self.end = site, seen, name, delays, end
+        self._target, self._home = site.cluster.gateways[0], site.cluster.gateways[-1]
+        self._chance = site.chance(name)
+        self.id, self.backups = new_uuid(self._chance), list[str]()
+        self.given_up: dict[str, str] = {}  # the last backup by server
+
+    @property
+    def is_safe(self) -> bool:
+        return not self._seen.ever_safe.get(self.id, set()).isdisjoint(self.backups[-1:])
+
+    async def live(self) -> None:
+        while await self._site.pace():
+            await self.back_up()
+            await asyncio.sleep(self._chance.uniform(0, _PAUSE_MAX_S))
+            drawn = self._chance.random()
+            if drawn < 0.1:
+                await self._fail_to_back_up()
+            elif drawn < 0.4:
+                await self._tamper()
+            elif drawn < 0.6 and len(self._delays) > 1:
+                await self.set_rule(self._chance.choice(self._delays))
+            elif drawn > 0.8 and self.end == _SHORT_LIVED:
+                await self.give_up()
+
+    async def protect(self) -> None:
+        await self.set_rule(self._delays[0])
+
+    async def set_rule(self, keep_s: int | None) -> None:
+        """Wait for as long as the registry is away. All attempts have one key, so none outlasts a later change."""
+        cluster, history = self._site.cluster, self._site.history
+        rule: Rule = {
+            "properties": {"image_type": "backup", "backup_type": self._name}, "keep_s": keep_s or 0,
+            "from_zones": [cluster.zone_of(self._home)], "to_zones": [cluster.zone_of(self._target)],
+        }  # fmt: skip
+        operation, key = (
+            history.invoke(self._name, SET_RULE, rule=self._name, keep_s=keep_s or 0),
+            new_uuid(self._chance),
+        )
+        async with self._site.client() as registry:
+            while True:
+                try:
+                    with contextlib.suppress(errors.NotFound):
+                        await registry.set_rule(self._name, None if keep_s is None else rule, key=key)
+                except (errors.Unavailable, errors.Indefinite, errors.StorageFull, errors.TooManyRequests):
+                    await asyncio.sleep(RETRY_PAUSE_S)
+                else:
+                    return history.ok(operation)
+
+    async def back_up(self) -> None:
+        """Nova's steps. The user also deletes the earlier backups that have left the rotation."""
+        async with self._at_home() as nova:
+            one, data = await self._create(nova), backup_data(self._chance)
+            self._seen.backups[hashlib.sha512(data).hexdigest()] = one
+            await nova.upload(self._name, one, data)
+            self.backups.append(one)
+            newest, *_ = await nova.newest_first(**self._properties())
+            for other in self.backups:
+                if other != newest:
+                    await nova.delete(self._name, other, headers={"X-Auth-Token": self._any_token(self._home)})
+            self.backups = [newest]
+
+    async def _fail_to_back_up(self) -> None:
+        """Nova deletes an image whose upload has failed, and doesn't rotate."""
+        async with self._at_home() as nova:
+            await nova.delete(self._name, await self._create(nova))
+
+    async def _tamper(self) -> None:
+        """Try once, in either zone, to remove the newest backup's copy or a property, or to copy it without a rule."""
+        cluster, chance, one = self._site.cluster, self._chance, self.backups[-1]
+        store, image = cluster.zone_of(self._target), f"/v2/images/{one}"
+        patch = json.dumps([{"op": "remove", "path": f"/{chance.choice(_PROPERTIES)}"}])
+        copy = {"method": {"name": "copy-image"}, "stores": [store]}
+        attempts: list[tuple[str, str, str, Values]] = [
+            ("stores-delete", "DELETE", f"/v2/stores/{store}/{one}", {}),
+            ("strip", "PATCH", image, {"data": patch, "headers": PATCH}),
+            ("copy-image", "POST", f"{image}/import", {"json": copy}),
+        ]
+        kind, method, path, options = chance.choice(attempts)
+        gateway = chance.choice((self._home, self._target))
+        async with ZoneClient(cluster, gateway, self._site.history, self._name, token=self._any_token(gateway)) as zone:
+            await zone.noted(kind, {"uuid": one}, method, path, good=(200, 202, 204), **options)
+
+    async def give_up(self) -> None:
+        """Delete all backups on purpose, after attempts to shorten their delay, and begin with a new server."""
+        history = self._site.history
+        await self._tamper()
+        if len(self._delays) > 1:
+            await self.set_rule(self._chance.choice((0, None)))
+        history.ok(history.invoke(self._name, GIVE_UP, server=self.id))
+        async with self._at_home() as nova:
+            for one in self.backups:
+                await nova.delete(self._name, one, headers={"X-Auth-Token": self._any_token(self._home)})
+        self.given_up[self.id] = self.backups[-1]
+        self.id, self.backups = new_uuid(self._chance), []
+        if len(self._delays) > 1:
+            await self.protect()
+
+    async def restore(self) -> None:
+        """Read the backup that the report names, as its owner; and again after the operator has undeleted it."""
+        cluster, backup = self._site.cluster, self._seen.copies.get(self.id)
+        if backup is None:
+            return
+        await self._read(backup, BY_UUID, backup)
+        if backup not in self.backups:
+            made = await asyncio.to_thread(cluster.zonegw, self._target, "data", "undelete", backup, "--json")
+            await self._read(backup, UNDELETED, json.loads(made)["image"])
+
+    async def _read(self, backup: str, way: str, image: str) -> None:
+        history = self._site.history
+        operation = history.invoke(self._name, RESTORE, server=self.id, backup=backup, way=way)
+        async with ZoneClient(self._site.cluster, self._target, history, self._name) as zone:
+            await arrived(zone, image)
+            history.ok(operation, sha512=(await zone.download(image))[0])
+
+    async def _create(self, nova: BackupRequests) -> str:
+        one = new_uuid(self._chance)
+        await nova.create(self._name, one, {"name": self._name, **self._properties()}, server=self.id, rule=self._name)
+        return one
+
+    def _properties(self) -> dict[str, str]:
+        return dict(zip(_PROPERTIES, ("backup", self._name, self.id), strict=True))
+
+    @contextlib.asynccontextmanager
+    async def _at_home(self) -> AsyncIterator[BackupRequests]:
+        cluster = self._site.cluster
+        async with ImagesApi(cluster.zones[cluster.zone_of(self._home)]) as api:
+            yield BackupRequests(api, self._home, self._site.history, RETRIED_LATER)
+
+    def _any_token(self, gateway: str) -> str:
+        wiring = self._site.cluster.wiring
+        return self._chance.choice((wiring.token, wiring.admin_token))(gateway)
+
+
+class Servers(Workload):
+    name: ClassVar[str] = "servers"
+
+    def __init__(self) -> None:
+        self._seen = _Seen()
+        self._servers: list[_Server] = []
+
+    async def prepare(self, site: Site) -> None:
+        if len(site.cluster.gateways) > 1:
+            kinds = enumerate(product(_RULES, _ENDS))
+            self._servers = [_Server(site, self._seen, f"server-{number}", *kind) for number, kind in kinds]
+        await _all(server.protect() for server in self._servers)
+
+    def clients(self, site: Site) -> Sequence[Coroutine[Any, Any, None]]:
+        return [self._live(site)] if self._servers else []
+
+    async def _live(self, site: Site) -> None:
+        async with self._sampled(site):
+            await _all(server.live() for server in self._servers)
+
+    async def finish(self, site: Site) -> None:
+        """Give up some safe servers, and wait for the removal of all that were given up."""
+        if not self._servers:
+            return
+        seen, short_lived = self._seen, self._with_end(_SHORT_LIVED)
+        async with self._sampled(site):
+            await self._make_safe(self._servers)
+            await _all(server.give_up() for server in short_lived)
+            await self._make_safe(short_lived)
+            ended = {one: last for server in short_lived for one, last in server.given_up.items()}
+            # If the registry never had a server's last backup, it can't tell its delete from a loss. An operator can.
+            async with site.cluster.client(config.RECOVERY_MAX_S) as registry:
+                for one in (one for one in ended.keys() & seen.copies.keys() if ended[one] not in seen.ever_newest):
+                    await registry.forget_servers([{"server": one, "project": PROJECT}])
+            with contextlib.suppress(TimeoutError):  # the checker names what is left
+                await _until(lambda: all(seen.on_disks.isdisjoint(seen.ever_safe.get(one, ())) for one in ended))
+
+    async def destroy(self, site: Site) -> None:
+        """No more data cross the link, servers rotate, the target restarts, and the home zone ends for good."""
+        if not self._servers:
+            return
+        cluster, (target, *_, home) = site.cluster, site.cluster.gateways
+        zone, data_link = cluster.zone_of(home), f"interzone-{home}"
+        to_registry = [link for link in cluster.wiring.links_of_zone(zone) if link.startswith("registry-")]
+        async with self._sampled(site):
+            await asyncio.to_thread(cluster.links.cut, data_link)
+            await _all(server.back_up() for server in self._with_end(_UNCOPIED))
+            await asyncio.to_thread(cluster.links.cut, to_registry)
+            for _ in range(_ROTATIONS_CUT_OFF):
+                await _all(server.back_up() for server in self._with_end(_CUT_OFF))
+            await asyncio.to_thread(cluster.links.heal, to_registry)
+            await asyncio.to_thread(cluster.kill, *cluster.wiring.processes_of(target))
+            await asyncio.to_thread(cluster.restart, *cluster.wiring.processes_of(target))
+            if troubles := await asyncio.to_thread(cluster.settle, config.DRAIN_MAX_S):
+                raise ClusterError("; ".join(troubles))
+            await asyncio.sleep(KEEP_S + 2 * config.DELETIONS_LOOK_S)  # so that no delay saves a server
+            burn = site.history.invoke(self.name, BURN)
+            await asyncio.to_thread(cluster.kill, *cluster.wiring.processes_of(home))
+            site.history.ok(burn)
+        await self._sample_disks(site)
+        await _all(server.restore() for server in self._servers)
+
+    def _with_end(self, end: str) -> list[_Server]:
+        return [server for server in self._servers if server.end == end]
+
+    async def _make_safe(self, servers: Sequence[_Server]) -> None:
+        await _all(server.protect() for server in servers)
+        await _all(server.back_up() for server in servers)
+        try:
+            await _until(lambda: all(server.is_safe for server in servers))
+        except TimeoutError:
+            raise ClusterError(f"servers are not safe: {[one.id for one in servers if not one.is_safe]}") from None
+
+    @contextlib.asynccontextmanager
+    async def _sampled(self, site: Site) -> AsyncIterator[None]:
+        """Sample the report and the target's disks during the block."""
+
+        async def repeat(sample: Callable[[], Coroutine[Any, Any, object]]) -> None:
+            while True:
+                await sample()
+                await asyncio.sleep(_SAMPLE_S)
+
+        async with site.client() as client, asyncio.TaskGroup() as tasks:
+            registry = RegistryClient(client, site.history, "servers-report")
+            samplers = [
+                tasks.create_task(repeat(lambda: registry.noted(REPORT, {}, self._report(registry)))),
+                tasks.create_task(repeat(lambda: self._sample_disks(site))),
+            ]
+            yield
+            for sampler in samplers:
+                sampler.cancel()
+
+    async def _report(self, registry: RegistryClient) -> Values:
+        servers = (await registry.client.servers(limit=1000))["servers"]
+        self._seen.copies = copies = {one["server"]: one["copy"]["uuid"] for one in servers if one["copy"]}
+        self._seen.ever_newest |= {one["newest"]["uuid"] for one in servers if one["newest"]}
+        safe = [one["server"] for one in servers if one["state"] == "safe"]
+        for server in safe:
+            self._seen.ever_safe.setdefault(server, set()).add(copies[server])
+        return {"safe": safe, "copies": copies}
+
+    async def _sample_disks(self, site: Site) -> None:
+        """It reads twice: one reading could miss both a backup that arrives and the one that it replaces."""
+        wiring, seen = site.cluster.wiring, self._seen
+        directories = [wiring.gateway_dir(one) / "data" for one in wiring.processes_of(site.cluster.gateways[0])] * 2
+        operation = site.history.invoke("servers-disks", DISKS)
+        found = await asyncio.to_thread(lambda: {sha for one in directories for sha in disks.checksums(one).values()})
+        seen.on_disks = {seen.backups[sha] for sha in found if sha in seen.backups}
+        site.history.ok(operation, backups=sorted(seen.on_disks))
+
+
+async def _all(work: Iterable[Coroutine[Any, Any, None]]) -> None:
+    """Run all at once, each to its end, and then raise their errors."""
+    ends = await asyncio.gather(*work, return_exceptions=True)
+    if failures := [end for end in ends if isinstance(end, Exception)]:
+        raise ExceptionGroup("servers have failed", failures)
+
+
+async def _until(holds: Callable[[], bool]) -> None:
+    """Raises TimeoutError."""
+    async with asyncio.timeout(config.DRAIN_MAX_S):
+        while not holds():  # noqa: ASYNC110 - other processes
+            await asyncio.sleep(_SAMPLE_S)

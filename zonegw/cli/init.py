@@ -49,8 +49,7 @@ def add(commands: Commands) -> None:
     init.add_argument(
         "--from-glance", metavar="FILE", type=Path, action="append",
         help="take the settings of this glance-api.conf and of the files that Glance reads with it, and list the "
-        "options that are left out; repeat it for further files or directories. With --join, the exit status is 1 if "
-        "any of them changes who may do what",
+        "options that are left out; repeat it for further files or directories",
     )  # fmt: skip
     init.add_argument("--tls-cert", metavar="FILE", type=Path, help="serve the Images API with this certificate (PEM)")
     init.add_argument("--tls-key", metavar="FILE", type=Path, help="its private key, unless that is in the same file")
@@ -178,8 +177,7 @@ def _init(arguments: argparse.Namespace) -> int:
         f"{first}start it with: {start}"
     )
     document = {"config": str(file), "gateway": invitation.gateway, "zone": invitation.zone, "changed": True}
-    show(arguments, document | (_remarks(carried) if arguments.from_glance else {}), said)
-    return 1 if carried.problems else 0
+    return show(arguments, document | (_remarks(carried) if arguments.from_glance else {}), said)
 
 
 def _carried(arguments: argparse.Namespace) -> Carried:

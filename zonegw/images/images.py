@@ -443,7 +443,10 @@ class Images:
             if image["protected"]:
                 raise Forbidden(f"Image {uuid} is protected and cannot be deleted.")
             is_rotated = rotation.deleted(txn, self.catalogue, image)
-            withdrawn = not self._registry.available() and self._withdraw(txn, image["uuid"])
+            has_servers = level.in_force(txn) >= replicas.SERVERS_LEVEL
+            # The registry must hear that a server's last backup is given up, or its last copy would stay.
+            ends_server = has_servers and not is_rotated and image["status"] == "active" and replicas.is_backup(image)
+            withdrawn = not (self._registry.available() or ends_server) and self._withdraw(txn, image["uuid"])
             if withdrawn:
                 self._data.withdrawn(txn, image)
                 if self.events:
@@ -452,7 +455,7 @@ class Images:
                 command: DeleteImage = {
                     "op": "delete_image", "actor": self._actor(request), "image": self._reference(image),
                 }  # fmt: skip
-                if is_rotated and level.in_force(txn) >= replicas.SERVERS_LEVEL:
+                if is_rotated and has_servers:
                     command["rotated"] = True
                 position = self._append(txn, request, image["uuid"], command)
             self._data.delete_acknowledged(txn, image["uuid"])

@@ -149,6 +149,17 @@ async def test_the_last_copy_goes_when_its_successor_is_there_or_the_server_is_d
     assert (await site.client.servers())["servers"] == []
 
 
+async def test_a_server_that_is_given_up_in_a_cut_off_zone_leaves_no_last_copy(site):
+    await site.rotate(0)
+    await site.server("safe")
+    await site.links["fra"].disable()
+    await site.fra.cut_off()
+    assert await site.fra.status("DELETE", (await site.rotate(1))["self"]) == 204
+    await site.links["fra"].enable()
+    await until(lambda: not files(site.ams), "the removal")
+    assert (await site.client.servers())["servers"] == []
+
+
 @pytest.mark.parametrize("kind", ["backup", "other"])
 async def test_no_token_and_no_command_of_the_registry_shortens_the_delay(site, kind):
     await site.client.set_rule("backups", {"tags": ["t"], "to_zones": ["ams"], "keep_s": WEEK_S})

@@ -275,7 +275,11 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
     ),
     "delete_image": ({**_UPDATE_REFERENCE, "rotated": boolean}, ("image",)),
     "import_image": (
-        {"zone": identifier, "image": check_record, "mark": text(MARK_CHARS_MAX)}, ("zone", "image", "mark"),
+        {
+            "zone": identifier, "image": check_record, "mark": text(MARK_CHARS_MAX), "replace": boolean,
+            "exported": boolean,
+        },
+        ("zone", "image", "mark"),
     ),
     "withdraw_import": ({"zone": identifier, "uuid": uuid, "force": boolean}, ("zone", "uuid")),
     "finish_import": ({"zone": identifier, "uuid": uuid, "keys": check_new_keys}, ("zone", "uuid")),
@@ -366,6 +370,7 @@ NEWER: Mapping[str, int] = {
     "compact_changes.history_keep_s": 3,
     "update_image.late_hashes": 4,
     "set_places": 5,
+    **dict.fromkeys(("import_image.replace", "import_image.exported"), 5),
     **dict.fromkeys(("forget_servers", "set_doubts", "delete_image.rotated", "update_image.undeleted"), 5),
 }
 """The feature level of each op, and of each field (as OP.FIELD), that is newer than level 1. Until that level is in

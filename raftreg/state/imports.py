@@ -3,6 +3,8 @@
 Every command can be repeated. Until its import is finished, an image follows the Glance of its home zone, unless a user
 has changed it here. Another zone with the same image only adds its copies and its listing. A withdrawn image leaves
 nothing but its change records, so its UUID is free again. Its number is not: it was issued singly, outside any block.
+
+An export makes an image an unfinished import too: it follows the Glance that has it now, which may share its data.
 """
 
 from __future__ import annotations
@@ -59,6 +61,7 @@ _WITH_DATA = ("active", "deactivated")
 _HASHES = ("checksum", "os_hash_algo", "os_hash_value")
 _PECULIAR = ("spelling", "ownerless", "without_data")
 _COMPARED = (*ATTRIBUTES, "created_at", "updated_at", "tags")
+_SET_BY_GLANCE = ("created_at", "updated_at", "size", "virtual_size", *_HASHES)
 
 
 class _Plan(NamedTuple):
@@ -80,7 +83,8 @@ def import_image(ctx: Context, command: ImportImage) -> ImportStep:
         images.save_new(ctx, command, image)
     elif image != before:
         _save(ctx, command, before, image)
-    if outcome in ("created", "merged"):
+    was_marked = before is not None and command["zone"] in before.get("imported", ())
+    if command["zone"] in image.get("imported", ()) and not was_marked:
         ctx.insert(import_key(command["zone"], image["uuid"]), pack(image["number"]))
     return _step(ctx, image["uuid"], image["number"], outcome, differs)
 
@@ -101,21 +105,69 @@ def _plan(ctx: Context, command: ImportImage) -> _Plan:
         raise Refused("forbidden", f"an import of zone {zone} can name data in that zone only")
     record = _image_of(ctx, command)
     taken = ctx.get(uuid_key(record["uuid"]))
-    if taken is None and archived.by_uuid(ctx.view, record["uuid"]) is None:
+    if taken is None and archived.by_uuid(ctx.view, record["uuid"]) is None and not command.get("exported"):
         return _Plan("created", None, _with_copies(ctx, None, record, given), [])
     _, before = images.find_image(ctx, {"uuid": record["uuid"]}, None)
-    mark = before.get("imported", {}).get(zone)
+    if command.get("exported"):
+        return _exported(ctx, command, before, record)
+    start = before
+    if command.get("replace") and before["home_zone"] == zone:
+        start = _joined(_lent(ctx, command, before), command)
+        start.pop("changed_here", None)
+    mark = start.get("imported", {}).get(zone)
     if mark is None or before["home_zone"] != zone:
         return _merge(ctx, command, before, record)
-    if "changed_here" in before:
+    if "changed_here" in start:
         if mark != command["mark"]:
             raise Refused(
                 "changed_here", "the image was changed both in Glance and here; it stays as it is here",
                 attributes=_differences(before, record),
             )  # fmt: skip
         return _Plan("unchanged", before, before, [])
-    image = _with_copies(ctx, before, _marked(_following(before, record), command), given)
+    image = _with_copies(ctx, start, _marked(_following(start, record), command), given)
     return _Plan("unchanged" if image == before else "updated", before, image, [])
+
+
+def _exported(ctx: Context, command: ImportImage, before: Image, record: Image) -> _Plan:
+    """The record is what an export has left in Glance. The image counts as changed here while the two differ."""
+    zone, image = command["zone"], _lent(ctx, command, before)
+    differs = [name for name in _differences(_exportable(before), _exportable(record)) if name not in _SET_BY_GLANCE]
+    if before["home_zone"] == zone or zone in before.get("imported", ()):
+        image = _joined(image, command)
+    if before["home_zone"] == zone and differs:
+        image["changed_here"] = True
+    elif before["home_zone"] == zone:
+        image.pop("changed_here", None)
+    return _Plan("unchanged" if image == before else "updated", before, image, differs)
+
+
+def _exportable(image: Image) -> Mapping[str, Any]:
+    """Glance takes no property with its own prefix, dates the members itself, and has them for shared images only."""
+    members = image["members"] if image["visibility"] == "shared" else {}
+    return {
+        **image, "tags": sorted(image["tags"]), "members": {name: one["status"] for name, one in members.items()},
+        "properties": {name: value for name, value in image["properties"].items() if not name.startswith("os_glance")},
+    }  # fmt: skip
+
+
+def _joined(before: Image, command: ImportImage) -> Image:
+    """Return a copy with the command's mark. An image that no pass has brought is `exported`."""
+    zone, marks = command["zone"], before.get("imported", {})
+    image: Image = {**before, "imported": {**marks, zone: command["mark"]}}
+    if zone not in marks:
+        image["exported"] = True
+    return image
+
+
+def _lent(ctx: Context, command: ImportImage, before: Image) -> Image:
+    """Return a copy in which the zone's own data are borrowed, where the command names them as Glance's."""
+    named = (at["key"] for at in command["image"].get("locations", ()) if is_borrowed(at["key"]))
+    keys = {key.replace(".borrowed.", ".owned.", 1): key for key in named}
+    zone = command["zone"]
+    return {
+        **before,
+        "locations": [_renamed(ctx, at, keys) if at["zone"] == zone else at for at in before["locations"]],
+    }
 
 
 def _image_of(ctx: Context, command: ImportImage) -> Image:
@@ -320,10 +372,13 @@ def withdraw_import(ctx: Context, command: WithdrawImport) -> ImportStep:
 
 def _unmarked(before: Image, zone: str) -> Image:
     image: Image = {**before, "imported": {name: mark for name, mark in before["imported"].items() if name != zone}}
+    if image["home_zone"] == zone:
+        image.pop("exported", None)
     if not image["imported"]:
         del image["imported"]
         image.pop("changed_here", None)
         image.pop("outlives_import", None)
+        image.pop("exported", None)
     return image
 
 
@@ -385,4 +440,6 @@ def unfinished(
             "state": "deleted" if not live else "changed" if "changed_here" in row else "imported",
             "locations": [location for location in row["locations"] if location["zone"] == zone],
         })  # fmt: skip
+        if "exported" in row and row["home_zone"] == zone:
+            page[-1]["exported"] = True
     return page, None

@@ -29,6 +29,11 @@ def owned(key: str) -> str:
     return key.replace(".borrowed.", ".owned.", 1) if is_borrowed(key) else key
 
 
+def borrowed(key: str) -> str:
+    """The inverse of `owned`."""
+    return key.replace(".owned.", ".borrowed.", 1) if key.startswith(".owned.", 32) else key
+
+
 def is_adopted(key: str) -> bool:
     """No adopted name is like a key: that would be a second way to the data of another image."""
     found = _ADOPTED.fullmatch(key)

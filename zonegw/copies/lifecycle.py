@@ -7,7 +7,7 @@ remove data that an image still owns. Removal itself happens after the commit, i
 from collections.abc import Callable
 from functools import partial
 
-from zonegw.blobs.keys import is_borrowed
+from zonegw.blobs.keys import borrowed, is_borrowed
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.ledger.reclaim import Reclaim
 from zonegw.blobs.subsystem import Blobs
@@ -110,8 +110,11 @@ class DataLifecycle:
 
     def locations_removed(self, txn: Txn, image: Image, locations: list[Location]) -> None:
         """An image that still exists lost these locations."""
-        here = [location for location in locations if location["zone"] == self._zone]
-        self._garbage.discard(txn, [location for location in here if owners.owns(txn, image, location)])
+        here = [at for at in locations if at["zone"] == self._zone and owners.owns(txn, image, at)]
+        kept = {location["key"] for location in image["locations"]}
+        for location in (lent := [at for at in here if borrowed(at["key"]) in kept]):  # exported in place
+            owners.forget(txn, location["key"])
+        self._garbage.discard(txn, [location for location in here if location not in lent])
         for location in locations:
             txn.after_commit(partial(self._cache.evict, location["key"]))
 

@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, suppress
 from functools import partial
-from typing import Any, Literal, TypedDict, cast, final
+from typing import Any, Literal, NotRequired, TypedDict, cast, final
 
 from raftreg.client.client import Client
 from raftreg.errors import OutcomeUnknown
@@ -39,6 +39,7 @@ class Unfinished(TypedDict):
     mark: str | None
     state: Literal["imported", "changed", "deleted"]
     locations: list[Location]
+    exported: NotRequired[bool]
 
 
 class Takeover:

@@ -127,12 +127,18 @@ class DeleteImage(_Command):
 
 
 class ImportImage(_Command):
-    """`image` is a record of the zone's Glance (`image_rules.check_record`). `mark` changes whenever that does."""
+    """`image` is a record of the zone's Glance (`image_rules.check_record`). `mark` changes whenever that does.
+
+    `replace`: the record also wins over changes that were made here. `exported`: only take the mark, since the record
+    was made of the image. With either, the zone's own data become borrowed if the record has their keys in that form.
+    """
 
     op: Literal["import_image"]
     zone: str
     image: dict[str, Any]
     mark: str
+    replace: NotRequired[bool]
+    exported: NotRequired[bool]
 
 
 class WithdrawImport(_Command):

@@ -108,7 +108,8 @@ class Image(_Attributes):
     `listed_in`: the zones whose lists have it; missing: all. Of an image from a Glance: `spelling` is its UUID there,
     if that has capitals; `ownerless`: it had no owner there, so all projects get it by ID while it is `shared`;
     `without_data`: it was active without a location. Until its import is finished: `imported` has the mark of the last
-    pass by zone; `changed_here`: a user has changed it; `outlives_import`: a zone that does not import it has it too.
+    pass by zone; `changed_here`: a user has changed it; `outlives_import`: a zone that does not import it has it too;
+    `exported`: its home zone had it before Glance did.
     """
 
     number: int
@@ -130,6 +131,7 @@ class Image(_Attributes):
     imported: NotRequired[dict[str, str]]
     changed_here: NotRequired[bool]
     outlives_import: NotRequired[bool]
+    exported: NotRequired[bool]
     epoch_version: NotRequired[int]
     lost_with: NotRequired[str]
     replication: NotRequired[Replication]
@@ -169,6 +171,7 @@ class UnfinishedImport(TypedDict):
     mark: str | None
     state: Literal["imported", "changed", "deleted"]
     locations: list[Location]
+    exported: NotRequired[bool]
 
 
 @final

@@ -140,3 +140,33 @@ def test_below_level_4_the_refusal_says_to_raise_it(tmp_path, command):
         Life(view).do(*RAISES[:2])
         with pytest.raises(errors.LevelNotInForce, match=r"needs feature level 4.*raftreg level raise"):
             admit(view, [validate(command)])
+
+
+def made_here(life):
+    """An image whose data are adopted, and the record of it that Glance has after an export in place."""
+    [at] = imported("a")["image"]["locations"]
+    own = location(at["key"].replace("borrowed", "owned"))
+    life.ok(create("a", home_zone="fra", owner="demo", status="active", size=1, checksum="c" * 32, locations=[own]))
+    return at["key"]
+
+
+def test_an_exported_image_lends_its_data_and_follows_glance_unless_it_differs(life):
+    key, exported = made_here(life), {"exported": True}
+    dates = life.image(1)["created_at"], life.image(1)["updated_at"]
+    assert life.ok(imported("a", name="older") | exported)["differs"] == ["name"]
+    assert ([at["key"] for at in life.image(1)["locations"]], states(life)) == ([key], ["changed"])
+    assert [life.ok(imported("a") | exported)["outcome"] for _ in range(2)] == ["updated", "unchanged"]
+    assert (states(life), life.image(1)["created_at"], life.image(1)["updated_at"]) == (["imported"], *dates)
+    life.ok(imported("a", name="newer"))
+    assert (life.image(1)["name"], life.image(1)["exported"]) == ("newer", True)
+    life.ok(finish())
+    assert (states(life), "exported" in life.image(1)) == ([], False)
+    assert life.refused(imported("b") | exported)["code"] == "image_not_found"
+
+
+def test_only_the_home_zone_can_replace_what_users_have_changed(life):
+    life.do(imported("a"), imported("a", "ams"), update(1, set={"name": "mine"}))
+    life.do(imported("a", "ams", name="other") | {"replace": True}, imported("a", "ams") | {"exported": True})
+    assert (life.image(1)["name"], states(life)) == ("mine", ["changed"])
+    life.ok(imported("a", name="Glance's") | {"replace": True})
+    assert (life.image(1)["name"], states(life), "exported" in life.image(1)) == ("Glance's", ["imported"], False)

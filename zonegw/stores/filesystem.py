@@ -156,6 +156,15 @@ class FilesystemStore:
         wanted, *ours = await self.disk.call(lambda: [realpath(one) for one in (found[1], *self._flat.values())])
         return [placed(found[2], place) for place, one in zip(self._flat, ours, strict=True) if one == wanted]
 
+    async def foreign_names(self) -> list[str]:
+        def listed() -> list[str]:
+            return [file.name for directory in self._flat.values() for file in directory.iterdir()]
+
+        try:
+            return await self.disk.call(listed, max_s=self._limits.file_sync_max_s)
+        except OSError as error:
+            raise DataUnavailable(f"a directory of store {self.name} can't be listed", cause=error) from error
+
     def _temporary(self, key: str) -> Path:
         """A further directory may be another file system. Two leaders may write one pack."""
         if is_container(key):

@@ -133,6 +133,10 @@ class GlanceLayout(Protocol):
         """The names that the object at a location of Glance's may have, the best first; none if it is elsewhere."""
         ...
 
+    async def foreign_names(self) -> list[str]:
+        """The names of all objects in the places where Glance puts its own, without those that gateways have given."""
+        ...
+
 
 @runtime_checkable
 class Buffering(Protocol):

@@ -163,6 +163,9 @@ class S3Store:
         theirs, ours = (re.sub(r"^https?://|:(80|443)$", "", one.lower()) for one in (service, config.endpoint))
         return [found[3]] if theirs == ours else []
 
+    async def foreign_names(self) -> list[str]:
+        return [name async for name, _, _ in self.names() if is_plain(name)]
+
     async def names(self) -> AsyncGenerator[tuple[str, int, float]]:
         """Name, size and Unix time of every complete object in the bucket. For an object of several parts that may be
         the time when its upload began. Raises DataUnavailable."""

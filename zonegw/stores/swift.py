@@ -10,7 +10,7 @@ import hashlib
 import json
 import re
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -74,6 +74,22 @@ class SwiftStore:
         found = re.fullmatch(rf"swift(?:\+\w+)?://.+/{re.escape(self._container)}(?:_([0-9a-f-]+))?/([^/]+)", url)
         suffix, name = found.groups("") if found else ("", "")
         return [placed(name, suffix)] if is_plain(name) and name.lower().startswith(suffix) else []
+
+    async def foreign_names(self) -> list[str]:
+        """Also those in the containers with a suffix, if the account may be listed."""
+        containers = [self._container]
+        with suppress(DataUnavailable):
+            found = await self._all_listed("", f"{self._container}_")
+            containers += [one for one in found if re.fullmatch(r"_[0-9a-f-]+", one.removeprefix(self._container))]
+        return [name for container in containers for name in await self._all_listed(container) if is_plain(name)]
+
+    async def _all_listed(self, container: str, prefix: str = "") -> list[str]:
+        names = [""]
+        while rows := await self._listed(container, prefix=prefix, marker=names[-1], limit=str(PAGE_NAMES)):
+            if rows[-1].name <= names[-1]:
+                raise DataUnavailable(f"store {self.name} does not continue its list of objects")
+            names += [row.name for row in rows]
+        return names[1:]
 
     # Writing.
 

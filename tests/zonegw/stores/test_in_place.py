@@ -111,6 +111,7 @@ async def test_glances_data_are_read_in_place_and_only_their_owner_repairs_and_d
         found = await locate(own, url)
         assert (found.store, found.size) == (kind, len(DATA))
         assert len(await site.remains(own, url)) == (4 if store in ("segments", "suffix") else 1)
+        assert found.name.partition("..")[0] in await own.get(kind).foreign_names()
         key = keys.adopted(found.name, is_borrowed=True)
         await own.delete(kind, key)
         assert (await content(own, found), await content(own, found, MIB - 1)) == (DATA, DATA[MIB - 1 :])

@@ -107,6 +107,9 @@ class RbdStore:
             return [short, placed(short, _HEAD)]
         return [name] if (name := await self.name_at(url)) else []
 
+    async def foreign_names(self) -> list[str]:
+        return [name for name in await self._ceph.call(Pool.names) if not is_key(name)]
+
     # Writing.
 
     async def write(self, key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:

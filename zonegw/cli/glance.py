@@ -11,10 +11,12 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from raftreg.service.printing import plain, progress_console
 from zonegw.cli.connection import Commands, add_noun, add_verb, configured, exchange
+from zonegw.errors import ConfigError
 
 if TYPE_CHECKING:
     from zonegw.takeover.gateway import Gateway
@@ -48,6 +50,8 @@ def add(commands: Commands) -> None:
     importing = verb(
         "import", "bring Glance's images into the catalogue; repeat it for what has changed", _import, dry_run=dry_run,
         replace_metadefs="replace metadata definitions that differ from Glance's, in all zones",
+        replace="with --image: take Glance's version, also if the image was changed or deleted here",
+        accept_data="with --image: its data are right though they lack Glance's hashes; measure new ones",
     )  # fmt: skip
     verifying = verb(
         "verify", "compare each image with Glance's, field by field", _verify,
@@ -55,12 +59,12 @@ def add(commands: Commands) -> None:
     )  # fmt: skip
     finishing = verb(
         "finish", "verify, then make Glance's data this zone's own; there is no undo after it", _finish,
-        dry_run=dry_run, force="don't ask Glance, and give up what was not imported",
+        dry_run=dry_run, force="list the problems, and finish anyway; Glance is asked only with --endpoint",
     )  # fmt: skip
     exporting = verb(
         "export", "bring the images that were made or changed here into a Glance", _export, dry_run=dry_run,
-        all="also imported images that were not changed, for a new Glance",
-        delete="delete in Glance the imported images that were deleted here",
+        all="also write the images that were not changed here, for a new Glance",
+        delete="delete in Glance the images that were deleted here",
     )  # fmt: skip
     verb(
         "undo", "take the imported images out of the catalogue; Glance keeps all", _undo, dry_run=dry_run,
@@ -70,6 +74,10 @@ def add(commands: Commands) -> None:
         text = "only this image; may be repeated"
         parser.add_argument("--image", action="append", default=[], type=_uuid, metavar="UUID", help=text)
     for parser in (importing, verifying, finishing, exporting):
+        text = "accept the problems with this ID, such as an image's UUID; may be repeated"
+        parser.add_argument("--waive", action="append", default=[], metavar="ID", help=text)
+        text = "the same for the ID in each line of this file"
+        parser.add_argument("--waive-file", action="extend", dest="waive", type=_lines, metavar="FILE", help=text)
         _add_login(parser)
 
 
@@ -90,6 +98,13 @@ def _uuid(text: str) -> str:
     return text
 
 
+def _lines(name: str) -> list[str]:
+    try:
+        return [line.strip() for line in Path(name).read_text().splitlines()]
+    except (OSError, UnicodeError) as error:
+        raise argparse.ArgumentTypeError(f"{name} can't be read: {error}") from None
+
+
 def _run(work: Work, arguments: argparse.Namespace) -> int:
     from zonegw.takeover.gateway import Gateway
     from zonegw.takeover.report import Report
@@ -97,11 +112,11 @@ def _run(work: Work, arguments: argparse.Namespace) -> int:
     config = configured(arguments)
     gateway = Gateway(partial(exchange, config.data_dir), config.limits.json_body_max_bytes)
     with _progress() as on_progress:
-        report = Report(on_progress)
+        report = Report(on_progress, getattr(arguments, "waive", ()))
         try:
             work(arguments, gateway, report)
         except RuntimeError as error:
-            if not report.images:
+            if not (report.images or report.problems):
                 raise
             report.problems.append(("stopped", f"{error}; the command can be repeated"))
     is_dry = getattr(arguments, "dry_run", False)
@@ -158,8 +173,11 @@ def _glance(arguments: argparse.Namespace) -> Iterator[Glance]:
 def _import(arguments: argparse.Namespace, gateway: Gateway, report: Report) -> None:
     from zonegw.takeover.importing import Import
 
+    options = {name: getattr(arguments, name) for name in ("dry_run", "replace", "accept_data")}
+    if (arguments.replace or arguments.accept_data) and not arguments.image:
+        raise ConfigError("--replace and --accept-data are for single images: name them with --image")
     with _glance(arguments) as glance:
-        one_pass = Import(glance, gateway, report, set(arguments.image), dry_run=arguments.dry_run)
+        one_pass = Import(glance, gateway, report, set(arguments.image), **options)
         one_pass.run(replace_metadefs=arguments.replace_metadefs)
 
 
@@ -171,23 +189,47 @@ def _verify(arguments: argparse.Namespace, gateway: Gateway, report: Report) -> 
 
 
 def _finish(arguments: argparse.Namespace, gateway: Gateway, report: Report) -> None:
-    from zonegw.takeover.ending import finish
-    from zonegw.takeover.verifying import Verification
+    from zonegw.takeover.ending import finish, prove_complete
 
-    if not gateway.states():
-        report.notes.append(("nothing to finish", "`zonegw glance verify` shows whether all images were imported"))
-    elif not arguments.force:
+    is_open = bool(gateway.states())
+    if arguments.force:
+        _give_up(arguments, gateway, report)
+    else:
         with _glance(arguments) as glance:
-            if not arguments.endpoint:
+            if is_open and not arguments.endpoint:
                 raise RuntimeError(
                     "nothing was finished: the cloud still leads clients to Glance, where a delete would remove this "
                     "zone's data. Freeze Glance and switch the endpoint, then give Glance's address with --endpoint"
                 )
-            Verification(glance, gateway, report).run()
+            prove_complete(glance, gateway, report)
         if report.problems:
-            raise RuntimeError("nothing was finished: mend these problems, or accept them with --force")
-        report.clear()
-    finish(gateway, report, dry_run=arguments.dry_run)
+            raise RuntimeError("nothing was finished: mend these problems, or accept each with --waive ID")
+    report.clear_counts()
+    if is_open:
+        finish(gateway, report, dry_run=arguments.dry_run)
+    else:
+        report.notes.append(("nothing to finish", "this zone has no unfinished import"))
+
+
+def _give_up(arguments: argparse.Namespace, gateway: Gateway, report: Report) -> None:
+    """Note all that `finish --force` passes over, as far as Glance and the stores answer."""
+    from zonegw.takeover.ending import look_alone, prove_complete
+
+    is_asked = False
+    try:
+        if arguments.endpoint:
+            with _glance(arguments) as glance:
+                prove_complete(glance, gateway, report)
+            is_asked = True
+    except (RuntimeError, ConfigError) as error:
+        report.problem("Glance", str(error))
+    try:
+        if not is_asked:
+            look_alone(gateway, report)
+    except RuntimeError as error:
+        report.problem("stores", str(error))
+    report.notes += [(subject, f"given up: {reason}") for subject, reason in report.problems]
+    report.problems.clear()
 
 
 def _export(arguments: argparse.Namespace, gateway: Gateway, report: Report) -> None:

@@ -1,6 +1,7 @@
 """Operator socket: the take-over of a Glance, for `zonegw glance`."""
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable
 from itertools import islice
 from typing import Any, TypeVar
@@ -23,16 +24,20 @@ from zonegw.database.write_queue import WriteQueue
 from zonegw.errors import BadRequest, Conflict, Degraded, NotFound, RegistryAway, RegistryRefused
 from zonegw.operators.app import json_object, json_response
 from zonegw.records import Image, Location, Position
+from zonegw.stores.interface import GlanceLayout
 from zonegw.sync.uplink import Uplink
+from zonegw.takeover import findings
 from zonegw.takeover.copies import Expected, GlanceCopies
 from zonegw.takeover.documents import Document
-from zonegw.takeover.zone import Ending, Offer, Result, Zone, for_each, namesake
+from zonegw.takeover.zone import Ending, Exported, Offer, Result, Zone, for_each, namesake
 
 Parsed = TypeVar("Parsed")
 
 _PAGE_IMAGES = 500
 # For pending writes and the changefeed, which a large import keeps busy.
 _SETTLE_MAX_S, _LOOK_S = 240, 0.02
+# How Glance names the data of an image, and their segments in Swift.
+_OF_GLANCE = re.compile(r"(?i)([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})(?:-\d{5})?")
 
 
 class _Asked(msgspec.Struct):
@@ -63,8 +68,8 @@ class GlanceHandlers:
         self._zone, self._copies = zone, copies
 
     def routes(self) -> list[web.RouteDef]:
-        reads = (self.settle, self.unfinished, self.catalogue, self.show)
-        verbs = (*reads, self.put, self.metadefs, self.withdraw, self.finish)
+        reads = (self.settle, self.unfinished, self.catalogue, self.show, self.unclaimed)
+        verbs = (*reads, self.put, self.metadefs, self.refute, self.exported, self.withdraw, self.finish, self.finished)
         data = "/glance/data/{uuid}"
         return [*map(_route, verbs), web.put(data, self.upload), web.get(data, self.download, allow_head=False)]
 
@@ -97,21 +102,43 @@ class GlanceHandlers:
         return page
 
     async def catalogue(self, asked: _Asked) -> list[Document]:
-        """`named_after_others`: the images after which objects of this one are named."""
+        """`objects`: store and name of the data that the image has adopted here. `named_after_others`: the images after
+        which some of these are named."""
         read, zone = self._store.read(), self._config.zone
         rows = islice(read.scan("catalogue", asked.after.bytes + b"\x00" if asked.after else b""), _PAGE_IMAGES)
         images = [self._catalogue.registered(read, str(UUID(bytes=key))) for key, _ in rows]
         return [
             {
                 "uuid": _spelled(image), "is_of_zone": zone in (image["home_zone"], *image.get("imported", ())),
-                "named_after_others": [name for name in self._namesakes(image) if name != image["uuid"]],
+                "objects": [(at["store"], keys.name_of(at["key"])) for at in self._adopted(image)],
+                "named_after_others": [
+                    name for at in self._adopted(image) if (name := namesake(at["key"])) != image["uuid"]
+                ],
             }
             for image in images if image is not None
         ]  # fmt: skip
 
-    def _namesakes(self, image: Image) -> list[str]:
-        here = (at["key"] for at in image["locations"] if at["zone"] == self._config.zone)
-        return [namesake(key) for key in here if keys.is_adopted(key)]
+    def _adopted(self, image: Image) -> list[Location]:
+        return [at for at in image["locations"] if at["zone"] == self._config.zone and keys.is_adopted(at["key"])]
+
+    async def unclaimed(self, asked: _Asked) -> list[Document]:
+        """The objects that are named like Glance's, and that the image of this name doesn't have: `store` and `uuid`.
+        One that it has in another zone may be the same object."""
+        found = []
+        for store in map(self._own.get, self._own.offered):
+            names = await store.foreign_names() if isinstance(store, GlanceLayout) else []
+            uuids = sorted({named[1] for name in names if (named := _OF_GLANCE.fullmatch(name))})
+            for count, uuid in enumerate(uuids):
+                if not self._is_claimed(store.name, uuid.lower()):
+                    found.append({"store": store.name, "uuid": uuid})
+                if count % _PAGE_IMAGES == 0:
+                    await asyncio.sleep(0)
+        return found
+
+    def _is_claimed(self, store: str, uuid: str) -> bool:
+        image = self._catalogue.get(self._store.read(), uuid)
+        named = (at for at in (image["locations"] if image else ()) if namesake(at["key"]) == uuid)
+        return any(at["zone"] != self._config.zone or at["store"] == store for at in named)
 
     async def show(self, asked: _Asked) -> list[Document]:
         """Images and members as this zone's API shows them, and the state of their data."""
@@ -119,8 +146,9 @@ class GlanceHandlers:
 
     async def _shown(self, uuid: str) -> Document:
         read, zone, outward = self._store.read(), self._config.zone, self._config.projects.outward
+        known = {"finished_us": findings.finished_us(read), "wrong_hashes": findings.wrong_hashes(read, uuid)}
         if (image := self._catalogue.get(read, uuid)) is None:
-            return {"image": None, "is_deleted": self._catalogue.is_used(read, uuid)}
+            return known | {"image": None, "is_deleted": self._catalogue.is_used(read, uuid)}
         members = [
             {
                 "member_id": outward(project), "status": one["status"], "created_at": timestamp(one["created_at"]),
@@ -130,19 +158,21 @@ class GlanceHandlers:
         ]  # fmt: skip
         here = self._reader.in_this_zone(image)
         urls = [self._own.url(at["store"], at["key"]) or "" for at in here if namesake(at["key"]) == uuid]
-        return {
+        return known | {
             "image": present(image, zone) | {"owner": outward(image["owner"])}, "members": members, "is_deleted": False,
             "is_home": image["home_zone"] == zone, "is_of_zone": image["home_zone"] == zone or bool(here),
             "imported": image.get("imported", {}).get(zone),
+            "owns_adopted": any(not keys.is_borrowed(at["key"]) for at in self._adopted(image)),
             "rbd_url": next((url for url in urls if url.startswith("rbd://")), None),
             "data_problems": [problem for at in here if (problem := await self._problem(at))],
         }  # fmt: skip
 
     async def _problem(self, at: Location) -> str | None:
         if owners.is_damaged(self._store.read(), at["key"]):
-            return f"its data in store {at['store']} don't have the image's hash, and are withheld"
+            return findings.wrong_hash(at["store"])
         if not keys.is_valid(at["key"]) or await self._own.find_in(at["store"], at["key"], at["size"]) is None:
-            return f"store {at['store']} no longer has its data"
+            advice = "restore them, import the image again, or give them up with --waive"
+            return f"store {at['store']} no longer has its data: {advice}"
         return None
 
     async def download(self, request: web.Request) -> web.StreamResponse:
@@ -170,6 +200,29 @@ class GlanceHandlers:
             await self._zone.put_metadef(one.namespace, one.definition, dry_run=asked.dry_run, replace=asked.replace)
             for one in _parsed(asked.items, list[_Namespace])
         ]
+
+    async def refute(self, asked: _Asked) -> list[str]:
+        """Withhold the copy that a download of each image reads. An item is its UUID, and the sha512 of what was read;
+        the result is the problem."""
+        problems = []
+        for uuid, sha512 in _parsed(asked.items, list[tuple[UUID, str]]):
+            image = self._catalogue.get(self._store.read(), str(uuid))
+            here = self._reader.in_this_zone(image) if image else []
+            read = [at for at in here if await self._reader.find(at)][:1]
+            with self._store.transaction() as txn:
+                for at in read:
+                    owners.note_checked(txn, at["key"], sha512, is_damaged=True)
+            problems.append(findings.wrong_hash((read or here)[0]["store"] if here else "of another zone"))
+        await self._store.durable()
+        return problems
+
+    async def exported(self, asked: _Asked) -> list[Result]:
+        return await self._zone.exported(_parsed(asked.items, list[Exported]))
+
+    async def finished(self, _: _Asked) -> None:
+        with self._store.transaction() as txn:
+            findings.note_finish(txn, self._catalogue.now_us())
+        await self._store.durable()
 
     async def withdraw(self, asked: _Asked) -> list[Result]:
         return await self._zone.withdraw(_parsed(asked.items, list[str]), force=asked.force, dry_run=asked.dry_run)

@@ -55,7 +55,10 @@ class GlanceCopies:
             await arrival.begin(BeginGlanceCopy(arrival.ticket, uuid))
             placed = await arrival.write(body, "take-over", expected.size, expected.md5)
             if expected.sha512 not in (None, placed["sha512"]):
-                raise BadRequest("the data that Glance sends don't have the image's os_hash_value; nothing was kept")
+                raise BadRequest(
+                    "the data that Glance sends don't have the image's os_hash_value, and nothing was kept; if they "
+                    "are right, import the image with --image and --accept-data"
+                )
             await arrival.finish(FinishGlanceCopy(arrival.ticket, placed))
         return placed
 

@@ -14,6 +14,8 @@ TIMES = ("created_at", "updated_at")
 SETTABLE = (
     "name", "owner", "visibility", "disk_format", "container_format", "min_disk", "min_ram", "protected", "os_hidden",
 )  # fmt: skip
+UNDER_WAY = ("saving", "uploading", "importing")
+HASHES = ("checksum", "os_hash_value")
 OF_DATA = ("size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value")
 # Keys that describe the service, its stores or its running imports, and not the image.
 _OF_SERVICE = {
@@ -45,6 +47,19 @@ def record_of(image: Document, members: list[Document]) -> Document:
         "properties": properties_of(image),
         "members": {one["member_id"]: {"status": one["status"], **_times(one)} for one in members},
     }  # fmt: skip
+
+
+def unhashed(image: Document) -> Document:
+    return image | dict.fromkeys((*HASHES, "os_hash_algo"))
+
+
+def without_wrong_hashes(image: Document, here: Document) -> Document:
+    """Glance's image without the hashes that an operator has declared wrong. `here` is what the gateway shows of it."""
+    return unhashed(image) if here.get("wrong_hashes") == [image.get(name) for name in HASHES] else image
+
+
+def updated_us(image: Document) -> int:
+    return _times(image)["updated_at"]
 
 
 def _times(document: Document) -> dict[str, int]:

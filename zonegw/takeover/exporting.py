@@ -2,10 +2,11 @@
 
 import time
 from collections.abc import Callable, Collection, Iterator
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 import orjson
 
+from zonegw.blobs import keys
 from zonegw.takeover.documents import (
     OF_DATA,
     SETTABLE,
@@ -14,10 +15,14 @@ from zonegw.takeover.documents import (
     Document,
     differences,
     fields_of,
+    is_marked,
+    mark_of,
     properties_of,
+    record_of,
+    without_wrong_hashes,
 )
-from zonegw.takeover.gateway import Gateway, batches
-from zonegw.takeover.glance import ANSWER_MAX_S, Glance, GlanceError, GlanceRefused
+from zonegw.takeover.gateway import Gateway, GatewayRefused, batches
+from zonegw.takeover.glance import ANSWER_MAX_S, PATCH_HEADERS, Glance, GlanceError, GlanceRefused
 from zonegw.takeover.report import Report
 
 _POLL_S = 0.2
@@ -27,80 +32,164 @@ _RESERVED_PREFIX = "os_glance"
 
 
 class Export:
-    """Where an image was changed on both sides, the catalogue's version wins. Data in Glance are never replaced."""
+    """Where an image was changed on both sides, the catalogue's version wins. Data in Glance are never replaced.
+
+    The registry notes what Glance has of each image (`_remember`). So later exports and passes know on which side an
+    image was changed or deleted.
+    """
 
     def __init__(self, glance: Glance, gateway: Gateway, report: Report, *, dry_run: bool) -> None:
         self._glance, self._gateway, self._report, self._dry_run = glance, gateway, report, dry_run
+        self._imports: dict[str, Document] = {}
+        self._unnoted: set[str] = set()
+        self._overwrites = self._is_for_new_glance = False
 
     def run(self, only: Collection[str], *, everything: bool, delete: bool) -> None:
-        states = self._gateway.states()
-        chosen = only or (
-            one["uuid"]
-            for one in self._gateway.listed("catalogue")
-            if one["is_of_zone"] and (everything or states.get(one["uuid"]) != "imported")
-        )
-        for uuids in batches(uuid for uuid in chosen if states.get(uuid) != "deleted"):
+        self._overwrites, self._is_for_new_glance = everything or bool(only), everything
+        self._read_imports()
+        chosen = only or (one["uuid"] for one in self._gateway.listed("catalogue") if one["is_of_zone"])
+        for uuids in batches(uuid for uuid in chosen if self._state(uuid) != "deleted"):
             shown = zip(uuids, self._gateway.each("show", uuids), strict=True)
             self._glance.each(lambda pair: self._image(*pair), shown)
-        for uuid in only or states:
-            if states.get(uuid) == "deleted":
-                with self._report.about(uuid):
-                    self._deleted(uuid, delete)
+        self._read_imports()  # users have gone on
+        deleted = [uuid for uuid in map(str.lower, only or self._imports) if self._state(uuid) == "deleted"]
+        listed = self._gateway.listed("catalogue") if deleted and delete else ()
+        users = {tuple(place): one["uuid"] for one in listed for place in one["objects"]}
+        for uuid in deleted:
+            with self._report.about(uuid):
+                self._deleted(uuid, users, delete)
+        for page in () if only else self._glance.pages():
+            self._leftovers([image["id"] for image in page if not self._state(image["id"])])
+        self._gateway.ask("settle")
 
-    def _deleted(self, uuid: str, delete: bool) -> None:
-        if (there := self._glance.image(uuid) or self._glance.image(uuid.upper())) is None:
-            return
-        uuid = there["id"]
-        if not delete:
-            self._report.done(uuid, "kept", "it was deleted here; --delete deletes it in Glance too")
-            return
-        if not self._dry_run:
-            self._patch(uuid, [{"op": "replace", "path": "/protected", "value": False}] if there["protected"] else [])
-            self._glance.send("DELETE", f"images/{uuid}")
-        self._report.done(uuid, "deleted")
+    def _leftovers(self, uuids: list[str]) -> None:
+        """Nothing shows that these images of Glance are the ones that were deleted here, so they are never deleted."""
+        for uuid, here in zip(uuids, self._gateway.each("show", uuids), strict=True):
+            if here["is_deleted"]:
+                advice = "delete it in Glance if it is the same, or leave it there with --waive"
+                self._report.failed(uuid, "kept", f"an image with its UUID was deleted here: {advice}")
+
+    def _read_imports(self) -> None:
+        self._gateway.ask("settle")
+        self._imports = {
+            one["uuid"].lower(): one if one["state"] == "deleted" else one | {"locations": []}
+            for one in self._gateway.listed("unfinished")
+        }
+
+    def _state(self, uuid: str) -> str | None:
+        return self._imports.get(uuid.lower(), {}).get("state")
+
+    def _deleted(self, uuid: str, users: dict[tuple[str, ...], str], delete: bool) -> None:
+        """`users` has an image of the catalogue for each store and name of an object."""
+        glance, report, one = self._glance, self._report, self._imports[uuid]
+        places = ((at["store"], keys.name_of(at["key"])) for at in one["locations"])
+        there = glance.image(uuid) or glance.image(uuid.upper())
+        if there and not delete:
+            advice = "--delete deletes it in Glance too, and --waive leaves it there"
+            report.failed(uuid, "kept", f"it was deleted here: {advice}")
+        elif there and (user := next(filter(None, map(users.get, places)), None)):
+            reason = f"a delete in Glance would remove the data of image {user}: leave it there with --waive"
+            report.failed(uuid, "kept", f"it was deleted here, but {reason}")
+        elif there or glance.has_deleted(uuid) or glance.has_deleted(uuid.upper()):
+            if there and not self._dry_run:
+                unprotected = [{"op": "replace", "path": "/protected", "value": False}]
+                self._patch(there["id"], unprotected if there["protected"] else [])
+                glance.send("DELETE", f"images/{there['id']}")
+            if there:
+                report.done(uuid, "deleted")
+            # Both sides agree now, and Glance removes the data that it had.
+            list(self._gateway.each("finish", [one | {"locations": [], "is_lent": False}], dry_run=self._dry_run))
 
     def _image(self, uuid: str, here: Document) -> None:
         report, image = self._report, here["image"]
         if image is None:
-            report.failed(uuid, "failed", "the catalogue has no such image")
+            if not (here["is_deleted"] and self._state(uuid)):  # or it is among the deleted ones
+                report.failed(uuid, "failed", "the catalogue has no such image")
             return
         with report.about(uuid):
             there = self._glance.image(image["id"])
-            if there and _has_other_data(there, image):
-                report.failed(uuid, "failed", "Glance has other data under this UUID, and was left as it is")
-            elif there and not self._differences(there, here):
-                report.done(uuid, "unchanged")
-            elif not self._dry_run and (left := self._write(there, here)):
-                report.failed(uuid, "different", *left)
+            different = self._differences(there, here) if there else ["Glance lacks it"]
+            if there and _has_other_data(there, here):
+                advice = "give one of the images a new UUID, or use --waive"
+                report.failed(uuid, "failed", f"Glance has other data under this UUID, and was left as it is: {advice}")
+            elif different and not self._overwrites and self._is_changed_there_only(there, here):
+                self._leave(uuid, different, is_merged=bool(there) and not here["is_home"])
+            elif left := [] if self._dry_run else self._bring(there, here, is_different=bool(different)):
+                report.failed(uuid, "different", f"{'; '.join(left)}: mend that and export again, or use --waive")
             else:
-                report.done(uuid, "updated" if there else "created")
+                report.done(uuid, "created" if there is None else "updated" if different else "unchanged")
+
+    def _is_changed_there_only(self, there: Document | None, here: Document) -> bool:
+        if self._state(here["image"]["id"]) != "imported":
+            return False
+        return not (there and here["is_home"] and here["imported"] == mark_of(self._record(there)))
+
+    def _record(self, there: Document) -> Document:
+        return record_of(there, self._glance.members(there))
+
+    def _leave(self, uuid: str, different: list[str], *, is_merged: bool) -> None:
+        """No user has changed the image here."""
+        if is_merged:
+            self._report.done(uuid, "merged", *different)
+            return
+        advice = "`zonegw glance import` takes Glance's version, and --all or --image overwrites it"
+        reason = f"{'; '.join(different)}. It was not changed here, so Glance was left as it is: {advice}"
+        self._report.failed(uuid, "changed_there", reason)
+
+    def _bring(self, there: Document | None, here: Document, *, is_different: bool) -> list[str]:
+        """Returns what still differs."""
+        image, state = here["image"], self._state(here["image"]["id"])
+        now = there or self._create(image)
+        if state is None:  # before a long upload, during which a user may delete it
+            self._remember(now, here, lend=now["status"] in WITH_DATA)  # then Glance may have had the same object
+        if is_different:
+            now = self._write(now, here)
+        if is_different or state == "changed":
+            self._remember(now, here)
+        if _has_other_data(now, here):
+            return ["Glance has stored other data"]
+        left = self._differences(now, here) if is_different else []
+        if not left and "stores" in image and image["size"] and self._glance.head(image["id"]) is None:
+            return ["Glance has no data for it at this address"]
+        return left
+
+    def _remember(self, there: Document, here: Document, *, lend: bool = False) -> None:
+        """`lend`: Glance shares the object that the image has adopted, so no delete here may remove that."""
+        known = self._imports.get(there["id"].lower())
+        if known and not known.get("exported") and not is_marked(there, known["mark"]):
+            return  # it follows the Glance from which it was imported
+        item = {"record": self._record(there), "lend": lend}
+        try:
+            [result] = self._gateway.each("exported", [item])
+        except GatewayRefused as refused:  # as below feature level 5
+            result = {"outcome": "refused", "notes": [str(refused)]}
+        # An imported image only goes on counting as changed.
+        if result["outcome"] == "refused" and not known and there["id"] not in self._unnoted:
+            self._unnoted.add(there["id"])
+            self._report.problem(there["id"], f"the registry has not noted that Glance has it: {result['notes'][0]}")
 
     def _differences(self, there: Document, here: Document) -> list[str]:
         """Glance sets the times itself, and measures the data."""
         image = here["image"]
-        without = [*TIMES, *OF_DATA, *([] if "stores" in image else ["status"])]
+        without = [*TIMES, *OF_DATA]
         without += [f"property {name}" for name in (*there, *image) if name.startswith(_RESERVED_PREFIX)]
         theirs = fields_of(there, self._glance.members(there), without)
         return differences(theirs, fields_of(image, here["members"], without))
 
-    def _write(self, there: Document | None, here: Document) -> list[str]:
-        """Returns what still differs."""
+    def _write(self, there: Document, here: Document) -> Document:
+        """Returns Glance's image."""
         glance, image = self._glance, here["image"]
         uuid, path = image["id"], f"images/{image['id']}"
-        there = there or self._create(image)
         self._patch(uuid, _changes(there, image))
         if image["visibility"] == "shared":
             self._share(image, here["members"])
-        if "stores" not in image:
-            if image["status"] != there["status"]:
-                self._report.notes.append((uuid, f"it is {image['status']} without data, and {there['status']} there"))
-        elif there["status"] == "queued":
-            self._give_data(image, here["rbd_url"])
-        now = glance.get(path)
+        if "stores" in image and there["status"] == "queued":
+            self._give_data(there, here)
+        now: Document = glance.get(path)
         if {now["status"], image["status"]} == set(WITH_DATA):
             glance.send("POST", f"{path}/actions/{'reactivate' if image['status'] == 'active' else 'deactivate'}")
             now = glance.get(path)
-        return ["Glance has stored other data"] if _has_other_data(now, image) else self._differences(now, here)
+        return now
 
     def _create(self, image: Document) -> Document:
         # An older Glance would take `os_hidden` for a property.
@@ -116,8 +205,7 @@ class Export:
 
     def _patch(self, uuid: str, changes: list[Document]) -> None:
         if changes:
-            headers = {"Content-Type": "application/openstack-images-v2.1-json-patch"}
-            self._glance.send("PATCH", f"images/{uuid}", data=orjson.dumps(changes), headers=headers)
+            self._glance.send("PATCH", f"images/{uuid}", data=orjson.dumps(changes), headers=PATCH_HEADERS)
 
     def _share(self, image: Document, members: list[Document]) -> None:
         glance, path = self._glance, f"images/{image['id']}/members"
@@ -130,21 +218,49 @@ class Export:
             if status != had.get(project, "pending"):
                 glance.send("PUT", f"{path}/{quote(project, safe='')}", json={"status": status})
 
-    def _give_data(self, image: Document, rbd_url: str | None) -> None:
-        """An instance snapshot in Ceph has the name that Glance would give to an upload, so it goes back in place."""
-        glance, uuid = self._glance, image["id"]
-        if rbd_url and self._takes_location(image, rbd_url):
-            self._report.notes.append((uuid, "both sides have the same RBD image now: a delete on either removes it"))
+    def _give_data(self, there: Document, here: Document) -> None:
+        """An instance snapshot in Glance's own pool has the name that Glance would give to an upload, so it goes back
+        in place. Of a Glance that doesn't tell its pools, only the failure of the upload shows that."""
+        url = here["rbd_url"]
+        is_its_pool = self._is_in_pool(url) if url else False
+        if is_its_pool and self._lends(there, here):
             return
+        try:
+            self._upload(there["id"])
+        except GlanceError as error:  # a refusal in the middle of a body looks like a lost connection
+            status = error.status if isinstance(error, GlanceRefused) else 500
+            if is_its_pool is None and status in (409, 500) and not self._is_for_new_glance:
+                is_its_pool = True
+                if self._lends(there, here):
+                    return
+            advice = " (Glance refuses its place in Ceph too: give this user the role service)" if is_its_pool else ""
+            raise GlanceRefused(502, f"the upload failed: {error}{advice}") from None
+
+    def _is_in_pool(self, url: str) -> bool | None:
+        """Whether Glance has a store in the cluster and pool of this URL; None if it doesn't tell."""
+        if (found := self._glance.get("info/stores/detail", 403, 404)) is None:
+            return None
+        pools = (one.get("properties", {}) for one in found["stores"] if one.get("type") == "rbd")
+        fsid, pool, *_ = [*map(unquote, url.removeprefix("rbd://").split("/")), None]
+        return any(one.get("pool") == pool and one.get("fsid") in (None, fsid) for one in pools)
+
+    def _upload(self, uuid: str) -> None:
+        glance = self._glance
         next(self._gateway.data(uuid), None)  # begin no upload of data that can't be read
         body = _Body(lambda: self._report.counting("copied", glance.until_closed(self._gateway.data(uuid))))
         # No size is announced: with one, glance_store 5.7 hangs in the last segment of a large object in Swift.
-        headers = {"Content-Type": "application/octet-stream"}
-        try:
-            glance.send("PUT", f"images/{uuid}/file", data=body, headers=headers)
-        except GlanceError as error:  # a refusal in the middle of a body looks like a lost connection
-            advice = " (Glance refuses its place in Ceph too: give this user the role service)" if rbd_url else ""
-            raise GlanceRefused(502, f"the upload failed: {error}{advice}") from None
+        glance.send("PUT", f"images/{uuid}/file", data=body, headers={"Content-Type": "application/octet-stream"})
+
+    def _lends(self, there: Document, here: Document) -> bool:
+        """The object is borrowed here before Glance hears of it, so that no delete in between removes it."""
+        self._remember(there, here, lend=True)
+        self._gateway.ask("settle")
+        [now] = self._gateway.each("show", [there["id"]])
+        if now["image"] is None or now["owns_adopted"]:
+            raise GatewayRefused("its data were not exported, since a delete here would remove them")
+        if is_taken := self._takes_location(here["image"], here["rbd_url"]):
+            self._report.notes.append((there["id"], "its RBD image is Glance's now, and only borrowed here"))
+        return is_taken
 
     def _takes_location(self, image: Document, url: str) -> bool:
         """The first way needs `show_multiple_locations`, the second API v2.17 and the role service."""
@@ -175,7 +291,8 @@ class _Body:
         return self._pieces()
 
 
-def _has_other_data(there: Document, image: Document) -> bool:
+def _has_other_data(there: Document, here: Document) -> bool:
+    there, image = without_wrong_hashes(there, here), here["image"]
     names = ["size", "checksum", *(["os_hash_value"] if there.get("os_hash_algo") == image["os_hash_algo"] else [])]
     return any(there.get(name) and image[name] and there[name] != image[name] for name in names)
 

@@ -2,15 +2,17 @@
 
 import html
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import cached_property
 from typing import Any, TypeVar
 from urllib.parse import quote
+from uuid import uuid4
 
 import orjson
 import requests
 from keystoneauth1.exceptions import ClientException
-from keystoneauth1.identity.base import BaseIdentityPlugin
 from keystoneauth1.session import Session
 
 from zonegw.takeover.documents import Document
@@ -25,6 +27,13 @@ PAGE_IMAGES = 200
 # Glance may attach a volume before the first byte.
 ANSWER_MAX_S = 300
 PIECE_BYTES = 1024 * 1024
+PATCH_HEADERS = {"Content-Type": "application/openstack-images-v2.1-json-patch"}
+_FREEZE_PROBES = 5
+# By Glance's policy, or by a proxy.
+_FORBIDDEN = (403, 405)
+_SAMPLES: list[dict[str, str]] = [
+    visibility | hidden for hidden in ({}, {"os_hidden": "true"}) for visibility in ({}, {"visibility": "community"})
+]
 _REPEATED: dict[str, Any] = {
     "connect_retries": 3, "status_code_retries": 3, "retriable_status_codes": [429, 502, 503, 504],
 }  # fmt: skip
@@ -60,11 +69,48 @@ class Glance:
             raise GlanceError(f"{self.url} answers, but not as Glance: check the endpoint")
         if "os_glance_v1_id" in schema.get("properties", ()):
             raise GlanceError(f"{self.url} is a gateway: give the address of Glance itself with --endpoint")
-        # A bare token does not tell its roles, and images that are hidden from it would be taken for deleted.
-        if not isinstance(self._session.auth, BaseIdentityPlugin) and self.get("tasks", 403, limit=1) is None:
+        if not self._is_administrator():
             raise GlanceError(
-                "Glance would hide images from this user, who may not list its tasks: log in as an administrator"
+                "Glance would hide images from this user: log in as one whom `context_is_admin` of its policy accepts"
             )
+
+    def _is_administrator(self) -> bool:
+        """No role shows that. Only an administrator may set an owner, whatever the policy says of other requests."""
+        if image := self._any_image():
+            refused = self._failing_patch(image, {"op": "replace", "path": "/owner", "value": image["owner"]})
+            if "non admin" in str(refused):
+                return False
+            if refused.status == 409 or "modify_image" in str(refused):
+                return True
+        return self.get("tasks", 403, limit=1) is not None
+
+    @cached_property
+    def is_frozen(self) -> bool:
+        """Whether Glance forbids new images and changes. It is asked several times, for the machines of a balancer.
+        There is no harmless way to try a delete, or to try anything in a Glance without images."""
+        if (image := self._any_image()) is None:
+            return True
+        body = {"id": image["id"]}  # Glance never gives an ID twice
+        return all(
+            refused.status in _FORBIDDEN
+            for _ in range(_FREEZE_PROBES)
+            for refused in (self._failing_patch(image), self._refusal("POST", "images", json=body))
+        )
+
+    def _any_image(self) -> Document | None:
+        lists = (self.get("images", 400, limit=1, **query) for query in _SAMPLES)
+        return next((found["images"][0] for found in lists if found and found["images"]), None)
+
+    def _failing_patch(self, image: Document, *changes: Document) -> GlanceRefused:
+        """Glance checks its policy for each change, and saves none if the last one fails."""
+        body = orjson.dumps([*changes, {"op": "remove", "path": f"/absent_{uuid4().hex}"}])
+        return self._refusal("PATCH", f"images/{image['id']}", data=body, headers=PATCH_HEADERS)
+
+    def _refusal(self, method: str, path: str, **options: Any) -> GlanceRefused:
+        try:
+            return GlanceRefused(self.send(method, path, **options).status_code, "")
+        except GlanceRefused as refused:
+            return refused
 
     def each(self, work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
         """The results of `work`, which runs for several items at once."""
@@ -121,6 +167,13 @@ class Glance:
         found: Document | None = self.get(f"images/{uuid}", 404)
         return found
 
+    def has_deleted(self, uuid: str) -> bool:
+        """Whether an image for which Glance answers 404 is in its database as deleted. Only then it is a valid marker
+        for a list; and the answer for an image that the policy hides doesn't repeat the ID."""
+        refused = self._refusal("GET", f"images/{uuid}")
+        is_named = refused.status == 404 and uuid in str(refused).partition(": ")[2]
+        return is_named and self.get("images", 400, 403, 404, marker=uuid, limit=1) is not None
+
     def members(self, image: Document) -> list[Document]:
         """Glance shows them for shared images only."""
         return self.get(f"images/{image['id']}/members")["members"] if image["visibility"] == "shared" else []
@@ -132,7 +185,7 @@ class Glance:
         )
         return [{"url": image["direct_url"]}] if found is None and "direct_url" in image else found
 
-    def data(self, uuid: str) -> Iterator[bytes] | None:
+    def data(self, uuid: str) -> Generator[bytes] | None:
         """None if the image has none."""
         answer = self.send("GET", f"images/{uuid}/file", stream=True, headers={"Accept-Encoding": "identity"})
         if answer.status_code == 204:
@@ -140,7 +193,14 @@ class Glance:
             return None
         return self._pieces(answer)
 
-    def _pieces(self, answer: requests.Response) -> Iterator[bytes]:
+    def head(self, uuid: str) -> bytes | None:
+        """The beginning of the image's data; None if it has none."""
+        if (pieces := self.data(uuid)) is None:
+            return None
+        with closing(pieces):
+            return next(pieces, b"")
+
+    def _pieces(self, answer: requests.Response) -> Generator[bytes]:
         try:
             with answer:
                 yield from self.until_closed(answer.iter_content(PIECE_BYTES))

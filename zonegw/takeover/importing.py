@@ -1,25 +1,43 @@
 """`zonegw glance import`: one pass that makes the catalogue agree with Glance. It keeps no state of its own."""
 
+import hashlib
 from collections.abc import Collection
 
 from zonegw.blobs.in_place import without_secrets
-from zonegw.takeover.documents import Document, record_of
+from zonegw.takeover import findings
+from zonegw.takeover.documents import (
+    TIMES,
+    UNDER_WAY,
+    Document,
+    differences,
+    fields_of,
+    record_of,
+    unhashed,
+    without_wrong_hashes,
+)
 from zonegw.takeover.gateway import Gateway
 from zonegw.takeover.glance import Glance
 from zonegw.takeover.report import Report
 from zonegw.takeover.survey import Found, Survey
 
-_UNDER_WAY = ("saving", "uploading", "importing")
+Unplaced = tuple[Document, Document]
+"""An offer whose data the gateway has not found, and its result."""
 
 
 class Import:
-    """Offers each image to the gateway (`zone.Offer`), and again with what the gateway asks for: URLs, then data."""
+    """Offers each image to the gateway (`zone.Offer`), and again with more of what leads to its data: their URLs, their
+    beginning, and all of them. `replace` and `accept_data` are those of the offers."""
 
     def __init__(
-        self, glance: Glance, gateway: Gateway, report: Report, only: Collection[str], *, dry_run: bool
-    ) -> None:
+        self, glance: Glance, gateway: Gateway, report: Report, only: Collection[str], *, dry_run: bool,
+        replace: bool = False, accept_data: bool = False,
+    ) -> None:  # fmt: skip
         self._glance, self._gateway, self._report, self._dry_run = glance, gateway, report, dry_run
+        self._replace, self._accept_data = replace, accept_data
         self._survey = Survey(glance, gateway, report, only)
+        # This zone's names of Glance's stores, as URLs have shown them in this pass.
+        self._stores: dict[str, str] = {}
+        self._found: dict[str, Found] = {}
 
     def run(self, *, replace_metadefs: bool) -> None:
         for page in self._survey.pages():
@@ -30,72 +48,113 @@ class Import:
         self._gateway.ask("settle")
 
     def _page(self, page: list[Found]) -> None:
-        images = {image["id"]: image for image, _ in page}
-        offers = [_offer(image, members) for image, members in page if not self._is_deleted(image["id"])]
+        self._found = {found[0]["id"]: found for found in page}
+        unplaced = self._put([self._offer(*found) for found in page if not self._stays_deleted(found[0]["id"])])
+        for with_more in (self._with_urls, self._with_head):
+            offers = self._glance.each(with_more, [offer for offer, _ in unplaced if offer["urls"] is None])
+            unplaced = [one for one in unplaced if one[0]["urls"] is not None]
+            unplaced += self._put([offer for offer in offers if offer])
+        self._glance.each(lambda pair: self._copy(*pair), unplaced)
 
-        def with_urls(offer: Document) -> Document | None:
-            uuid = offer["record"]["uuid"]
-            with self._report.about(uuid):
-                return offer | {"urls": _urls(self._glance.locations(images[uuid])), "copies": None}
-            return None
+    def _stays_deleted(self, uuid: str) -> bool:
+        if self._survey.states.get(uuid.lower()) != "deleted":
+            return False
+        if not self._replace:
+            advice = findings.CHOOSE.replace("export`", "export --delete`")
+            self._report.failed(uuid, "deleted_here", f"it was deleted here, and Glance has it: {advice}")
+        elif self._dry_run:
+            self._report.done(uuid, "created")
+        else:
+            list(self._gateway.each("withdraw", [uuid], force=True))
+        return self._dry_run or not self._replace
 
-        unplaced = [offer for offer, _ in self._put(offers)]
-        to_copy = self._put([offer for offer in self._glance.each(with_urls, unplaced) if offer])
-        self._glance.each(lambda pair: self._copy(*pair), to_copy)
+    def _offer(self, image: Document, members: list[Document]) -> Document:
+        """Glance shows an empty list of locations also where its policy hides them."""
+        stores = [self._stores.get(name) for name in image.get("stores", "").split(",")]
+        return {
+            "record": record_of(image, members), "urls": _urls(image.get("locations") or None),
+            "stores": stores if all(stores) and len(set(stores)) == len(stores) else [],
+            "replace": self._replace, "accept_data": self._accept_data,
+        }  # fmt: skip
 
-    def _is_deleted(self, uuid: str) -> bool:
-        if is_deleted := self._survey.states.get(uuid.lower()) == "deleted":
-            self._report.done(uuid, "deleted_here")
-        return is_deleted
+    def _with_urls(self, offer: Document) -> Document | None:
+        """`direct_url` alone may be one of several."""
+        image, _ = self._found[offer["record"]["uuid"]]
+        with self._report.about(image["id"]):
+            urls = _urls(self._glance.locations(image))
+            is_hidden = urls is None or 0 < len(urls) <= image.get("stores", "").count(",")
+            return offer | ({"hidden": True} if is_hidden else {"urls": urls})
+        return None
 
-    def _put(self, offers: list[Document]) -> list[tuple[Document, list[str]]]:
-        """Returns the offers whose data the gateway has not found, with its reasons."""
+    def _with_head(self, offer: Document) -> Document | None:
+        with self._survey.about(uuid := offer["record"]["uuid"]):
+            if (head := self._glance.head(uuid)) is None:
+                return offer | {"urls": []}
+            return offer | {"head": (len(head), hashlib.sha256(head).hexdigest())}
+        return None
+
+    def _put(self, offers: list[Document]) -> list[Unplaced]:
         unplaced = []
         for offer, result in zip(offers, self._gateway.each("put", offers, dry_run=self._dry_run), strict=True):
-            record, outcome, notes = offer["record"], result["outcome"], result["notes"]
-            if outcome == "unplaced":
-                unplaced.append((offer, notes))
-            elif outcome == "refused":
-                self._report.failed(record["uuid"], outcome, *notes)
+            self._stores |= result.get("stores", {})
+            if result["outcome"] == "unplaced":
+                unplaced.append((offer, result))
+            elif result["outcome"] == "refused":
+                self._report.add(offer["record"]["uuid"], result)
             else:
-                if record["status"] in _UNDER_WAY:
-                    notes.append(f"it is {record['status']}, and has no data yet: import again when that has ended")
-                self._report.add_bytes("in_place", result["in_place_bytes"])
-                self._report.done(record["uuid"], outcome, *notes)
+                self._arrived(offer["record"]["uuid"], result)
         return unplaced
 
-    def _copy(self, offer: Document, reasons: list[str]) -> None:
+    def _arrived(self, uuid: str, result: Document) -> None:
+        report, status = self._report, self._found[uuid][0]["status"]
+        if status in UNDER_WAY and self._glance.is_frozen:
+            report.problem(uuid, findings.under_way(status))
+        elif status in UNDER_WAY:
+            result["notes"].append(f"it is {status}, and has no data yet: import again when that has ended")
+        if result["outcome"] == "exists" or (self._survey.states.get(uuid.lower()) == "changed" and not self._replace):
+            report.problem(uuid, *self._changes_here(*self._found[uuid]))
+        report.problem(uuid, *result["problems"])
+        report.add_bytes("in_place", result["in_place_bytes"])
+        report.done(uuid, result["outcome"], *result["notes"])
+
+    def _changes_here(self, image: Document, members: list[Document]) -> list[str]:
+        """Of an image that does not follow Glance."""
+        [here] = self._gateway.each("show", [image["id"]])
+        if here["image"] is None or not here["is_home"]:
+            return []
+        theirs = fields_of(without_wrong_hashes(image, here), members, TIMES)
+        different = differences(theirs, fields_of(here["image"], here["members"], TIMES))
+        return [f"{'; '.join(different)}: {findings.CHOOSE}"] if different else []
+
+    def _copy(self, offer: Document, result: Document) -> None:
         record, report = offer["record"], self._report
-        uuid, note = record["uuid"], f"its data are copied: {'; '.join(reasons)}"
+        uuid, note = record["uuid"], f"its data are copied: {'; '.join(result['notes'])}"
         if self._dry_run:
             report.add_bytes("copied", record["size"] or 0)
             report.done(uuid, "updated" if uuid.lower() in self._survey.states else "created", note)
             return
         with self._survey.about(uuid):
             if (data := self._glance.data(uuid)) is not None:
-                offer = offer | {"copy": self._gateway.store(record, report.counting("copied", data))}
+                expected = unhashed(record) if result["is_accepted"] else record
+                offer = offer | {"copy": self._gateway.store(expected, report.counting("copied", data))}
                 report.notes.append((uuid, note))
             self._put([offer | {"urls": []}])
 
     def _withdraw(self) -> None:
-        states, gone = self._survey.states, self._survey.gone
-        for uuid in gone:
-            if states[uuid.lower()] == "changed":
-                self._report.failed(uuid, "refused", "it was changed here, and deleted in Glance: delete it here too")
-        unchanged = [uuid for uuid in gone if states[uuid.lower()] == "imported"]
-        withdraw(self._gateway, self._report, unchanged, force=False, dry_run=self._dry_run)
+        states, going = self._survey.states, []
+        for uuid in self._survey.gone:
+            if states[uuid.lower()] == "changed" and not self._replace:
+                advice = "delete it here too, or keep it with --waive"
+                self._report.failed(uuid, "refused", f"it was changed here, and deleted in Glance: {advice}")
+            elif states[uuid.lower()] != "deleted":
+                going.append(uuid)
+        withdraw(self._gateway, self._report, going, force=self._replace, dry_run=self._dry_run)
 
 
 def withdraw(gateway: Gateway, report: Report, uuids: list[str], *, force: bool, dry_run: bool) -> None:
     """Take imported images out of the catalogue, without tombstones."""
     for uuid, result in zip(uuids, gateway.each("withdraw", uuids, force=force, dry_run=dry_run), strict=True):
         report.add(uuid, result)
-
-
-def _offer(image: Document, members: list[Document]) -> Document:
-    """Glance shows an empty list of locations also where its policy hides them."""
-    copies = len(image["stores"].split(",")) if "stores" in image else int("direct_url" in image)
-    return {"record": record_of(image, members), "urls": _urls(image.get("locations") or None), "copies": copies}
 
 
 def _urls(locations: list[Document] | None) -> list[tuple[str, str | None]] | None:

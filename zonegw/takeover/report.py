@@ -2,7 +2,7 @@
 
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -11,10 +11,11 @@ from zonegw.takeover.glance import GlanceRefused
 
 
 class Report:
-    """Counts outcomes. A problem makes the command fail at its end, a note does not. `on_progress` gets a summary."""
+    """Counts outcomes. A problem makes the command fail at its end, a note does not. `on_progress` gets a summary.
+    `waived` are the IDs whose problems the operator accepts."""
 
-    def __init__(self, on_progress: Callable[[str], None]) -> None:
-        self._on_progress = on_progress
+    def __init__(self, on_progress: Callable[[str], None], waived: Iterable[str] = ()) -> None:
+        self._on_progress, self._waived = on_progress, set(map(str.lower, waived))
         self._lock = threading.Lock()
         self.images: Counter[str] = Counter()
         self.namespaces: Counter[str] = Counter()
@@ -22,16 +23,22 @@ class Report:
         self.problems: list[tuple[str, str]] = []
         self.notes: list[tuple[str, str]] = []
 
-    def clear(self) -> None:
-        for part in (self.images, self.namespaces, self.bytes, self.problems, self.notes):
+    def clear_counts(self) -> None:
+        for part in (self.images, self.namespaces, self.bytes):
             part.clear()
+
+    def problem(self, subject: str, *reasons: str) -> None:
+        if subject.lower() in self._waived:
+            self.notes.extend([(subject, f"waived: {reason}") for reason in reasons])
+        else:
+            self.problems.extend([(subject, reason) for reason in reasons])
 
     def done(self, uuid: str, outcome: str, *notes: str) -> None:
         self.notes.extend([(uuid, note) for note in notes])
         self._count(self.images, outcome, 1)
 
     def failed(self, uuid: str, outcome: str, *reasons: str) -> None:
-        self.problems.extend([(uuid, reason) for reason in reasons])
+        self.problem(uuid, *reasons)
         self._count(self.images, outcome, 1)
 
     def add(self, uuid: str, result: dict[str, Any]) -> None:
@@ -58,7 +65,9 @@ class Report:
         try:
             yield
         except (GlanceRefused, GatewayRefused) as refused:
-            self.failed(uuid, "failed", str(refused))
+            self.failed(
+                uuid, "failed", f"{refused}; mend that and repeat the command, or give the image up with --waive"
+            )
 
     def summary(self) -> str:
         parts = {"images": self.images, "bytes": self.bytes, "metadata definitions": self.namespaces}

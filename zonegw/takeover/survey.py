@@ -18,7 +18,7 @@ Found = tuple[Document, list[Document]]
 
 class Survey:
     """One pass over all images, or `only` some. `states` are those of earlier passes, by UUID in lower case. After
-    `pages`, `gone` has those among them that Glance no longer has."""
+    `pages`, `gone` has those among them that Glance no longer has, and `seen` the UUIDs in Glance's lists."""
 
     def __init__(self, glance: Glance, gateway: Gateway, report: Report, only: Collection[str]) -> None:
         self._glance, self._gateway, self._report = glance, gateway, report
@@ -29,19 +29,22 @@ class Survey:
         self._only = list((given | {uuid.lower(): uuid for uuid in states if uuid.lower() in given}).values())
         self.states = {uuid if uuid.islower() else uuid.lower(): state for uuid, state in states.items()}
         self.gone: list[str] = []
+        self.seen: set[str] = set()
 
     def _is_same_glance(self) -> bool:
         sample = list(islice((one for one in self._gateway.listed("unfinished") if one["mark"]), _SAMPLE_IMAGES))
         found = ((self._glance.image(one["uuid"]), one["mark"]) for one in sample)
-        return not sample or any(image and is_marked(image, mark) for image, mark in found)
+        is_known = any(image and is_marked(image, mark) for image, mark in found)
+        return is_known or all(self._glance.has_deleted(one["uuid"]) for one in sample)
 
     def pages(self) -> Iterator[list[Found]]:
         if not self._is_same_glance():
             raise GlanceError(
-                f"{self._glance.url} lacks the images that this zone has imported. If it is the right Glance, end the "
-                "earlier take-over first, with `zonegw glance finish` or `undo`"
+                f"{self._glance.url} lacks the images that this zone has imported or exported. If it is the right "
+                "Glance, end the earlier take-over first: with `zonegw glance undo`, and `finish --force` for what "
+                "that leaves"
             )
-        seen: set[str] = set()
+        seen = self.seen
         for page in () if self._only else self._glance.pages():
             yield self._with_members([image for image in page if image["id"].lower() not in seen])
             seen.update(image["id"].lower() for image in page)
@@ -86,8 +89,10 @@ class Survey:
         try:
             names = [] if self._only else self._glance.namespaces()
         except GlanceRefused as refused:  # many sites turn this API off
-            found = self._report.notes if refused.status in (403, 404) else self._report.problems
-            found.append(("metadata definitions", str(refused)))
+            if refused.status in (403, 404):
+                self._report.notes.append(("metadata definitions", str(refused)))
+            else:
+                self._report.problem("metadata definitions", str(refused))
             return
         for name in names:
             try:
@@ -96,6 +101,8 @@ class Survey:
                 [result] = self._gateway.each("metadefs", [item], dry_run=dry_run, replace=replace)
             except GlanceRefused as refused:
                 result = {"outcome": "refused", "notes": [str(refused)]}
-            found = self._report.problems if result["outcome"] == "refused" else self._report.notes
-            found.extend((name, note) for note in result["notes"])
+            if result["outcome"] == "refused":
+                self._report.problem(name, *result["notes"])
+            else:
+                self._report.notes.extend((name, note) for note in result["notes"])
             yield name, result["outcome"]

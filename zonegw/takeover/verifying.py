@@ -1,24 +1,42 @@
-"""`zonegw glance verify`: compares what the two APIs show of each image. It changes nothing."""
+"""`zonegw glance verify`: compares what the two APIs show of each image, and both with the stores."""
 
 import hashlib
 from collections.abc import Collection, Iterable
 
-from zonegw.takeover.documents import TIMES, WITH_DATA, Document, differences, fields_of, mark_of, record_of
-from zonegw.takeover.gateway import Gateway
+from zonegw.takeover import findings
+from zonegw.takeover.documents import (
+    TIMES,
+    UNDER_WAY,
+    WITH_DATA,
+    Document,
+    differences,
+    fields_of,
+    mark_of,
+    record_of,
+    updated_us,
+    without_wrong_hashes,
+)
+from zonegw.takeover.gateway import Gateway, GatewayRefused
 from zonegw.takeover.glance import Glance
 from zonegw.takeover.report import Report
 from zonegw.takeover.survey import Found, Survey
+from zonegw.takeover.witness import Witness
 
 _AGAIN = "run `zonegw glance import`"
+_OTHER_DATA = "its data differ: check that this zone's store is the one that Glance reads, and import again"
+_ALGORITHMS = {name for name in hashlib.algorithms_guaranteed if not name.startswith("shake")}
 
 
 class Verification:
-    """A difference is a problem if the catalogue lacks something of Glance's. What users did here since is a note."""
+    """A difference is a problem if the catalogue lacks something of Glance's. What users did here since is a note.
+    `is_last`: no pass follows, so an upload to Glance will never arrive."""
 
     def __init__(
-        self, glance: Glance, gateway: Gateway, report: Report, only: Collection[str] = (), *, with_data: bool = False
-    ) -> None:
-        self._glance, self._gateway, self._report, self._with_data = glance, gateway, report, with_data
+        self, glance: Glance, gateway: Gateway, report: Report, only: Collection[str] = (), *, with_data: bool = False,
+        is_last: bool = False,
+    ) -> None:  # fmt: skip
+        self._glance, self._gateway, self._report, self._only = glance, gateway, report, only
+        self._with_data, self._is_last = with_data, is_last
         self._survey = Survey(glance, gateway, report, only)
 
     def run(self) -> None:
@@ -29,52 +47,83 @@ class Verification:
         for uuid in survey.gone:
             if survey.states[uuid.lower()] != "deleted":
                 report.failed(uuid, "different", f"Glance has deleted it: {_AGAIN}")
+        if not self._only:
+            Witness(self._gateway, report).ask(self._glance, survey, is_last=self._is_last)
         for name, outcome in survey.namespaces(dry_run=True):
             report.namespaces[{"unchanged": "equal", "created": "missing"}.get(outcome, outcome)] += 1
             if outcome == "created":
-                report.problems.append((name, f"the catalogue lacks this namespace: {_AGAIN}"))
+                report.problem(name, f"the catalogue lacks this namespace: {_AGAIN}")
 
     def _compare(self, found: Found, here: Document) -> None:
         uuid, report = found[0]["id"], self._report
         state = self._survey.states.get(uuid.lower())
-        if state == "deleted" or here["is_deleted"]:
+        if state == "deleted" or (here["is_deleted"] and self._is_finished(found[0], here)):
             report.done(uuid, "deleted_here", *([] if state else ["an image with its UUID was deleted here"]))
+        elif here["is_deleted"]:
+            advice = "upload Glance's under a new UUID, or give it up with --waive"
+            report.failed(uuid, "missing", f"an image with its UUID was deleted here: {advice}")
         elif here["image"] is None or not (state or here["is_of_zone"]):
-            report.failed(uuid, "missing", f"it was not imported: {_AGAIN}")
+            advice = "which says why if it refuses it; or give it up with --waive"
+            report.failed(uuid, "missing", f"it was not imported: {_AGAIN}, {advice}")
         else:
             with report.about(uuid):
                 self._compare_present(found, here, state)
 
+    def _is_finished(self, image: Document, here: Document) -> bool:
+        """Whether an earlier `finish` has seen Glance's image as it is. Earlier releases didn't record when it ran."""
+        return updated_us(image) <= here["finished_us"] if here["finished_us"] else not self._survey.states
+
     def _compare_present(self, found: Found, here: Document, state: str | None) -> None:
-        image, report = found[0], self._report
+        image, report = without_wrong_hashes(found[0], here), self._report
         without = () if state == "imported" and here["is_home"] else TIMES
-        different = differences(fields_of(*found, without), fields_of(here["image"], here["members"], without))
+        different = differences(fields_of(image, found[1], without), fields_of(here["image"], here["members"], without))
         problems = here["data_problems"] or self._data_problems(image, here)
-        if state is None:  # finished, or made here and exported
-            is_explained = image["updated_at"] <= here["image"]["updated_at"] or not here["is_home"]
+        if state is None:  # finished, or exported by an earlier release
+            is_older = image["updated_at"] <= here["image"]["updated_at"] and self._is_finished(image, here)
+            is_explained = is_older or not here["is_home"]
         else:
             is_explained = bool(without) and here["imported"] == mark_of(record_of(*found))
-        if problems or (different and not is_explained):
-            report.failed(image["id"], "different", *problems, *different)
+        if different and not is_explained:
+            problems.append(f"{'; '.join(different)}: {_AGAIN if state == 'imported' else findings.CHOOSE}")
+        if problems:
+            report.failed(image["id"], "different", *problems)
         elif different:
             report.done(image["id"], "changed_here" if here["is_home"] else "merged", *different)
         else:
             report.done(image["id"], "equal")
 
     def _data_problems(self, image: Document, here: Document) -> list[str]:
-        has_data = "stores" in here["image"]
-        if image["status"] not in WITH_DATA or (has_data and not self._with_data):
-            return []
-        if (theirs := self._glance.data(image["id"])) is None:
+        uuid, has_data = image["id"], "stores" in here["image"]
+        if image["status"] in UNDER_WAY and not has_data and (self._is_last or self._glance.is_frozen):
+            return [findings.under_way(image["status"])]
+        if image["status"] not in WITH_DATA or (not has_data and findings.is_empty(image)):
             return []
         if not has_data:
-            return [f"it has data in Glance, and none here: {_AGAIN}"]
-        ours = self._glance.until_closed(self._gateway.data(image["id"]))
-        return [] if _hash(self._report.counting("compared", theirs)) == _hash(ours) else ["its data differ"]
+            return [findings.NO_DATA if self._glance.head(uuid) is None else f"it has no data here: {_AGAIN}"]
+        return self._compare_data(image) if self._with_data else []
+
+    def _compare_data(self, image: Document) -> list[str]:
+        """Data that contradict Glance's hashes are withheld from now on, as the scrub would do, so that `finish` and
+        later passes know of them."""
+        uuid, known = image["id"], {"md5": image["checksum"], image.get("os_hash_algo"): image.get("os_hash_value")}
+        wanted = {name: value.lower() for name, value in known.items() if value and name in _ALGORITHMS}
+        try:
+            ours = _hashes(self._glance.until_closed(self._gateway.data(uuid)), {"sha512", *wanted})
+        except GatewayRefused as refused:  # the gateway may have checked them meanwhile
+            [here] = self._gateway.each("show", [uuid])
+            return here.get("data_problems") or [f"{refused}; mend that, or give its data up with --waive"]
+        problems = []
+        if (data := self._glance.data(uuid)) is not None:
+            theirs = _hashes(self._report.counting("compared", data), ["sha512"])
+            problems += [] if theirs["sha512"] == ours["sha512"] else [_OTHER_DATA]
+        if not wanted.items() <= ours.items():
+            problems += self._gateway.each("refute", [(uuid, ours["sha512"])])
+        return problems
 
 
-def _hash(pieces: Iterable[bytes]) -> bytes:
-    hashed = hashlib.sha256()
+def _hashes(pieces: Iterable[bytes], algorithms: Iterable[str]) -> dict[str, str]:
+    digests = {name: hashlib.new(name, usedforsecurity=False) for name in algorithms}
     for piece in pieces:
-        hashed.update(piece)
-    return hashed.digest()
+        for digest in digests.values():
+            digest.update(piece)
+    return {name: digest.hexdigest() for name, digest in digests.items()}

@@ -1,6 +1,7 @@
 """The gateway's part of a take-over: it finds Glance's data in its stores, and talks to the registry."""
 
 import asyncio
+import hashlib
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -10,17 +11,19 @@ import msgspec
 
 from zonegw.blobs import keys
 from zonegw.blobs.in_place import InPlace, MustCopy, locate, readable_size, zone_with
+from zonegw.blobs.ledger import owners
 from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.blobs.places import Places
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.gateway import Config
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store
-from zonegw.errors import RegistryRefused
+from zonegw.errors import NotFound, RegistryRefused
+from zonegw.records import Location
 from zonegw.sync.takeover import Result as Answer
 from zonegw.sync.uplink import Uplink
-from zonegw.takeover import copies
-from zonegw.takeover.documents import OF_DATA, TIMES, WITH_DATA, Document, definition_of, mark_of
+from zonegw.takeover import copies, findings
+from zonegw.takeover.documents import HASHES, OF_DATA, TIMES, WITH_DATA, Document, definition_of, mark_of, unhashed
 
 Item = TypeVar("Item")
 Found = TypeVar("Found")
@@ -29,18 +32,41 @@ Files = dict[str, dict[str, int | None]]
 
 # Questions to the stores at a time, which also serve clients.
 _LOOKUPS_MAX = 16
-_HIDDEN = "no store of this zone has an object of that name and size, and Glance shows no locations"
+_HIDDEN = "no store of this zone has an object of that name, size and beginning, and Glance shows no locations"
+_MEND = "mend that and repeat the command, or give the image up with --waive"
+_REMEDIES = {
+    "changed_here": findings.CHOOSE,
+    "image_deleted": "upload Glance's image under a new UUID, or give it up with --waive",
+}
 
 
 class Offer(msgspec.Struct):
-    """An image of Glance. `urls` are those of its data, with Glance's names of their stores. They cost a request for
-    each image, so without them the stores are searched for objects with the image's UUID and size: `copies` of them, or
-    any number if that is None. `copy` is the location of data that were copied for it."""
+    """An image of Glance, with one of these ways to its data:
+
+    - `urls` of its locations, with Glance's names of their stores. They cost a request for each image.
+    - `stores` of this zone in which URLs of other images have shown Glance's stores to be.
+    - `hidden`: Glance shows no URLs. An object with the image's UUID and size counts if an earlier pass has found it,
+      or if it begins like Glance's data, whose first bytes have the length and the sha256 in `head`.
+    - `copy`: the location of data that were copied for it.
+
+    `replace`: Glance's version wins over changes here. `accept_data`: its hashes in Glance are wrong, and are left out.
+    """
 
     record: Document
-    urls: list[tuple[str, str | None]] | None
-    copies: int | None
+    urls: list[tuple[str, str | None]] | None = None
+    stores: list[str] = []
+    hidden: bool = False
+    head: tuple[int, str] | None = None
     copy: Document | None = None
+    replace: bool = False
+    accept_data: bool = False
+
+
+class Exported(msgspec.Struct):
+    """What Glance has of an image of the catalogue. `lend`: Glance uses the objects that the zone has adopted."""
+
+    record: Document
+    lend: bool
 
 
 class Ending(msgspec.Struct):
@@ -54,16 +80,21 @@ class Ending(msgspec.Struct):
 
 @dataclass
 class Result:
-    """The outcome `unplaced` asks for URLs or data, and `refused` is a problem."""
+    """The outcome `unplaced` asks for URLs or data, and `refused` is a problem. `stores` has this zone's names for
+    those of Glance's stores that URLs have led to."""
 
     outcome: str = ""
     notes: list[str] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
     in_place_bytes: int = 0
+    stores: dict[str, str] = field(default_factory=dict)
+    is_accepted: bool = False
 
     def take(self, answer: Answer) -> "Result":
         if "error" in answer:
             names = ", ".join(answer["error"].get("attributes", ()))
-            self.outcome, self.notes = "refused", [answer["error"]["message"] + (f" ({names})" if names else "")]
+            reason = answer["error"]["message"] + (f" ({names})" if names else "")
+            self.outcome, self.notes = "refused", [f"{reason}; {_REMEDIES.get(answer['error']['code'], _MEND)}"]
             return self
         self.outcome = answer["ok"]["outcome"]
         if names := ", ".join(name for name in answer["ok"]["differs"] if name not in (*TIMES, *OF_DATA)):
@@ -98,75 +129,103 @@ class Zone:
 
     async def put(self, offers: list[Offer], *, dry_run: bool) -> list[Result]:
         await self._places.report()  # so that the registry knows the objects that another zone has imported already
-        names = [offer.record["uuid"] for offer in offers if offer.urls is None]
+        names = [offer.record["uuid"] for offer in offers if offer.urls is None and (offer.stores or offer.hidden)]
         files = {store.name: await store.survey(names) for store in self._own.files() if names}
         prepared, registry = await for_each(partial(self._prepared, files), offers), self._uplink.takeover
+        if not dry_run and (accepted := [offer.record for offer in offers if offer.accept_data]):
+            with self._store.transaction() as txn:
+                for record in accepted:
+                    findings.accept(txn, record)
+            await self._store.durable()
+        stale = {offer.record["uuid"] for offer in offers if offer.accept_data and self._has_hashes_of(offer.record)}
         placed = [(item, result) for item, result in prepared if result.outcome != "unplaced"]
         answers = await registry.put([item for item, _ in placed], dry_run=dry_run)
         for (item, result), answer in zip(placed, answers, strict=True):
-            if not _has_new_data(answer):
+            if _has_new_data(answer) or (item["image"]["uuid"] in stale and "ok" in answer):
+                await self._put_anew(item, result, dry_run=dry_run)
+            else:
                 result.take(answer)
-                continue
-            result.outcome = "updated"
-            result.notes.append("it has other data in Glance now, and is imported anew")
-            if not dry_run:
-                await registry.withdraw([item["image"]["uuid"]])
-                result.take(*await registry.put([item]))
         # No data are copied for an image that the registry won't take.
         unplaced = [(item, result) for item, result in prepared if result.outcome == "unplaced"]
         answers = await registry.put([item for item, _ in unplaced], dry_run=True)
         for (item, result), answer in zip(unplaced, answers, strict=True):
-            if not self._needs_data(item["image"]["uuid"], answer):
+            if not self._needs_data(item, answer):
                 result.notes.clear()
                 result.take(answer)
         return [result for _, result in prepared]
 
-    def _needs_data(self, uuid: str, answer: Answer) -> bool:
-        if "error" in answer:
-            return _has_new_data(answer)
-        image = self._catalogue.get(self._store.read(), uuid)
+    def _has_hashes_of(self, record: Document) -> bool:
+        image: Any = self._catalogue.registered(self._store.read(), record["uuid"])
+        return any(image and record[name] and image[name] == record[name] for name in HASHES)
+
+    async def _put_anew(self, item: Document, result: Result, *, dry_run: bool) -> None:
+        """Size and hashes of an image never change, so it is withdrawn first."""
+        registry, result.outcome = self._uplink.takeover, "updated"
+        result.notes.append("its data or their hashes are others now, so it is imported anew")
+        if dry_run:
+            return
+        [answer] = await registry.withdraw([item["image"]["uuid"]], force="replace" in item)
+        if "ok" in answer and answer["ok"]["outcome"] == "withdrawn":
+            result.take(*await registry.put([item]))
+        else:
+            result.outcome, result.notes = "refused", [f"it has other data or hashes here: {findings.CHOOSE}"]
+
+    def _needs_data(self, item: Document, answer: Answer) -> bool:
+        if "error" in answer or "replace" in item:
+            return "ok" in answer or _has_new_data(answer)
+        image = self._catalogue.get(self._store.read(), item["image"]["uuid"])
         is_detached = image is not None and image["home_zone"] == self._zone and "changed_here" in image
         return answer["ok"]["outcome"] != "exists" and not is_detached
 
+    def _inward(self, given: Document) -> Document:
+        inward = self._projects.inward
+        members = {inward(project): member for project, member in given["members"].items()}
+        return given | {"owner": inward(given["owner"]), "members": members, "locations": []}
+
     async def _prepared(self, files: Files, offer: Offer) -> tuple[Document, Result]:
         """The item for the registry, and what is known of its result."""
-        given, inward, result = offer.record, self._projects.inward, Result()
-        members = {inward(project): member for project, member in given["members"].items()}
-        record = given | {"owner": inward(given["owner"]), "members": members, "locations": []}
+        given, record, result = offer.record, self._inward(offer.record), Result()
+        result.is_accepted = offer.accept_data or findings.is_accepted(self._store.read(), given)
+        record = unhashed(record) if result.is_accepted else record
         if record["status"] in WITH_DATA:
-            record["locations"] = found = [offer.copy] if offer.copy else await self._locations(files, offer, result)
+            found = [offer.copy] if offer.copy else await self._locations(files, offer, record, result)
+            record["locations"] = found
             if found and found[0]["size"] != record["size"]:
                 result.notes.append(f"its size is {record['size']} in Glance; it gets that of its data")
                 record["size"] = found[0]["size"]
-        return {"image": record, "mark": mark_of(given)}, result
+            damaged = [at for at in found if owners.is_damaged(self._store.read(), at["key"])]
+            result.problems += [findings.wrong_hash(at["store"]) for at in damaged if not offer.accept_data]
+        return {"image": record, "mark": mark_of(given)} | ({"replace": True} if offer.replace else {}), result
 
-    async def _locations(self, files: Files, offer: Offer, result: Result) -> list[Document]:
-        uuid, size = offer.record["uuid"], offer.record["size"]
-        if offer.urls == []:
-            result.notes.append(f"it is {offer.record['status']} without data, as in Glance")
-            return []
-        if offer.urls is None:
-            places = [] if offer.copies == 0 else await self._by_name(files, uuid, size)
-            if offer.copies is not None and not 0 < len(places) == offer.copies:
+    async def _locations(self, files: Files, offer: Offer, record: Document, result: Result) -> list[Document]:
+        uuid, size = record["uuid"], record["size"]
+        if offer.urls is not None:
+            places, reasons = await self._by_urls(offer.urls, record, result)
+        elif offer.hidden:
+            named = await self._by_name(files, list(filter(self._own.is_shared, self._own.offered)), uuid, size)
+            places, reasons = [place for place in named if await self._is_shown(offer, place)], [_HIDDEN]
+            reasons = [] if places else reasons
+        else:
+            places, reasons = await self._by_name(files, offer.stores, uuid, size), []
+            if not 0 < len(places) == len(offer.stores):
                 result.outcome = "unplaced"
                 return []
-            reasons = [] if places else [_HIDDEN]
-        else:
-            places, reasons = await self._by_urls(offer.urls, size)
         if places:
             result.notes += [f"one of its copies is left out: {reason}" for reason in reasons]
             result.in_place_bytes = places[0].size
             return [self._borrowed(uuid, place) for place in places]
-        if not (earlier := self._earlier_copies(offer.record)):
-            if zone := await zone_with(self._own, uuid, size, [url for url, _ in offer.urls or ()]):
-                result.notes.append(f"its data are in a store of zone {zone}, whose import adds them")
-            else:
-                result.outcome, result.notes = "unplaced", reasons
+        urls, is_last_offer = [url for url, _ in offer.urls or ()], offer.urls or offer.head
+        if (earlier := self._earlier_copies(record)) or offer.urls == []:
+            result.problems += [] if earlier or findings.is_empty(offer.record) else [findings.NO_DATA]
+        elif is_last_offer and (zone := await zone_with(self._own, uuid, size, urls)):
+            result.notes.append(f"its data are in a store of zone {zone}, whose import adds them")
+        else:
+            result.outcome, result.notes = "unplaced", reasons
         return earlier
 
-    async def _by_name(self, files: Files, uuid: str, size: int | None) -> list[InPlace]:
+    async def _by_name(self, files: Files, stores: list[str], uuid: str, size: int | None) -> list[InPlace]:
         places = []
-        for store in map(self._own.get, filter(self._own.is_shared, self._own.offered)):
+        for store in map(self._own.get, stores):
             if size is not None and uuid in files.get(store.name, ()):
                 if files[store.name][uuid] == size:
                     places.append(InPlace(store.name, uuid, size))
@@ -174,9 +233,23 @@ class Zone:
                 places.append(InPlace(store.name, uuid, size))
         return places
 
-    async def _by_urls(self, urls: list[tuple[str, str | None]], size: int | None) -> tuple[list[InPlace], list[str]]:
+    async def _is_shown(self, offer: Offer, place: InPlace) -> bool:
+        """Whether more than its name and size shows that the object is the image's."""
+        if offer.head is None:
+            return not offer.replace and self._adopted_as(offer.record["uuid"], place) is not None
+        (length, wanted), found = offer.head, hashlib.sha256()
+        try:
+            async for piece in self._own.get(place.store).read(place.name, 0, min(length, place.size)):
+                found.update(piece)
+        except NotFound:
+            return False
+        return found.hexdigest() == wanted
+
+    async def _by_urls(
+        self, urls: list[tuple[str, str | None]], record: Document, result: Result
+    ) -> tuple[list[InPlace], list[str]]:
         """The objects, and why other URLs lead to none. Older releases left the size of instance snapshots at 0."""
-        places, reasons = [], []
+        places, reasons, size = [], [], record["size"]
         for url, store in urls:
             place = await locate(self._own, url, store)
             if isinstance(place, MustCopy):
@@ -185,16 +258,26 @@ class Zone:
                 reasons.append(f"the object in store {place.store} has {place.size} bytes, not {size}")
             elif place not in places:
                 places.append(place)
+                if store and place.name == record["uuid"]:
+                    result.stores[store] = place.store
         return places, reasons
+
+    def _here(self, uuid: str) -> list[Location]:
+        image = self._catalogue.registered(self._store.read(), uuid)
+        return [at for at in (image["locations"] if image else ()) if at["zone"] == self._zone]
+
+    def _adopted_as(self, uuid: str, place: InPlace) -> str | None:
+        """The key under which the image has the object already."""
+        in_store = (at["key"] for at in self._here(uuid) if at["store"] == place.store and keys.is_adopted(at["key"]))
+        return next((key for key in in_store if keys.name_of(key) == place.name), None)
 
     def _borrowed(self, uuid: str, place: InPlace) -> Document:
         key = keys.adopted(place.name, is_borrowed=True, seed=f"{self._zone}/{place.store}/{uuid.lower()}")
+        key = keys.borrowed(self._adopted_as(uuid, place) or key)
         return {"zone": self._zone, "store": place.store, "key": key, "size": place.size}
 
     def _earlier_copies(self, record: Document) -> list[Document]:
-        read = self._store.read()
-        image = self._catalogue.registered(read, record["uuid"])
-        here = [at for at in (image["locations"] if image else ()) if at["zone"] == self._zone]
+        read, here = self._store.read(), self._here(record["uuid"])
         own = [at for at in here if not keys.is_borrowed(at["key"])] or copies.made_for(read, record["uuid"])
         return [
             {name: at.get(name) for name in ("zone", "store", "key", "size", "md5", "sha512")}
@@ -219,6 +302,20 @@ class Zone:
             return Result("refused", [refused.message])
         return Result("replaced" if before else "created")
 
+    # Export.
+
+    async def exported(self, images: list[Exported]) -> list[Result]:
+        items = []
+        for one in images:
+            record = self._inward(one.record)
+            record["locations"] = [
+                {"zone": self._zone, "store": at["store"], "key": keys.borrowed(at["key"])}
+                for at in self._here(record["uuid"])
+                if one.lend and keys.is_adopted(at["key"])
+            ]
+            items.append({"image": record, "mark": mark_of(one.record), "exported": True})
+        return [Result().take(answer) for answer in await self._uplink.takeover.put(items)]
+
     # The end.
 
     async def withdraw(self, uuids: list[str], *, force: bool, dry_run: bool) -> list[Result]:
@@ -232,7 +329,7 @@ class Zone:
         items: list[tuple[dict[str, Any], Result]] = []
         for one in endings:
             results.append(result := Result("finished"))
-            if one.state == "deleted" and self._catalogue.data_keys(self._store.read(), one.uuid):
+            if one.state == "deleted" and one.locations and self._catalogue.data_keys(self._store.read(), one.uuid):
                 result.outcome, result.notes = "in_trash", ["it is in the trash: finish again when it has left it"]
                 continue
             passing = _passing(one, result)

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import io
 import json
 import logging
 import os
@@ -27,11 +26,12 @@ from tests.harness.gateway import WAIT_S, running, until
 from tests.harness.group import group
 from tests.harness.guide import Guide
 from tests.harness.registry import registry
+from tests.zonegw.stores import both_sides
+from tests.zonegw.stores.both_sides import about, rename, set_policy
 from tests.zonegw.stores.glance_records import SECRET, TWIN, WEB_DATA, awkward, data_of, regional
 from tests.zonegw.stores.swift_server import ACCOUNT, KEY, USER
 from zonegw.blobs import keys
 from zonegw.cli.from_glance.translation import translated
-from zonegw.cli.main import main
 
 pytestmark = [pytest.mark.needs("ceph", "glance", "openstack", "weed"), pytest.mark.timeout(600)]
 
@@ -106,10 +106,9 @@ def written(directory):
 
 def command(directory, *arguments, status=0):
     """The report, or the error of a command that has none."""
-    with contextlib.redirect_stdout(io.StringIO()) as out, contextlib.redirect_stderr(io.StringIO()) as errors:
-        ended = main(["glance", *arguments, "--json", "--config", str(directory / "zonegw.toml")])
-    assert ended == status, out.getvalue() + errors.getvalue()
-    return json.loads(out.getvalue()) if out.getvalue() else errors.getvalue()
+    ended, report = both_sides.command(directory, *arguments)
+    assert ended == status, report
+    return report
 
 
 @contextlib.asynccontextmanager
@@ -139,10 +138,6 @@ def status_of(ask, *request):
     return refused.value.code
 
 
-def rename(ask, uuid, name):
-    ask("PATCH", f"images/{uuid}", [{"op": "replace", "path": "/name", "value": name}])
-
-
 class CutOver:
     """The steps of the guide for ams, beside lon."""
 
@@ -163,9 +158,14 @@ class CutOver:
         guide.values[guide.real(f"http://{GLANCE}:9292")] = site.ams.url
         guide.path("/etc/glance", GLANCE).symlink_to(site.ams.directory)
         guide.sh(f"ZONEGW_CONFIG={directory}/ams/zonegw.toml OS_CLIENT_CONFIG_FILE={site.clouds}", on=GATEWAY)
+        self.waived = guide.path("/etc/zonegw/waived", GATEWAY)
+        self.waived.parent.mkdir(parents=True, exist_ok=True)
+        self.waived.write_text(
+            "\n".join(self.ids[kind] for kind in ("no location", "saving", "uploading", "importing"))
+        )
 
     def ams(self, *arguments, **options):
-        login = ("--os-cloud", "ams", "--endpoint", f"{self.site.ams.url}/v2/")
+        login = ("--os-cloud", "ams", "--endpoint", f"{self.site.ams.url}/v2/", "--waive-file", str(self.waived))
         return command(self.directory / "ams", *arguments, *login, **options)
 
     def run(self):
@@ -211,23 +211,33 @@ class CutOver:
         assert self.ams("import", "--image", ids["killed"])["images"] == {"created": 1}
         assert command(self.directory / "lon", "import", "--os-cloud", "lon")["images"] == {"created": 5, "merged": 1}
 
-        [problem] = self.ams("verify", "--data", "--image", brief.upper(), status=1)["problems"]
-        assert problem["id"] == brief
+        assert "hash" in about(self.ams("verify", "--data", "--image", brief.upper(), status=1), brief)
         self.old("DELETE", f"images/{brief}")
         self.old("DELETE", f"images/{ids['members']}/members/third")
         rename(self.old, ids["queued"], "queued")
         self.before |= {kind: seen(self.old, ids[kind]) for kind in ("members", "queued")}
-        refused = self.ams("finish", status=1)
-        assert {one["id"] for one in refused["problems"]} == {brief, ids["members"], ids["queued"], "stopped"}
+        assert self.site.ceph.objects(self.site.pool) == objects
+        strangers = self.put_strangers()
+        refused = {one["id"] for one in self.ams("finish", status=1)["problems"]}
+        assert refused == {brief, ids["members"], ids["queued"], *strangers, "freeze", "stopped"}
+        self.waived.write_text("\n".join([self.waived.read_text(), *strangers]))
+        objects = self.site.ceph.objects(self.site.pool)
 
         self.guide.run("takeover.md", "3. Freeze Glance")
         assert status_of(self.old, "POST", "images", {}) == status_of(self.old, "DELETE", f"images/{TWIN}") == 403
         output = self.guide.run("takeover.md", "4. Import again, verify, and switch")
         assert f"{len(ids) - 2} unchanged, 2 updated, 1 withdrawn" in output
-        assert f"images: {len(ids)} equal; metadata definitions: 2 equal" in output
+        assert f"images: 4 different, {len(ids) - 4} equal; metadata definitions: 2 equal" in output
         assert "is a gateway" in command(self.directory / "ams", "import", "--os-cloud", "ams", status=1)
         assert written(self.directory) + written(self.site.ams.directory.parent) == [WEB_DATA]
         assert self.site.ceph.objects(self.site.pool) == objects
+
+    def put_strangers(self):
+        """Objects in Ceph, Swift and S3 of images that Glance has lost."""
+        uuids = [self.site.ams.add(b"strange", store=store) for store in ("ceph", "swift", "s3")]
+        with self.site.ams.database() as sql:
+            sql.executemany("DELETE FROM images WHERE id = ?", [[uuid] for uuid in uuids])
+        return uuids
 
     def compare(self):
         for kind, uuid in self.ids.items():
@@ -279,7 +289,7 @@ class CutOver:
         new("PATCH", f"images/{ids['empty']}", [{"op": "remove", "path": "/a~1b~0c"}])
         new("DELETE", f"images/{ids['members']}/members/second")
         rename(new, ids["upper case"], "renamed")
-        for kind in ("ceph", "segments", "s3", "no name"):
+        for kind in ("ceph", "segments", "s3", "long value"):
             new("DELETE", f"images/{ids[kind]}")
         changed = [made, snapshot, *(ids[kind] for kind in ("queued", "empty", "members", "upper case"))]
 
@@ -292,13 +302,17 @@ class CutOver:
         wanted = [essence(new, uuid) for uuid in changed]
         assert command(self.directory / "ams", "undo", status=1)["images"] == {"changed_here": 4, "deleted_here": 4}
         assert "still frozen" in self.ams("export", "--image", made, status=1)["problems"][0]["reason"]
+        back = [word for kind in ("ceph", "segments", "s3") for word in ("--image", ids[kind])]
+        assert self.ams("import", "--replace", *back)["images"] == {"created": 3}
         self.guide.run("takeover.md", "Thaw Glance")
         if status_of(self.old, "POST", "images", {"id": TWIN}) == 403:
             self.site.ams.process.stop()
             self.site.ams.process.start()
             self.site.ams.wait()
         output = self.guide.run("takeover.md", "Export and undo")
-        for summary in ("2 created, 4 kept, 4 updated", "4 kept, 6 unchanged", f"{len(ids)} withdrawn"):
+        del ids["long value"]
+        first = f"2 created, 1 deleted, {len(ids) - 4} unchanged, 4 updated"
+        for summary in (first, f"{len(ids) + 2} unchanged", f"{len(ids)} withdrawn"):
             assert f"images: {summary}" in output
         assert [essence(self.old, uuid) for uuid in changed] == wanted
         for kind, uuid in ids.items():
@@ -308,7 +322,7 @@ class CutOver:
 
     def import_again_and_finish(self):
         ids, new, site = self.ids, self.new, self.site
-        assert self.ams("import")["images"] == {"created": len(ids) - 2, "merged": 1, "exists": 2}
+        assert self.ams("import")["images"] == {"created": len(ids) - 2, "merged": 1, "updated": 2}
         assert written(site.ams.files).count(WEB_DATA) == 1
         site.users.ask("PATCH", f"endpoints/{self.endpoint}", {"endpoint": {"url": self.urls[0]}})
         for kind in ("no name", "lender", "sha384"):
@@ -316,7 +330,8 @@ class CutOver:
         assert self.ams("export", "--delete", "--image", ids["sha384"])["images"] == {"deleted": 1}
         assert status_of(self.old, "GET", f"images/{ids['sha384']}") == 404
         rename(new, ids["s3"], "renamed")
-        assert f"images: {len(ids) - 1} finished" in self.guide.run("takeover.md", "5. Finish")
+        self.guide.run("takeover.md", "3. Freeze Glance")
+        assert f"images: {len(ids)} finished" in self.guide.run("takeover.md", "5. Finish")
         assert command(self.directory / "ams", "undo")["images"] == {}
         for kind in ("cloned", "two stores"):
             new("DELETE", f"images/{ids[kind]}")
@@ -360,7 +375,8 @@ async def older(server):
     async def handle(request):
         if request.query.get("visibility") == "all" or request.path.endswith("/locations"):
             return web.Response(status=400 if request.query else 404)
-        async with http.get(server.url + request.raw_path, headers=request.headers) as answer:
+        sent = {"headers": request.headers, "data": await request.read()}
+        async with http.request(request.method, server.url + request.raw_path, **sent) as answer:
             body = await answer.read()
         if state.stalls and state.stalls in request.raw_path:
             await (response := web.StreamResponse()).prepare(request)
@@ -411,9 +427,8 @@ async def test_a_killed_import_of_an_older_glance_with_other_project_ids_ends_as
         assert (await run("import", *proxy.login))["images"] == {"unchanged": 2, "created": 4}
         assert catalogue() == whole
         proxy.spoils = TWIN
-        assert (await run("verify", "--data", *proxy.login, status=1))["problems"] == [
-            {"id": TWIN, "reason": "its data differ"}
-        ]
+        [problem] = (await run("verify", "--data", *proxy.login, status=1))["problems"]
+        assert (problem["id"], "its data differ" in problem["reason"]) == (TWIN, True)
 
         # Wrong credentials must not look like a Glance whose images were deleted.
         assert "has no password" in await run("import", "--os-cloud", "tenant", status=2)
@@ -458,10 +473,20 @@ async def test_a_follower_without_glances_store_copies_whole_and_true_data_once(
         report = await run("import", *proxy.login)
         assert (report["images"], report["bytes"]) == ({"unchanged": 5, "created": 1}, {"copied": 4096})
         assert (await run("verify", "--data", *proxy.login))["images"] == {"equal": 6}
-        assert (await run("finish", *proxy.login))["images"] == {"finished": 6}
+        assert (await run("finish", *proxy.login, "--waive", "freeze"))["images"] == {"finished": 6}
         store = leader.store
         await until(lambda: not store.read().count("uploads") + store.read().count("garbage"), "no leftovers")
         assert len(written(tmp_path / "a")) == len(written(tmp_path / "b")) == 5
+
+
+def test_the_role_admin_is_not_enough_if_glances_policy_asks_for_more(site, tmp_path, monkeypatch):
+    with both_sides.sides(tmp_path, site.lon, monkeypatch, stores=""):
+        set_policy(site.lon, context_is_admin="role:cloud_admin", get_image="role:admin")
+        try:
+            error = command(tmp_path, "import", "--os-cloud", "any", "--endpoint", site.lon.url, status=1)
+        finally:
+            set_policy(site.lon)
+    assert "context_is_admin" in error
 
 
 async def test_copies_are_orphans_once_their_images_are_imported_in_place(site, tmp_path):

@@ -1,0 +1,67 @@
+"""What a take-over has found or decided, as the zone keeps it in the table `meta`; and the problems with remedies that
+several commands report."""
+
+import hashlib
+
+from zonegw.database.store import Txn
+from zonegw.takeover.documents import Document
+
+CHOOSE = (
+    "`zonegw glance export` brings this zone's version to Glance, `import --image UUID --replace` takes Glance's, and "
+    "--waive leaves both as they are"
+)
+NO_DATA = (
+    "Glance has no data for it at this address: import it with --endpoint from the machine of Glance that has them, "
+    "delete it, or give its data up with --waive"
+)
+_FINISHED = b"glance.finished"
+_OF_NO_BYTES = hashlib.md5(usedforsecurity=False).hexdigest()
+
+
+def wrong_hash(store: str) -> str:
+    return (
+        f"its data in store {store} don't have the image's hash, and are withheld: restore them and run `zonegw data "
+        "scrub`, accept them with `zonegw glance import --image UUID --accept-data`, or give them up with --waive"
+    )
+
+
+def under_way(status: str) -> str:
+    return (
+        f"it is {status} in the frozen Glance: import again when that has ended. If it never ends, delete the image "
+        "here and have its owner upload it again, or give it up with --waive"
+    )
+
+
+def is_empty(image: Document) -> bool:
+    """Whether the image has no bytes by right. Older releases left the size of other snapshots at 0 too."""
+    is_of_volumes = "block_device_mapping" in image.get("properties", image)
+    return image["size"] == 0 and (is_of_volumes or image["checksum"] == _OF_NO_BYTES)
+
+
+def accept(txn: Txn, record: Document) -> None:
+    """An operator says that the data are right, and the hashes in Glance's record are not."""
+    txn.put_row("meta", _accepted(record["uuid"]), [record["checksum"], record["os_hash_value"]])
+
+
+def wrong_hashes(txn: Txn, uuid: str) -> list[str | None] | None:
+    """`checksum` and `os_hash_value` as Glance had them when the data were accepted."""
+    found: list[str | None] | None = txn.row("meta", _accepted(uuid))
+    return found
+
+
+def is_accepted(txn: Txn, record: Document) -> bool:
+    return wrong_hashes(txn, record["uuid"]) == [record["checksum"], record["os_hash_value"]]
+
+
+def _accepted(uuid: str) -> bytes:
+    return f"glance.accepted.{uuid.lower()}".encode()
+
+
+def note_finish(txn: Txn, now_us: int) -> None:
+    """What Glance had until now was verified, or given up."""
+    txn.put_row("meta", _FINISHED, now_us)
+
+
+def finished_us(txn: Txn) -> int | None:
+    found: int | None = txn.row("meta", _FINISHED)
+    return found

@@ -1,0 +1,61 @@
+"""The stores as a second witness: Glance's lists can lack images, but their data lie there under their UUIDs."""
+
+from zonegw.takeover import findings
+from zonegw.takeover.documents import Document
+from zonegw.takeover.gateway import Gateway
+from zonegw.takeover.glance import Glance
+from zonegw.takeover.report import Report
+from zonegw.takeover.survey import Survey
+
+_UNKNOWN = (
+    "Glance shows no such image. Its policy may hide it from this user: then change that, and import again. If the "
+    "object is of another Glance or zone, or of a purged image, use --waive"
+)
+
+
+class Witness:
+    """Names each object in Glance's layout that no image of the catalogue has."""
+
+    def __init__(self, gateway: Gateway, report: Report) -> None:
+        self._gateway, self._report = gateway, report
+
+    def _unclaimed(self) -> list[tuple[Document, Document]]:
+        """Each object, with what the gateway shows of the image of that name."""
+        found = self._gateway.ask("unclaimed")
+        lent = {
+            name for one in (self._gateway.listed("catalogue") if found else ()) for name in one["named_after_others"]
+        }
+        found = [one for one in found if one["uuid"].lower() not in lent]
+        return list(zip(found, self._gateway.each("show", [one["uuid"] for one in found]), strict=True))
+
+    def ask(self, glance: Glance, survey: Survey, *, is_last: bool) -> None:
+        """After the pages of the survey. An object is a problem if it may be all that an image has."""
+
+        def explain(found: Document, here: Document) -> None:
+            uuid, report, what = found["uuid"], self._report, _what(found)
+            if survey.states.get(uuid.lower()) == "deleted":
+                return
+            with report.about(uuid):
+                image = glance.image(uuid)
+                if image is None and here["image"] is None and not here["is_deleted"] and not glance.has_deleted(uuid):
+                    report.problem(uuid, f"{what}, and {_UNKNOWN}")
+                elif image is None or image["status"] == "killed":
+                    report.notes.append((uuid, f"{what}; Glance has no use for it either, and it stays"))
+                elif here["image"] is None:
+                    if uuid.lower() not in survey.seen:  # or it was reported
+                        report.problem(uuid, f"{what}, and Glance's lists lack its image: import it with --image")
+                elif "stores" in here["image"]:
+                    report.notes.append((uuid, f"{what}; the image has its data elsewhere, and the object stays"))
+                elif image["status"] == "queued" and (is_last or glance.is_frozen):  # Nova adds its location last
+                    report.problem(uuid, f"{what}; {findings.under_way('queued')}")
+
+        glance.each(lambda pair: explain(*pair), self._unclaimed())
+
+    def without_glance(self, states: dict[str, str]) -> None:
+        for found, here in self._unclaimed():
+            if not here["is_deleted"] and states.get(found["uuid"]) != "deleted":
+                self._report.problem(found["uuid"], _what(found))
+
+
+def _what(found: Document) -> str:
+    return f"store {found['store']} has an object of this name that no image here has"

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from ops.dev import glance
 from ops.dev import keystone as keystone_server
 from ops.dev.keystone import Keystone, keystone
 from tests.zonegw.stores.s3_servers import S3Server, rgw, seaweed
@@ -24,6 +25,12 @@ def swift_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Swift]:
 @pytest.fixture(scope="package")
 def seaweed_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
     with seaweed(tmp_path_factory.mktemp("weed")) as server:
+        yield server
+
+
+@pytest.fixture(scope="package")
+def shared_glance(tmp_path_factory):
+    with glance.glance(tmp_path_factory.mktemp("shared")) as server:
         yield server
 
 

@@ -16,7 +16,7 @@ from zonegw.takeover.documents import (
     without_wrong_hashes,
 )
 from zonegw.takeover.gateway import Gateway
-from zonegw.takeover.glance import Glance
+from zonegw.takeover.glance import REQUESTS_MAX, Glance
 from zonegw.takeover.report import Report
 from zonegw.takeover.survey import Found, Survey
 
@@ -41,7 +41,9 @@ class Import:
 
     def run(self, *, replace_metadefs: bool) -> None:
         for page in self._survey.pages():
-            self._page(page)
+            first = 0 if self._stores else REQUESTS_MAX  # their URLs spare the others that request
+            self._page(page[:first])
+            self._page(page[first:])
         self._withdraw()
         for _, outcome in self._survey.namespaces(dry_run=self._dry_run, replace=replace_metadefs):
             self._report.namespaces[outcome] += 1

@@ -24,6 +24,7 @@ from tests.zonegw.stores.both_sides import (
     sides,
 )
 from zonegw.cli.main import main
+from zonegw.takeover.glance import REQUESTS_MAX, Glance
 
 pytestmark = [pytest.mark.needs("glance"), pytest.mark.timeout(600)]
 
@@ -185,6 +186,14 @@ def test_an_object_with_an_images_name_and_size_in_another_store_is_not_its_data
         assert both.run("import")["bytes"] == {"in_place" if is_reachable else "copied": 9}
         assert both.run("import")["images"] == {"unchanged": 3}
         assert {uuid: data(both.here, uuid) for uuid in wanted} == wanted
+
+
+def test_only_the_first_images_of_a_store_cost_a_request_for_their_locations(old, both, monkeypatch):
+    asked, locations = [], Glance.locations
+    monkeypatch.setattr(Glance, "locations", lambda self, image: asked.append(image) or locations(self, image))
+    for _ in range(REQUESTS_MAX + 3):
+        old.add(b"x")
+    assert (both.run("import")["bytes"], len(asked)) == ({"in_place": REQUESTS_MAX + 3}, REQUESTS_MAX)
 
 
 def test_images_of_an_earlier_attempt_follow_glance_in_the_next(old, both):

@@ -199,7 +199,7 @@ async def state(plan: Plan, figures: Figures) -> None:
     deleted = await asyncio.to_thread(lambda: list(archive.measure(plan.state_images))[-1])
     note = f"of {plan.state_images:,} backups"
     figures.targets += [
-        Target("state for a live image, bytes", live.total_bytes, live_image.TARGET_BYTES, False, note),
+        Target("state for a live image, bytes", live.image_bytes, live_image.TARGET_BYTES, False, note),
         Target("state for a deleted image, bytes", deleted["state_bytes"], targets.DELETED_BYTES_MAX, False, note),
     ]
 

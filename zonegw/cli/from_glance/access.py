@@ -12,7 +12,6 @@ from zonegw.access import policy_files
 from zonegw.access.policy_defaults import defaults
 from zonegw.access.policy_rules import Rules
 from zonegw.access.property_protection import EVERYONE, NOBODY, OPERATIONS
-from zonegw.api.schema import USUAL_PROPERTIES
 from zonegw.cli.from_glance.carried import MISSING, Carried
 from zonegw.cli.from_glance.files import files_in, sections_in, text_of
 from zonegw.cli.from_glance.options import Options, Section
@@ -202,6 +201,8 @@ def _roles(rule: Any, rules: Mapping[str, Any]) -> list[str] | None:
 
 def schema(options: Options, carried: Carried) -> None:
     """Glance refuses images that don't fit schema-image.json. A gateway has the usual content of that file built in."""
+    from zonegw.api.schema import USUAL_PROPERTIES  # it brings the server, which would slow every command down
+
     if (file := options.files.find("schema-image.json")) is None:
         return
     try:

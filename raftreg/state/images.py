@@ -584,7 +584,7 @@ def delete_image(ctx: Context, command: DeleteImage, session: Session | None = N
         servers.deleted(ctx, command, image)
     image["version"] += 1
     image["revision"] = ctx.next_revision()
-    ctx.insert(tombstone_key(number), pack(_tombstone(image, ctx.time_us)))
+    ctx.insert(tombstone_key(number), pack(_tombstone(ctx, image)))
     ctx.head.tombstones += 1
     _record(ctx, command, image, None, ["status"], audience(image, ctx.head.level))
     return {
@@ -609,15 +609,18 @@ def remove(ctx: Context, image: Image) -> None:
     ctx.head.images -= 1
 
 
-def _tombstone(image: Image, now_us: int) -> Tombstone:
+def _tombstone(ctx: Context, image: Image) -> Tombstone:
     """It keeps what listings sort by, so that a listing can continue after an image that was deleted meanwhile."""
     tombstone: Tombstone = {
         "number": image["number"], "uuid": image["uuid"], "owner": image["owner"], "visibility": image["visibility"],
         "home_zone": image["home_zone"], "locations": image["locations"], "created_at": image["created_at"],
         "name": image["name"], "status": image["status"], "disk_format": image["disk_format"],
         "container_format": image["container_format"], "size": image["size"], "updated_at": image["updated_at"],
-        "version": image["version"], "revision": image["revision"], "deleted_at": now_us, "holders": holders(image),
+        "version": image["version"], "revision": image["revision"], "deleted_at": ctx.time_us,
+        "holders": holders(image),
     }  # fmt: skip
     if "imported" in image and "outlives_import" not in image:
         tombstone["imported"] = list(image["imported"])
+    if "imported" in image and ctx.head.level >= backups.LEVEL:
+        tombstone["marks"] = image["imported"]
     return tombstone

@@ -435,8 +435,9 @@ def unfinished(
         packed = live or view.get(tombstone_key(unpack(value))) or b""
         row = unpack_image(packed) if live else unpack(packed)
         size += len(packed)
+        marks: Any = row.get("imported" if live else "marks", {})
         page.append({
-            "uuid": row["uuid"], "number": row["number"], "mark": row["imported"][zone] if live else None,
+            "uuid": row["uuid"], "number": row["number"], "mark": marks.get(zone),
             "state": "deleted" if not live else "changed" if "changed_here" in row else "imported",
             "locations": [location for location in row["locations"] if location["zone"] == zone],
         })  # fmt: skip

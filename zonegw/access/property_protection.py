@@ -69,6 +69,11 @@ class PropertyProtections:
             and all(_has(who, one.roles["read"]) for one in self._protections)
         )
 
+    def hidden_from(self, who: Identity) -> list[str]:
+        """The patterns of the properties that other roles may read, and `who` may not."""
+        read = ((one.pattern.pattern, one.roles["read"]) for one in self._protections)
+        return [pattern for pattern, roles in read if roles and NOBODY not in roles and not _has(who, roles)]
+
     def refused(self, who: Identity, present: Iterable[str], written: Iterable[str], removed: Iterable[str]) -> str:
         """The first property that `who` may not write or remove; "" if all are allowed.
 

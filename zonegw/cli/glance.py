@@ -66,18 +66,19 @@ def add(commands: Commands) -> None:
         all="also write the images that were not changed here, for a new Glance",
         delete="delete in Glance the images that were deleted here",
     )  # fmt: skip
-    verb(
+    undoing = verb(
         "undo", "take the imported images out of the catalogue; Glance keeps all", _undo, dry_run=dry_run,
         force="also images that were changed or deleted here",
     )  # fmt: skip
     for parser in (importing, verifying, exporting):
         text = "only this image; may be repeated"
         parser.add_argument("--image", action="append", default=[], type=_uuid, metavar="UUID", help=text)
-    for parser in (importing, verifying, finishing, exporting):
+    for parser in (importing, verifying, finishing, exporting, undoing):
         text = "accept the problems with this ID, such as an image's UUID; may be repeated"
         parser.add_argument("--waive", action="append", default=[], metavar="ID", help=text)
-        text = "the same for the ID in each line of this file"
+        text = "the same for the ID in each line of this file; # begins a comment"
         parser.add_argument("--waive-file", action="extend", dest="waive", type=_lines, metavar="FILE", help=text)
+    for parser in (importing, verifying, finishing, exporting):
         _add_login(parser)
 
 
@@ -100,7 +101,7 @@ def _uuid(text: str) -> str:
 
 def _lines(name: str) -> list[str]:
     try:
-        return [line.strip() for line in Path(name).read_text().splitlines()]
+        return [line.partition("#")[0].strip() for line in Path(name).read_text("utf-8-sig").splitlines()]
     except (OSError, UnicodeError) as error:
         raise argparse.ArgumentTypeError(f"{name} can't be read: {error}") from None
 
@@ -112,7 +113,7 @@ def _run(work: Work, arguments: argparse.Namespace) -> int:
     config = configured(arguments)
     gateway = Gateway(partial(exchange, config.data_dir), config.limits.json_body_max_bytes)
     with _progress() as on_progress:
-        report = Report(on_progress, getattr(arguments, "waive", ()))
+        report = Report(on_progress, arguments.waive)
         try:
             work(arguments, gateway, report)
         except RuntimeError as error:

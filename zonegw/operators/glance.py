@@ -10,6 +10,7 @@ from uuid import UUID
 import msgspec
 from aiohttp import web
 
+from zonegw.access.identity import Identity
 from zonegw.api.data_response import send_data
 from zonegw.api.schema import present, timestamp
 from zonegw.blobs import keys
@@ -68,7 +69,7 @@ class GlanceHandlers:
         self._zone, self._copies = zone, copies
 
     def routes(self) -> list[web.RouteDef]:
-        reads = (self.settle, self.unfinished, self.catalogue, self.show, self.unclaimed)
+        reads = (self.settle, self.unfinished, self.catalogue, self.show, self.unclaimed, self.unreadable)
         verbs = (*reads, self.put, self.metadefs, self.refute, self.exported, self.withdraw, self.finish, self.finished)
         data = "/glance/data/{uuid}"
         return [*map(_route, verbs), web.put(data, self.upload), web.get(data, self.download, allow_head=False)]
@@ -139,6 +140,11 @@ class GlanceHandlers:
         image = self._catalogue.get(self._store.read(), uuid)
         named = (at for at in (image["locations"] if image else ()) if namesake(at["key"]) == uuid)
         return any(at["zone"] != self._config.zone or at["store"] == store for at in named)
+
+    async def unreadable(self, asked: _Asked) -> list[str]:
+        """The patterns of the protected properties that a user with these roles doesn't see."""
+        roles = frozenset(map(str.lower, _parsed(asked.items, list[str])))
+        return self._config.protections.hidden_from(Identity("", "", roles))
 
     async def show(self, asked: _Asked) -> list[Document]:
         """Images and members as this zone's API shows them, and the state of their data."""

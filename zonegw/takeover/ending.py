@@ -44,6 +44,7 @@ def finish(gateway: Gateway, report: Report, *, dry_run: bool) -> None:
         items = [one | {"is_lent": one["uuid"].lower() in lent} for one in batch]
         for one, result in zip(batch, gateway.each("finish", items, dry_run=dry_run), strict=True):
             report.add(one["uuid"], result)
+            report.problem(one["uuid"], *result.get("problems", ()))
     gateway.ask("settle")
 
 

@@ -7,6 +7,7 @@ from urllib.parse import quote, unquote
 import orjson
 
 from zonegw.blobs import keys
+from zonegw.takeover import findings
 from zonegw.takeover.documents import (
     OF_DATA,
     SETTABLE,
@@ -24,6 +25,7 @@ from zonegw.takeover.documents import (
 from zonegw.takeover.gateway import Gateway, GatewayRefused, batches
 from zonegw.takeover.glance import ANSWER_MAX_S, PATCH_HEADERS, Glance, GlanceError, GlanceRefused
 from zonegw.takeover.report import Report
+from zonegw.takeover.survey import check_protections
 
 _POLL_S = 0.2
 _HASHES = ("checksum", "os_hash_algo", "os_hash_value")
@@ -46,6 +48,9 @@ class Export:
 
     def run(self, only: Collection[str], *, everything: bool, delete: bool) -> None:
         self._overwrites, self._is_for_new_glance = everything or bool(only), everything
+        check_protections(self._glance, self._gateway, self._report)
+        if self._report.problems:
+            raise GlanceError("nothing was exported, since a change of an image can remove its hidden properties")
         self._read_imports()
         chosen = only or (one["uuid"] for one in self._gateway.listed("catalogue") if one["is_of_zone"])
         for uuids in batches(uuid for uuid in chosen if self._state(uuid) != "deleted"):
@@ -87,6 +92,8 @@ class Export:
         if there and not delete:
             advice = "--delete deletes it in Glance too, and --waive leaves it there"
             report.failed(uuid, "kept", f"it was deleted here: {advice}")
+        elif there and not self._overwrites and self._has_changed(there):
+            report.failed(uuid, "kept", findings.deleted_and_changed(is_sure=True))
         elif there and (user := next(filter(None, map(users.get, places)), None)):
             reason = f"a delete in Glance would remove the data of image {user}: leave it there with --waive"
             report.failed(uuid, "kept", f"it was deleted here, but {reason}")
@@ -109,6 +116,8 @@ class Export:
         with report.about(uuid):
             there = self._glance.image(image["id"])
             different = self._differences(there, here) if there else ["Glance lacks it"]
+            lost = [f"Glance's changes are overwritten: {'; '.join(different)}"]
+            lost = lost if there and different and self._has_changed(there) else []
             if there and _has_other_data(there, here):
                 advice = "give one of the images a new UUID, or use --waive"
                 report.failed(uuid, "failed", f"Glance has other data under this UUID, and was left as it is: {advice}")
@@ -117,12 +126,17 @@ class Export:
             elif left := [] if self._dry_run else self._bring(there, here, is_different=bool(different)):
                 report.failed(uuid, "different", f"{'; '.join(left)}: mend that and export again, or use --waive")
             else:
-                report.done(uuid, "created" if there is None else "updated" if different else "unchanged")
+                report.done(uuid, "created" if there is None else "updated" if different else "unchanged", *lost)
 
     def _is_changed_there_only(self, there: Document | None, here: Document) -> bool:
         if self._state(here["image"]["id"]) != "imported":
             return False
         return not (there and here["is_home"] and here["imported"] == mark_of(self._record(there)))
+
+    def _has_changed(self, there: Document) -> bool:
+        """Whether this Glance has changed the image since the last pass or export."""
+        mark = self._imports.get(there["id"].lower(), {}).get("mark") or ""
+        return is_marked(there, mark) and mark != mark_of(self._record(there))
 
     def _record(self, there: Document) -> Document:
         return record_of(there, self._glance.members(there))

@@ -3,6 +3,8 @@ several commands report."""
 
 import hashlib
 
+import orjson
+
 from zonegw.database.store import Txn
 from zonegw.takeover.documents import Document
 
@@ -12,7 +14,7 @@ CHOOSE = (
 )
 NO_DATA = (
     "Glance has no data for it at this address: import it with --endpoint from the machine of Glance that has them, "
-    "delete it, or give its data up with --waive"
+    "import it in the zone whose store has them, delete it, or give its data up with --waive"
 )
 _FINISHED = b"glance.finished"
 _OF_NO_BYTES = hashlib.md5(usedforsecurity=False).hexdigest()
@@ -29,6 +31,15 @@ def under_way(status: str) -> str:
     return (
         f"it is {status} in the frozen Glance: import again when that has ended. If it never ends, delete the image "
         "here and have its owner upload it again, or give it up with --waive"
+    )
+
+
+def deleted_and_changed(*, is_sure: bool) -> str:
+    """Below feature level 5, the registry keeps no mark of a deleted image."""
+    return (
+        f"it was deleted here, and Glance {'has' if is_sure else 'may have'} changed it since: `zonegw glance import "
+        "--image UUID --replace` takes Glance's version, `export --image UUID --delete` deletes that, and --waive "
+        "leaves it as it is"
     )
 
 
@@ -55,6 +66,24 @@ def is_accepted(txn: Txn, record: Document) -> bool:
 
 def _accepted(uuid: str) -> bytes:
     return f"glance.accepted.{uuid.lower()}".encode()
+
+
+def note_namespace(txn: Txn, name: str, definition: Document) -> None:
+    """The catalogue has this namespace as Glance has it."""
+    txn.put_row("meta", _namespace(name), _digest(definition))
+
+
+def is_imported_namespace(txn: Txn, name: str, definition: Document) -> bool:
+    """Whether a namespace of the catalogue is still as this zone's Glance had it."""
+    return bool(txn.row("meta", _namespace(name)) == _digest(definition))
+
+
+def _namespace(name: str) -> bytes:
+    return f"glance.namespace.{name}".encode()
+
+
+def _digest(definition: Document) -> bytes:
+    return hashlib.sha256(orjson.dumps(definition, option=orjson.OPT_SORT_KEYS)).digest()
 
 
 def note_finish(txn: Txn, now_us: int) -> None:

@@ -2,7 +2,7 @@
 
 import html
 import re
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import cached_property
@@ -52,10 +52,11 @@ class GlanceRefused(GlanceError):
 
 
 class Glance:
-    """All methods raise GlanceError. Paths are below /v2."""
+    """All methods raise GlanceError. Paths are below /v2. `roles` are those of the user."""
 
-    def __init__(self, session: Session, url: str) -> None:
-        self._session, self.url = session, url
+    def __init__(self, session: Session, url: str, roles: Sequence[str] = ("admin",)) -> None:
+        self._session, self.url, self.roles = session, url, roles
+        self._shows_members_of: set[str | None] = set()
         self._threads = ThreadPoolExecutor(REQUESTS_MAX)
         self._is_closed = False
 
@@ -87,14 +88,14 @@ class Glance:
     @cached_property
     def is_frozen(self) -> bool:
         """Whether Glance forbids new images and changes. It is asked several times, for the machines of a balancer.
-        There is no harmless way to try a delete, or to try anything in a Glance without images."""
-        if (image := self._any_image()) is None:
-            return True
-        body = {"id": image["id"]}  # Glance never gives an ID twice
+        There is no harmless way to try a delete."""
+        image = self._any_image()
+        # Glance never gives an ID twice. It looks at `min_ram` after its policy.
+        body = {"id": image["id"]} if image else {"min_ram": -1}
         return all(
-            refused.status in _FORBIDDEN
+            self._refusal("POST", "images", json=body).status in _FORBIDDEN
+            and (image is None or self._failing_patch(image).status in _FORBIDDEN)
             for _ in range(_FREEZE_PROBES)
-            for refused in (self._failing_patch(image), self._refusal("POST", "images", json=body))
         )
 
     def _any_image(self) -> Document | None:
@@ -175,8 +176,17 @@ class Glance:
         return is_named and self.get("images", 400, 403, 404, marker=uuid, limit=1) is not None
 
     def members(self, image: Document) -> list[Document]:
-        """Glance shows them for shared images only."""
-        return self.get(f"images/{image['id']}/members")["members"] if image["visibility"] == "shared" else []
+        """Glance shows them for shared images only. Where its policy hides each, the list is empty, and only the
+        request for a single one tells why. That is asked once for each owner."""
+        if image["visibility"] != "shared":
+            return []
+        path = f"images/{image['id']}/members"
+        members: list[Document] = self.get(path)["members"]
+        is_open = members or image["owner"] in self._shows_members_of
+        if not is_open and "not authorized" in str(self._refusal("GET", f"{path}/{uuid4().hex}")):
+            raise GlanceRefused(403, "Glance's policy hides its members from this user by the rule get_member")
+        self._shows_members_of.add(image["owner"])
+        return members
 
     def locations(self, image: Document) -> list[Document] | None:
         """None if Glance does not show them. Their URLs can have passwords."""

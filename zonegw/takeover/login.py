@@ -21,10 +21,12 @@ from zonegw.takeover.glance import ANSWER_MAX_S, Glance, GlanceError
 def logged_in(cloud: str | None, region: str | None, endpoint: str | None, admin_role: str, ca: str | None) -> Glance:
     """The image service of a cloud in clouds.yaml, or of the variables OS_*. Raises ConfigError, GlanceError."""
     session, wanted, override = _session(cloud, region, ca)
+    roles = [admin_role]
     try:
         if isinstance(session.auth, BaseIdentityPlugin):
             access = session.auth.get_access(session)
-            if not access.project_id or admin_role.lower() not in map(str.lower, access.role_names or ()):
+            roles = access.role_names or []
+            if not access.project_id or admin_role.lower() not in map(str.lower, roles):
                 raise GlanceError(
                     f"Glance would hide images from user {access.username}: log in to a project with the role "
                     f"{admin_role}, or name the role of Glance's administrators with --admin-role"
@@ -34,7 +36,7 @@ def logged_in(cloud: str | None, region: str | None, endpoint: str | None, admin
         raise GlanceError(f"can't log in and find Glance: {error}") from None
     if not url or not re.match(r"https?://[^/@]+(/|$)", url):
         raise ConfigError("give Glance's address as in --endpoint https://glance.example:9292")
-    return Glance(session, re.sub(r"(/v[12](\.\d+)?)?/*$", "", url))
+    return Glance(session, re.sub(r"(/v[12](\.\d+)?)?/*$", "", url), roles)
 
 
 def _session(cloud: str | None, region: str | None, ca: str | None) -> tuple[Session, dict[str, Any], str | None]:

@@ -11,9 +11,18 @@ from zonegw.takeover.report import Report
 
 # A Glance that has none of so many images of the last pass is taken for another one.
 _SAMPLE_IMAGES = 100
+PROTECTIONS = "protections"
+"""The ID of the problem that Glance hides properties."""
 
 Found = tuple[Document, list[Document]]
 """An image and its members."""
+
+
+def check_protections(glance: Glance, gateway: Gateway, report: Report) -> None:
+    """Glance leaves out the properties that its user may not read. The gateway has the same protections."""
+    if patterns := gateway.ask("unreadable", items=glance.roles):
+        advice = f"give it a role that may read them, or give them up with --waive {PROTECTIONS}"
+        report.problem(PROTECTIONS, f"Glance hides the properties {', '.join(patterns)} from this user: {advice}")
 
 
 class Survey:
@@ -32,7 +41,8 @@ class Survey:
         self.seen: set[str] = set()
 
     def _is_same_glance(self) -> bool:
-        sample = list(islice((one for one in self._gateway.listed("unfinished") if one["mark"]), _SAMPLE_IMAGES))
+        live = (one for one in self._gateway.listed("unfinished") if one["state"] != "deleted")
+        sample = list(islice(live, _SAMPLE_IMAGES))
         found = ((self._glance.image(one["uuid"]), one["mark"]) for one in sample)
         is_known = any(image and is_marked(image, mark) for image, mark in found)
         return is_known or all(self._glance.has_deleted(one["uuid"]) for one in sample)
@@ -44,6 +54,7 @@ class Survey:
                 "Glance, end the earlier take-over first: with `zonegw glance undo`, and `finish --force` for what "
                 "that leaves"
             )
+        check_protections(self._glance, self._gateway, self._report)
         seen = self.seen
         for page in () if self._only else self._glance.pages():
             yield self._with_members([image for image in page if image["id"].lower() not in seen])

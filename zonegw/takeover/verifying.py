@@ -24,6 +24,7 @@ from zonegw.takeover.witness import Witness
 
 _AGAIN = "run `zonegw glance import`"
 _OTHER_DATA = "its data differ: check that this zone's store is the one that Glance reads, and import again"
+_COMPARED = {"unchanged": "equal", "created": "missing", "replaced": "different"}
 _ALGORITHMS = {name for name in hashlib.algorithms_guaranteed if not name.startswith("shake")}
 
 
@@ -38,9 +39,13 @@ class Verification:
         self._glance, self._gateway, self._report, self._only = glance, gateway, report, only
         self._with_data, self._is_last = with_data, is_last
         self._survey = Survey(glance, gateway, report, only)
+        # The marks of the images that were deleted here.
+        self._deleted: dict[str, str | None] = {}
 
     def run(self) -> None:
         survey, report = self._survey, self._report
+        unfinished = self._gateway.listed("unfinished") if "deleted" in survey.states.values() else ()
+        self._deleted = {one["uuid"].lower(): one["mark"] for one in unfinished if one["state"] == "deleted"}
         for page in survey.pages():
             shown = self._gateway.each("show", [image["id"] for image, _ in page])
             self._glance.each(lambda pair: self._compare(*pair), zip(page, shown, strict=True))
@@ -50,14 +55,16 @@ class Verification:
         if not self._only:
             Witness(self._gateway, report).ask(self._glance, survey, is_last=self._is_last)
         for name, outcome in survey.namespaces(dry_run=True):
-            report.namespaces[{"unchanged": "equal", "created": "missing"}.get(outcome, outcome)] += 1
-            if outcome == "created":
-                report.problem(name, f"the catalogue lacks this namespace: {_AGAIN}")
+            report.namespaces[_COMPARED.get(outcome, outcome)] += 1
+            if outcome in ("created", "replaced"):
+                report.problem(name, f"the catalogue lacks this namespace, or Glance's changes to it: {_AGAIN}")
 
     def _compare(self, found: Found, here: Document) -> None:
         uuid, report = found[0]["id"], self._report
         state = self._survey.states.get(uuid.lower())
-        if state == "deleted" or (here["is_deleted"] and self._is_finished(found[0], here)):
+        if state == "deleted" and (mark := self._deleted.get(uuid.lower())) != mark_of(record_of(*found)):
+            report.failed(uuid, "different", findings.deleted_and_changed(is_sure=mark is not None))
+        elif state == "deleted" or (here["is_deleted"] and self._is_finished(found[0], here)):
             report.done(uuid, "deleted_here", *([] if state else ["an image with its UUID was deleted here"]))
         elif here["is_deleted"]:
             advice = "upload Glance's under a new UUID, or give it up with --waive"

@@ -34,6 +34,10 @@ Files = dict[str, dict[str, int | None]]
 _LOOKUPS_MAX = 16
 _HIDDEN = "no store of this zone has an object of that name, size and beginning, and Glance shows no locations"
 _MEND = "mend that and repeat the command, or give the image up with --waive"
+_IN_TRASH = (
+    "it was deleted here and its data are kept, so it alone is not finished: finish again when they have expired or "
+    "after `zonegw data deleted purge`, with --force if Glance is gone by then"
+)
 _REMEDIES = {
     "changed_here": findings.CHOOSE,
     "image_deleted": "upload Glance's image under a new UUID, or give it up with --waive",
@@ -288,19 +292,23 @@ class Zone:
         ]
 
     async def put_metadef(self, name: str, given: Document, *, dry_run: bool, replace: bool) -> Result:
-        """Namespaces are global, and another region may have brought this one."""
+        """Namespaces are global, and another region may have brought this one. One that this zone's passes have
+        brought follows Glance until it is changed here."""
         definition = given | ({"owner": self._projects.inward(given["owner"])} if "owner" in given else {})
         try:
             before = await self._uplink.metadef(name)
-            if before is not None and definition_of(before["definition"]) == definition:
-                return Result("unchanged")
-            if before is not None and not replace:
+            had = definition_of(before["definition"]) if before else None
+            follows = had is not None and findings.is_imported_namespace(self._store.read(), name, had)
+            if had not in (None, definition) and not (replace or follows):
                 return Result("kept", ["it differs here, and is kept; `import --replace-metadefs` takes Glance's"])
-            if not dry_run:
+            if had != definition and not dry_run:
                 await self._uplink.set_metadef(name, definition, before["revision"] if before else 0)
+                with self._store.transaction() as txn:
+                    findings.note_namespace(txn, name, definition)
+                await self._store.durable()
         except RegistryRefused as refused:
             return Result("refused", [refused.message])
-        return Result("replaced" if before else "created")
+        return Result("unchanged" if had == definition else "replaced" if before else "created")
 
     # Export.
 
@@ -330,7 +338,7 @@ class Zone:
         for one in endings:
             results.append(result := Result("finished"))
             if one.state == "deleted" and one.locations and self._catalogue.data_keys(self._store.read(), one.uuid):
-                result.outcome, result.notes = "in_trash", ["it is in the trash: finish again when it has left it"]
+                result.outcome, result.problems = "in_trash", [_IN_TRASH]
                 continue
             passing = _passing(one, result)
             dead += passing if one.state == "deleted" else []

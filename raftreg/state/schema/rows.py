@@ -160,6 +160,7 @@ class Tombstone(TypedDict):
     deleted_at: int
     holders: list[str]
     imported: NotRequired[list[str]]
+    marks: NotRequired[dict[str, str]]  # of the imports, by zone; from level 5 on
     confirmed_at: NotRequired[int]  # when a holder last confirmed
 
 

@@ -29,7 +29,7 @@ def command(directory, *arguments):
 
 def set_policy(server, **rules):
     """Glance reads the file again when its time has grown, but keeps the rules that it lacks."""
-    others = (*WRITES, "get_image", "tasks_api_access", "fetch_image_location")
+    others = (*WRITES, "get_image", "get_member", "tasks_api_access", "fetch_image_location")
     rules = dict.fromkeys(others, "rule:context_is_admin") | {"context_is_admin": "role:admin"} | rules
     before = server.policy.stat().st_mtime
     server.policy.write_text(json.dumps(rules))

@@ -88,7 +88,7 @@ def test_the_stores_show_the_images_that_glances_lists_lack(old, both, tmp_path)
 
     freeze(old)
     both.run("import")
-    (tmp_path / "waived").write_text(f"{strange.upper()}\n\n")
+    (tmp_path / "waived").write_text(f"{strange.upper()}  # of the other Glance\r\n\n", "utf-8-sig")
     assert about(both.run("finish", "--waive-file", str(tmp_path / "waived")), strange).startswith("waived: ")
     assert [data(both.here, uuid) for uuid in (seen, hidden, made_here)] == [
         b"seen", b"hidden by the policy", b"the gateway's own",
@@ -242,6 +242,80 @@ def test_export_deletes_no_data_that_another_image_has_and_notices_lost_ones(old
     both.here("DELETE", f"images/{borrower}")
     both.run("export", "--delete", problems={borrower: f"the data of image {lender}", made: "Glance has no data"})
     assert data(both.here, lender) == data(old.ask, lender) == b"data"
+
+
+def test_what_glance_got_for_an_image_that_was_deleted_here_is_not_lost_without_a_word(old, both):
+    filled, unchanged, renamed = old.add(None), old.add(b"unchanged"), old.add(b"renamed")
+    both.run("import")
+    for uuid in (filled, unchanged):
+        both.here("DELETE", f"images/{uuid}")
+    old.ask("PUT", f"images/{filled}/file", b"came later")
+    for ask, name in ((old.ask, "there"), (both.here, "here")):
+        rename(ask, renamed, name)
+    problems = {filled: "Glance has changed it since"}
+    assert "overwritten: name is 'there'" in about(both.run("export", "--delete", problems=problems), renamed)
+    freeze(old)
+    both.run("import", problems={filled: "it was deleted here"})
+    for verb in ("verify", "finish"):
+        both.run(verb, problems=problems)
+    both.run("undo", "--dry-run", "--waive", filled)
+    both.run("import", "--image", filled, "--replace")
+    both.run("finish")
+    assert (data(both.here, filled), is_absent(old.ask, unchanged)) == (b"came later", True)
+
+
+def test_members_and_properties_that_glance_hides_are_problems(old, tmp_path, monkeypatch):
+    uuid = old.add(b"shared", visibility="shared", owner="customer")
+    old.ask("POST", f"images/{uuid}/members", {"member": "friend"})
+    rows = (("^x_billing", "billing"), ("^x_closed", "!"), (".*", "@"))
+    protections = "".join(
+        f'[[property_protections]]\npattern = "{pattern}"\n'
+        + "".join(f'{operation} = ["{role}"]\n' for operation in ("create", "read", "update", "delete"))
+        for pattern, role in rows
+    )
+    with sides(tmp_path, old, monkeypatch, files_of(old) + protections) as both:
+        freeze(old, get_member="!")
+        hidden = {"protections": "the properties ^x_billing from"}
+        for verb in ("import", "verify", "finish"):
+            both.run(verb, problems=hidden | {uuid: "get_member"})
+        both.run("export", problems=hidden)
+        freeze(old)
+        for verb in ("import", "finish"):
+            both.run(verb, "--waive", "protections")
+        assert [one["member_id"] for one in both.here("GET", f"images/{uuid}/members")["members"]] == ["friend"]
+
+
+def test_an_empty_glance_must_be_frozen_and_definitions_follow_it_until_they_are_changed_here(old, both):
+    def describe(ask, text):
+        ask("PUT", f"metadefs/namespaces/{name}", {"namespace": name, "description": text})
+
+    name, before = f"Site::{uuid4().hex}", rows(old)
+    both.run("finish", problems={"freeze": "still takes writes"})
+    assert rows(old) == before
+    old.ask("POST", "metadefs/namespaces", {"namespace": name})
+    try:
+        both.run("import")
+        describe(old.ask, "changed in Glance")
+        both.run("verify", problems={name: "Glance's changes"})
+        both.run("import")
+        assert both.here("GET", f"metadefs/namespaces/{name}")["description"] == "changed in Glance"
+        describe(both.here, "changed here")
+        assert "is kept" in about(both.run("import"), name)
+    finally:
+        old.ask("DELETE", f"metadefs/namespaces/{name}")
+    freeze(old)
+    both.run("finish")
+
+
+def test_finish_is_not_done_while_the_data_of_a_deleted_image_are_kept(old, tmp_path, monkeypatch):
+    uuid = old.add(b"kept")
+    with sides(tmp_path, old, monkeypatch, files_of(old) + "[deletion]\ndelay_h = 24\n") as both:
+        both.run("import")
+        both.here("DELETE", f"images/{uuid}")
+        freeze(old)
+        both.run("finish", problems={uuid: "zonegw data deleted purge"})
+        assert main(["data", "deleted", "purge", uuid, "--config", str(tmp_path / "zonegw.toml")]) == 0
+        assert both.run("finish")["images"] == {"finished": 1}
 
 
 def in_ceph(ceph, pool, stores):

@@ -492,4 +492,4 @@ async def test_uploads_of_a_zone_that_run_at_the_same_time_have_one_bound(fra: Z
     results = await asyncio.gather(*uploads, return_exceptions=True)
     assert sum(not isinstance(result, BaseException) for result in results) <= 2
     assert {type(result) for result in results if isinstance(result, BaseException)} == {StorageFull}
-    assert len(files(ams)) <= 2
+    await until(lambda: len(files(ams)) <= 2, "the bytes that were refused at their end to go")

@@ -8,6 +8,7 @@ ones.
 from __future__ import annotations
 
 import asyncio
+import random
 import time
 from collections.abc import Callable
 
@@ -19,6 +20,7 @@ from raftreg.listeners.turns import Turns
 # Parsed at once: first little, then more while that is quick. Of the smallest chunks a kilobyte takes a millisecond.
 _PIECE_MIN_BYTES = 1024
 _PIECE_MAX_BYTES = 16 * 1024
+_SAMPLE_STEPS = (101, 103, 107, 109, 113, 127, 131, 137, 139, 149, 151, 157, 163, 167, 173, 179)
 # What a paused parser may have taken, and not counted yet.
 _PARSER_HOLDS_MAX_BYTES = 1 << 20
 # Most requests without a body are shorter. They are parsed in their turn, whatever else the caller sends.
@@ -110,7 +112,7 @@ class Intake(asyncio.Protocol):
         # Not the thread's own clock: reading it invites the kernel to preempt the loop, with the interpreter's lock.
         clock = time.perf_counter
         data, at, piece, began, used_s = self._waiting, 0, _PIECE_MIN_BYTES, clock(), 0.0
-        if len(data) > _PIECE_MAX_BYTES and self._body_left() > len(data) + _PARSER_HOLDS_MAX_BYTES:
+        if len(data) > _PIECE_MAX_BYTES and self._is_quick(data):
             piece = len(data)
         while at < len(data) and used_s < _TURN_S:
             self._protocol.data_received(data[at : at + piece])
@@ -121,14 +123,16 @@ class Intake(asyncio.Protocol):
         self._waiting = data[at:]
         self._parsing.add(self._caller(), used_s)
 
-    def _body_left(self) -> int:
-        """What is still to come of a body with an announced length. Such bytes need no parsing, whatever they are."""
-        request = self._protocol._current_request
-        return (
-            request.content_length - request.content.total_bytes
-            if request is not None and request.content_length
-            else 0
-        )
+    def _is_quick(self, data: bytes) -> bool:
+        """Whether these are bytes of a body that take no longer than the worst piece. Within an announced length they
+        need no parsing. Otherwise each chunk has two carriage returns: a sample counts them, at places that the sender
+        can't know."""
+        if (request := self._protocol._current_request) is None or request.content.is_eof():
+            return False
+        if request.content_length:
+            return request.content_length - request.content.total_bytes > len(data) + _PARSER_HOLDS_MAX_BYTES
+        step = random.choice(_SAMPLE_STEPS)
+        return data[random.randrange(step) :: step].count(b"\r") * step < _PIECE_MAX_BYTES // 3
 
     async def _parse_rest(self) -> None:
         """Parse in turns, then read on."""

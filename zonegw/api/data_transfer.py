@@ -24,7 +24,7 @@ from zonegw.stores.disk import DiskHangs
 # Header that chooses the store for an upload.
 STORE_HEADER = "X-Image-Meta-Store"
 # Several pieces of each upload are on their way to disks and other gateways, and there are hundreds of uploads.
-PIECE_BYTES = 256 << 10
+PIECE_BYTES, _WHOLE_PIECE_MIN_BYTES = 256 << 10, 96 << 10
 # The size of the client's whole file.
 SIZE_HEADER = "X-OpenStack-Image-Size"
 # From a balancer that has seen an earlier attempt. A client can harm only itself with it.
@@ -108,9 +108,10 @@ async def exhaust(request: web.Request, limits: Limits) -> None:
 
 
 async def _next_piece(request: web.Request) -> bytes:
-    """Empty at the end. A body of known length is taken as the socket gave it, without a copy."""
+    """Empty at the end. A body is taken as the socket gave it, without a copy, unless its chunks are small."""
     if request.content_length is None:
-        return await request.content.read(PIECE_BYTES)
+        piece = (await request.content.readchunk())[0]
+        return piece if len(piece) >= _WHOLE_PIECE_MIN_BYTES else piece + await request.content.read(PIECE_BYTES)
     return (await request.content.readchunk())[0]
 
 

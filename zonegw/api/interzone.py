@@ -120,6 +120,7 @@ class InterzoneHandlers:
             web.get(READY_PATH, self.ready, allow_head=False),
             web.get(DATA_PATH + "/{key}", self.read, allow_head=False),
             web.get(CHUNKS_PATH + "/{key}/{start:[0-9]{1,18}}", self.read_chunks, allow_head=False),
+            web.get(CHUNKS_PATH + "/{key}", self.read_summary, allow_head=False),
             web.post(RANGES_PATH + "/{key}", self.read_ranges),
             web.post(ORDERS_PATH + "/{key}", self.order),
             web.put(DATA_PATH + "/{key}", self.put),
@@ -172,6 +173,14 @@ class InterzoneHandlers:
         ranges.check([(start, data.size)], data.size)
         with self._stream(request):
             return await self._send_frames(request, chunk_lists.listed(data, start, self._limits.data_chunk_bytes), 200)
+
+    async def read_summary(self, request: web.Request) -> web.Response:
+        manifest = (await self._data(request)).chunked
+        if manifest is None or not manifest.description.chunks_blake3:
+            raise web.HTTPNotFound(text="these data have no digest of their chunks")
+        body = msgspec.json.encode(chunk_lists.Summary(manifest.description.sha512, manifest.description.chunks_blake3))
+        self._traffic.count_sent(request[CALLER], len(body))
+        return web.Response(body=body, content_type="application/json")
 
     def _ranges(self, data: Data, wanted: list[Range]) -> AsyncGenerator[bytes]:
         return ranges.read(data, wanted, min(_PIECE_BYTES, self._limits.data_chunk_bytes))

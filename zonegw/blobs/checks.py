@@ -129,7 +129,7 @@ class Checks:
         except NotFound:
             return False
         if not found or expected not in (None, found):
-            await self._withhold(copy, found)
+            await self._withhold(copy, data, found)
             return False
         if copy.store != CACHE and (expected is None or owners.is_damaged(self._store.committed(), copy.key)):
             await self._report(NoteChecked(copy.key, found, is_damaged=False))
@@ -154,14 +154,14 @@ class Checks:
             return ""
         return digest.hexdigest()
 
-    async def _withhold(self, copy: Copy, found: str) -> None:
+    async def _withhold(self, copy: Copy, data: Data, found: str) -> None:
         where = "the cache" if copy.store == CACHE else f"store {copy.store}"
         logger.error("data %s in %s are damaged; they are withheld until a good copy replaces them", copy.key, where)
         self.findings.damaged += 1
         self.findings.sound_at.pop(copy, None)
         if copy.store == CACHE:
             self.cache.discard_damaged(copy.key)
-        elif not await self._own.set_aside(copy.store, copy.key):
+        elif data.chunked or not await self._own.set_aside(copy.store, copy.key):
             await self._report(NoteChecked(copy.key, found, is_damaged=True))
 
     async def _report(self, step: NoteChecked) -> None:

@@ -19,7 +19,9 @@ import msgspec
 from zonegw.blobs import leases
 from zonegw.blobs.dedup import writer
 from zonegw.blobs.dedup.known import Relatives
-from zonegw.blobs.dedup.steps import BeginManifest, FinishManifest, add_parent
+from zonegw.blobs.dedup.steps import BeginManifest, FinishManifest, NoteCheckpoint, add_parent
+from zonegw.blobs.dedup.trust import Trust
+from zonegw.blobs.dedup.writer import Listed, NotAsListed
 from zonegw.blobs.ledger.arrivals import Ticket, gateway_of
 from zonegw.blobs.ledger.attempts import Attempt
 from zonegw.blobs.remote.client import InterzoneClient
@@ -33,6 +35,8 @@ from zonegw.stores.interface import Stored, Target, gather, mint_key
 
 # Disk format and container format.
 Formats = tuple[str | None, str | None]
+# Uploads that one step names: a backup on each day of ten years.
+_UPLOADS_MAX = 4096
 
 
 class Allowance(msgspec.Struct):
@@ -84,9 +88,9 @@ class RunningTransfers:
 class Arrival:
     """One piece of data on its way in."""
 
-    def __init__(self, key: str, transfers: RunningTransfers, ask: Ask) -> None:
+    def __init__(self, key: str, transfers: RunningTransfers, ask: Ask, trust: Callable[[str], Trust]) -> None:
         self.ticket = Ticket(key, transfers.name)
-        self._transfers, self._ask = transfers, ask
+        self._transfers, self._ask, self._trust = transfers, ask, trust
         self.grant: Grant | None = None
         self.is_lost = self.may_be_owned = False
 
@@ -95,15 +99,17 @@ class Arrival:
         return self.grant
 
     async def write(
-        self, body: AsyncIterator[bytes], caller: str, size: int | None = None, md5: str | None = None
+        self, body: AsyncIterator[bytes] | Listed, caller: str, size: int | None = None, md5: str | None = None
     ) -> StoredLocation:
         """Make `body` durable. `size` and `md5` are what the client announced. Buffers count towards the share of
-        `caller`. Raises BadRequest, BodyTooLarge, QuotaExceeded, LeaseLost, and errors of the store and of `body`."""
+        `caller`. Raises BadRequest, BodyTooLarge, QuotaExceeded, LeaseLost, and errors of the store and of `body`.
+        Only a copy into a deduplicating store of this zone can be `Listed`."""
         assert self.grant is not None
         transfers, key, (zone, store) = self._transfers, self.ticket.key, self.grant.target
         check_size(size or 0, transfers.limits)
-        body = self._admitted(body, self.grant.allowance)
-        if zone == transfers.own.zone:
+        if not isinstance(body, Listed):
+            body = self._admitted(body, self.grant.allowance)
+        if zone == transfers.own.zone or isinstance(body, Listed):
             stored = await self._write_here(store or transfers.own.default, body, size, caller)
         else:
             pieces = gather(body, transfers.limits.data_chunk_bytes)
@@ -111,19 +117,32 @@ class Arrival:
         _check_announced(stored, size, md5)
         return location(zone, stored)
 
-    async def _write_here(self, store: str, body: AsyncIterator[bytes], size: int | None, caller: str) -> Stored:
-        own, key = self._transfers.own, self.ticket.key
-        plan = await self._ask(BeginManifest(self.ticket, store)) if own.deduplicates(store) else None
+    async def _write_here(
+        self, store: str, body: AsyncIterator[bytes] | Listed, size: int | None, caller: str
+    ) -> Stored:
+        own, ticket, ask = self._transfers.own, self.ticket, self._ask
+        plan = await ask(BeginManifest(ticket, store)) if own.deduplicates(store) else None
         if plan is None:
-            return await own.write(own.get(store), key, body, size, caller)
-        pack_store, reserve_bytes = own.pack_stores[store], self._transfers.limits.disk_reserve_bytes
-        entries = own.relatives(store, plan.description.owner, plan.description.server)
-        relatives = Relatives(entries, partial(add_parent, self._ask, self.ticket, store))
-        written = await writer.write(
-            pack_store, own.scratch, plan.description, plan.parents, body, reserve_bytes, relatives
+            if isinstance(body, Listed):
+                raise NotAsListed(f"store {store} takes only whole images now")
+            return await own.write(own.get(store), ticket.key, body, size, caller)
+
+        async def note_checkpoint(key: str, uploads: list[bytes]) -> None:
+            with suppress(GatewayError):  # the copy can finish without it
+                await ask(NoteCheckpoint(ticket, store, key, uploads, trust.verified_us))
+
+        entries, trust = own.relatives(store, plan.description.owner, plan.description.server), self._trust(store)
+        options = writer.Options(
+            self._transfers.limits.disk_reserve_bytes,
+            Relatives(entries, partial(add_parent, ask, ticket, store)),
+            trust,
+            note_checkpoint if plan.resumes else None,
         )
-        await self._ask(FinishManifest(self.ticket, store, written.size, written.stored_bytes, written.samples))
-        return Stored(key, written.size, written.md5, written.sha512, store)
+        done = await writer.write(own.pack_stores[store], own.scratch, plan.description, plan.parents, body, options)
+        uploads = done.uploads if len(done.uploads) <= _UPLOADS_MAX else None
+        facts = done.size, done.stored_bytes, done.samples, uploads, trust.verified_us, isinstance(body, Listed)
+        await ask(FinishManifest(ticket, store, *facts))
+        return Stored(ticket.key, done.size, done.md5, done.sha512, store)
 
     async def _admitted(self, body: AsyncIterator[bytes], allowance: Allowance | None) -> AsyncIterator[bytes]:
         total = 0
@@ -146,10 +165,13 @@ class Arrival:
 
 
 class Ingest:
-    """`holders()` are the processes that hold something, as far as this gateway has seen."""
+    """`holders()` are the processes that hold something, as far as this gateway has seen. `trust(store)` is for one new
+    image in a deduplicating store."""
 
-    def __init__(self, transfers: RunningTransfers, ask: Ask, holders: Callable[[], set[str]]) -> None:
-        self.transfers, self.ask, self._holders = transfers, ask, holders
+    def __init__(
+        self, transfers: RunningTransfers, ask: Ask, holders: Callable[[], set[str]], trust: Callable[[str], Trust]
+    ) -> None:
+        self.transfers, self.ask, self._holders, self.trust = transfers, ask, holders, trust
 
     @asynccontextmanager
     async def arrival(self, key: str | None = None) -> AsyncIterator[Arrival]:
@@ -157,7 +179,7 @@ class Ingest:
         transfers, key = self.transfers, key or mint_key()
         if key in transfers.arrivals or key in transfers.abandoned:
             raise Conflict("there are data under this key already")
-        arrival = transfers.arrivals[key] = Arrival(key, transfers, self.ask)
+        arrival = transfers.arrivals[key] = Arrival(key, transfers, self.ask, self.trust)
         try:
             yield arrival
         except BaseException as error:

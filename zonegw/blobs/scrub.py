@@ -9,13 +9,14 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import aclosing, contextmanager, suppress
-from typing import Any, TypedDict
+from typing import Any, NotRequired, TypedDict
 
 from zonegw.blobs import keys
 from zonegw.blobs.checks import CACHE, Checks, Copy
 from zonegw.blobs.data import Data
 from zonegw.blobs.dedup import layout, pack_store
-from zonegw.blobs.ledger import manifests, owners
+from zonegw.blobs.dedup.trust import Trust
+from zonegw.blobs.ledger import manifests, owners, users
 from zonegw.blobs.remote.expected import Expected
 from zonegw.blobs.steps import Ask, Handlers, Step
 from zonegw.blobs.stores import OwnStores
@@ -34,6 +35,8 @@ _SETTLE_S = 600.0
 _SAVE_US, _HOUR_US = 60_000_000, 3_600_000_000
 # What the look for one key counts as.
 _LOOK_BYTES = 64 << 10
+# Before the name of a family, in a position after all keys and packs.
+_LISTED = "~~"
 
 
 class Recheck(Step[None]):
@@ -45,11 +48,13 @@ class Recheck(Step[None]):
 
 
 class _Position(TypedDict):
-    """`after` is the last key that was checked; None between two passes."""
+    """`after` is the last key that was checked; None between two passes. `packs_us` has, by store, when the last pass
+    began that has read all its packs."""
 
     began_us: int
     ended_us: int | None
     after: str | None
+    packs_us: NotRequired[dict[str, int]]
 
 
 class _Pass:
@@ -91,13 +96,19 @@ class Scrub:
         self._own.remote_rechecks += step.remote or step.scrub
         self._shared.is_wanted |= step.scrub
         for store in manifests.usage(self._store.read()) if step.scrub else ():
-            with self._store.transaction() as txn:  # a sweep finds missing packs
-                manifests.count(txn, store, chores=1)
+            with self._store.transaction() as txn:  # it finds missing packs
+                manifests.want_pass(txn, store)
 
     async def begin(self) -> None:
         """Begin a pass now, or after the one under way."""
         self._disks.is_wanted = True
         await self._ask(Recheck(scrub=True))
+
+    def trust(self, store: str) -> Trust:
+        """A pass that takes a whole period has verified its first pack two periods before the next one ends."""
+        scrubbed_us = max(one.position().get("packs_us", {}).get(store, 0) for one in (self._disks, self._shared))
+        now_us = self._now_us()
+        return Trust(self._store.committed, store, scrubbed_us, max(0, now_us - int(2 * self._period_us)), now_us)
 
     # Status.
 
@@ -158,7 +169,10 @@ class Scrub:
                 await over.save(position | {"after": after})
         for store in sorted(filter(self._own.may_have_manifests, over.stores)):
             with _attempt(f"the check of the packs in store {store}"):
-                await self._check_containers(store, over, position)
+                if await self._check_containers(store, over, position):
+                    position["packs_us"] = position.get("packs_us", {}) | {store: position["began_us"]}
+        if self._store.is_writable:
+            await self._check_listed(over, position)
         for key in list(self._checks.cache.files()) if over is self._disks else ():
             await self._check(Copy(CACHE, key))
         for files in self._own.files():
@@ -166,23 +180,47 @@ class Scrub:
                 await self._acquit(files, key)
         await over.save(position | {"after": None, "ended_us": self._now_us()})
 
-    async def _check_containers(self, store: str, over: _Pass, position: _Position) -> None:
-        """Each pack once, however many images use it. Lists are ordered by the first two characters at least."""
+    async def _check_containers(self, store: str, over: _Pass, position: _Position) -> bool:
+        """Each pack once, however many images use it; returns whether all could be read. Lists are ordered by the first
+        two characters at least."""
         found, findings, saved_us = self._own.pack_stores[store], self._checks.findings, self._now_us()
-        here = found.places()[0]
+        here, left = found.places()[0], 0
         async with aclosing(here.names()) as objects:
             async for name, size, _ in objects:
                 reached = f"~{store} {name[:2]}"  # after all keys
                 if not is_container(name) or reached < (position["after"] or ""):
                     continue
                 await findings.pace(max(size, _LOOK_BYTES))
-                with _attempt(f"the check of {name}"), suppress(NotFound):
-                    if not await pack_store.Copy(here, name, size).is_intact():
-                        found.suspect(layout.id_of(name))
-                    findings.checked_bytes += size
+                left += 1
+                with _attempt(f"the check of {name}"):
+                    with suppress(NotFound):
+                        if not await pack_store.Copy(here, name, size).is_intact():
+                            found.suspect(layout.id_of(name))
+                        findings.checked_bytes += size
+                    left -= 1
                 if abs(self._now_us() - saved_us) > _SAVE_US:
                     saved_us = self._now_us()
                     await over.save(position | {"after": reached})
+        return not left
+
+    async def _check_listed(self, over: _Pass, position: _Position) -> None:
+        """The sha512 of each server's latest copy that came by lists of chunks; if that is wrong, of those before."""
+        read, saved_us, after = self._store.committed, self._now_us(), position["after"] or ""
+        family = after.removeprefix(_LISTED) if after.startswith(_LISTED) else ""
+        while family := next(users.all_members(read(), f"{family}/"), "").partition(".")[0]:
+            await self._checks.findings.pace(_LOOK_BYTES)
+            for key, row in sorted(manifests.members(read(), family).items(), key=lambda one: -one[1].serial):
+                if row.is_listed and row.store in over.stores and await self._has_its_sha512(Copy(row.store, key)):
+                    break
+            if abs(self._now_us() - saved_us) > _SAVE_US:
+                saved_us = self._now_us()
+                await over.save(position | {"after": _LISTED + family})
+
+    async def _has_its_sha512(self, copy: Copy) -> bool:
+        with _attempt(f"the check of data {copy.key}"):
+            data = await self._own.find_in(copy.store, copy.key)
+            return data is not None and await self._checks.check(copy, data)
+        return False
 
     async def _check(self, copy: Copy) -> None:
         with _attempt(f"the check of data {copy.key}"):

@@ -81,11 +81,11 @@ class Blobs(Subsystem):
         ask = ask or self.steps.take
         self.ledger = ledger = Ledger(db)
         self.leases = Leases(store, ledger.arrivals, jobs, machine.transfers.name)
-        self.ingest = Ingest(machine.transfers, ask, lambda: self.leases.holders(store.committed()))
         self.checks = Checks(store, catalogue, own, self.cache, machine.findings, ask)
         self.reader = Reader(store, own, self.cache, self.checks)
         self.scrub = Scrub(store, machine.store, own, self.checks, ask, config.scrub, db.now_us)
-        self.upkeep = Upkeep(store, own, machine.findings, ask, lambda: len(client.endpoints(zone)) > 1)
+        self.ingest = Ingest(machine.transfers, ask, lambda: self.leases.holders(store.committed()), self.scrub.trust)
+        self.upkeep = Upkeep(db, own, machine.findings, ask, lambda: len(client.endpoints(zone)) > 1)
         self.deletions = Deletions(db, ledger, registry)
         self.last_copies = LastCopies(db, ledger.trash, self.deletions, registry, client.reaches)
         self.places = places.Places(config, own, registry)
@@ -94,7 +94,8 @@ class Blobs(Subsystem):
         self.unconfirmed = UnconfirmedDeletes(db, ledger, self.deletions, own, registry, ask)
         self.orphans = Audit(store, catalogue, own.listing(), ledger.garbage, limits, self.places)
         self.forecast = RoomForecast(self.room_left)
-        self.steps.add(self.leases, self.checks, self.scrub, self.unconfirmed, ManifestSteps(store, catalogue, zone))
+        manifest_steps = ManifestSteps(store, catalogue, zone, own.pack_stores)
+        self.steps.add(self.leases, self.checks, self.scrub, self.unconfirmed, manifest_steps)
 
     def tasks(self) -> Tasks:
         mounts = self.machine.mounts

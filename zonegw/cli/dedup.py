@@ -16,7 +16,8 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TimeRemainingColu
 from raftreg.service.causes import cause_of
 from raftreg.service.printing import PlainTable, progress_console
 from zonegw.blobs.dedup import offline
-from zonegw.blobs.dedup.manifest import Manifest
+from zonegw.blobs.dedup.layout import described
+from zonegw.blobs.dedup.manifest import Gap, Manifest
 from zonegw.blobs.dedup.pack_store import PackStore
 from zonegw.cli.connection import Commands, add_verb, ask, config_file, moment, show
 from zonegw.config.limits import Limits
@@ -35,7 +36,8 @@ _EXTRACT = """\
 Write a deduplicated image to a file, from its store alone. Without IMAGE, list the images.
 
 It needs no gateway, registry or database, and changes nothing in the store. With --store, only the [[stores]] of the
-configuration are read. The file appears when it is complete and has the image's sha512.
+configuration are read. The exit status is 0 only if the file is complete and has the image's sha512. Of a damaged image
+the file gets all that is left, with zeros in the gaps; the gaps are listed, and the exit status is 1.
 """
 _LOOK_S = 0.25
 
@@ -128,20 +130,47 @@ async def _from_store(arguments: argparse.Namespace) -> int:
         if len({one.description.sha512 for one in chosen}) > 1:
             keys = ", ".join(one.description.id for one in chosen)
             raise RuntimeError(f"different data were uploaded to that image; name one of their keys: {keys}")
-        await _write(chosen[0], arguments.output)
-    return show(arguments, _row(chosen[0]), f"{arguments.output}: {decimal(chosen[0].size)}, with the right sha512")
+        manifest = chosen[0] if len(chosen) == 1 else await _best(chosen)
+        gaps = await _write(manifest, arguments.output)
+    document = _row(manifest) | {"gaps": [{"start": a, "end": b, "object": described(one)} for a, b, one in gaps]}
+    if not gaps:
+        return show(arguments, document, f"{arguments.output}: {decimal(manifest.size)}, with the right sha512")
+    lines = [f"bytes {start} to {end - 1} are lost: {described(one)} is damaged or missing" for start, end, one in gaps]
+    lost = f"{decimal(sum(gap.end - gap.start for gap in gaps))} of {decimal(manifest.size)}"
+    show(arguments, document, *lines, f"{arguments.output} is INCOMPLETE: {lost} are lost, and zeros stand for them")
+    return 1
 
 
-async def _write(manifest: Manifest, output: Path) -> None:
+async def _best(copies: list[Manifest]) -> Manifest:
+    """A repair may have left a damaged copy of the image beside a whole one."""
+    lost = {}
+    for manifest in copies:
+        gaps: list[Gap] = []
+        async for _ in offline.what_is_left(manifest, gaps):
+            pass
+        if not (size := sum(gap.end - gap.start for gap in gaps)):
+            return manifest
+        lost[size] = manifest
+    return lost[min(lost)]
+
+
+async def _write(manifest: Manifest, output: Path) -> list[Gap]:
+    """Returns the gaps, with neighbours of one object joined."""
+    gaps: list[Gap] = []
     with tempfile.TemporaryDirectory(dir=output.parent, prefix="extract-") as directory, _bar() as bar:
         task = bar.add_task("", total=manifest.size)
         with tempfile.NamedTemporaryFile(dir=directory, delete=False) as file:
-            async with aclosing(offline.verified(manifest)) as pieces:
+            async with aclosing(offline.what_is_left(manifest, gaps)) as pieces:
                 async for piece in pieces:
                     write_sparse(file.fileno(), [piece])
                     bar.advance(task, len(piece))
             os.fsync(file.fileno())
         os.rename(file.name, output)
+    joined: list[Gap] = []
+    for gap in sorted(gaps):
+        is_next = joined and (joined[-1].end, joined[-1].container) == (gap.start, gap.container)
+        joined.append(gap._replace(start=joined.pop().start) if is_next else gap)
+    return joined
 
 
 def _row(manifest: Manifest) -> dict[str, Any]:

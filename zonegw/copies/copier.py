@@ -1,6 +1,6 @@
 """The copier brings an image into a store of this zone: for `copy-image`, prefetch, replication rules and repair.
 
-The image gets the location only after all bytes are in the store and match its digest. Callers in one process share a
+The image gets the location only after all bytes are in the store and match its digests. Callers in one process share a
 task. Among the gateways of a group the leader admits one, and the others wait for it.
 """
 
@@ -13,6 +13,10 @@ from functools import partial
 from typing import cast
 
 from raftreg.service.backoff import Backoff
+from zonegw.blobs.dedup import writer
+from zonegw.blobs.dedup.chunks import Entry
+from zonegw.blobs.dedup.parents import parents_of
+from zonegw.blobs.dedup.writer import Listed, NotAsListed
 from zonegw.blobs.ingest import Arrival, Ingest, location
 from zonegw.blobs.reader import Reader
 from zonegw.blobs.remote import delta
@@ -21,7 +25,7 @@ from zonegw.blobs.remote.journal import Journals
 from zonegw.blobs.remote.link import Link
 from zonegw.blobs.remote.pull import Pull
 from zonegw.blobs.steps import Result, Step
-from zonegw.copies.steps import BeginCopy, FinishCopy, check_copy, has_copy
+from zonegw.copies.steps import BeginCopy, FinishCopy, check_copy, has_copy, in_store
 from zonegw.errors import CopyNotNeeded, DataUnavailable, Degraded, LeaseLost, NotFound, Unavailable
 from zonegw.fair_queue import FairQueue
 from zonegw.images.images import Images, Request
@@ -39,6 +43,7 @@ _LOOK_MAX_S = 1.0
 _FEED_LOOKS, _FEED_LOOK_S = 50, 0.1
 
 Write = Callable[[AsyncGenerator[bytes]], Awaitable[StoredLocation]]
+Assemble = Callable[[Listed], Awaitable[StoredLocation]]
 
 
 @dataclass(slots=True)
@@ -54,6 +59,8 @@ class _Copy:
     # Sources that gave other data than the image has: this zone's own, and those of other zones.
     skips_own: bool = False
     skipped: set[Copy] = field(default_factory=set)
+    # Whether all its bytes pass this gateway, to be compared with the sha512.
+    reads_all: bool = False
     task: asyncio.Task[None] = field(init=False)
 
 
@@ -162,7 +169,7 @@ class Copier:
 
     async def _attempt(self, copy: _Copy, arrival: Arrival, image: Image) -> None:
         write = partial(arrival.write, caller=f"project {image['owner']}", size=_expected(image).size)
-        async with self._written(copy, image, write) as (placed, link_bytes):
+        async with self._written(copy, image, write, write) as (placed, link_bytes):
             step = FinishCopy(arrival.ticket, copy.uuid, placed, copy.request, link_bytes)
             await self._despite_outage(arrival.finish, step)
 
@@ -213,7 +220,7 @@ class Copier:
 
     @asynccontextmanager
     async def _written(
-        self, copy: _Copy, image: Image, write: Write
+        self, copy: _Copy, image: Image, write: Write, assemble: Assemble | None = None
     ) -> AsyncIterator[tuple[StoredLocation, int | None]]:
         """The verified data from the nearest source, and the bytes that crossed the link; None if the source was in
         this zone. The journal stays until the block has succeeded. Raises _NextSource if another attempt may help."""
@@ -230,14 +237,23 @@ class Copier:
             return
         if not far:
             raise DataUnavailable("no copy of the image's data can be read now")
-        journal, wanted = self._copying.journals.open(expected, copy.store), partial(self._image, copy.uuid)
+        max_bytes = writer.CHECKPOINT_BYTES if assemble and self._own.deduplicates(copy.store) else None
+        journal, wanted = self._copying.journals.open(expected, copy.store, max_bytes), partial(self._image, copy.uuid)
         pull = Pull(link, far, expected.size, lambda: copy.is_urgent, journal=journal, check_wanted=wanted)
         try:
             try:
-                placed = await self._checked(write, image, delta.rest(pull, self._own.known(copy.store, image)))
+                if assemble and (listed := await self._listed(copy, image, far, pull)):
+                    placed = await assemble(listed)
+                else:
+                    placed = await self._checked(write, image, delta.rest(pull, self._own.known(copy.store, image)))
             finally:
                 await journal.flush()
             yield placed, pull.received.total()
+        except NotAsListed as error:
+            logger.warning("image %s is copied again, and compared with its sha512: %s", copy.uuid, error.cause)
+            await journal.discard()
+            copy.reads_all = True
+            raise _NextSource(error.message) from None
         except WrongData as error:
             await journal.discard()
             copy.skipped.add(sender := max(far, key=pull.received.__getitem__))
@@ -249,6 +265,31 @@ class Copier:
         if pull.received:
             link.client.traffic.copied[max(far, key=pull.received.__getitem__).zone] += expected.size
         await journal.discard()
+
+    async def _listed(self, copy: _Copy, image: Image, far: list[Copy], pull: Pull) -> Listed | None:
+        """The image by its lists, if it need not be read: it is a further backup, it replaces no lost copy, and the
+        zone that has computed its sha512 says which chunks it has."""
+        own, link, sha512 = self._own, self._copying.link, _expected(image).sha512
+        home = next((at for at in link.in_order(far, is_new=True)[:1] if at.zone == image["home_zone"]), None)
+        if copy.reads_all or not pull.size or not own.deduplicates(copy.store) or in_store(image, own.zone, copy.store):
+            return None
+        if home is None or sha512 is None or image["checksum"] is None or "instance_uuid" not in image["properties"]:
+            return None
+        parents = parents_of(self._images.store.committed(), own.zone, copy.store, image)
+        if not any(map(self._ingest.trust(copy.store).covers, parents)):
+            return None
+        try:
+            async with asyncio.timeout(self._limits.fetch_idle_max_s):
+                summary = await link.client.read_summary(home.zone, home.key)
+        except (DataUnavailable, TimeoutError):
+            return None
+
+        async def chunks(start: int) -> list[Entry]:
+            self._image(copy.uuid)
+            return await pull.chunks(start)
+
+        listed = Listed(pull.size, image["checksum"], sha512, summary.chunks_blake3, chunks, pull.read)
+        return listed if summary.sha512 == sha512 else None
 
     async def _checked(self, write: Write, image: Image, body: AsyncGenerator[bytes]) -> StoredLocation:
         async def while_wanted() -> AsyncGenerator[bytes]:

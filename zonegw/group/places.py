@@ -60,8 +60,9 @@ class AtGateway:
         if not await self.copies.delete_at(self.gateway, self.store, name):
             raise PeerAway(self.gateway, f"it can't delete {name}")
 
-    async def names(self) -> AsyncGenerator[tuple[str, int, float]]:
+    async def names(self, prefix: str = "") -> AsyncGenerator[tuple[str, int, float]]:
         await self._linked()
-        for digit in sorted(KEY_CHARS):
+        for digit in prefix[:1] or sorted(KEY_CHARS):
             for found in await self.copies.containers_at(self.gateway, self.store, digit):
-                yield found
+                if found[0].startswith(prefix):
+                    yield found

@@ -171,10 +171,11 @@ class FilesystemStore:
             return self._incoming / f"{key}.{mint_key()}{_DRAFT}"
         return self.path(key).with_name(f".{key}.{mint_key()}") if split_place(key)[1] else self._incoming / key
 
-    async def names(self) -> AsyncGenerator[tuple[str, int, float]]:
-        """Of the files that gateways have written. Raises DiskHangs."""
-        for directory in await self.disk.call(self._directories):
-            for found in await self.disk.call(partial(self._files_in, directory), max_s=self._limits.file_sync_max_s):
+    async def names(self, prefix: str = "") -> AsyncGenerator[tuple[str, int, float]]:
+        """Of the files that gateways have written. A `prefix` is a key. Raises DiskHangs."""
+        for directory in [prefix[:2]] if prefix else await self.disk.call(self._directories):
+            listing = partial(self._files_in, directory, prefix)
+            for found in await self.disk.call(listing, max_s=self._limits.file_sync_max_s):
                 yield found
 
     async def containers(self, digit: str) -> list[tuple[str, int, float]]:
@@ -194,9 +195,9 @@ class FilesystemStore:
     def _directories(self) -> list[str]:
         return sorted(path.name for path in self.directory.glob("??") if path.is_dir())
 
-    def _files_in(self, directories: str) -> list[tuple[str, int, float]]:
+    def _files_in(self, directories: str, prefix: str = "") -> list[tuple[str, int, float]]:
         found = []
-        for file in self.directory.glob(f"{directories}/*"):
+        for file in self.directory.glob(f"{directories}/{prefix}*"):
             with suppress(FileNotFoundError):
                 stat = file.stat()
                 found += [(file.name, stat.st_size, stat.st_mtime)] if S_ISREG(stat.st_mode) else []

@@ -166,10 +166,11 @@ class S3Store:
     async def foreign_names(self) -> list[str]:
         return [name async for name, _, _ in self.names() if is_plain(name)]
 
-    async def names(self) -> AsyncGenerator[tuple[str, int, float]]:
+    async def names(self, prefix: str = "") -> AsyncGenerator[tuple[str, int, float]]:
         """Name, size and Unix time of every complete object in the bucket. For an object of several parts that may be
         the time when its upload began. Raises DataUnavailable."""
         params = {"list-type": "2", "encoding-type": "url", "max-keys": str(PAGE_NAMES)}
+        params |= {"prefix": prefix} if prefix else {}
         while True:
             page = await self._s3.xml(Request("GET", "", params=params), "ListBucket")
             is_quoted = page.findtext("{*}EncodingType") == "url"

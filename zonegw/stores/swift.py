@@ -176,11 +176,11 @@ class SwiftStore:
     def read(self, key: str, start: int, end: int) -> AsyncGenerator[bytes]:
         return self._swift.read("/".join(self._place(key)), start, end)
 
-    async def names(self) -> AsyncGenerator[tuple[str, int, float]]:
+    async def names(self, prefix: str = "") -> AsyncGenerator[tuple[str, int, float]]:
         """Name, size and Unix time of every complete object in the container. Swift's lists lag: ask `size` before an
         object counts as missing or damaged. Raises DataUnavailable."""
         marker = ""
-        while rows := await self._listed(self._container, marker=marker, limit=str(PAGE_NAMES)):
+        while rows := await self._listed(self._container, prefix=prefix, marker=marker, limit=str(PAGE_NAMES)):
             if rows[-1].name <= marker:
                 raise DataUnavailable(f"store {self.name} does not continue its list of objects")
             with self._swift.translated():

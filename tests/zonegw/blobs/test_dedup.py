@@ -68,10 +68,10 @@ async def upgraded(zone):
     await until(lambda: all(zone.gateway(name).stores.deduplicates("default") for name in "abc"), "known releases")
 
 
-async def command(*arguments):
+async def command(*arguments, status=0):
     chosen = cli.parser().parse_args(["data", *map(str, arguments), "--json"])
     with contextlib.redirect_stdout(io.StringIO()) as printed:
-        assert await asyncio.to_thread(chosen.run, chosen) == 0, printed.getvalue()
+        assert await asyncio.to_thread(chosen.run, chosen) == status, printed.getvalue()
     return json.loads(printed.getvalue())
 
 
@@ -100,9 +100,15 @@ async def test_backups_cost_what_changed_and_the_last_is_extracted_without_a_gat
     await command(*extract, image["id"], "--output", output)
     assert output.read_bytes() == day(3)
     pack = spoil(tmp_path, day(3)[-50:])
-    with pytest.raises(RuntimeError, match=pack.name[:48]):
-        await command(*extract, row["key"], "--output", tmp_path / "bad")
-    assert not (tmp_path / "bad").exists()
+    (lost,) = (file for file in objects(tmp_path, "*.pack") if day(3)[:50] in file.read_bytes())
+    lost.unlink()
+    gaps = (await command(*extract, row["key"], "--output", tmp_path / "rest", status=1))["gaps"]
+    assert [gap["object"] for gap in gaps] == [f"pack {file.name[:48]}" for file in (lost, pack)]
+    rest = bytearray(day(3))
+    for gap in gaps:
+        rest[gap["start"] : gap["end"]] = bytes(gap["end"] - gap["start"])
+    assert (tmp_path / "rest").read_bytes() == rest
+    assert sum(gap["end"] - gap["start"] for gap in gaps) < SIZE / 5
 
 
 async def test_chunks_of_another_project_are_used_only_if_everyone_can_download_them(tmp_path):
@@ -128,21 +134,6 @@ async def test_an_upload_without_room_is_refused_and_leaves_nothing(tmp_path, mo
             assert await zone.status("PUT", f"{image['self']}/file", data=day(10), headers=OCTETS) == 507
         await zone.upload(image, day(1))
         assert (await zone.data(kept), await zone.data(image)) == (day(0), day(1))
-
-
-@pytest.mark.slow
-async def test_a_damaged_pack_is_not_built_upon_and_withholds_only_the_images_that_lack_a_chunk(tmp_path, caplog):
-    async with running(tmp_path, more=STORE) as zone:
-        first, second = await back_up(zone, 0), await back_up(zone, 1)
-        pack = spoil(tmp_path, day(0)[:50])
-        again = await back_up(zone, 0)
-        await until(lambda: zone.gateway.blobs.scrub.damaged(), "the damage to be known")
-        assert f"image {first['id']} is withheld in store default: pack {pack.name[:48]}" in caplog.text
-        assert await zone.status("GET", f"{first['self']}/file") == 503
-        assert (await zone.data(second), await zone.data(again)) == (day(1), day(0))
-        assert await zone.status("DELETE", first["self"]) == 204
-        await until(lambda: not pack.exists(), "the pack to be rewritten")
-        assert await zone.data(second) == day(1)
 
 
 @pytest.mark.slow
@@ -206,9 +197,9 @@ async def test_the_scrub_has_damaged_backups_repaired_from_another_zone(tmp_path
             await ams.seen(image, status="active")
             await imported(ams, image, method("copy-image"))
             await fra.seen(image, stores={"fra", "ams"})
-        old = [spoil(tmp_path / "fra", day(0)[-50:]), *objects(tmp_path / "fra", "*.manifest")]
+        pack = spoil(tmp_path / "fra", day(0)[-50:])
         await fra.gateway.blobs.scrub.begin()
-        await until(lambda: not any(file.exists() for file in old), "the repair")
+        await until(lambda: not pack.exists() and not fra.gateway.blobs.scrub.damaged(), "the repair")
         await swept(fra.gateway, 2)
         assert not objects(tmp_path / "fra", "?" * 32)
         assert 0 < fra.gateway.machine.traffic.received.total() < SIZE / 4
@@ -267,14 +258,3 @@ async def test_a_group_replaces_damaged_and_lost_copies_of_packs(tmp_path):
         for file in tmp_path.glob(f"[ab]/images/??/{pack.name}"):
             file.unlink()
         assert await leader.repair.is_needed(leader.roles.current.store, "c")
-
-
-@pytest.mark.slow
-async def test_damage_does_not_wait_for_the_rest_after_a_long_sweep(tmp_path, monkeypatch):
-    monkeypatch.setattr(upkeep, "_REST", 1e9)
-    async with running(tmp_path, more=STORE) as zone:
-        await back_up(zone, 0)
-        await swept(zone.gateway, 1)
-        spoil(tmp_path, day(0)[:50])
-        await back_up(zone, 0)
-        await until(lambda: zone.gateway.blobs.scrub.damaged(), "the image to be withheld")

@@ -12,11 +12,15 @@ import zstandard
 from blake3 import blake3
 
 from tests.harness.seeds import SEED
-from zonegw.blobs.dedup import chunks, layout, writer
-from zonegw.blobs.dedup.census import Census
+from zonegw.blobs.dedup import chunks, layout, pages, writer
+from zonegw.blobs.dedup.full_pass import FullPass
+from zonegw.blobs.dedup.kept import KeptStore
 from zonegw.blobs.dedup.manifest import Manifest
-from zonegw.blobs.dedup.pack_store import PackStore
+from zonegw.blobs.dedup.pack_store import Copy, PackStore
+from zonegw.blobs.dedup.parents import family_of
+from zonegw.blobs.dedup.repair import Repair
 from zonegw.blobs.dedup.sweep import Sweep
+from zonegw.blobs.dedup.trust import Trust
 from zonegw.blobs.ledger import manifests, owners
 from zonegw.config.limits import Limits
 from zonegw.database.local_store import LocalStore
@@ -46,7 +50,9 @@ def small_and_repeatable(monkeypatch):
     monkeypatch.setattr(hashing, "_IN_LOOP_MAX_BYTES", 1 << 30)
     monkeypatch.setattr(layout, "new_pack", lambda key: bytes.fromhex(key) + rng.randbytes(8))
     monkeypatch.setattr(writer, "PACK_BYTES", 50_000)
-    monkeypatch.setattr(writer, "PAGE_RUNS", 3)
+    monkeypatch.setattr(writer, "CHECKPOINT_BYTES", 40_000)
+    monkeypatch.setattr(writer, "_BATCH_MAX_BYTES", 60_000)
+    monkeypatch.setattr(pages, "PAGE_RUNS", 3)
 
 
 class Disk:
@@ -95,10 +101,10 @@ class Disk:
             raise NotFound("gone")
         yield self.objects[name][start:end]
 
-    async def names(self):
+    async def names(self, prefix=""):
         for name, data in sorted(self.objects.items()):
-            await self.pause()
-            if name not in self.unlisted:
+            if name.startswith(prefix) and name not in self.unlisted:
+                await self.pause()
                 yield name, len(data), 0.0
 
 
@@ -106,7 +112,7 @@ class Term:
     """The database as a leader has it. One that is deposed notices that only when it commits."""
 
     def __init__(self, database):
-        self.database, self.read, self.leads = database, database.read, True
+        self.database, self.read, self.limits, self.leads = database, database.read, database.limits, True
 
     def transaction(self):
         if not self.leads:
@@ -117,6 +123,10 @@ class Term:
         await asyncio.sleep(0)
 
     pause = durable
+
+
+async def no_pause(_objects):
+    pass
 
 
 async def pieces(data, size=30_000, pause=0):
@@ -140,7 +150,8 @@ class World:
         self.rng, self.database, self.directory = rng, database, directory
         self.disks = [Disk(rng) for _ in range(rng.choice([1, 3]))]
         self.images, self.deleted, self.tasks, self.backup = {}, [], [], {}
-        self.term, self.sweeping = Term(database), None
+        self.term, self.sweeping, self.repairing, self.is_accounted = Term(database), None, None, False
+        self.is_damaged = False
         self.gateways = [self.pack_store() for _ in range(2)]
         self.set_rows({})
 
@@ -162,22 +173,40 @@ class World:
     def upload(self):
         self.start(self._upload())
 
-    async def _upload(self):
+    async def _upload(self, data=None, server=None):
+        """Builds on images of any server, and trusts their packs. Some uploads report their packs, as those at
+        gateways of release 0.2.0 don't."""
         rng, key = self.rng, self.rng.randbytes(16).hex()
         parents = list(self.images)[-2:] + self.deleted[-1:]
-        data = bytearray(self.images[parents[0]] if self.images else rng.randbytes(150_000))
-        for _ in range(2):
-            at, new = rng.randrange(len(data) + 1), rng.choice([rng.randbytes(9000), bytes(70_000), data[:30_000]])
-            data[at : at + rng.choice([0, len(new)])] = new
-        data = bytes(data[:200_000])
+        if data is None:
+            data = bytearray(self.images[parents[0]] if self.images else rng.randbytes(150_000))
+            for _ in range(2):
+                at, new = rng.randrange(len(data) + 1), rng.choice([rng.randbytes(9000), bytes(70_000), data[:30_000]])
+                data[at : at + rng.choice([0, len(new)])] = new
+            data = bytes(data[:200_000])
+        description = layout.Description(key, "fra", "s", server=server or rng.choice("abc"))
+        family = family_of(description)
         with self.database.transaction() as txn:
             txn.put_row("uploads", key.encode(), {})
-            parents = manifests.begin(txn, "s", key, parents).parents
-        body, description = pieces(data, pause=rng.choice([0, 60])), layout.Description(key, "fra", "s")
-        done = await writer.write(rng.choice(self.gateways), self.directory, description, parents, body)
+            parents += (manifests.checkpoint(txn, "s", description.server) or ())[:1]
+            parents = manifests.begin(txn, "s", key, parents, family=family).parents
+
+        async def note_checkpoint(begun, uploads):
+            with self.database.transaction() as txn:
+                if txn.get("uploads", key.encode()):
+                    manifests.written(txn, "s", begun, 0, 0)
+                    if manifests.is_written(txn, "s", begun):
+                        manifests.index(txn, begun, family, uploads)
+                        manifests.set_checkpoint(txn, "s", description.server, manifests.Checkpoint(begun, 0))
+
+        options = writer.Options(0, None, Trust(self.database.read, "s", 1, 0, 1), rng.choice([None, note_checkpoint]))
+        body = pieces(data, pause=rng.choice([0, 60]))
+        done = await writer.write(rng.choice(self.gateways), self.directory, description, parents, body, options)
         with self.database.transaction() as txn:
             if txn.delete("uploads", key.encode()):
                 manifests.written(txn, "s", key, done.size, done.stored_bytes)
+                if rng.random() < 0.7:
+                    manifests.index(txn, key, family, done.uploads)
                 owners.record(txn, key, [{"key": key, "sha512": done.sha512}])
                 self.images[key] = data
 
@@ -190,7 +219,7 @@ class World:
         try:
             assert await read(self.rng.choice(self.gateways), key, start, end) == data[start:end]
         except DataUnavailable:
-            assert key not in self.images
+            assert key not in self.images or self.is_damaged
 
     def discard(self, key):
         self.images.pop(key, None)
@@ -210,22 +239,74 @@ class World:
         for key, _ in list(self.database.read().scan("uploads")):
             self.discard(key.decode())
 
-    def sweep(self):
+    def sweep(self, is_full=False):
         if self.sweeping is None or self.sweeping.done():
-            self.sweeping = self.start(self._sweep(self.term))
+            self.sweeping = self.start(self._sweep(self.term, is_full))
 
-    async def _sweep(self, term):
-        with closing(Census(self.directory)) as census:
-            sweep = Sweep(term, self.rng.choice(self.gateways), census, self.directory, "fra", "s")
-            try:
-                await sweep.remove_deleted()
-                await sweep.run(doubts_listing=True)
-            except DataUnavailable:
-                assert not term.leads
+    def full_pass(self):
+        self.sweep(is_full=True)
+
+    def kept(self, term):
+        return KeptStore(term, self.rng.choice(self.gateways), self.directory, "fra", "s")
+
+    async def _sweep(self, term, is_full):
+        sweep = Sweep(store := self.kept(term))
+        full_pass = FullPass(store, sweep, no_pause, doubts_listing=True)
+        try:
+            while await sweep.remove_deleted():
+                pass
+            if is_full or (not self.is_accounted and await full_pass.is_needed()):
+                await full_pass.run()
+            self.is_accounted = not any(disk.unlisted for disk in self.disks) or self.is_accounted
+            await sweep.free_due()
+        except DataUnavailable:
+            assert not term.leads
         return sweep.problem
 
+    def damage(self):
+        """A bit flips in some copies of a pack, mostly in a chunk."""
+        if names := sorted({name for disk in self.disks for name in disk.objects if name.endswith(".pack")}):
+            name, part, self.is_damaged = self.rng.choice(names), self.rng.choice([self.rng.random()] * 4 + [1]), True
+            for disk in self.rng.sample(self.disks, self.rng.randint(1, len(self.disks))):
+                if data := disk.objects.get(name):
+                    at = int(part * (len(data) - 60))
+                    disk.objects[name] = data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]
+
+    def repair(self):
+        if self.repairing is None or self.repairing.done():
+            self.repairing = self.start(self._repair(self.term))
+
+    async def _repair(self, term):
+        try:
+            with term.transaction() as txn:
+                for gateway in self.gateways:
+                    while gateway.suspects:
+                        manifests.DAMAGED.add(txn, "s", gateway.suspects.pop())
+            await (repair := Repair(self.kept(term))).run()
+            while repair.is_stale:
+                await repair.run()
+        except (DataUnavailable, NotFound):
+            assert not term.leads or self.tasks
+
+    async def recover(self):
+        """The scrub reads all copies. Each image that is withheld comes again, as from another zone."""
+        for disk in self.disks:
+            for name, data in list(disk.objects.items()):
+                if not await Copy(disk, name, len(data)).is_intact():
+                    self.gateways[0].suspect(layout.id_of(name))
+        await self._repair(self.term)
+        for key in list(self.images):
+            if owners.is_damaged(self.database.read(), key):
+                server = (await Manifest.open(self.gateways[0], key)).description.server
+                await self._upload(self.images[key], server)
+                await self._repair(self.term)
+                if owners.is_damaged(self.database.read(), key):  # the pack's index is lost
+                    self.discard(key)
+        await self.settle()
+        await self._repair(self.term)
+
     def change_leader(self):
-        self.term.leads, self.term, self.sweeping = False, Term(self.database), None
+        self.term.leads, self.term, self.sweeping, self.repairing = False, Term(self.database), None, None
         self.sweep()
 
     def kill(self):
@@ -263,7 +344,7 @@ class World:
         for disk in self.disks:
             for undo in disk.unsynced:
                 disk.set(*undo)
-        self.gateways = [self.pack_store() for _ in range(2)]
+        self.gateways, self.is_accounted = [self.pack_store() for _ in range(2)], False
         if self.rng.random() < 0.6:
             self.set_rows(self.rng.choice([{}, self.backup]))
             with self.database.transaction() as txn:
@@ -272,13 +353,17 @@ class World:
                     owners.record(txn, key, [{"key": key, "sha512": "known"}])
         self.sweep()
 
-    async def settle(self):
+    async def settle(self, is_full=True):
         await self.ended()
         self.catch_up()
         self.end_leases()
+        with self.database.transaction() as txn:
+            for server in manifests.with_checkpoints(txn, "s"):
+                manifests.set_checkpoint(txn, "s", server, None)
         for key in self.deleted:
             self.discard(key)
-        assert await self._sweep(self.term) is None
+        for _ in range(2):  # a pass finds the checkpoints that have no row, and the next sweep removes them
+            assert await self._sweep(self.term, is_full) is None
 
     async def check(self):
         """Also without any one of three disks."""
@@ -288,14 +373,15 @@ class World:
         assert not owners.damaged(self.database.read())
 
 
-async def lives(directory, seeds):
+async def lives(directory, seeds, damage=0):
     with closing(LocalStore(directory / "store", Limits(), sync=False)) as database:
         for seed in seeds:
             print(f"schedule {seed} of SEED={SEED}")
             world = World(rng := random.Random(seed), database, directory)
             events = {
                 world.upload: 9, world.delete: 5, world.download: 3, world.sweep: 2, world.kill: 3, world.catch_up: 1,
-                world.change_leader: 2, world.end_leases: 0.5, world.back_up: 1, None: 1,
+                world.change_leader: 2, world.end_leases: 0.5, world.back_up: 1, None: 1, world.full_pass: 1,
+                world.damage: damage, world.repair: damage,
             }  # fmt: skip
             for event in rng.choices(list(events), list(events.values()), k=50):
                 if event is None:
@@ -305,6 +391,9 @@ async def lives(directory, seeds):
                 for _ in range(rng.choice([1, 10, rng.randrange(300)])):
                     await asyncio.sleep(0)
             await world.ended()
+            if damage:
+                await world.settle()
+                await world.recover()
             await world.check()
             await world.settle()
             await world.check()
@@ -316,11 +405,33 @@ async def lives(directory, seeds):
             assert manifests.usage(database.read())["s"].stored_bytes == 0
 
 
-@pytest.mark.parametrize(
-    "count", [2, pytest.param(25, marks=pytest.mark.slow), pytest.param(300, marks=pytest.mark.exhaustive)]
-)
+COUNTS = [2, pytest.param(25, marks=pytest.mark.slow), pytest.param(300, marks=pytest.mark.exhaustive)]
+
+
+@pytest.mark.parametrize("count", COUNTS)
 async def test_acknowledged_images_survive_kills_power_loss_old_leaders_and_lost_databases(tmp_path, count):
     await lives(tmp_path, range(1000 * SEED + count, 1000 * SEED + 2 * count))
+
+
+@pytest.mark.parametrize("count", COUNTS)
+async def test_damage_to_trusted_packs_is_found_and_every_image_is_whole_again(tmp_path, count):
+    await lives(tmp_path, range(1000 * SEED + count, 1000 * SEED + 2 * count), damage=2)
+
+
+async def test_sweeps_alone_free_all_that_was_deleted_or_left_unfinished(tmp_path, store):
+    for seed in range(1000 * SEED, 1000 * SEED + 3):
+        world = World(rng := random.Random(seed), store, tmp_path)
+        world.is_accounted = True
+        for event in rng.choices([world.upload, world.delete, world.kill], [3, 2, 1], k=30):
+            event()
+            for _ in range(rng.randrange(300)):
+                await asyncio.sleep(0)
+                world.catch_up()
+        world.deleted += world.images
+        await world.ended()
+        world.deleted += world.images
+        await world.settle(is_full=False)
+        assert not any(name.endswith(".pack") for disk in world.disks for name in disk.objects)
 
 
 async def stored(directory, data):
@@ -375,8 +486,8 @@ async def test_no_change_of_an_object_gives_wrong_bytes_or_passes_a_check(tmp_pa
 async def test_a_sweep_leaves_the_packs_of_others_who_use_its_bucket(tmp_path, store, zone, name, is_freed):
     disk = await stored(tmp_path, b"x")
     del disk.objects[f"{KEY}.manifest"]
-    with closing(Census(tmp_path)) as census:
-        await Sweep(store, PackStore.at(disk), census, tmp_path, zone, name).run()
+    kept = KeptStore(store, PackStore.at(disk), tmp_path, zone, name)
+    await FullPass(kept, Sweep(kept), no_pause, doubts_listing=False).run()
     assert (not disk.objects) == is_freed
 
 

@@ -1,33 +1,22 @@
-"""What a sweep knows of a store: its objects, and which slots are live. It is on the disk, since it grows with both."""
+"""What a full pass knows of a store: its objects, and the live slots. It is on the disk, since it grows."""
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from pathlib import Path
-from typing import NamedTuple
 
 from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.layout import Slots
 from zonegw.blobs.dedup.pack_store import Place
+from zonegw.blobs.dedup.packs import Counted
 from zonegw.blobs.dedup.scratch import Tables, on_disk
 from zonegw.stores.interface import is_container
 
 _AT_ONCE = 256
-# `kept` lasts from sweep to sweep: how many slots of a pack were live when it was last found worth keeping.
 _SCHEMA = """
 CREATE TABLE objects (id BLOB, name TEXT, size INTEGER, PRIMARY KEY (id, name)) WITHOUT ROWID;
 CREATE TABLE manifests (id BLOB PRIMARY KEY) WITHOUT ROWID;
 CREATE TABLE packs (id BLOB PRIMARY KEY, live TEXT DEFAULT '0') WITHOUT ROWID;
-CREATE TABLE kept (id BLOB PRIMARY KEY, slots INTEGER) WITHOUT ROWID;
 """
-
-
-class Counted(NamedTuple):
-    """A container that the store has listed, or that should be there. `sizes` are by name, in their order."""
-
-    id: bytes
-    sizes: dict[str, int]
-    live: Slots
-    is_unchanged: bool
 
 
 class Census:
@@ -36,11 +25,6 @@ class Census:
 
     def close(self) -> None:
         self._tables.close()
-
-    async def clear(self) -> None:
-        await on_disk(self._tables.run, "DELETE FROM kept WHERE id NOT IN (SELECT id FROM packs)")
-        for table in ("objects", "manifests", "packs"):
-            await on_disk(self._tables.run, f"DELETE FROM {table}")
 
     async def take(self, place: Place) -> None:
         """Add what the place lists."""
@@ -68,39 +52,33 @@ class Census:
         table = "packs" if layout.is_pack(container) else "manifests"
         self._tables.run(f"INSERT OR IGNORE INTO {table} (id) VALUES (?)", container)
 
-    async def mark(self, page: bytes) -> None:
-        """What this page of a manifest refers to is live."""
-        await on_disk(self._mark, page)
+    async def mark(self, used: dict[bytes, Slots]) -> None:
+        """These slots are live."""
+        await on_disk(self._mark, used)
 
-    def _mark(self, page: bytes) -> None:
-        for pack, slots in layout.used_by(page).items():
+    def _mark(self, used: dict[bytes, Slots]) -> None:
+        for pack, slots in used.items():
             if slots & ~(live := self._live(pack)):
                 self._tables.run("REPLACE INTO packs VALUES (?, ?)", pack, f"{live | slots:x}")
 
     def _live(self, pack: bytes) -> Slots:
         return sum(int(live, 16) for (live,) in self._tables.run("SELECT live FROM packs WHERE id = ?", pack))
 
-    async def keep(self, pack: Counted) -> None:
-        """The pack `is_unchanged` until more of it dies."""
-        await on_disk(self._tables.run, "REPLACE INTO kept VALUES (?, ?)", pack.id, pack.live.bit_count())
-
-    def manifests(self) -> AsyncGenerator[Counted]:
+    def manifests(self) -> AsyncGenerator[list[Counted]]:
         return self._all("manifests")
 
-    def packs(self) -> AsyncGenerator[Counted]:
+    def packs(self) -> AsyncGenerator[list[Counted]]:
         return self._all("packs")
 
-    async def _all(self, table: str) -> AsyncGenerator[Counted]:
+    async def _all(self, table: str) -> AsyncGenerator[list[Counted]]:
         after = b""
         while page := await on_disk(self._page, table, after):
             after = page[-1].id
-            for counted in page:
-                yield counted
+            yield page
 
     def _page(self, table: str, after: bytes) -> list[Counted]:
         run, page = self._tables.run, []
         for (container,) in run(f"SELECT id FROM {table} WHERE id > ? ORDER BY id LIMIT ?", after, _AT_ONCE):
             sizes = dict(run("SELECT name, size FROM objects WHERE id = ? ORDER BY name", container))
-            live, kept = self._live(container), run("SELECT slots FROM kept WHERE id = ?", container)
-            page.append(Counted(container, sizes, live, kept == [(live.bit_count(),)]))
+            page.append(Counted(container, sizes, self._live(container)))
         return page

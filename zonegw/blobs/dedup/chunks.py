@@ -6,7 +6,7 @@ The libraries release the interpreter's lock for each chunk, so the event loop n
 import asyncio
 import os
 import threading
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple, TypeVar, TypeVarTuple
 
@@ -73,6 +73,22 @@ async def in_thread(work: Callable[[*Arguments], Result], *arguments: *Arguments
         raise
 
 
+def chunks_in(data: bytes, start: int, *, is_last: bool) -> Iterator[Chunk]:
+    """The chunks from `start` on. Unless the stream ends here, the last one is left out: it may go on."""
+    view = memoryview(data)
+    while start < len(data):
+        if data.startswith(_EMPTY, start):  # the cutter finds no boundary in zeros
+            yield Chunk(ZEROS, CHUNK_MAX_BYTES, view[start : (start := start + CHUNK_MAX_BYTES)])
+            continue
+        for found in _tools.cutter.cut_buf(view[start:]):
+            if (start := start + found.length) == len(data) and not is_last:
+                return
+            if _EMPTY.startswith(found.data):
+                yield Chunk(ZEROS, found.length, found.data)
+                break
+            yield Chunk(blake3(found.data).digest(), found.length, found.data)
+
+
 class Cutter:
     """Cuts one stream. The cuts depend only on the data since the cut before, not on how they arrive."""
 
@@ -82,9 +98,9 @@ class Cutter:
     def take(self, batch: list[bytes]) -> list[Chunk]:
         """The chunks that these further bytes complete. An empty list ends the stream."""
         data = b"".join([self._tail, *batch])
-        views = [found.data for found in _tools.cutter.cut_buf(data)] if data else []
-        self._tail = bytes(views.pop()) if batch and views else b""
-        return [Chunk(ZEROS if _EMPTY.startswith(view) else blake3(view).digest(), len(view), view) for view in views]
+        chunks = list(chunks_in(data, 0, is_last=not batch))
+        self._tail = data[sum(chunk.size for chunk in chunks) :]
+        return chunks
 
 
 async def cut(body: AsyncIterator[bytes]) -> AsyncGenerator[list[Chunk]]:
@@ -103,15 +119,15 @@ def compress(data: bytes | memoryview) -> bytes:
     return frame if len(frame) < len(data) else bytes(data)
 
 
-def expand(entry: Entry, payload: bytes) -> bytes:
+def expand(digest: bytes, size: int, payload: bytes) -> bytes:
     """The verified data of a chunk that is no hole. Raises Damaged."""
     data = payload
     try:
         # The library allocates what the frame announces.
-        if len(payload) < entry.size <= CHUNK_MAX_BYTES and zstandard.frame_content_size(payload) == entry.size:
+        if len(payload) < size <= CHUNK_MAX_BYTES and zstandard.frame_content_size(payload) == size:
             data = _tools.decompressor.decompress(payload)
     except zstandard.ZstdError:
         raise Damaged("a chunk can't be decompressed") from None
-    if len(data) != entry.size or blake3(data).digest() != entry.digest:
+    if len(data) != size or blake3(data).digest() != digest:
         raise Damaged("a chunk has another digest than recorded")
     return data

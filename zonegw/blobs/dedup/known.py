@@ -1,20 +1,21 @@
 """The chunks that one new image can refer to: those of its parents, and those that it has brought itself."""
 
 import logging
-import struct
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from zonegw.blobs.dedup import layout
+from zonegw.blobs.dedup import layout, packs
 from zonegw.blobs.dedup.chunks import Entry, in_thread
-from zonegw.blobs.dedup.layout import Index, Slots
-from zonegw.blobs.dedup.manifest import Address, Manifest, chunks_at
-from zonegw.blobs.dedup.pack_store import PackStore
+from zonegw.blobs.dedup.layout import ROW, Index, Slots, Span
+from zonegw.blobs.dedup.manifest import Manifest, chunks_of
+from zonegw.blobs.dedup.matching import Entries, Part, Source, parts_of
+from zonegw.blobs.dedup.pack_store import PackStore, in_groups, together
 from zonegw.blobs.dedup.samples import SAMPLE_BYTES
 from zonegw.blobs.dedup.scratch import Tables, on_disk
+from zonegw.blobs.dedup.trust import Trust
 from zonegw.blobs.ledger import series
 from zonegw.errors import DataUnavailable
 
@@ -23,22 +24,32 @@ logger = logging.getLogger(__name__)
 # Parents are read as the image arrives, up to twice its position and this: no client waits for a large parent.
 _AHEAD_BYTES = 2 << 30
 # Packs whose slots in the table are remembered, since parents share most of theirs.
-_REMEMBERED_MAX = 256
+_REMEMBERED_MAX = 2048
 # Relatives that one image tries to make its parents. Each costs the reading of its indexes.
 _ADOPTIONS_MAX = 8
 _NUMBER_BYTES = 2
-_RECORD = struct.Struct("<32s24sH")
+# The rows of a span fit into one page of the table.
+_SPAN_SLOTS = 96
+# So much of a digest leads to a span, which has all of it.
+_PREFIX_BYTES = 8
+_PLACES = ", ".join(f"({slot * ROW.size + 1})" for slot in range(_SPAN_SLOTS))
 _SCHEMA = (
-    "CREATE TABLE chunks (digest BLOB PRIMARY KEY, address BLOB) WITHOUT ROWID; "
+    "CREATE TABLE spans (number INTEGER PRIMARY KEY, pack BLOB, first INTEGER, rows BLOB); "
+    "CREATE TABLE chunks (prefix BLOB PRIMARY KEY, span INTEGER) WITHOUT ROWID; "
+    f"CREATE TABLE places (at INTEGER PRIMARY KEY); INSERT INTO places VALUES {_PLACES}; "
     "CREATE TABLE relatives (number BLOB PRIMARY KEY, entry TEXT) WITHOUT ROWID; "
     "CREATE TABLE samples (sample BLOB PRIMARY KEY, number BLOB) WITHOUT ROWID"
 )
 # Records go in and out as one string, because each row would wait for the interpreter's lock.
 _EACH = "WITH RECURSIVE each(at) AS (SELECT 1 UNION ALL SELECT at + ?2 FROM each WHERE at + ?2 <= length(?1)) "
-_ADD = _EACH + "INSERT OR {} INTO chunks SELECT substr(?1, at, 32), substr(?1, at + 32, 26) FROM each"
+# Sorted records touch each page of the table once.
+_ADD = (
+    f"INSERT OR {{}} INTO chunks SELECT substr(rows, at, {_PREFIX_BYTES}), number FROM spans CROSS JOIN places"
+    " WHERE number > ? AND at <= length(rows) ORDER BY 1"
+)
 _FIND = (
-    _EACH + "SELECT group_concat(hex(digest) || hex(address), '') FROM each CROSS JOIN chunks"
-    " ON digest = substr(?1, at, 32)"
+    _EACH + "SELECT pack, first, rows FROM spans WHERE number IN"
+    " (SELECT span FROM each CROSS JOIN chunks ON prefix = substr(?1, at, ?2))"
 )
 _ADD_SAMPLES = _EACH + "INSERT OR IGNORE INTO samples SELECT substr(?1, at, ?3), substr(?1, at + ?3, ?2 - ?3) FROM each"
 _CLOSEST = (
@@ -56,31 +67,39 @@ class Relatives(NamedTuple):
 
 
 class Known:
-    """For one task at a time. What can't be read of a parent is unknown."""
+    """For one task at a time. What can't be read of a parent is unknown. Packs that `trust` doesn't cover are read
+    before an image is built on them."""
 
-    def __init__(self, pack_store: PackStore, tables: Tables, relatives: Relatives | None) -> None:
-        self._pack_store, self._tables, self._relatives = pack_store, tables, relatives
+    def __init__(self, pack_store: PackStore, tables: Tables, relatives: Relatives | None, trust: Trust | None) -> None:
+        self._pack_store, self._tables, self._relatives, self._trust = pack_store, tables, relatives, trust
         self._next_pages: dict[Manifest, int] = {}
         # The position at which each became a parent.
         self._since: dict[Manifest, int] = {}
-        self._relatives_count = self.adoptions_left = 0
+        self._trusted: set[Manifest] = set()
+        self._relatives_count = self._adoptions_left = 0
         self._listed: dict[bytes, Slots] = {}
-        self._position = 0
+        # Of the packs that are not trusted: the slots that can be read; None until that is known.
+        self._readable: dict[bytes, Slots | None] = {}
+        self._position = self._spans = self._searchable = 0
 
     async def add_parent(self, key: str) -> None:
         try:
             if (parent := await Manifest.open(self._pack_store, key)) is not None:
                 self._next_pages[parent] = bisect_right(parent.description.ends, self._position - _AHEAD_BYTES)
                 self._since[parent] = self._position
+                if self._trust is not None and self._trust.covers(key):
+                    self._trusted.add(parent)
         except DataUnavailable as error:
             _passed_over(key, error)
+
+    # Relatives.
 
     async def learn_relatives(self) -> None:
         for entries in self._relatives.entries if self._relatives else ():
             await on_disk(self._note_samples, entries)
 
     def _note_samples(self, entries: list[tuple[str, bytes]]) -> None:
-        """Of images with the same sample, the first keeps it. Sorted records touch each page of the table once."""
+        """Of images with the same sample, the first keeps it."""
         records = []
         for entry, samples in entries:
             self._relatives_count += 1
@@ -89,28 +108,27 @@ class Known:
             records += [samples[at : at + SAMPLE_BYTES] + number for at in range(0, len(samples), SAMPLE_BYTES)]
         if records:
             self._tables.run(_ADD_SAMPLES, b"".join(sorted(records)), SAMPLE_BYTES + _NUMBER_BYTES, SAMPLE_BYTES)
-            self.adoptions_left = _ADOPTIONS_MAX
+            self._adoptions_left = _ADOPTIONS_MAX
 
-    async def with_relatives(self, digests: list[bytes], found: dict[bytes, Address]) -> dict[bytes, Address]:
-        """`found`, which is the result of `find`, after the relatives with samples among the other digests have become
-        parents."""
-        while self._relatives and self.adoptions_left:
-            unknown = b"".join(digest[:SAMPLE_BYTES] for digest in digests if digest not in found)
-            if not (entry := await on_disk(self._take_closest, unknown)):
-                break
-            self.adoptions_left -= 1
+    async def _adopt(self, parts: list[Part]) -> bool:
+        """Whether a relative with samples among the new chunks has become a parent."""
+        unknown = b"".join(part.digest[:SAMPLE_BYTES] for part in parts if not isinstance(part, Span))
+        while self._relatives and self._adoptions_left and (entry := await on_disk(self._take_closest, unknown)):
+            self._adoptions_left -= 1
             uuid, key = series.image_of(entry)
             if await self._relatives.admit(uuid, key):
                 await self.add_parent(key)
                 await self.advance(0)
-                found = await on_disk(self.find, digests)
-        return found
+                return True
+        return False
 
     def _take_closest(self, samples: bytes) -> str | None:
         for number, entry in self._tables.run(_CLOSEST, samples, SAMPLE_BYTES):
             self._tables.run("DELETE FROM relatives WHERE number = ?", number)
             return str(entry)
         return None
+
+    # The table.
 
     async def advance(self, size: int) -> None:
         """So many further bytes of the image will be looked for."""
@@ -121,68 +139,127 @@ class Known:
                 while (number := self._next_pages[parent]) < len(ends):
                     if number and ends[number - 1] > 2 * self._position - self._since[parent] + _AHEAD_BYTES:
                         break
-                    await self._learn(await parent.page(number))
+                    await self._learn(await parent.pages(number), is_trusted=parent in self._trusted)
                     self._next_pages[parent] += 1
             except DataUnavailable as error:
                 _passed_over(parent.description.id, error)
                 del self._next_pages[parent]
 
-    async def _learn(self, page: bytes) -> None:
-        for pack, slots in (await in_thread(layout.used_by, page)).items():
-            listed = self._listed.pop(pack, 0)
-            if slots & ~listed:
-                index = await self._pack_store.index(pack)
-                if index is None:
-                    listed = -1
-                else:
-                    await on_disk(self._list, pack, index, slots & ~listed)
-            self._listed[pack] = listed | slots
-            if len(self._listed) > _REMEMBERED_MAX:
+    async def _learn(self, page: bytes, *, is_trusted: bool) -> None:
+        used = await in_thread(layout.used_by, page)
+        for some in in_groups(pack for pack, slots in used.items() if slots & ~self._listed.get(pack, 0)):
+            # A pack that is missing now must not be built on, whatever this gateway has seen of it before.
+            indexes = await together(self._pack_store.index(one, is_fresh=one not in self._listed) for one in some)
+            new = []
+            for pack, index in zip(some, indexes, strict=True):
+                listed = self._listed.pop(pack, 0)
+                self._listed[pack] = -1 if index is None else listed | used[pack]
+                new += [] if index is None else [(pack, index, used[pack] & ~listed)]
+                if not is_trusted or self._is_suspect(pack):
+                    self._readable.setdefault(pack, None)
+            await on_disk(self._list, new)
+            while len(self._listed) > _REMEMBERED_MAX:
                 del self._listed[next(iter(self._listed))]
+        await on_disk(self._make_searchable, "IGNORE")
 
-    def _list(self, pack: bytes, index: Index, slots: Slots) -> None:
-        """The pack's other chunks may be dead, or another project's."""
-        present = filter(index.stored_bytes, layout.each(slots))
-        self._insert("IGNORE", ((index.entry(slot).digest, (pack, slot)) for slot in present))
+    def _is_suspect(self, pack: bytes) -> bool:
+        return pack in self._pack_store.suspects or self._trust is None or self._trust.suspects(pack)
 
-    def add(self, addresses: dict[bytes, Address]) -> None:
-        """New chunks, by digest. Call it `on_disk`."""
-        self._insert("REPLACE", addresses.items())
+    def _list(self, new: list[tuple[bytes, Index, Slots]]) -> None:
+        """The packs' other chunks may be dead, or another project's."""
+        for pack, index, slots in new:
+            for first, end in layout.stretches(slots):
+                self._add_spans(pack, first, index.rows_of(first, end - first))
 
-    def _insert(self, on_conflict: str, chunks: Iterable[tuple[bytes, Address]]) -> None:
-        if records := b"".join(sorted(_RECORD.pack(digest, *address) for digest, address in chunks)):
-            self._tables.run(_ADD.format(on_conflict), records, _RECORD.size)
+    def _add_spans(self, pack: bytes, first: int, rows: bytes) -> None:
+        for at in range(0, len(rows), size := _SPAN_SLOTS * ROW.size):
+            self._spans += 1
+            values = self._spans, pack, first + at // ROW.size, rows[at : at + size]
+            self._tables.run("INSERT INTO spans VALUES (?, ?, ?, ?)", *values)
 
-    def find(self, digests: Iterable[bytes]) -> dict[bytes, Address]:
-        """Call it `on_disk`."""
-        ((records,),) = self._tables.run(_FIND, b"".join(digests), 32)
-        return {digest: (pack, slot) for digest, pack, slot in _RECORD.iter_unpack(bytes.fromhex(records or ""))}
+    def _make_searchable(self, on_conflict: str) -> None:
+        if self._searchable < self._spans:
+            self._tables.run(_ADD.format(on_conflict), self._searchable)
+            self._searchable = self._spans
+
+    def add(self, pack: bytes, first: int, rows: bytes) -> None:
+        """New chunks, by their rows in the index of a pack. Call it `on_disk`."""
+        self._add_spans(pack, first, rows)
+        self._make_searchable("REPLACE")
+
+    def _find(self, digests: set[bytes]) -> dict[bytes, Span]:
+        found = {}
+        prefixes = b"".join(digest[:_PREFIX_BYTES] for digest in digests)
+        for row in self._tables.run(_FIND, prefixes, _PREFIX_BYTES) if self._searchable else ():
+            span = Span.of(*row)
+            for digest in digests.intersection(span.digests):
+                first, end = span.digests.index(digest), len(span.digests)
+                if (readable := self._readable.get(span.pack)) is not None:
+                    end = next((at for at in range(first, end) if not readable >> span.first + at & 1), end)
+                if first < end:
+                    found[digest] = span.part(first, end)
+        return found
+
+    # Searches.
+
+    def parts(self, source: Source) -> list[Part]:
+        """Call it `on_disk`. An image can be built on them only if they `are_final`, or after `settle`."""
+        return parts_of(source, self._find)
+
+    def _unverified(self, parts: list[Part]) -> list[bytes]:
+        return sorted({one.pack for one in parts if isinstance(one, Span) and self._readable.get(one.pack, 0) is None})
+
+    def are_final(self, parts: list[Part]) -> bool:
+        return not self._adoptions_left and not self._unverified(parts)
+
+    async def settle(self, parts: list[Part], source: Callable[[], Source]) -> list[Part]:
+        """The `parts` of the source, after relatives have become parents, and without chunks that are damaged."""
+        while await self._adopt(parts) or not all(await together(map(self._verify, self._unverified(parts)))):
+            parts = await on_disk(self.parts, source())
+        return parts
+
+    async def _verify(self, pack: bytes) -> bool:
+        """Otherwise damage could pass from one backup to all later ones, and never be found."""
+        try:
+            is_sound = await self._pack_store.is_intact(pack)
+            self._readable[pack] = -1 if is_sound else await packs.readable_of(self._pack_store, pack)
+        except DataUnavailable:
+            self._readable[pack] = 0
+        return self._readable[pack] == -1
 
     async def has(self, entries: Sequence[Entry]) -> list[bool]:
         """Which of the image's next chunks are known."""
         await self.advance(sum(entry.size for entry in entries))
-        digests = [entry.digest for entry in entries]
-        found = await self.with_relatives(digests, await on_disk(self.find, digests))
-        return [digest in found for digest in digests]
+        parts = await on_disk(self.parts, Entries(entries))
+        while await self._adopt(parts):
+            parts = await on_disk(self.parts, Entries(entries))
+        return [isinstance(part, Span) for part in parts for _ in (part.sizes if isinstance(part, Span) else [0])]
 
     async def read(self, entries: Sequence[Entry]) -> list[bytes | None]:
         """The verified data of chunks; None for those that are unknown, or can't be read now."""
-        found = await on_disk(self.find, [entry.digest for entry in entries])
+        parts = await on_disk(self.parts, Entries(entries))
         try:
-            packs = await chunks_at(self._pack_store, found.values())
+            stored = await chunks_of(self._pack_store, (part for part in parts if isinstance(part, Span)))
         except DataUnavailable:
             return [None] * len(entries)
-        return [packs[at[0]].get(at[1]) if (at := found.get(entry.digest)) else None for entry in entries]
+        found: list[bytes | None] = []
+        for part in parts:
+            found += map(stored[part.pack].get, part.slots) if isinstance(part, Span) else [None]
+        return found
 
 
 @asynccontextmanager
 async def known_from(
-    pack_store: PackStore, directory: Path, parents: Iterable[str], relatives: Relatives | None = None
+    pack_store: PackStore,
+    directory: Path,
+    parents: Iterable[str],
+    relatives: Relatives | None = None,
+    trust: Trust | None = None,
 ) -> AsyncIterator[Known]:
     """The chunks of the manifests with these keys, in a table in `directory`."""
     tables = Tables(directory, _SCHEMA)
     try:
-        known = Known(pack_store, tables, relatives)
+        known = Known(pack_store, tables, relatives, trust)
         for key in parents:
             await known.add_parent(key)
         await known.learn_relatives()

@@ -4,10 +4,12 @@ Both are containers: payloads, an index, a trailer. The chunks of a manifest are
 """
 
 import os
+import re
 import struct
 from array import array
 from collections.abc import Iterator
 from itertools import accumulate
+from operator import itemgetter
 from typing import NamedTuple
 
 import msgspec
@@ -19,6 +21,7 @@ from zonegw.errors import DataUnavailable
 
 FORMAT = 1
 GENERATIONS = 16
+KEY_BYTES = 16
 _MAGIC = b"zonegwdd"
 # Digest, size, and size of the payload.
 ROW = struct.Struct("<32sII")
@@ -43,6 +46,28 @@ class Run(NamedTuple):
     size: int
 
 
+class Span(NamedTuple):
+    """Chunks in consecutive slots of a pack, or a hole in pieces."""
+
+    pack: bytes
+    first: int
+    digests: tuple[bytes, ...]
+    sizes: tuple[int, ...]
+
+    @classmethod
+    def of(cls, pack: bytes, first: int, rows: bytes) -> "Span":
+        """From rows of the pack's index."""
+        digests, sizes, _ = zip(*ROW.iter_unpack(rows), strict=True) if rows else ((), (), ())
+        return cls(pack, first, digests, sizes)
+
+    def part(self, start: int, end: int | None = None) -> "Span":
+        return Span(self.pack, self.first + start, self.digests[start:end], self.sizes[start:end])
+
+    @property
+    def slots(self) -> range:
+        return range(self.first, self.first + len(self.sizes))
+
+
 class Description(msgspec.Struct, omit_defaults=True):
     """What a container says about itself. `ends` and what follows are those of manifests."""
 
@@ -52,6 +77,7 @@ class Description(msgspec.Struct, omit_defaults=True):
     payloads_blake3: str = ""
     ends: list[int] = []
     sha512: str = ""
+    chunks_blake3: str = ""
     image: str = ""
     name: str | None = None
     owner: str | None = None
@@ -79,7 +105,7 @@ class Index:
             raise DataUnavailable(f"deduplicated data have format {number}, and this release reads {FORMAT}: upgrade")
         line, _, self.rows = zstandard.decompress(tail[:length]).partition(b"\n")
         self.description = msgspec.json.decode(line, type=Description)
-        self.offsets = array("Q", accumulate((row[2] for row in ROW.iter_unpack(self.rows)), initial=0))
+        self.offsets = array("Q", accumulate(map(itemgetter(2), ROW.iter_unpack(self.rows)), initial=0))
 
     def __len__(self) -> int:
         return len(self.offsets) - 1
@@ -87,6 +113,9 @@ class Index:
     def entry(self, slot: int) -> Entry:
         digest, size, _ = ROW.unpack_from(self.rows, slot * ROW.size)
         return Entry(digest, size)
+
+    def rows_of(self, first: int, count: int) -> bytes:
+        return self.rows[first * ROW.size : (first + count) * ROW.size]
 
     def stored_bytes(self, slot: int) -> int:
         """0 for a slot without a chunk."""
@@ -122,6 +151,16 @@ def used_by(page: bytes) -> dict[bytes, Slots]:
     return used
 
 
+def unite(total: dict[bytes, Slots], used: dict[bytes, Slots]) -> None:
+    for pack, slots in used.items():
+        total[pack] = total.get(pack, 0) | slots
+
+
+def stretches(slots: Slots) -> list[tuple[int, int]]:
+    """The consecutive ones: each first slot, and the slot after each last."""
+    return [found.span() for found in re.finditer("1+", f"{slots:b}"[::-1])]
+
+
 def each(slots: Slots) -> list[int]:
     return [slot for slot, bit in enumerate(reversed(f"{slots:b}")) if bit == "1"]
 
@@ -131,6 +170,11 @@ def each(slots: Slots) -> list[int]:
 
 def new_pack(key: str) -> bytes:
     return bytes.fromhex(key) + os.urandom(8)
+
+
+def upload_of(container: bytes) -> bytes:
+    """The key of the upload that has written it."""
+    return container[:KEY_BYTES]
 
 
 def is_pack(container: bytes) -> bool:
@@ -146,3 +190,7 @@ def names_of(container: bytes) -> list[str]:
 
 def id_of(name: str) -> bytes:
     return bytes.fromhex(name.partition(".")[0])
+
+
+def described(container: bytes) -> str:
+    return f"{'pack' if is_pack(container) else 'manifest'} {container.hex()}"

@@ -2,29 +2,40 @@
 
 import asyncio
 import random
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import deque
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import aclosing
+from itertools import accumulate
 from typing import NamedTuple
 
 from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.chunks import CHUNK_MAX_BYTES, ZEROS, Damaged, Entry, in_thread
-from zonegw.blobs.dedup.layout import HOLE, Description, Run
-from zonegw.blobs.dedup.pack_store import PackStore, together
+from zonegw.blobs.dedup.layout import HOLE, Description, Run, Slots, Span
+from zonegw.blobs.dedup.pack_store import PackStore, in_groups, together
 
 # A download holds two windows. Those of all downloads share a budget, unless each is down to the smallest.
 _WINDOWS_BYTES, _WINDOW_MIN_BYTES, _WINDOW_MAX_BYTES = 8 << 20, 96 << 10, 4 << 20
+# One request reads so many pages: 16 GiB of an image, in at most 2 MiB.
+_PAGES_AT_ONCE = 64
 _EMPTY = bytes(CHUNK_MAX_BYTES)
 
-Address = tuple[bytes, int]
-"""A pack and a slot."""
+
+class Gap(NamedTuple):
+    """Bytes of an image that are lost with this object, or with a part of it."""
+
+    start: int
+    end: int
+    container: bytes
 
 
 class _Placed(NamedTuple):
+    """Chunks that begin at `offset`. What they have from `start` up to `end` is wanted."""
+
     offset: int
-    entry: Entry
-    address: Address
+    span: Span
+    start: int
+    end: int
 
 
 class Manifest:
@@ -32,6 +43,7 @@ class Manifest:
 
     def __init__(self, pack_store: PackStore, description: Description) -> None:
         self._pack_store, self.description, self.size = pack_store, description, description.size
+        self._id = bytes.fromhex(description.id)
 
     @classmethod
     async def open(cls, pack_store: PackStore, key: str) -> "Manifest | None":
@@ -39,84 +51,104 @@ class Manifest:
         index = await pack_store.index(bytes.fromhex(key), is_fresh=True)
         return None if index is None else cls(pack_store, index.description)
 
-    async def page(self, number: int) -> bytes:
-        found = await self._pack_store.chunks(bytes.fromhex(self.description.id), [number])
-        if not found:
+    async def pages(self, *numbers: int) -> bytes:
+        found = await self._pack_store.chunks(self._id, numbers)
+        if len(found) < len(numbers):
             raise Damaged(f"manifest {self.description.id} is damaged, or was deleted")
-        return found[number]
+        return b"".join(map(found.__getitem__, numbers))
 
-    async def used(self) -> AsyncGenerator[tuple[bytes, layout.Slots]]:
-        """The packs and slots of one page after the other."""
-        for number in range(len(self.description.ends)):
-            for found in (await in_thread(layout.used_by, await self.page(number))).items():
-                yield found
+    async def used(self) -> AsyncGenerator[dict[bytes, Slots]]:
+        """The slots by pack, of some pages at a time."""
+        for numbers in in_groups(range(len(self.description.ends)), _PAGES_AT_ONCE):
+            yield await in_thread(layout.used_by, await self.pages(*numbers))
+
+    async def all_used(self) -> dict[bytes, Slots]:
+        total: dict[bytes, Slots] = {}
+        async for used in self.used():
+            layout.unite(total, used)
+        return total
 
     async def has_packs(self) -> bool:
         """Whether all that it refers to are there."""
-        return all([await self._pack_store.index(pack) is not None async for pack, _ in self.used()])
+        return all([await self._pack_store.index(pack) is not None for pack in await self.all_used()])
 
     async def has_a_pack(self) -> bool:
-        """Whether one of its packs, chosen at random, is there now. A missing one sets off a sweep."""
+        """Whether one of its packs, chosen at random, is there now. A missing one is reported as damage."""
         pages = len(self.description.ends)
-        used = await in_thread(layout.used_by, await self.page(random.randrange(pages))) if pages else {}
+        used = await in_thread(layout.used_by, await self.pages(random.randrange(pages))) if pages else {}
         return not used or await self._pack_store.index(random.choice(list(used)), is_fresh=True) is not None
 
-    async def _runs(self, start: int, end: int) -> AsyncGenerator[tuple[int, Run]]:
-        """The runs that overlap the range, each with its offset in the image."""
+    async def _runs(self, number: int, gaps: list[Gap] | None) -> tuple[list[Run], list[int]]:
+        """Those of a page; the offset of each, and of their end."""
         ends = self.description.ends
-        number = bisect_right(ends, start)
-        offset = ends[number - 1] if number else 0
-        while max(start, offset) < min(end, self.size):
-            for run in layout.runs_in(await self.page(number)):
-                if start < offset + run.size and offset < end:
-                    yield offset, run
-                offset += run.size
-            number += 1
+        start = ends[number - 1] if number else 0
+        try:
+            runs = list(layout.runs_in(await self.pages(number)))
+        except Damaged:
+            _lose(Gap(start, ends[number], self._id), gaps)
+            runs = [Run(HOLE, 0, 0, ends[number] - start)]
+        return runs, list(accumulate((run.size for run in runs), initial=start))
 
-    async def _windows(self, start: int, end: int) -> AsyncGenerator[list[_Placed]]:
-        """The chunks that overlap the range, as many at a time as a download may hold."""
-        window: list[_Placed] = []
-        full_at = start + _WINDOW_MIN_BYTES
-        async with aclosing(self._runs(start, end)) as runs:
-            async for first, run in runs:
-                offset = first
-                for slot, entry in enumerate(await self._entries(run), run.first):
-                    if start < offset + entry.size and offset < end:
-                        window.append(_Placed(offset, entry, (run.pack, slot)))
-                    offset += entry.size
-                    if window and offset >= full_at:
-                        yield window
-                        await asyncio.sleep(0)
-                        share = _WINDOWS_BYTES // max(1, self._pack_store.readers)
-                        window, full_at = [], offset + min(max(share, _WINDOW_MIN_BYTES), _WINDOW_MAX_BYTES)
+    async def _span(self, run: Run, offset: int, gaps: list[Gap] | None) -> Span:
+        if run.pack != HOLE:
+            index = await self._pack_store.index(run.pack)
+            span = Span.of(run.pack, run.first, b"" if index is None else index.rows_of(run.first, run.slots))
+            if sum(span.sizes) == run.size:
+                return span
+            self._pack_store.suspect(run.pack)
+            _lose(Gap(offset, offset + run.size, run.pack), gaps)
+        sizes = tuple(min(left, CHUNK_MAX_BYTES) for left in range(run.size, 0, -CHUNK_MAX_BYTES))
+        return Span(HOLE, 0, (ZEROS,) * len(sizes), sizes)
+
+    async def _windows(
+        self, wanted: Iterable[tuple[int, int]], gaps: list[Gap] | None = None
+    ) -> AsyncGenerator[list[_Placed]]:
+        """The chunks that overlap the ascending ranges, as many at a time as a download may hold."""
+        window, room = list[_Placed](), _WINDOW_MIN_BYTES
+        runs, run_offsets, span, offsets = list[Run](), [0], Span(HOLE, 0, (), ()), [0]
+        for start, end in wanted:
+            position = start
+            while position < min(end, self.size):
+                if position >= run_offsets[-1]:
+                    runs, run_offsets = await self._runs(bisect_right(self.description.ends, position), gaps)
+                if position >= offsets[-1]:
+                    number = bisect_right(run_offsets, position) - 1
+                    span = await self._span(runs[number], run_offsets[number], gaps)
+                    offsets = list(accumulate(span.sizes, initial=run_offsets[number]))
+                first = bisect_right(offsets, position) - 1
+                last = min(bisect_left(offsets, min(end, position + room)), len(span.sizes))
+                window.append(_Placed(offsets[first], span.part(first, last), position, min(end, offsets[last])))
+                position, room = offsets[last], room - (offsets[last] - offsets[first])
+                if room <= 0:
+                    yield window
+                    await asyncio.sleep(0)
+                    share = _WINDOWS_BYTES // max(1, self._pack_store.readers)
+                    window, room = [], min(max(share, _WINDOW_MIN_BYTES), _WINDOW_MAX_BYTES)
         if window:
             yield window
 
-    async def _entries(self, run: Run) -> Iterable[Entry]:
-        if run.pack == HOLE:
-            return (Entry(ZEROS, min(left, CHUNK_MAX_BYTES)) for left in range(run.size, 0, -CHUNK_MAX_BYTES))
-        index, width = await self._pack_store.index(run.pack), layout.ROW.size
-        rows = b"" if index is None else index.rows[run.first * width : (run.first + run.slots) * width]
-        if sum(row[1] for row in layout.ROW.iter_unpack(rows)) != run.size:
-            self._pack_store.suspect(run.pack)
-            raise _lacking(run.pack)
-        return (Entry(digest, size) for digest, size, _ in layout.ROW.iter_unpack(rows))
-
     async def entries(self, start: int = 0, end: int | None = None) -> AsyncGenerator[list[Entry]]:
         """The chunks that overlap the range, some at a time. Only indexes are read."""
-        async with aclosing(self._windows(start, self.size if end is None else end)) as windows:
+        async with aclosing(self._windows([(start, self.size if end is None else end)])) as windows:
             async for window in windows:
-                yield [placed.entry for placed in window]
+                yield [entry for _, span, _, _ in window for entry in map(Entry, span.digests, span.sizes)]
 
-    async def read(self, start: int, end: int, chunk_bytes: int) -> AsyncGenerator[bytes]:
-        """The bytes from `start` up to `end`. The next window is read while one is sent."""
+    def read(self, start: int, end: int, chunk_bytes: int) -> AsyncGenerator[bytes]:
+        """The bytes from `start` up to `end`."""
+        return self.ranges([(start, end)], chunk_bytes)
+
+    async def ranges(
+        self, wanted: Sequence[tuple[int, int]], chunk_bytes: int, gaps: list[Gap] | None = None
+    ) -> AsyncGenerator[bytes]:
+        """The bytes of ascending ranges, one after the other. The next window is read while one is sent. With a list of
+        `gaps`, what is lost is added to it and read as zeros."""
         loading: list[asyncio.Task[deque[bytes]]] = []
         self._pack_store.readers += 1
         try:
-            async with aclosing(self._windows(start, end)) as windows:
+            async with aclosing(self._windows(wanted, gaps)) as windows:
                 while True:
                     while len(loading) < 2 and (window := await anext(windows, None)):
-                        loading.append(asyncio.create_task(self._load(window, start, end)))
+                        loading.append(asyncio.create_task(self._load(window, gaps)))
                     if not loading:
                         return
                     chunks = await loading.pop(0)
@@ -128,14 +160,21 @@ class Manifest:
                 task.cancel()
             await asyncio.gather(*loading, return_exceptions=True)
 
-    async def _load(self, window: list[_Placed], start: int, end: int) -> deque[bytes]:
-        found = await chunks_at(self._pack_store, (placed.address for placed in window if placed.address[0] != HOLE))
+    async def _load(self, window: list[_Placed], gaps: list[Gap] | None) -> deque[bytes]:
+        found = await chunks_of(self._pack_store, (placed.span for placed in window))
         pieces: deque[bytes] = deque()
-        for offset, entry, (pack, slot) in window:
-            data = _EMPTY[: entry.size] if pack == HOLE else found[pack].get(slot)
-            if data is None:
-                raise _lacking(pack)
-            pieces.append(data[max(0, start - offset) : end - offset])
+        for offset, span, start, end in window:
+            chunks = list(map(found.get(span.pack, {}).get, span.slots))
+            if None in chunks:
+                for number, at in enumerate(accumulate(span.sizes[:-1], initial=offset)):
+                    if chunks[number] is None:
+                        chunks[number] = _EMPTY[: span.sizes[number]]
+                        if span.pack != HOLE:
+                            _lose(Gap(at, at + span.sizes[number], span.pack), gaps)
+            whole = list(filter(None, chunks))
+            whole[-1] = whole[-1][: len(whole[-1]) - (offset + sum(span.sizes) - end)]
+            whole[0] = whole[0][start - offset :]
+            pieces += whole
         return pieces
 
 
@@ -147,13 +186,16 @@ def _first(chunks: deque[bytes], size: int) -> bytes:
     return b"".join(taken)
 
 
-async def chunks_at(pack_store: PackStore, addresses: Iterable[Address]) -> dict[bytes, dict[int, bytes]]:
+async def chunks_of(pack_store: PackStore, spans: Iterable[Span]) -> dict[bytes, dict[int, bytes]]:
     """`PackStore.chunks` of several packs at once."""
     wanted: dict[bytes, list[int]] = {}
-    for pack, slot in addresses:
-        wanted.setdefault(pack, []).append(slot)
+    for span in spans:
+        if span.pack != HOLE:
+            wanted.setdefault(span.pack, []).extend(span.slots)
     return dict(zip(wanted, await together(map(pack_store.chunks, wanted, wanted.values())), strict=True))
 
 
-def _lacking(pack: bytes) -> Damaged:
-    return Damaged(f"pack {pack.hex()} is damaged or missing")
+def _lose(gap: Gap, gaps: list[Gap] | None) -> None:
+    if gaps is None:
+        raise Damaged(f"{layout.described(gap.container)} is damaged or missing")
+    gaps.append(gap)

@@ -1,15 +1,15 @@
 """Reads deduplicated images from their store alone, and changes nothing there."""
 
+import asyncio
 import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
-from itertools import islice
 from pathlib import Path
 
 from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.chunks import Damaged
-from zonegw.blobs.dedup.manifest import Manifest
-from zonegw.blobs.dedup.pack_store import PackStore, together
+from zonegw.blobs.dedup.manifest import Gap, Manifest
+from zonegw.blobs.dedup.pack_store import PackStore, in_groups, together
 from zonegw.config.limits import MIB, Limits
 from zonegw.errors import Forbidden
 from zonegw.stores.disk import Disk, File
@@ -37,10 +37,11 @@ class Directory:
     def read(self, name: str, start: int, end: int) -> AsyncGenerator[bytes]:
         return File(self._file(name), self._disk).read(start, end, MIB)
 
-    async def names(self) -> AsyncGenerator[tuple[str, int, float]]:
+    async def names(self, prefix: str = "") -> AsyncGenerator[tuple[str, int, float]]:
         for entry in self._path.iterdir():
             for file in entry.iterdir() if len(entry.name) == 2 and entry.is_dir() else [entry]:
-                yield file.name, 0, 0.0
+                if file.name.startswith(prefix):
+                    yield file.name, 0, 0.0
 
     async def write(self, name: str, body: AsyncIterator[bytes], size: int | None) -> None:
         raise Forbidden(f"{self._path} is only read")
@@ -50,25 +51,25 @@ class Directory:
 
 
 async def manifests_in(pack_store: PackStore) -> dict[str, Manifest | None]:
-    """By key; None for a damaged one. Raises DataUnavailable."""
+    """By key; None for a damaged one. Checkpoints are left out. Raises DataUnavailable."""
     keys = set()
     for place in pack_store.places():
         async for name, _, _ in place.names():
             if is_container(name) and not layout.is_pack(container := layout.id_of(name)):
                 keys.add(container.hex())
     found: dict[str, Manifest | None] = {}
-    rest = iter(sorted(keys))
-    while some := list(islice(rest, _AT_ONCE)):
+    for some in in_groups(sorted(keys), _AT_ONCE):
         found.update(zip(some, await together(Manifest.open(pack_store, key) for key in some), strict=True))
-    return found
+    return {key: one for key, one in found.items() if one is None or one.description.sha512}
 
 
-async def verified(manifest: Manifest) -> AsyncGenerator[bytes]:
-    """The image's data. Raises Damaged, at the latest after the last piece."""
+async def what_is_left(manifest: Manifest, gaps: list[Gap]) -> AsyncGenerator[bytes]:
+    """The image's data, with zeros in place of what is lost; that is added to `gaps`. Raises Damaged after the last
+    piece, if data without gaps have another sha512."""
     digest = hashlib.sha512()
-    async with aclosing(manifest.read(0, manifest.size, MIB)) as pieces:
+    async with aclosing(manifest.ranges([(0, manifest.size)], MIB, gaps)) as pieces:
         async for piece in pieces:
-            digest.update(piece)
+            await asyncio.to_thread(digest.update, piece)
             yield piece
-    if digest.hexdigest() != manifest.description.sha512:
+    if not gaps and digest.hexdigest() != manifest.description.sha512:
         raise Damaged("they have another sha512 than their manifest")

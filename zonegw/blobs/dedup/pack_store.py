@@ -3,9 +3,10 @@
 import asyncio
 import errno
 from collections import OrderedDict
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
+from itertools import islice
 from typing import Protocol, TypeVar, cast
 
 from blake3 import blake3
@@ -44,7 +45,7 @@ class Place(Protocol):
 
     async def delete(self, name: str, /) -> None: ...
 
-    def names(self) -> AsyncGenerator[tuple[str, int, float]]: ...
+    def names(self, prefix: str = "", /) -> AsyncGenerator[tuple[str, int, float]]: ...
 
 
 Write = Callable[[str, AsyncIterator[bytes], int], Awaitable[object]]
@@ -104,6 +105,8 @@ class PackStore:
     def __init__(self, places: Callable[[], Sequence[Place]], write: Write) -> None:
         self.places, self._write = places, write
         self.suspects: set[bytes] = set()
+        # Whether the zone's database has been compared with the store's objects. Until then it may be an older copy.
+        self.is_accounted = False
         # Transfers under way. They share budgets of memory.
         self.readers = self.writers = 0
         self._kept: OrderedDict[bytes, tuple[Copy, Index]] = OrderedDict()
@@ -235,6 +238,12 @@ async def together(work: Iterable[Awaitable[Result]]) -> list[Result]:
     return results
 
 
+def in_groups(items: Iterable[Result], count: int = _WHOLE_MAX) -> Iterator[list[Result]]:
+    """As many at a time as are worked on `together`."""
+    rest = iter(items)
+    return iter(lambda: list(islice(rest, count)), [])
+
+
 def _memory_bytes(index: Index) -> int:
     return 1024 + 50 * len(index)
 
@@ -257,7 +266,8 @@ def _expanded(index: Index, span: list[int], stored: bytes) -> dict[int, bytes]:
     found, offsets, start = {}, index.offsets, index.offsets[span[0]]
     for slot in span:
         try:
-            found[slot] = expand(index.entry(slot), stored[offsets[slot] - start : offsets[slot + 1] - start])
+            digest, size, _ = layout.ROW.unpack_from(index.rows, slot * layout.ROW.size)
+            found[slot] = expand(digest, size, stored[offsets[slot] - start : offsets[slot + 1] - start])
         except Damaged:
             continue
     return found

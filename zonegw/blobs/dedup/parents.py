@@ -32,9 +32,14 @@ def entries_of(manifest: Description) -> list[str]:
     return [series.entry(name, manifest.created_us or 0, manifest.image, manifest.id) for name in sorted(names)]
 
 
+def family_of(manifest: Description) -> str:
+    """See `ledger.users`."""
+    return series.name(manifest.store, manifest.owner, manifest.server or manifest.image)
+
+
 def parents_of(read: Txn, zone: str, store: str, image: Mapping[str, Any]) -> list[str]:
     """The keys of the server's nearest images in the store, and of its base image if it was rebuilt since; else of its
-    base image and the project's nearest."""
+    base image and the project's nearest. An interrupted copy also has its checkpoint."""
     owner, properties = image.get("owner"), image.get("properties") or {}
 
     def nearest(count: int, server: str | None) -> list[tuple[str, str]]:
@@ -61,7 +66,8 @@ def parents_of(read: Txn, zone: str, store: str, image: Mapping[str, Any]) -> li
             base = []
     else:
         near = nearest(_OF_PROJECT, None)
-    return list(dict.fromkeys(base + [key for _, key in near]))
+    begun = manifests.checkpoint(read, store, image["uuid"])
+    return list(dict.fromkeys(base + [key for _, key in near] + ([begun.key] if begun else [])))
 
 
 def relatives_of(

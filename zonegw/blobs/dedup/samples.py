@@ -7,11 +7,12 @@ then ever more thinly: from any of them, the next sample is at most an eighth fu
 
 import heapq
 
+from zonegw.blobs.dedup.layout import upload_of
+
 SAMPLE_BYTES = 6
 # Where there are more, those stay that stand for the most chunks.
 _SAMPLES_MAX = 128
 _GAP_MIN_CHUNKS, _GAP_DIVISOR = 4, 8
-_KEY_BYTES = 16
 
 
 class Sampler:
@@ -22,14 +23,18 @@ class Sampler:
         self._counts: dict[bytes, list[int]] = {}
         self._taken: list[tuple[int, bytes]] = []
 
-    def add(self, pack: bytes, digest: bytes) -> None:
-        counts = self._counts.setdefault(pack[:_KEY_BYTES], [0, 1])
-        counts[0] += 1
-        if (number := counts[0]) == counts[1]:
+    def add(self, pack: bytes, *digests: bytes) -> None:
+        counts = self._counts.setdefault(upload_of(pack), [0, 1])
+        before, counts[0] = counts[0], counts[0] + len(digests)
+        while (number := counts[1]) <= counts[0]:
             counts[1] += max(_GAP_MIN_CHUNKS, number // _GAP_DIVISOR)
-            heapq.heappush(self._taken, (number, digest[:SAMPLE_BYTES]))
+            heapq.heappush(self._taken, (number, digests[number - before - 1][:SAMPLE_BYTES]))
             if len(self._taken) > _SAMPLES_MAX:
                 heapq.heappop(self._taken)
+
+    def uploads(self) -> list[bytes]:
+        """The keys of those whose chunks the image has."""
+        return list(self._counts)
 
     def samples(self) -> bytes:
         return b"".join(sorted({sample for _, sample in self._taken}))

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import shutil
 import sqlite3
 import tempfile
 from collections.abc import AsyncIterator, Callable
@@ -46,7 +47,7 @@ class Tables:
                 self._connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
                 self._connection.executescript(
                     f"PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -{_CACHE_KIB}; "
-                    f"BEGIN; {self._schema}"
+                    f"PRAGMA temp_store = MEMORY; BEGIN; {self._schema}"
                 )
             finally:
                 os.unlink(path)
@@ -81,6 +82,16 @@ class Draft:
             self._file.write(payloads)
             self._digest.update(payloads)
         self._payloads.clear()
+
+    def last_rows(self, count: int) -> bytes:
+        return bytes(self._rows[len(self._rows) - count * layout.ROW.size :])
+
+    def copy_to(self, other: "Draft") -> None:
+        """Give an empty draft the same slots. Call it `on_disk`."""
+        self.flush()
+        self._file.seek(0)
+        shutil.copyfileobj(self._file, other._file)
+        other.slots, other.size, other._rows, other._digest = self.slots, self.size, self._rows[:], self._digest.copy()
 
     async def store(self, pack_store: PackStore, description: layout.Description, generation: int = 0) -> int:
         """Make it durable; returns its size."""

@@ -1,11 +1,13 @@
 """What gateways ask their leader about deduplicated data."""
 
+from collections.abc import Mapping
 from typing import ClassVar
 
 import msgspec
 
 from zonegw.blobs.dedup.layout import Description
-from zonegw.blobs.dedup.parents import entries_of, may_build_on, parents_of
+from zonegw.blobs.dedup.pack_store import PackStore
+from zonegw.blobs.dedup.parents import entries_of, family_of, may_build_on, parents_of
 from zonegw.blobs.ledger import arrivals, manifests, series
 from zonegw.blobs.ledger.arrivals import Ticket
 from zonegw.blobs.steps import FINISH_PATIENCE_S, Ask, Handlers, Step
@@ -20,6 +22,8 @@ class Plan(msgspec.Struct):
 
     description: Description
     parents: list[str]
+    # Whether the arrival may write checkpoints: it is a copy that this zone has chosen to make.
+    resumes: bool = False
 
 
 class BeginManifest(Step[Plan | None]):
@@ -49,6 +53,8 @@ async def add_parent(ask: Ask, ticket: Ticket, store: str, uuid: str, key: str) 
 
 
 class FinishManifest(Step[None]):
+    """`uploads` are the keys of those whose packs it uses. Without them, a sweep reads the manifest."""
+
     patience_s: ClassVar[float] = FINISH_PATIENCE_S
 
     ticket: Ticket
@@ -56,6 +62,25 @@ class FinishManifest(Step[None]):
     size: int
     stored_bytes: int
     samples: bytes = b""
+    uploads: list[bytes] | None = None
+    verified_us: int = 0
+    is_listed: bool = False
+
+
+class NoteCheckpoint(Step[None]):
+    """A copy has written a manifest of its beginning under this `key`."""
+
+    ticket: Ticket
+    store: str
+    key: str
+    uploads: list[bytes]
+    verified_us: int
+
+
+class IsAccounted(Step[bool]):
+    """The leader's `PackStore.is_accounted`."""
+
+    store: str
 
 
 class NoteSuspects(Step[None]):
@@ -66,14 +91,16 @@ class NoteSuspects(Step[None]):
 
 
 class ManifestSteps:
-    def __init__(self, store: Store, catalogue: Catalogue, zone: str) -> None:
-        self._store, self._catalogue, self._zone = store, catalogue, zone
+    def __init__(self, store: Store, catalogue: Catalogue, zone: str, pack_stores: Mapping[str, PackStore]) -> None:
+        self._store, self._catalogue, self._zone, self._pack_stores = store, catalogue, zone, pack_stores
 
     def handlers(self) -> Handlers:
         return {
             BeginManifest: self._begin,
             AddParent: self._add_parent,
             FinishManifest: self._finish,
+            NoteCheckpoint: self._checkpoint,
+            IsAccounted: self._is_accounted,
             NoteSuspects: self._note,
         }
 
@@ -87,9 +114,11 @@ class ManifestSteps:
             description.created_us, description.server = image["created_at"], image["properties"].get("instance_uuid")
             parents = parents_of(self._store.read(), self._zone, step.store, image)
         with self._store.transaction() as txn:
-            row = manifests.get(txn, key) or manifests.begin(txn, step.store, key, parents, entries_of(description))
-            # Another zone may send a key a second time.
-            return Plan(description, row.parents) if manifests.is_writing(txn, key, row) else None
+            entries, family = entries_of(description), family_of(description)
+            row = manifests.get(txn, key) or manifests.begin(txn, step.store, key, parents, entries, family)
+            if not manifests.is_writing(txn, key, row):  # another zone may send a key a second time
+                return None
+        return Plan(description, row.parents, bool(arrival.get("is_copy")))
 
     async def _add_parent(self, step: AddParent) -> bool:
         with self._store.transaction() as txn:
@@ -104,14 +133,34 @@ class ManifestSteps:
             manifests.written(txn, step.store, step.ticket.key, step.size, step.stored_bytes)
             if not manifests.is_written(txn, step.store, step.ticket.key):
                 raise LeaseLost
-            image, row = self._catalogue.get(txn, arrival["uuid"]), manifests.get(txn, step.ticket.key)
-            if step.samples and image is not None and row is not None:
+            image, row = self._catalogue.get(txn, arrival["uuid"]), manifests.get(txn, key := step.ticket.key)
+            assert row is not None
+            if step.samples and image is not None:
                 series.put_samples(txn, series.name(step.store, image["owner"], None), row.entries, step.samples)
+            manifests.change(txn, key, verified_us=step.verified_us, is_listed=step.is_listed)
+            if row.family and step.uploads is not None:
+                manifests.index(txn, key, row.family, step.uploads)
+            manifests.set_checkpoint(txn, step.store, arrival["uuid"], None)
+
+    async def _checkpoint(self, step: NoteCheckpoint) -> None:
+        with self._store.transaction() as txn:
+            uuid, row = _held(txn, step.ticket)["uuid"], manifests.get(txn, step.ticket.key)
+            manifests.written(txn, step.store, step.key, 0, 0)
+            if manifests.is_written(txn, step.store, step.key):  # unless a full pass has taken it for a remnant
+                manifests.change(txn, step.key, verified_us=step.verified_us)
+                if row is not None and row.family:
+                    manifests.index(txn, step.key, row.family, step.uploads)
+                manifests.set_checkpoint(
+                    txn, step.store, uuid, manifests.Checkpoint(step.key, self._catalogue.now_us())
+                )
+
+    async def _is_accounted(self, step: IsAccounted) -> bool:
+        return step.store in self._pack_stores and self._pack_stores[step.store].is_accounted
 
     async def _note(self, step: NoteSuspects) -> None:
         with self._store.transaction() as txn:
             for container in step.containers:
-                manifests.suspect(txn, step.store, container)
+                manifests.DAMAGED.add(txn, step.store, container)
 
 
 def _held(txn: Txn, ticket: Ticket) -> UploadRow:

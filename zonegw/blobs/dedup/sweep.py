@@ -1,146 +1,154 @@
-"""A sweep of one store, at the zone's leader: it frees what no manifest refers to, and deals with damage.
+"""Sweeps of one store, at the zone's leader: they remove deleted manifests, and free what no other one refers to.
 
 An upload refers only to its own packs and to chunks of its parents, whose manifests stay while it runs. Only sweeps
-remove manifests, before they look at the rest. So a chunk to which no manifest refers is dead for ever, and it is safe
-to act on that at any later time, even for a gateway that no longer leads (docs/design/deduplication.md).
+remove manifests, and never while they count the live chunks. So a chunk to which no manifest refers is dead for ever,
+and it is safe to act on that at any later time, even for a gateway that no longer leads (docs/design/deduplication.md).
 """
 
-import logging
-from collections.abc import AsyncGenerator, Callable, Iterator
+import asyncio
+from collections.abc import Iterable
 from contextlib import aclosing
-from itertools import islice
-from pathlib import Path
+from functools import partial
+from itertools import groupby, islice
 
 from zonegw.blobs.dedup import layout, packs
-from zonegw.blobs.dedup.census import Census, Counted
-from zonegw.blobs.dedup.chunks import Damaged, in_thread
-from zonegw.blobs.dedup.layout import GENERATIONS, Slots
-from zonegw.blobs.dedup.manifest import Manifest
-from zonegw.blobs.dedup.pack_store import PackStore
-from zonegw.blobs.dedup.parents import entries_of
-from zonegw.blobs.ledger import manifests, owners
+from zonegw.blobs.dedup.chunks import Damaged
+from zonegw.blobs.dedup.kept import KeptStore, Read
+from zonegw.blobs.dedup.layout import Slots
+from zonegw.blobs.dedup.pack_store import in_groups
+from zonegw.blobs.dedup.parents import entries_of, family_of
+from zonegw.blobs.ledger import manifests, owners, users
+from zonegw.blobs.ledger.manifests import DAMAGED, DEFERRED, DELETED, DUE, UNINDEXED
 from zonegw.database.catalogue import Catalogue
-from zonegw.database.store import Store, Txn
 from zonegw.errors import StorageFull
-from zonegw.stores.interface import is_key
+from zonegw.stores.interface import is_container, is_key
 
-logger = logging.getLogger(__name__)
-
-_ROWS_AT_ONCE = 128
+# Families whose deleted manifests are removed before their space is freed.
+_REMOVALS_AT_ONCE = 16
+_PACKS_AT_ONCE = 4096
+# A pack that more families use, such as one of a deleted base image, waits for the full pass.
+_FAMILIES_MAX = 16
 
 
 class Sweep:
-    """Of the store `name`. Run its methods as a `writer` of the `database`; they raise GatewayError and OSError.
+    """For one term of a leader. Its methods raise GatewayError and OSError.
 
-    Afterwards `problem` says why space could not be freed, and `has_news` whether images were withheld or released."""
+    It `is_waiting` if something is left that only running uploads hold up."""
 
-    def __init__(
-        self, database: Store, pack_store: PackStore, census: Census, directory: Path, zone: str, name: str
-    ) -> None:
-        self._database, self._pack_store, self._census = database, pack_store, census
-        self._directory, self._zone, self._name = directory, zone, name
-        self.problem: str | None = None
-        self.has_news = False
-        self.damaged_copies = 0
-        self._before = manifests.Usage()
-        self._stored_bytes = 0
-        self._suspects: set[bytes] = set()
-        # Uploads that were running when the sweep began: their packs are left alone.
-        self._young: set[bytes] = set()
-        self._unreadable: set[bytes] = set()
-        self._lost: dict[bytes, Slots] = {}
+    def __init__(self, store: KeptStore) -> None:
+        self._store, self._database, self._name = store, store.database, store.name
+        self.is_waiting = False
+        # The manifests that can't be read, by key, each with what to do about it.
+        self.unreadable: dict[str, str] = {}
+        self._no_room: str | None = None
 
-    async def remove_deleted(self) -> tuple[int, int]:
-        """Remove the manifests of deleted data. Returns how many are removed, and how many wait for uploads."""
-        database, removed, waiting = self._database, 0, 0
-        async for key, row in self._rows():
-            if row.is_deleted and key in manifests.pinned(database.read()):
-                waiting += 1
-            elif row.is_deleted:
-                await database.durable()
-                await self._pack_store.delete(layout.names_of(bytes.fromhex(key))[0])
-                with database.transaction() as txn:
-                    manifests.removed(txn, key)
-                removed += 1
-        return removed, waiting
+    @property
+    def problem(self) -> str | None:
+        """Why space can't be freed."""
+        return next(iter(self.unreadable.values()), self._no_room)
 
-    async def run(self, *, doubts_listing: bool = False) -> None:
-        """With `doubts_listing`, the store is also asked for a manifest of all data that have an owner and no row."""
-        database, census = self._database, self._census
-        self._before = self._usage()
-        self._suspects = set(manifests.suspects(database.read(), self._name))
-        await self._count(doubts_listing)
-        async for manifest in census.manifests():
-            if manifest.id not in self._young:
-                await self._mark(manifest)
-        # This commit shows that no other gateway has led, and removed manifests, meanwhile.
-        with database.transaction() as txn:
-            manifests.count(txn, self._name, serial=1)
-        await database.durable()
-        for is_live in (False, True):  # a full store needs the room of the dead packs for repacking
-            async for pack in census.packs():
-                if pack.id[:16] not in self._young and bool(pack.live) == is_live:
-                    self._stored_bytes += await (self._tend(pack) if is_live else self._free(pack))
-        async for manifest in census.manifests():
-            await self._judge(manifest)
-        with database.transaction() as txn:
-            manifests.count(txn, self._name, stored_bytes=self._stored_bytes - self._before.stored_bytes)
-        await database.durable()
-
-    def _usage(self) -> manifests.Usage:
-        return manifests.usage(self._database.read()).get(self._name) or manifests.Usage()
-
-    async def _keys(self, scan: Callable[[Txn, str], Iterator[str]]) -> AsyncGenerator[str]:
-        after = ""
-        while keys := list(islice(scan(self._database.read(), after), _ROWS_AT_ONCE)):
-            for key in filter(is_key, keys):
-                yield key
-            after = keys[-1]
-            await self._database.pause()
-
-    async def _rows(self) -> AsyncGenerator[tuple[str, manifests.Row]]:
-        async for key in self._keys(manifests.keys):
-            if (row := manifests.get(self._database.read(), key)) is not None and row.store == self._name:
-                yield key, row
-
-    async def _count(self, doubts_listing: bool) -> None:
-        """The listing comes first: the upload of each pack in it has had its row since before."""
-        census, read = self._census, self._database.read
-        await census.clear()
-        for place in self._pack_store.places():
-            await census.take(place)
-        async for key, row in self._rows():
-            if manifests.is_writing(read(), key, row) or row.serial > self._before.serial:
-                self._young.add(bytes.fromhex(key))
-            await census.expect(bytes.fromhex(key))
-        for container in self._suspects:
-            await census.expect(container)
-        if doubts_listing:
-            async for key in self._keys(_owned):
-                if manifests.get(read(), key) is None:
-                    await census.expect(bytes.fromhex(key))
+    async def catch_up(self) -> None:
+        """Call it first: a leader of release 0.2.0 has changed rows without marking them."""
+        async for key in self._store.keys(manifests.keys):
+            row = manifests.get(self._database.read(), key) if is_key(key) else None
+            if row is not None and row.store == self._name:
+                if row.is_deleted:
+                    await self._store.mark([bytes.fromhex(key)], add=DELETED)
+                if row.size is not None and not row.is_indexed:
+                    await self._store.mark([bytes.fromhex(key)], add=UNINDEXED)
 
     # Manifests.
 
-    async def _mark(self, counted: Counted) -> None:
-        key = counted.id.hex()
-        if counted.id in self._suspects and await self._mend(counted.id):
-            self._acquit(counted.id)
-        manifest = await Manifest.open(self._pack_store, key)
-        if manifest is None:
-            if self._is_expected(key) or (counted.sizes and await self._pack_store.copies(counted.id)):
-                self._give_up(counted)
+    async def remove_deleted(self) -> bool:
+        """Mark the packs in which chunks may die as due, and remove some manifests. Returns whether more may wait."""
+        removals, pinned, self.is_waiting = 0, set[str](), False
+        async with aclosing(self._store.marked(DELETED)) as keys:
+            async for key in keys:
+                if (row := manifests.get(self._database.read(), key)) is None or not row.is_deleted:
+                    await self._store.mark([bytes.fromhex(key)], remove=DELETED)
+                elif key in pinned or key in (pinned := manifests.pinned(self._database.read())):
+                    self.is_waiting = True
+                else:
+                    await self._remove(await self._store.manifest(key))
+                    if (removals := removals + 1) == _REMOVALS_AT_ONCE:
+                        return True
+        return False
+
+    async def _remove(self, first: Read) -> None:
+        """With the other deleted ones of its family."""
+        store, database = self._store, self._database
+        family = "" if first.description is None else family_of(first.description)
+        members, pinned = manifests.members(database.read(), family), manifests.pinned(database.read())
+        gone = {key for key, row in members.items() if row.is_deleted and key not in pinned} | {first.key}
+        freed, kept, unread = dict(first.used), dict[bytes, Slots](), set() if first.description else {first.key}
+        async for read in store.manifests(sorted(members.keys() - {first.key})):
+            layout.unite(freed if read.key in gone else kept, read.used)
+            unread |= set() if read.description else {read.key}
+        dying = (
+            pack for pack, slots in freed.items() if packs.has_shrunk(slots | kept.get(pack, 0), kept.get(pack, 0))
+        )
+        await store.mark(dying, add=DUE)
+        for key in sorted(gone):
+            await self._remove_one(key, is_unread=key in unread)
+        with database.transaction() as txn:
+            if unread <= gone and manifests.members(txn, family).keys() <= members.keys() - gone:
+                for upload in set(map(layout.upload_of, freed)) - set(map(layout.upload_of, kept)):
+                    users.remove_use(txn, upload, family)
+
+    async def _remove_one(self, key: str, *, is_unread: bool) -> None:
+        """Only a listing finds the packs of an upload without a manifest."""
+        store, database, listed = self._store, self._database, dict[str, int]()
+        row = manifests.get(database.read(), key) or manifests.Row(self._name)
+        for place in store.pack_store.places() if is_unread or row.size is None else ():
+            async with aclosing(place.names(key)) as names:
+                listed |= {name: size async for name, size, _ in names if is_container(name) and name.endswith(".pack")}
+        await store.mark(map(layout.id_of, listed), add=DUE)
+        size = max((copy.size for copy in await store.pack_store.copies(bytes.fromhex(key))), default=0)
+        await database.durable()
+        await store.pack_store.delete(layout.names_of(bytes.fromhex(key))[0])
+        with database.transaction() as txn:
+            # Neither an unfinished upload nor a checkpoint was counted.
+            change = sum(listed.values()) if row.size is None else 0 if row.added_bytes == 0 else -size
+            manifests.count(txn, self._name, stored_bytes=change)
+            manifests.removed(txn, self._name, key)
+            if (last := manifests.last_pass(txn, self._name)) is not None:
+                manifests.set_pass(txn, self._name, last._replace(removals=last.removals + 1))
+
+    def record(self, read: Read) -> None:
+        """Give a manifest of this store the rows that it lacks."""
+        if read.description is None or not self._store.has_written(read.description):
             return
-        try:
-            for number in range(len(manifest.description.ends)):
-                await self._census.mark(await manifest.page(number))
-        except Damaged:
-            self._give_up(counted)
-        if self._is_ours(manifest.description):
-            self._stored_bytes += sum(counted.sizes.values())
-            if not manifests.is_written(self._database.read(), self._name, key):
-                with self._database.transaction() as txn:
-                    manifests.written(txn, self._name, key, manifest.size, None, entries_of(manifest.description))
+        key, found, family, rows = read.key, read.description, family_of(read.description), self._database.read()
+        row, uploads = manifests.get(rows, key), set(map(layout.upload_of, read.used))
+        if row and row.size is not None and row.is_indexed and not users.lacking(rows, family, key, uploads):
+            return
+        with self._database.transaction() as txn:
+            is_writing = row is not None and manifests.is_writing(txn, key, row)
+            if row is None and not found.sha512:  # a checkpoint that no copy will look for
+                manifests.delete(txn, self._name, key)
+            elif not is_writing:
+                manifests.written(txn, self._name, key, found.size, None, entries_of(found))
+            manifests.index(txn, key, family, uploads)
+            if is_writing:  # only according to an older database, perhaps
+                UNINDEXED.add(txn, self._name, bytes.fromhex(key))
+
+    def is_in_the_way(self, read: Read) -> bool:
+        """Whether a manifest can't be read, and may come back: then any chunk may be one of its own."""
+        rows, key = self._database.read(), read.key
+        if read.description is not None or not (read.is_damaged or self._is_expected(key)):
+            self.unreadable.pop(key, None)
+            return False
+        advice = "restore it, or delete it with `zonegw data orphan delete`"
+        if uuid := owners.owner(rows, key):
+            image = Catalogue().get(rows, uuid)
+            if image is None:
+                advice = f"restore it, or wait until the deleted image {uuid} has left the trash"
+            elif any(at["zone"] != self._store.zone and at["status"] == "active" for at in image["locations"]):
+                advice = f"image {uuid} will be copied again from another zone"
+            else:
+                advice = f"restore it, or delete image {uuid}"
+        self.unreadable[key] = f"the manifest {key} is damaged or missing: {advice}"
+        return True
 
     def _is_expected(self, key: str) -> bool:
         """Whether the manifest was written, and is no orphan."""
@@ -149,114 +157,97 @@ class Sweep:
         if row is None or row.size is None:
             return False
         has_row = any(read.get(table, key.encode()) for table in (owners.TABLE, "uploads", "deposits", "garbage"))
-        return has_row or row.is_deleted or any(key.encode() in job for _, job in read.scan("imports"))
+        is_checkpoint = row.added_bytes == 0
+        return has_row or row.is_deleted or is_checkpoint or any(key.encode() in job for _, job in read.scan("imports"))
 
-    def _give_up(self, manifest: Counted) -> None:
-        """Any chunk may be one of this manifest, and it may come back."""
-        self._unreadable.add(manifest.id)
-        read, key = self._database.read(), manifest.id.hex()
-        advice = "restore it, or delete it with `zonegw data orphan delete`"
-        if uuid := owners.owner(read, key):
-            image = Catalogue().get(read, uuid)
-            if image is None:
-                advice = f"restore it, or wait until the deleted image {uuid} has left the trash"
-            elif any(at["zone"] != self._zone and at["status"] == "active" for at in image["locations"]):
-                advice = f"image {uuid} will be copied again from another zone"
+    async def look_again(self) -> None:
+        """Once no manifest is in the way any more, a full pass frees what has waited for them."""
+        if self.unreadable:
+            for key in list(self.unreadable):
+                if self.is_in_the_way(await self._store.manifest(key)):
+                    return
+            with self._database.transaction() as txn:
+                manifests.want_pass(txn, self._name)
+
+    async def _index(self) -> bool:
+        """Bring `users` up to date; returns whether it has all manifests."""
+        is_complete = True
+        async for key in self._store.marked(UNINDEXED):
+            row = manifests.get(self._database.read(), key)
+            if row is not None and manifests.is_writing(self._database.read(), key, row):
+                self.is_waiting = True
+                continue
+            read = await self._store.manifest(key)
+            if self.is_in_the_way(read):
+                is_complete = False
+                continue
+            self.record(read)
+            await self._store.mark([bytes.fromhex(key)], remove=UNINDEXED)
+        return is_complete
+
+    # Packs.
+
+    async def free_due(self) -> None:
+        """The database must have a row for each manifest in the store (`FullPass.is_needed`)."""
+        self._no_room, after = None, b""
+        if await self._index():
+            while due := list(islice(DUE.of(self._database.read(), self._name, after), _PACKS_AT_ONCE)):
+                live, after = await self._live(due), due[-1]
+                await self.confirm()
+                await self.tend(packs.Counted(pack, {}, slots) for pack, slots in live.items())
+
+    async def _live(self, due: list[bytes]) -> dict[bytes, Slots]:
+        """The live slots of those packs that can be dealt with now."""
+        readers: dict[bytes, frozenset[str]] = {}
+        for upload, group in groupby(due, layout.upload_of):
+            some, rows = list(group), self._database.read()
+            is_damaged = any(DAMAGED.has(rows, self._name, pack) for pack in some)
+            families = list(islice(users.families(rows, upload), None if is_damaged else _FAMILIES_MAX + 1))
+            if (row := manifests.get(rows, upload.hex())) and not (is_damaged and row.size and row.is_indexed):
+                await self._store.mark(some, remove=DUE)  # an upload uses all its chunks
+            elif len(families) > _FAMILIES_MAX and not is_damaged:
+                await self._store.mark(some, add=DEFERRED, remove=DUE)
             else:
-                advice = f"restore it, or delete image {uuid}"
-        self.problem = f"the manifest {key} is damaged or missing: {advice}"
+                keys = frozenset(key for one in families for key in manifests.members(rows, one))
+                readers |= dict.fromkeys(some, keys)
+        live = dict.fromkeys(readers, 0)
+        async for read in self._store.manifests(sorted(set[str]().union(*set(readers.values())))):
+            layout.unite(live, {pack: slots for pack, slots in read.used.items() if pack in live})
+            if self.is_in_the_way(read):
+                held_up = [pack for pack in live if read.key in readers[pack]]
+                await self._store.mark(held_up, add=DEFERRED, remove=DUE)
+                live = {pack: live[pack] for pack in live.keys() - held_up}
+        return live
 
-    async def _judge(self, counted: Counted) -> None:
-        """Withhold an image that lacks chunks, so that it is fetched as lost data; release one that is whole again."""
-        key = counted.id.hex()
-        if counted.id in self._young or not counted.sizes:
-            return
-        cause = "its manifest" if counted.id in self._unreadable else await self._lacking_pack(key)
-        read = self._database.read()
-        image, sha512 = owners.owner(read, key), owners.measured(read, key)
-        if image and manifests.is_written(read, self._name, key) and owners.is_damaged(read, key) != bool(cause):
+    async def confirm(self) -> None:
+        """This commit shows that no other gateway has led, and removed manifests, while live chunks were counted."""
+        with self._database.transaction() as txn:
+            manifests.count(txn, self._name, serial=1)
+        await self._database.durable()
+
+    async def tend(self, counted: Iterable[packs.Counted]) -> int:
+        """Delete or rewrite these packs, where that pays. Returns by how many bytes that has changed the store."""
+        total = 0
+        for some in in_groups(sorted(counted, key=lambda pack: bool(pack.live))):  # rewriting needs room
+            are_damaged = [DAMAGED.has(self._database.read(), self._name, pack.id) for pack in some]
+            tending = map(partial(packs.tend, self._store), some, are_damaged)
+            results = await asyncio.gather(*tending, return_exceptions=True)
             with self._database.transaction() as txn:
-                owners.note_checked(txn, key, "" if cause else sha512 or "", is_damaged=bool(cause))
-            self.has_news = True
-            if cause:
-                logger.error("image %s is withheld in store %s: %s is damaged or missing", image, self._name, cause)
-
-    async def _lacking_pack(self, key: str) -> str | None:
-        if self._lost and (manifest := await Manifest.open(self._pack_store, key)) is not None:
-            async with aclosing(manifest.used()) as used:
-                async for pack, slots in used:
-                    if slots & self._lost.get(pack, 0):
-                        return f"pack {pack.hex()}"
-        return None
-
-    # Packs. These methods return the bytes that are left.
-
-    async def _free(self, pack: Counted) -> int:
-        if self._unreadable:
-            return sum(pack.sizes.values())
-        index = await self._pack_store.index(pack.id) if pack.sizes else None
-        if index is None or self._is_ours(index.description):
-            for name in pack.sizes:
-                await self._pack_store.delete(name)
-        self._acquit(pack.id)
-        return 0
-
-    async def _tend(self, pack: Counted) -> int:
-        pack_store, is_sound = self._pack_store, True
-        sizes = pack.sizes or {copy.name: copy.size for copy in await pack_store.copies(pack.id)}
-        if pack.id in self._suspects or not sizes:
-            is_sound = await self._mend(pack.id)
-            if lost := await packs.lost_of(pack_store, pack.id, pack.live):
-                self._lost[pack.id] = lost
-            elif is_sound:
-                self._acquit(pack.id)
-        is_settled = is_sound and len(sizes) == 1 and pack.is_unchanged
-        if is_settled or not sizes or self._unreadable or pack.id in self._lost:
-            return sum(sizes.values())
-        try:
-            return await self._repack(pack._replace(sizes=sizes), is_sound)
-        except Damaged:
-            pack_store.suspect(pack.id)
-        except StorageFull as error:
-            self.problem = f"there is no room for repacking: {error}"
-        return sum(sizes.values())
-
-    async def _repack(self, pack: Counted, is_sound: bool) -> int:
-        """A generation is deleted only by a sweep that has written a later one: one that an interrupted sweep has left
-        may have too few copies."""
-        index, names = await self._pack_store.index(pack.id, is_fresh=True), layout.names_of(pack.id)
-        if index is None:
-            raise Damaged(f"pack {pack.id.hex()} has no index")
-        if not self._is_ours(index.description):
-            return 0
-        generation = names.index(max(pack.sizes))
-        if len(pack.sizes) == 1:
-            if is_sound and not await in_thread(packs.is_wasteful, index, pack.live, generation):
-                await self._census.keep(pack)
-                return sum(pack.sizes.values())
-            generation = min(generation + 1, GENERATIONS - 1)
-        size = await packs.repack(self._pack_store, self._directory, index, pack.live, generation)
-        for name in sorted(pack.sizes.keys() - {names[generation]}):
-            await self._pack_store.delete(name)
-        self._acquit(pack.id)
-        return size
-
-    def _is_ours(self, description: layout.Description) -> bool:
-        """Two zones, or two stores of one, may use the same bucket."""
-        return (description.zone, description.store) == (self._zone, self._name)
-
-    async def _mend(self, container: bytes) -> bool:
-        found, is_sound = await packs.mend(self._pack_store, container)
-        self.damaged_copies += found
-        return is_sound
-
-    def _acquit(self, container: bytes) -> None:
-        self._pack_store.suspects.discard(container)
-        if container in self._suspects:
-            with self._database.transaction() as txn:
-                manifests.acquit(txn, self._name, container)
-
-
-def _owned(txn: Txn, after: str) -> Iterator[str]:
-    while (key := owners.next_key(txn, after)) is not None:
-        yield (after := key)
+                for pack, is_damaged, result in zip(some, are_damaged, results, strict=True):
+                    if isinstance(result, BaseException) and not isinstance(result, Damaged | StorageFull):
+                        raise result
+                    if isinstance(result, StorageFull):
+                        self._no_room = f"there is no room for repacking: {result}"
+                        DUE.add(txn, self._name, pack.id)
+                        continue
+                    DUE.remove(txn, self._name, pack.id)
+                    DEFERRED.remove(txn, self._name, pack.id)
+                    if isinstance(result, Damaged):
+                        DAMAGED.add(txn, self._name, pack.id)
+                        continue
+                    if is_damaged:
+                        DAMAGED.remove(txn, self._name, pack.id)
+                    if result:
+                        manifests.count(txn, self._name, stored_bytes=result)
+                        total += result
+        return total

@@ -1,30 +1,38 @@
-"""Upkeep of deduplicated data: every gateway reports damage, and the leader sweeps each store when it is due."""
+"""Upkeep of deduplicated data: every gateway reports damage, and the leader repairs and sweeps each store."""
 
 import asyncio
 import logging
 import time
 from collections.abc import Callable
-from contextlib import aclosing, closing, suppress
+from contextlib import aclosing, suppress
 
 from raftreg.service.backoff import Backoff
 from zonegw.blobs.checks import Findings
-from zonegw.blobs.dedup.census import Census
-from zonegw.blobs.dedup.steps import NoteSuspects
+from zonegw.blobs.dedup.full_pass import FullPass
+from zonegw.blobs.dedup.kept import KeptStore
+from zonegw.blobs.dedup.repair import Repair
+from zonegw.blobs.dedup.steps import IsAccounted, NoteSuspects
 from zonegw.blobs.dedup.sweep import Sweep
 from zonegw.blobs.ledger import manifests
+from zonegw.blobs.remote.journal import KEEP_S
 from zonegw.blobs.steps import Ask
 from zonegw.blobs.stores import OwnStores
-from zonegw.database.store import Store
+from zonegw.database.subsystem import Database
 from zonegw.errors import DataUnavailable, GatewayError
 from zonegw.stores.interface import is_container
 
 logger = logging.getLogger(__name__)
 
 LOOK_S = 1.0
-# A sweep reads all manifests. The next one waits so many times as long as it took.
+# A full pass, or a round of repair, is followed by a rest of so many times as long as it took.
 _REST, _REST_MAX_S = 4, 3600.0
-_RETRY_S, _RETRY_MAX_S, _PERIOD_S = 2.0, 300.0, 86_400.0
+_RETRY_S, _RETRY_MAX_S = 2.0, 300.0
+# A full pass comes weekly, and whenever so many manifests have been removed for each one that it must read.
+_PASS_PERIOD_US, _PASS_REMOVALS = 7 * 86_400_000_000, 8
+# Manifests that a full pass reads, and packs that it frees.
+_PASS_OBJECTS_PER_S = 200
 # After this time a leader looks once whether a store without the setting has manifests that the database has lost.
+# Swift's lists are taken to lag by no more.
 _DISCOVER_S = 600.0
 
 
@@ -32,9 +40,9 @@ class Upkeep:
     """`has_rivals()`: whether the zone has gateways with another database, whose uploads are unknown here."""
 
     def __init__(
-        self, database: Store, own: OwnStores, findings: Findings, ask: Ask, has_rivals: Callable[[], bool]
+        self, db: Database, own: OwnStores, findings: Findings, ask: Ask, has_rivals: Callable[[], bool]
     ) -> None:
-        self._database, self._own, self._findings = database, own, findings
+        self._db, self._database, self._own, self._findings = db, db.store, own, findings
         self._ask, self._has_rivals = ask, has_rivals
         self._problems: dict[str, str | None] = {}
         # By store, its `chores` when the last complete sweep began.
@@ -57,16 +65,17 @@ class Upkeep:
     async def run(self) -> None:
         """Never returns."""
         async with asyncio.TaskGroup() as group:
-            for name in self._own.pack_stores if self._database.is_writable else ():
-                group.create_task(self._database.writer(self._keep, name))
+            for name in self._own.pack_stores:
+                group.create_task(self._lead(name) if self._database.is_writable else self._follow(name))
             while True:
                 await asyncio.sleep(LOOK_S)
                 await self._report()
 
     async def _report(self) -> None:
         for name, pack_store in self._own.pack_stores.items():
-            if pack_store.suspects:
-                pack_store.suspects.difference_update(manifests.suspects(self._database.committed(), name))
+            rows = self._database.committed()
+            pack_store.suspects -= {one for one in pack_store.suspects if manifests.DAMAGED.has(rows, name, one)}
+            pack_store.is_accounted &= not self._is_contested(name)
             if found := sorted(pack_store.suspects):
                 with suppress(GatewayError):
                     await self._ask(NoteSuspects(name, found))
@@ -75,17 +84,23 @@ class Upkeep:
                     )
                     pack_store.suspects.difference_update(found)
 
-    async def _keep(self, name: str) -> None:
+    async def _follow(self, name: str) -> None:
+        """A gateway that has followed a leader with a complete database has one too, as long as it runs."""
+        pack_store = self._own.pack_stores[name]
+        while not pack_store.is_accounted:
+            await asyncio.sleep(LOOK_S)
+            if self._own.deduplicates(name) or name in manifests.usage(self._database.committed()):
+                with suppress(GatewayError):
+                    pack_store.is_accounted = await self._ask(IsAccounted(name))
+
+    async def _lead(self, name: str) -> None:
         await self._until_used(name)
-        backoff = Backoff(_RETRY_S, _RETRY_MAX_S)
-        while True:
-            try:
-                with closing(Census(self._own.scratch)) as census:
-                    await self._sweeps(name, census, backoff)
-            except (GatewayError, OSError) as error:
-                logger.warning("the sweep of store %s is put off: %s", name, error)
-                self._problems[name] = str(error)
-                await asyncio.sleep(backoff.next_s())
+        own, writer = self._own, self._database.writer
+        store = KeptStore(self._database, own.pack_stores[name], own.scratch, own.zone, name)
+        repair = Repair(store)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(writer(self._repair, store, repair))
+            group.create_task(writer(self._sweep, store, repair))
 
     async def _until_used(self, name: str) -> None:
         look_at = time.monotonic() + _DISCOVER_S
@@ -100,40 +115,124 @@ class Upkeep:
                                 return
                     look_at = float("inf")
 
-    async def _sweeps(self, name: str, census: Census, backoff: Backoff) -> None:
-        own, due_at, seen, waiting = self._own, 0.0, 0, 0
+    async def _repair(self, store: KeptStore, repair: Repair) -> None:
+        """Further damage ends a rest: downloads break off until their images are withheld."""
+        own, backoff, due_at = self._own, Backoff(_RETRY_S, _RETRY_MAX_S), 0.0
         while True:
             await asyncio.sleep(LOOK_S)
-            chores = manifests.usage(self._database.read()).get(name, manifests.Usage()).chores
-            began = time.monotonic()
-            is_due = chores != seen or began >= due_at
-            if not is_due and not waiting:
+            if (began := time.monotonic()) < due_at and not repair.has_news():
                 continue
-            self._check(name)
-            suspects = set(manifests.suspects(self._database.read(), name))
-            sweep = Sweep(self._database, own.pack_stores[name], census, own.scratch, own.zone, name)
-            removed, waiting = await sweep.remove_deleted()
-            if is_due or removed:
-                await sweep.run(doubts_listing=name not in self._done and own.get(name).kind == "swift")
-                own.rechecks += sweep.has_news
-                self._findings.damaged += sweep.damaged_copies
-                self._problems[name], self._done[name], seen = sweep.problem, -1 if waiting else chores, chores
-                has_trouble = sweep.problem or manifests.suspects(self._database.read(), name)
-                due_at = began + (self._database.limits.lost_data_check_s if has_trouble else _PERIOD_S)
+            try:
+                self._check_mounted(store.name)
+                await repair.run()
+                backoff.reset()
+                due_at = time.monotonic() + min(_REST * (time.monotonic() - began), _REST_MAX_S)
+            except (GatewayError, OSError) as error:
+                logger.warning("the repair of store %s is put off: %s", store.name, error)
+                await asyncio.sleep(backoff.next_s())
+            finally:
+                own.rechecks += bool(repair.withheld or repair.released)
+                own.remote_rechecks += bool(repair.released)
+                self._findings.damaged += repair.damaged_copies
+                repair.withheld = repair.released = repair.damaged_copies = 0
+
+    async def _sweep(self, store: KeptStore, repair: Repair) -> None:
+        sweeper, backoff, name = (
+            _Sweeper(self._db, store, repair, self._own),
+            Backoff(_RETRY_S, _RETRY_MAX_S),
+            store.name,
+        )
+        seen, due_at, has_more = None, 0.0, False
+        while True:
+            await asyncio.sleep(0 if has_more else LOOK_S)
+            chores = manifests.usage(self._database.read()).get(name, manifests.Usage()).chores
+            if chores == seen and time.monotonic() < due_at:
+                continue
+            try:
+                self._check_mounted(name)
+                if self._is_contested(name):
+                    raise DataUnavailable("gateways of this zone that are no group may share it: revoke all but one")
+                has_more = await sweeper.take_turn()
+            except (GatewayError, OSError) as error:
+                logger.warning("the sweep of store %s is put off: %s", name, error)
+                self._problems[name], seen = str(error), None
+                await asyncio.sleep(backoff.next_s())
+                continue
             backoff.reset()
-            await self._rest(name, min(_REST * (time.monotonic() - began), _REST_MAX_S), suspects)
+            seen = None if has_more or sweeper.is_waiting else chores
+            self._problems[name], self._done[name] = sweeper.sweep.problem, -1 if seen is None else seen
+            due_at = time.monotonic() + self._database.limits.lost_data_check_s
 
-    async def _rest(self, name: str, seconds: float, suspects: set[bytes]) -> None:
-        """Further damage ends it: downloads break off until a sweep has withheld their images."""
-        end = time.monotonic() + seconds
-        while (left_s := end - time.monotonic()) > 0:
-            if not suspects.issuperset(manifests.suspects(self._database.read(), name)):
-                return
-            await asyncio.sleep(min(left_s, LOOK_S))
-
-    def _check(self, name: str) -> None:
-        files = next((store for store in self._own.files() if store.name == name), None)
-        if files is not None and files.is_absent:
+    def _check_mounted(self, name: str) -> None:
+        if self._own.is_absent(name):
             raise DataUnavailable("its disk is not mounted")
-        if self._has_rivals() and (files is None or files.is_shared):
-            raise DataUnavailable("gateways of this zone that are no group may share it: revoke all but one")
+
+    def _is_contested(self, name: str) -> bool:
+        return self._has_rivals() and all(store.is_shared for store in self._own.files() if store.name == name)
+
+
+class _Sweeper:
+    """Decides between sweeps and full passes, for one term of a leader."""
+
+    def __init__(self, db: Database, store: KeptStore, repair: Repair, own: OwnStores) -> None:
+        self._db, self._store, self._repair, self.sweep = db, store, repair, Sweep(store)
+        lags = own.get(store.name).kind == "swift"
+        self._pass = FullPass(store, self.sweep, _pace, doubts_listing=lags)
+        self._lists_lag_until = time.monotonic() + _DISCOVER_S * lags
+        self._rests_until, self._is_first = 0.0, True
+
+    @property
+    def is_waiting(self) -> bool:
+        return self.sweep.is_waiting or self._is_pass_due()
+
+    async def take_turn(self) -> bool:
+        """Returns whether there is more to do at once. Raises GatewayError and OSError."""
+        store, sweep = self._store, self.sweep
+        if self._is_first:
+            await sweep.catch_up()
+        self._end_checkpoints()
+        has_more, began = await sweep.remove_deleted(), time.monotonic()
+        await sweep.look_again()
+        has_due = any(manifests.DUE.of(store.database.read(), store.name))
+        is_in_doubt = not store.pack_store.is_accounted and (has_due or self._is_first)
+        if (began >= self._rests_until and self._is_pass_due()) or (is_in_doubt and await self._pass.is_needed()):
+            await self._full_pass()
+            self._rests_until = time.monotonic() + min(_REST * (time.monotonic() - began), _REST_MAX_S)
+        store.pack_store.is_accounted |= is_in_doubt and began >= self._lists_lag_until
+        self._is_first = False
+        if is_in_doubt or store.pack_store.is_accounted:
+            await sweep.free_due()
+        await store.database.durable()
+        return has_more
+
+    def _is_pass_due(self) -> bool:
+        rows, name = self._store.database.read(), self._store.name
+        if (last := manifests.last_pass(rows, name)) is None:
+            return True
+        images = manifests.usage(rows).get(name, manifests.Usage()).images
+        return last.removals > _PASS_REMOVALS * images or abs(self._db.now_us() - last.ended_us) > _PASS_PERIOD_US
+
+    async def _full_pass(self) -> None:
+        """One that is asked for meanwhile follows it."""
+        database, name = self._store.database, self._store.name
+        self._repair.is_stale = True
+        with database.transaction() as txn:
+            manifests.set_pass(txn, name, manifests.Pass(0, 0))
+        await self._pass.run()
+        with database.transaction() as txn:
+            if manifests.last_pass(txn, name) is not None:
+                manifests.set_pass(txn, name, manifests.Pass(self._db.now_us(), 0))
+
+    def _end_checkpoints(self) -> None:
+        """Those of images that are gone, or that no copy has gone on with."""
+        database, name = self._store.database, self._store.name
+        for uuid in manifests.with_checkpoints(database.read(), name):
+            begun = manifests.checkpoint(database.read(), name, uuid)
+            is_old = begun is not None and abs(self._db.now_us() - begun.written_us) > KEEP_S * 1e6
+            if is_old or self._db.catalogue.get(database.read(), uuid) is None:
+                with database.transaction() as txn:
+                    manifests.set_checkpoint(txn, name, uuid, None)
+
+
+async def _pace(objects: int) -> None:
+    await asyncio.sleep(objects / _PASS_OBJECTS_PER_S)

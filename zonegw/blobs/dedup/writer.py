@@ -2,106 +2,119 @@
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from concurrent.futures import Future
-from contextlib import closing
+from contextlib import aclosing, closing
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
 from blake3 import blake3
 
 from zonegw.blobs.dedup import layout
-from zonegw.blobs.dedup.chunks import ZEROS, Chunk, Cutter, compress
+from zonegw.blobs.dedup.chunks import ZEROS, Chunk, Damaged, Entry, compress
 from zonegw.blobs.dedup.known import Known, Relatives, known_from
-from zonegw.blobs.dedup.layout import HOLE, RUN, Description
-from zonegw.blobs.dedup.manifest import Address
-from zonegw.blobs.dedup.pack_store import PackStore, together
+from zonegw.blobs.dedup.layout import Description, Span
+from zonegw.blobs.dedup.matching import Bytes, Entries, Part, size_of
+from zonegw.blobs.dedup.pack_store import PackStore
+from zonegw.blobs.dedup.pages import Pages
 from zonegw.blobs.dedup.samples import Sampler
 from zonegw.blobs.dedup.scratch import Draft, on_disk
+from zonegw.blobs.dedup.trust import Trust
 from zonegw.database.store import free_bytes
-from zonegw.errors import DataUnavailable, StorageFull
+from zonegw.errors import StorageFull
 from zonegw.stores.filesystem import batches
 from zonegw.stores.hashing import Digest, digested
+from zonegw.stores.interface import mint_key
 
 # One request writes a pack to S3, and its index is small enough for each download to have one.
 PACK_BYTES, _PACK_SLOTS = 8 << 20, 2048
-PAGE_RUNS, _PAGE_BYTES, _RUN_BYTES = 1024, 256 << 20, 64 << 20
+# A copy writes a checkpoint whenever it has stored so much.
+CHECKPOINT_BYTES = 128 << 20
 # What the uploads of a store have waiting for their digests together, unless each is down to the smallest batch.
-_PENDING_BYTES, _BATCH_MIN_BYTES, _BATCH_MAX_BYTES = 16 << 20, 128 << 10, 2 << 20
+_PENDING_BYTES, _BATCH_MIN_BYTES, _BATCH_MAX_BYTES = 16 << 20, 128 << 10, 4 << 20
 
 
 class Written(NamedTuple):
-    """`stored_bytes` is the size of the new objects."""
+    """`stored_bytes` is the size of the new objects. `uploads` are the keys of those whose packs the image uses."""
 
     size: int
     md5: str
     sha512: str
     stored_bytes: int
-    samples: bytes = b""
+    samples: bytes
+    uploads: list[bytes]
+
+
+class Listed(NamedTuple):
+    """An image as another zone lists it. `chunks` gives the next entries from an offset, and `read` the bytes of
+    ranges, as `Pull` does. The digests are taken on trust, if the entries have `chunks_blake3`."""
+
+    size: int
+    md5: str
+    sha512: str
+    chunks_blake3: str
+    chunks: Callable[[int], Awaitable[list[Entry]]]
+    read: Callable[[Sequence[tuple[int, int]]], AsyncGenerator[bytes]]
+
+
+class NotAsListed(Damaged):
+    """The lists have ended early, or they or the received chunks are not those of the image."""
+
+
+class Options(NamedTuple):
+    """The disk of the temporary files has `reserve_bytes` for the database. `note_checkpoint` gets the key of a
+    manifest of what is stored so far, and its `Written.uploads`."""
+
+    reserve_bytes: int = 0
+    relatives: Relatives | None = None
+    trust: Trust | None = None
+    note_checkpoint: Callable[[str, list[bytes]], Awaitable[None]] | None = None
+
+
+_PLAIN = Options()
 
 
 async def write(
-    pack_store: PackStore, directory: Path, description: Description, parents: list[str], body: AsyncIterator[bytes],
-    reserve_bytes: int = 0, relatives: Relatives | None = None,
-) -> Written:  # fmt: skip
+    pack_store: PackStore,
+    directory: Path,
+    description: Description,
+    parents: list[str],
+    body: AsyncIterator[bytes] | Listed,
+    options: Options = _PLAIN,
+) -> Written:
     """Store `body` under the key `description.id`. The manifests with the keys `parents` must stay until this returns.
-    Temporary files go to `directory`, whose disk has `reserve_bytes` for the database. What a failure leaves is
-    collected. Raises StorageFull, DataUnavailable, and errors of `body`."""
-    async with known_from(pack_store, directory, parents, relatives) as known:
-        writer = _Writer(pack_store, directory, description, known, reserve_bytes)
+    Temporary files go to `directory`. What a failure leaves is collected. Raises StorageFull, DataUnavailable,
+    NotAsListed, and errors of `body`."""
+    async with known_from(pack_store, directory, parents, options.relatives, options.trust) as known:
+        writer = _Writer(pack_store, directory, description, known, options)
         pack_store.writers += 1
         try:
-            return await writer.write(body)
+            return await (writer.assemble(body) if isinstance(body, Listed) else writer.write(body))
         finally:
             pack_store.writers -= 1
             await writer.close()
 
 
-class _Pages:
-    """The pages of a new manifest."""
-
-    def __init__(self, draft: Draft) -> None:
-        self.draft = draft
-        self.ends: list[int] = []
-        self._page = bytearray()
-        self._page_start = self._run_start = self._end = 0
-        self._pack, self._first, self._slots = HOLE, 0, 0
-
-    def add(self, pack: bytes, slot: int, size: int) -> None:
-        if pack != self._pack or slot != self._first + self._slots or self._end - self._run_start >= _RUN_BYTES:
-            self.end_run()
-            self._pack, self._first, self._slots = pack, slot, 0
-        self._slots += pack != HOLE
-        self._end += size
-
-    def end_run(self, is_last: bool = False) -> None:
-        if self._end > self._run_start:
-            self._page += RUN.pack(self._pack, self._first, self._slots, self._end - self._run_start)
-            self._run_start = self._end
-        is_full = len(self._page) >= PAGE_RUNS * RUN.size or self._end - self._page_start >= _PAGE_BYTES
-        if self._page and (is_last or is_full):
-            page, self._page, self._page_start = bytes(self._page), bytearray(), self._end
-            self.draft.add(blake3(page).digest(), len(page), compress(page))
-            self.ends.append(self._end)
-
-
 class _Writer:
     def __init__(
-        self, pack_store: PackStore, directory: Path, description: Description, known: Known, reserve_bytes: int
+        self, pack_store: PackStore, directory: Path, description: Description, known: Known, options: Options
     ) -> None:
         self._pack_store, self._directory, self._description, self._known = pack_store, directory, description, known
-        self._reserve_bytes = reserve_bytes
-        self._cutter, self._sampler = Cutter(), Sampler()
-        self._pages = _Pages(Draft(directory, bytes.fromhex(description.id)))
+        self._options, self._sampler = options, Sampler()
+        self._pages = Pages(Draft(directory, bytes.fromhex(description.id)))
         # The last pack is being filled. One more may be on its way to the store.
         self._packs: deque[Draft] = deque()
         self._storing: asyncio.Task[None] | None = None
-        self._stored_bytes = 0
-        self._is_sound: dict[bytes, bool] = {}
+        self._stored_bytes = self._checkpoint_bytes = 0
+        self._tail = b""
         self._begin_pack()
 
+    # From bytes.
+
     async def write(self, body: AsyncIterator[bytes]) -> Written:
-        md5, sha512, description = Digest("md5"), Digest("sha512"), self._description
+        md5, sha512 = Digest("md5"), Digest("sha512")
         digesting: deque[tuple[Future[None], Future[None]]] = deque()
         async for batch in batches(body, self._batch_bytes):
             size = sum(map(len, batch))
@@ -111,87 +124,167 @@ class _Writer:
             while len(digesting) > _PENDING_BYTES // self._pack_store.writers // max(size, self._batch_bytes()):
                 await digested(*digesting.popleft())
         await self._take([])
-        await self._stored()
-        if self._packs[0].slots:
-            await self._store_pack(self._packs[0])
-        await on_disk(self._pages.end_run, True)
+        await self._end()
         while digesting:
             await digested(*digesting.popleft())
-        description.ends, description.sha512 = self._pages.ends, sha512.hexdigest()
-        self._stored_bytes += await self._pages.draft.store(self._pack_store, description)
-        samples = self._sampler.samples() if description.server else b""
-        return Written(description.size, md5.hexdigest(), description.sha512, self._stored_bytes, samples)
+        return await self._complete(md5.hexdigest(), sha512.hexdigest())
 
     def _batch_bytes(self) -> int:
         return min(max(_PENDING_BYTES // 4 // self._pack_store.writers, _BATCH_MIN_BYTES), _BATCH_MAX_BYTES)
 
     async def _take(self, batch: list[bytes]) -> None:
-        if waiting := await on_disk(self._cut, batch):
-            chunks, found = waiting
-            found = await self._known.with_relatives([chunk.digest for chunk in chunks], found)
-            await together(map(self._verify, self._unverified(found)))
-            await on_disk(self._append, chunks, found)
+        """An empty batch ends the image."""
+        if waiting := await on_disk(self._match, batch):
+            data, parts = waiting
+            parts = await self._known.settle(parts, partial(Bytes, data, is_last=not batch))
+            await on_disk(self._consume, data, parts)
+        await self._send_full()
+
+    def _match(self, batch: list[bytes]) -> tuple[bytes, list[Part]] | None:
+        """Append the batch; or return its data and parts, if these must be settled first."""
+        data = b"".join([self._tail, *batch])
+        parts = self._known.parts(Bytes(data, is_last=not batch))
+        if not self._known.are_final(parts):
+            return data, parts
+        self._consume(data, parts)
+        return None
+
+    def _consume(self, data: bytes, parts: list[Part]) -> None:
+        self._tail = data[sum(map(size_of, parts)) :]
+        self._append(parts, {})
+
+    # From lists.
+
+    async def assemble(self, image: Listed) -> Written:
+        offset = 0
+        while offset < image.size:
+            if not (entries := await image.chunks(offset)):
+                raise NotAsListed("no zone lists the rest of the image")
+            await self._known.advance(size := sum(entry.size for entry in entries))
+            parts = await on_disk(self._known.parts, Entries(entries))
+            await self._fetch(image, offset, await self._known.settle(parts, partial(Entries, entries)))
+            offset += size
+        await self._end()
+        if (self._description.size, self._description.chunks_blake3) != (image.size, image.chunks_blake3):
+            raise NotAsListed("the list of chunks has another digest than at the upload")
+        return await self._complete(image.md5, image.sha512)
+
+    async def _fetch(self, image: Listed, offset: int, parts: list[Part]) -> None:
+        """Append the parts from this offset on. Each new chunk is fetched once."""
+        wanted: list[tuple[int, int]] = []
+        first: dict[bytes, int] = {}
+        for number, part in enumerate(parts):
+            if isinstance(part, Chunk) and part.digest != ZEROS and first.setdefault(part.digest, number) == number:
+                wanted.append((wanted.pop()[0] if wanted and wanted[-1][1] == offset else offset, offset + part.size))
+            offset += size_of(part)
+        held, done, new = bytearray(), 0, dict[bytes, Span]()
+        async with aclosing(image.read(wanted)) as body:
+            async for batch in batches(body, self._batch_bytes):
+                held += b"".join(batch)
+                done = await on_disk(self._append_received, parts, done, first, held, new)
+                await self._send_full()
+        await on_disk(self._append_received, parts, done, first, held, new)
+
+    def _append_received(
+        self, parts: list[Part], done: int, first: dict[bytes, int], held: bytearray, new: dict[bytes, Span]
+    ) -> int:
+        """Append the parts after those that are `done`, as far as the data are `held`; returns how many are done."""
+        ready: list[Part] = []
+        for number in range(done, len(parts)):
+            if isinstance(part := parts[number], Chunk) and first.get(part.digest) == number:
+                if len(held) < part.size:
+                    break
+                part = part._replace(data=memoryview(held[: part.size]))
+                del held[: part.size]
+                if blake3(part.data).digest() != part.digest:
+                    raise NotAsListed("a received chunk has another digest than listed")
+            ready.append(part)
+        self._append(ready, new)
+        return done + len(ready)
+
+    # Packs and manifest.
+
+    def _append(self, parts: list[Part], new: dict[bytes, Span]) -> None:
+        """`new` has the chunks that were stored since the parts were looked up."""
+        pack_bytes, before = self._pack_bytes(), {pack.id: pack.slots for pack in self._packs}
+        for part in parts:
+            if isinstance(part, Span):
+                span = part
+            elif part.digest == ZEROS:
+                self._pages.add_hole(part.size)
+                continue
+            elif part.digest in new:
+                span = new[part.digest]
+            else:
+                pack = self._packs[-1]
+                span = new[part.digest] = Span(pack.id, pack.slots, (part.digest,), (part.size,))
+                pack.add(part.digest, part.size, compress(part.data))
+                if pack.size >= pack_bytes or pack.slots >= _PACK_SLOTS:
+                    self._begin_pack()
+            self._pages.add(span)
+            self._sampler.add(span.pack, *span.digests)
+        self._pages.draft.flush()
+        for pack in self._packs:
+            if added := pack.slots - before.get(pack.id, 0):
+                pack.flush()
+                self._known.add(pack.id, pack.slots - added, pack.last_rows(added))
+
+    def _pack_bytes(self) -> int:
+        """Packs get smaller where their drafts would fill the disk. Raises StorageFull."""
+        free, reserve_bytes = free_bytes(self._directory), self._options.reserve_bytes
+        if free < reserve_bytes // 2:
+            raise StorageFull("this gateway has no room to buffer the upload", cause=f"{self._directory} is full")
+        return PACK_BYTES if free > 2 * reserve_bytes else PACK_BYTES // 16
+
+    def _begin_pack(self) -> None:
+        self._packs.append(Draft(self._directory, layout.new_pack(self._description.id)))
+
+    async def _send_full(self) -> None:
         while len(self._packs) > 1:
             await self._stored()
             self._storing = asyncio.create_task(self._store_pack(self._packs.popleft()))
             await asyncio.sleep(0)  # a task that has begun closes its pack also when it is cancelled
+        if self._options.note_checkpoint and self._stored_bytes - self._checkpoint_bytes >= CHECKPOINT_BYTES:
+            await self._options.note_checkpoint(await self._checkpoint(), self._sampler.uploads())
 
-    def _cut(self, batch: list[bytes]) -> tuple[list[Chunk], dict[bytes, Address]] | None:
-        """Append the batch's chunks; or return them with their addresses, if a pack must be verified first, or a
-        relative may have them."""
-        chunks = self._cutter.take(batch)
-        found = self._known.find(chunk.digest for chunk in chunks)
-        if self._known.adoptions_left or self._unverified(found):
-            return chunks, found
-        self._append(chunks, found)
-        return None
-
-    def _unverified(self, found: dict[bytes, Address]) -> list[bytes]:
-        return sorted({pack for pack, _ in found.values() if pack not in self._is_sound})
-
-    async def _verify(self, pack: bytes) -> None:
-        """A pack is read before it is built upon: otherwise damage would pass from one backup to all later ones."""
-        try:
-            self._is_sound[pack] = await self._pack_store.is_intact(pack)
-        except DataUnavailable:
-            self._is_sound[pack] = False
-
-    def _append(self, chunks: list[Chunk], found: dict[bytes, Address]) -> None:
-        new: dict[bytes, Address] = {}
-        pack_bytes = self._pack_bytes()
-        found = {digest: at for digest, at in found.items() if self._is_sound[at[0]]} | {ZEROS: (HOLE, 0)}
-        for digest, size, data in chunks:
-            if digest not in found:
-                pack = self._packs[-1]
-                found[digest] = new[digest] = pack.id, pack.slots
-                pack.add(digest, size, compress(data))
-                if pack.size >= pack_bytes or pack.slots >= _PACK_SLOTS:
-                    self._begin_pack()
-            self._pages.add(*found[digest], size)
-            if digest != ZEROS:
-                self._sampler.add(found[digest][0], digest)
-        for draft in (*self._packs, self._pages.draft):
-            draft.flush()
-        self._known.add(new)
-
-    def _pack_bytes(self) -> int:
-        """Packs get smaller where their drafts would fill the disk. Raises StorageFull."""
-        free = free_bytes(self._directory)
-        if free < self._reserve_bytes // 2:
-            raise StorageFull("this gateway has no room to buffer the upload", cause=f"{self._directory} is full")
-        return PACK_BYTES if free > 2 * self._reserve_bytes else PACK_BYTES // 16
-
-    def _begin_pack(self) -> None:
-        self._packs.append(Draft(self._directory, layout.new_pack(self._description.id)))
-        self._is_sound[self._packs[-1].id] = True
+    async def _send_all(self) -> None:
+        await self._stored()
+        if self._packs[0].slots:
+            self._begin_pack()
+            await self._store_pack(self._packs.popleft())
 
     async def _store_pack(self, pack: Draft) -> None:
         with closing(pack):
-            self._stored_bytes += await pack.store(self._pack_store, self._description.for_pack(pack.id))
+            size = await pack.store(self._pack_store, self._description.for_pack(pack.id))
+        self._stored_bytes += size
 
     async def _stored(self) -> None:
         if self._storing is not None:
             await self._storing
+
+    async def _checkpoint(self) -> str:
+        """Write a manifest of the image's beginning; returns its key."""
+        await self._send_all()
+        await on_disk(self._pages.end_run, True)
+        key, self._checkpoint_bytes = mint_key(), self._stored_bytes
+        with closing(Draft(self._directory, bytes.fromhex(key))) as draft:
+            await on_disk(self._pages.draft.copy_to, draft)
+            await draft.store(
+                self._pack_store, msgspec.structs.replace(self._description, id=key, ends=self._pages.ends)
+            )
+        return key
+
+    async def _end(self) -> None:
+        await self._send_all()
+        self._description.chunks_blake3 = await on_disk(self._pages.end)
+        self._description.ends = self._pages.ends
+
+    async def _complete(self, md5: str, sha512: str) -> Written:
+        description = self._description
+        description.sha512 = sha512
+        self._stored_bytes += await self._pages.draft.store(self._pack_store, description)
+        samples = self._sampler.samples() if description.server else b""
+        return Written(description.size, md5, sha512, self._stored_bytes, samples, self._sampler.uploads())
 
     async def close(self) -> None:
         if self._storing is not None:

@@ -3,23 +3,28 @@
     writing ─► written ─► deleted ─► no row
 
 While data are being written, their parents' manifests stay. `deleted` is final: nothing builds on such a manifest, and
-the next sweep removes it. Sweeps also restore the rows that a lost or older database lacks.
+the next sweep removes it. Full passes restore the rows that a lost or older database lacks.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
 
 import msgspec
 
-from zonegw.blobs.ledger import series
+from zonegw.blobs.ledger import series, users
 from zonegw.database.store import Txn
 
-_ROWS, _TOTALS, _DAMAGED = b"dedup.key.", b"dedup.store.", b"dedup.damaged."
+_ROWS, _TOTALS, _PASSES, _CHECKPOINTS = b"dedup.key.", b"dedup.store.", b"dedup.pass.", b"dedup.checkpoint."
 
 
 class Row(msgspec.Struct):
     """`size` is None until the manifest is durable. `serial` orders the writes of a store. `entries`: see `series`.
 
-    `added_bytes` is what the write has added to the store, if that is known.
+    `added_bytes` is what the write has added to the store, if that is known. All its packs were verified at
+    `verified_us` or later. With `is_indexed`, `users` has it in its `family`. `is_listed`: it was copied by its lists
+    of chunks, and this zone has not computed its sha512. A leader of release 0.2.0 drops these four from a row that it
+    changes.
     """
 
     store: str
@@ -29,6 +34,10 @@ class Row(msgspec.Struct):
     is_deleted: bool = False
     entries: list[str] = []
     added_bytes: int | None = None
+    verified_us: int = 0
+    family: str = ""
+    is_indexed: bool = False
+    is_listed: bool = False
 
 
 class Usage(msgspec.Struct):
@@ -41,9 +50,38 @@ class Usage(msgspec.Struct):
     chores: int = 0
 
 
-def _below(txn: Txn, prefix: bytes, after: str = "") -> Iterator[str]:
-    rows = txn.scan("meta", prefix + after.encode() + b"\x00", prefix + b"\xff")
-    return (key.removeprefix(prefix).decode() for key, _ in rows)
+@dataclass(frozen=True, slots=True)
+class Marks:
+    """A set of packs and manifests for each store, by their IDs."""
+
+    prefix: bytes
+
+    def _key(self, store: str, container: bytes) -> bytes:
+        return self.prefix + f"{store}.{container.hex()}".encode()
+
+    def of(self, txn: Txn, store: str, after: bytes = b"") -> Iterator[bytes]:
+        return map(bytes.fromhex, users.below(txn, self._key(store, b""), after.hex()))
+
+    def has(self, txn: Txn, store: str, container: bytes) -> bool:
+        return txn.get("meta", self._key(store, container)) is not None
+
+    def add(self, txn: Txn, store: str, container: bytes) -> bool:
+        """Returns whether it is new."""
+        if is_new := not self.has(txn, store, container):
+            txn.put_row("meta", self._key(store, container), True)
+        return is_new
+
+    def remove(self, txn: Txn, store: str, container: bytes) -> None:
+        if self.has(txn, store, container):
+            txn.delete("meta", self._key(store, container))
+
+
+# Packs and manifests that a gateway has found damaged or missing.
+DAMAGED = Marks(b"dedup.damaged.")
+# Manifests that a sweep must remove; and those that it must read, since `users` lacks them.
+DELETED, UNINDEXED = Marks(b"dedup.deleted."), Marks(b"dedup.unindexed.")
+# Packs in which chunks may have died: those for the next sweep, and those for the next full pass.
+DUE, DEFERRED = Marks(b"dedup.due."), Marks(b"dedup.deferred.")
 
 
 def get(txn: Txn, key: str) -> Row | None:
@@ -55,8 +93,13 @@ def _put(txn: Txn, key: str, row: Row) -> None:
     txn.put_row("meta", _ROWS + key.encode(), msgspec.to_builtins(row))
 
 
+def change(txn: Txn, key: str, **fields: object) -> None:
+    if (row := get(txn, key)) is not None:
+        _put(txn, key, msgspec.structs.replace(row, **fields))
+
+
 def keys(txn: Txn, after: str) -> Iterator[str]:
-    return _below(txn, _ROWS, after)
+    return users.below(txn, _ROWS, after)
 
 
 def is_written(txn: Txn, store: str, key: str) -> bool:
@@ -75,9 +118,11 @@ def pinned(txn: Txn) -> set[str]:
     return {parent for row in rows if row is not None for parent in row.parents}
 
 
-def begin(txn: Txn, store: str, key: str, parents: list[str], entries: Sequence[str] = ()) -> Row:
+def begin(txn: Txn, store: str, key: str, parents: list[str], entries: Sequence[str] = (), family: str = "") -> Row:
     """Before the first pack of an arrival. It may build on the parents in the result."""
-    row = Row(store, [parent for parent in parents if is_written(txn, store, parent)], entries=list(entries))
+    row = Row(
+        store, [parent for parent in parents if is_written(txn, store, parent)], entries=list(entries), family=family
+    )
     _put(txn, key, row)
     count(txn, store)
     return row
@@ -99,8 +144,22 @@ def written(txn: Txn, store: str, key: str, size: int, stored_bytes: int | None,
     if row.size is None and not row.is_deleted:
         totals = count(txn, store, images=1, uploaded_bytes=size, stored_bytes=stored_bytes or 0, serial=1)
         serial = 0 if stored_bytes is None else totals.serial
-        _put(txn, key, Row(store, size=size, serial=serial, entries=row.entries, added_bytes=stored_bytes))
+        _put(txn, key, Row(store, [], size, serial, entries=row.entries, added_bytes=stored_bytes, family=row.family))
         series.add(txn, row.entries)
+        UNINDEXED.add(txn, store, bytes.fromhex(key))
+
+
+def index(txn: Txn, key: str, family: str, uploads: Iterable[bytes]) -> None:
+    """The manifest refers to packs of these uploads, and of no other."""
+    if (row := get(txn, key)) is not None:
+        users.add(txn, family, key, uploads)
+        _put(txn, key, msgspec.structs.replace(row, family=family, is_indexed=True))
+        UNINDEXED.remove(txn, row.store, bytes.fromhex(key))
+
+
+def members(txn: Txn, family: str) -> dict[str, Row]:
+    """The manifests of a family that are not removed yet."""
+    return {key: row for key in users.members(txn, family) if (row := get(txn, key)) is not None}
 
 
 def delete(txn: Txn, store: str, key: str) -> None:
@@ -109,11 +168,44 @@ def delete(txn: Txn, store: str, key: str) -> None:
     if not row.is_deleted:
         _put(txn, key, msgspec.structs.replace(row, is_deleted=True))
         series.remove(txn, row.entries)
+        DELETED.add(txn, row.store, bytes.fromhex(key))
         count(txn, row.store, images=-(row.size is not None), uploaded_bytes=-(row.size or 0), chores=1)
 
 
-def removed(txn: Txn, key: str) -> None:
-    txn.delete("meta", _ROWS + key.encode())
+def removed(txn: Txn, store: str, key: str) -> None:
+    if (row := get(txn, key)) is not None:
+        users.remove_member(txn, row.family, key)
+        txn.delete("meta", _ROWS + key.encode())
+    for marks in (DELETED, UNINDEXED, DAMAGED):
+        marks.remove(txn, store, bytes.fromhex(key))
+
+
+# Checkpoints: for an image whose copy is unfinished, a manifest of its beginning.
+
+
+class Checkpoint(NamedTuple):
+    key: str
+    written_us: int
+
+
+def checkpoint(txn: Txn, store: str, uuid: str) -> Checkpoint | None:
+    row = txn.row("meta", _CHECKPOINTS + f"{store}.{uuid}".encode())
+    return None if row is None else Checkpoint(*row)
+
+
+def with_checkpoints(txn: Txn, store: str) -> list[str]:
+    """The UUIDs of these images."""
+    return list(users.below(txn, _CHECKPOINTS + f"{store}.".encode()))
+
+
+def set_checkpoint(txn: Txn, store: str, uuid: str, new: Checkpoint | None) -> None:
+    """The one before is deleted."""
+    row = _CHECKPOINTS + f"{store}.{uuid}".encode()
+    if (old := checkpoint(txn, store, uuid)) is not None and (new is None or old.key != new.key):
+        delete(txn, store, old.key)
+        txn.delete("meta", row)
+    if new is not None:
+        txn.put_row("meta", row, list(new))
 
 
 # Totals.
@@ -121,7 +213,9 @@ def removed(txn: Txn, key: str) -> None:
 
 def usage(txn: Txn) -> dict[str, Usage]:
     """Of the stores that have or had deduplicated data."""
-    return {store: msgspec.convert(txn.row("meta", _TOTALS + store.encode()), Usage) for store in _below(txn, _TOTALS)}
+    return {
+        store: msgspec.convert(txn.row("meta", _TOTALS + store.encode()), Usage) for store in users.below(txn, _TOTALS)
+    }
 
 
 def count(txn: Txn, store: str, **changes: int) -> Usage:
@@ -132,18 +226,26 @@ def count(txn: Txn, store: str, **changes: int) -> Usage:
     return Usage(**after)
 
 
-# Packs and manifests that a gateway has found damaged or missing, by their IDs.
+# Full passes.
 
 
-def suspects(txn: Txn, store: str) -> list[bytes]:
-    return list(map(bytes.fromhex, _below(txn, _DAMAGED + f"{store}.".encode())))
+class Pass(NamedTuple):
+    """The last one of a store, and how many manifests have been removed since."""
+
+    ended_us: int
+    removals: int
 
 
-def suspect(txn: Txn, store: str, container: bytes) -> None:
-    if txn.get("meta", key := _DAMAGED + f"{store}.{container.hex()}".encode()) is None:
-        txn.put_row("meta", key, True)
-        count(txn, store, chores=1)
+def last_pass(txn: Txn, store: str) -> Pass | None:
+    """None if one is wanted."""
+    row = txn.row("meta", _PASSES + store.encode())
+    return None if row is None else Pass(*row)
 
 
-def acquit(txn: Txn, store: str, container: bytes) -> None:
-    txn.delete("meta", _DAMAGED + f"{store}.{container.hex()}".encode())
+def set_pass(txn: Txn, store: str, last: Pass) -> None:
+    txn.put_row("meta", _PASSES + store.encode(), list(last))
+
+
+def want_pass(txn: Txn, store: str) -> None:
+    txn.delete("meta", _PASSES + store.encode())
+    count(txn, store, chores=1)

@@ -70,6 +70,11 @@ def is_damaged(txn: Txn, key: str) -> bool:
     return txn.get("meta", _DAMAGED + key.encode()) is not None
 
 
+def is_unreadable(txn: Txn, key: str) -> bool:
+    """Whether the data are withheld because they can't be read, and not for their digest."""
+    return is_refuted(txn, key, "")
+
+
 def is_refuted(txn: Txn, key: str, sha512: str) -> bool:
     """Whether data with this sha512 were found to be damaged, maybe by a hash of another algorithm."""
     return bool(txn.row("meta", _DAMAGED + key.encode()) == sha512)

@@ -7,6 +7,9 @@ four bytes, big-endian.
 import struct
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
+from itertools import starmap
+
+import msgspec
 
 from zonegw.blobs.data import Data
 from zonegw.blobs.dedup.chunks import CHUNK_MAX_BYTES, Entry, cut
@@ -19,12 +22,19 @@ _ROW = struct.Struct(">32sI")
 LIST_BYTES_MAX = 32_768 * _ROW.size
 
 
+class Summary(msgspec.Struct):
+    """What the manifest of an image says about all its data, and all its lists."""
+
+    sha512: str
+    chunks_blake3: str
+
+
 async def listed(data: Data, start: int, chunk_bytes: int) -> AsyncGenerator[bytes]:
     """The rows of the page that begins at `start`, some at a time."""
     left = PAGE_BYTES
     async with aclosing(_entries(data, start, chunk_bytes)) as batches:
         async for entries in batches:
-            yield b"".join(_ROW.pack(*entry) for entry in entries)
+            yield b"".join(starmap(_ROW.pack, entries))
             if (left := left - sum(entry.size for entry in entries)) <= 0:
                 return
 
@@ -46,7 +56,7 @@ async def _entries(data: Data, start: int, chunk_bytes: int) -> AsyncGenerator[l
 def parsed(rows: bytes, rest_bytes: int) -> list[Entry]:
     """The list of another zone, for a page within the last `rest_bytes` of an image. Raises DataUnavailable."""
     is_whole = len(rows) <= LIST_BYTES_MAX and not len(rows) % _ROW.size
-    entries = [Entry(*row) for row in _ROW.iter_unpack(rows)] if is_whole else []
+    entries = list(starmap(Entry, _ROW.iter_unpack(rows))) if is_whole else []
     sizes = [entry.size for entry in entries]
     if not sizes or min(sizes) < 1 or max(sizes) > CHUNK_MAX_BYTES or sum(sizes) > rest_bytes:
         raise DataUnavailable("the other zone sent an invalid list of chunks")

@@ -9,6 +9,7 @@ import asyncio
 import ssl
 from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import aclosing
 from functools import partial
 from typing import Any, TypeVar
 
@@ -22,6 +23,7 @@ from raftreg.listeners.pace import incoming
 from raftreg.service.causes import cause_of
 from zonegw.blobs.remote import frames, tls
 from zonegw.blobs.remote.bandwidth import link_bytes
+from zonegw.blobs.remote.chunk_lists import Summary
 from zonegw.blobs.remote.protocol import (
     BUSY,
     CHUNKS_PATH,
@@ -116,6 +118,14 @@ class InterzoneClient:
     def read_chunks(self, zone: str, key: str, start: int) -> AsyncGenerator[bytes]:
         """The same for a list of chunks (`chunk_lists`)."""
         return self._read(zone, f"{CHUNKS_PATH}/{key}/{start}")
+
+    async def read_summary(self, zone: str, key: str) -> Summary:
+        """Raises DataUnavailable: NotThere if the data have none, or the zone has an earlier release."""
+        answer = b""
+        async with aclosing(self._read(zone, f"{CHUNKS_PATH}/{key}")) as pieces:
+            while len(answer) <= ANSWER_BYTES_MAX and (piece := await anext(pieces, None)):
+                answer += piece
+        return _decoded(zone, answer, Summary)
 
     async def _read(self, zone: str, path: str, offset: int = 0, body: bytes | None = None) -> AsyncGenerator[bytes]:
         problem = DataUnavailable(f"zone {zone} has registered no endpoint for its data")

@@ -44,8 +44,9 @@ class Journals:
         self._directory, self._reserve_bytes = directory, limits.disk_reserve_bytes
         self.disk = Disk("the journals of copies", limits)
 
-    def open(self, expected: Expected, store: str) -> "Journal":
-        return Journal(self._directory / f"{expected.uuid}.{expected.fingerprint}.{store}", self)
+    def open(self, expected: Expected, store: str, max_bytes: int | None = None) -> "Journal":
+        """At `max_bytes` it begins anew: that is for copies that resume from their checkpoints."""
+        return Journal(self._directory / f"{expected.uuid}.{expected.fingerprint}.{store}", self, max_bytes)
 
     def share(self) -> float:
         """Their part of the room that the disk would have without them. It blocks. Raises OSError."""
@@ -71,8 +72,8 @@ class Journals:
 class Journal:
     """It is read to its end, and then written."""
 
-    def __init__(self, path: Path, journals: Journals) -> None:
-        self._path, self._journals = path, journals
+    def __init__(self, path: Path, journals: Journals, max_bytes: int | None) -> None:
+        self._path, self._journals, self._max_bytes = path, journals, max_bytes
         self._loaded: deque[Record] = deque()
         self._new: list[Record] = []
         self._position = self._reached = self._new_bytes = 0
@@ -127,6 +128,8 @@ class Journal:
         if share > 1 / 3:
             return
         with self._path.open("ab") as file:
+            if self._max_bytes is not None and file.tell() >= self._max_bytes:
+                file.truncate(0)
             for offset, data in records:
                 for start in range(0, len(data), frames.FRAME_BYTES):
                     end = start + frames.FRAME_BYTES

@@ -29,8 +29,14 @@ def advance(ranges: deque[Range], size: int) -> None:
         ranges.appendleft((start + size, end))
 
 
-async def read(data: Data, ranges: Sequence[Range], chunk_bytes: int) -> AsyncGenerator[bytes]:
+def read(data: Data, ranges: Sequence[Range], chunk_bytes: int) -> AsyncGenerator[bytes]:
     """The bytes of these ranges, one after the other. Raises what `selected` does."""
+    if data.chunked is not None:
+        return data.chunked.ranges(ranges, chunk_bytes)
+    return _of_whole(data, ranges, chunk_bytes)
+
+
+async def _of_whole(data: Data, ranges: Sequence[Range], chunk_bytes: int) -> AsyncGenerator[bytes]:
     spans: list[list[Range]] = []
     for start, end in ranges:
         if not spans or start - spans[-1][-1][1] > _GAP_BYTES:

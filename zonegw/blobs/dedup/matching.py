@@ -1,0 +1,98 @@
+"""Finds which parts of a new image are stored already, without work in Python for each unchanged chunk.
+
+A pack has its chunks in the order of the image that brought them. So after a known chunk, the next slots of its pack
+are the best guess: they give the sizes to cut, and the digests to expect. Only where that guess fails are the data cut
+by their content, and looked up.
+"""
+
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Sequence
+from itertools import accumulate, compress, count, islice
+from operator import ne
+from typing import Protocol
+
+from blake3 import blake3
+
+from zonegw.blobs.dedup.chunks import ZEROS, Chunk, Entry, chunks_in
+from zonegw.blobs.dedup.layout import Span
+
+# Chunks that are looked up with one query, where nothing is known.
+_AT_ONCE_MAX = 128
+_NO_DATA = memoryview(b"")
+
+Part = Span | Chunk
+"""Of an image: stored chunks; or a new chunk, or a hole."""
+Find = Callable[[set[bytes]], dict[bytes, Span]]
+"""The stored chunks with these digests, each with some that follow it in its pack."""
+
+
+class Source(Protocol):
+    def take(self, most: int, /) -> list[Chunk]:
+        """The next chunks; none at the end."""
+
+    def skip(self, expected: Span, /) -> int:
+        """Pass over the next chunks as long as they are those of the span; returns their number."""
+
+
+class Bytes:
+    """Data of an image. The last chunk is left over, unless the image ends with them."""
+
+    def __init__(self, data: bytes, *, is_last: bool) -> None:
+        self._data, self._is_last, self._at = data, is_last, 0
+
+    def take(self, most: int) -> list[Chunk]:
+        chunks = list(islice(chunks_in(self._data, self._at, is_last=self._is_last), most))
+        self._at += sum(chunk.size for chunk in chunks)
+        return chunks
+
+    def skip(self, expected: Span) -> int:
+        ends = list(accumulate(expected.sizes, initial=self._at))
+        del ends[bisect_right(ends, len(self._data)) :]
+        views = map(memoryview(self._data).__getitem__, map(slice, ends, ends[1:]))
+        same = _same(map(blake3.digest, map(blake3, views)), expected.digests, len(ends) - 1)
+        self._at = ends[same]
+        return same
+
+
+class Entries:
+    """A list of an image's chunks. Its new chunks have no data."""
+
+    def __init__(self, entries: Sequence[Entry]) -> None:
+        self._entries, self._at = entries, 0
+
+    def take(self, most: int) -> list[Chunk]:
+        chunks = [Chunk(*entry, _NO_DATA) for entry in self._entries[self._at : self._at + most]]
+        self._at += len(chunks)
+        return chunks
+
+    def skip(self, expected: Span) -> int:
+        entries = self._entries[self._at : self._at + len(expected.sizes)]
+        same = _same(entries, zip(expected.digests, expected.sizes, strict=True), len(entries))
+        self._at += same
+        return same
+
+
+def _same(found: Iterable[object], expected: Iterable[object], most: int) -> int:
+    """How many are equal from the beginning. It takes none after the first difference."""
+    return next(compress(count(), map(ne, found, expected)), most)
+
+
+def parts_of(source: Source, find: Find) -> list[Part]:
+    parts: list[Part] = []
+    at_once = 1
+    while chunks := source.take(at_once):
+        wanted = {chunk.digest for chunk in chunks} - {ZEROS}
+        found, span = find(wanted) if wanted else {}, None
+        for chunk in chunks:
+            if (span := found.get(chunk.digest)) and span.sizes[0] != chunk.size:  # another zone's list is wrong
+                span = None
+            parts.append(chunk if span is None else span.part(0, 1))
+        if span is not None and (same := source.skip(span.part(1))):
+            parts[-1], at_once = span.part(0, 1 + same), 1
+        elif wanted:
+            at_once = min(2 * at_once, _AT_ONCE_MAX)
+    return parts
+
+
+def size_of(part: Part) -> int:
+    return sum(part.sizes) if isinstance(part, Span) else part.size

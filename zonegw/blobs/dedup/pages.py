@@ -1,0 +1,58 @@
+"""The pages of a new manifest, and the digest of its list of chunks."""
+
+from blake3 import blake3
+
+from zonegw.blobs.dedup.chunks import ZEROS, compress
+from zonegw.blobs.dedup.layout import HOLE, RUN, Span
+from zonegw.blobs.dedup.scratch import Draft
+
+PAGE_RUNS, _PAGE_BYTES, _RUN_BYTES = 1024, 256 << 20, 64 << 20
+
+
+class Pages:
+    """Takes the chunks of an image in their order. Call its methods `on_disk`."""
+
+    def __init__(self, draft: Draft) -> None:
+        self.draft = draft
+        self.ends: list[int] = []
+        self._page = bytearray()
+        self._page_start = self._run_start = self._end = 0
+        self._pack, self._first, self._slots = HOLE, 0, 0
+        self._digest, self._zeros = blake3(), 0
+
+    def add(self, span: Span) -> None:
+        self._end_hole()
+        self._digest.update(b"".join(span.digests))
+        self._extend(span.pack, span.first, len(span.sizes), sum(span.sizes))
+
+    def add_hole(self, size: int) -> None:
+        self._zeros += size
+        self._extend(HOLE, 0, 0, size)
+
+    def _end_hole(self) -> None:
+        if self._zeros:
+            self._digest.update(ZEROS + self._zeros.to_bytes(8, "little"))
+            self._zeros = 0
+
+    def _extend(self, pack: bytes, first: int, slots: int, size: int) -> None:
+        if pack != self._pack or first != self._first + self._slots or self._end - self._run_start >= _RUN_BYTES:
+            self.end_run()
+            self._pack, self._first = pack, first
+        self._slots += slots
+        self._end += size
+
+    def end_run(self, ends_page: bool = False) -> None:
+        if self._end > self._run_start:
+            self._page += RUN.pack(self._pack, self._first, self._slots, self._end - self._run_start)
+            self._run_start, self._first, self._slots = self._end, self._first + self._slots, 0
+        is_full = len(self._page) >= PAGE_RUNS * RUN.size or self._end - self._page_start >= _PAGE_BYTES
+        if self._page and (ends_page or is_full):
+            page, self._page, self._page_start = bytes(self._page), bytearray(), self._end
+            self.draft.add(blake3(page).digest(), len(page), compress(page))
+            self.ends.append(self._end)
+
+    def end(self) -> str:
+        """Returns `chunks_blake3`, which doesn't depend on where the chunks are stored."""
+        self.end_run(True)
+        self._end_hole()
+        return self._digest.hexdigest()

@@ -1,0 +1,178 @@
+"""Damage in one store, at the zone's leader: withholds the images that lack chunks, and brings the chunks back.
+
+It deletes nothing, so it needs no exact count of the live chunks, and runs beside the sweeps.
+"""
+
+import logging
+import time
+from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from zonegw.blobs.dedup import layout, packs
+from zonegw.blobs.dedup.chunks import Damaged
+from zonegw.blobs.dedup.kept import KeptStore
+from zonegw.blobs.dedup.layout import Slots, Span
+from zonegw.blobs.dedup.pack_store import in_groups, together
+from zonegw.blobs.ledger import manifests, owners, users
+from zonegw.blobs.ledger.manifests import DAMAGED, DUE, UNINDEXED
+from zonegw.errors import NotFound
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class _Damage:
+    """What an examination of a container has found. It `is_sound` if no damaged copy is left."""
+
+    is_sound: bool
+    readable: Slots
+    valid_until: float
+    is_handed_over: bool = False
+
+
+class Repair:
+    """For one term of a leader. It counts the `damaged_copies` that it finds, and the images that it has `withheld`
+    and `released`. Set `is_stale` to have all damage examined again."""
+
+    def __init__(self, store: KeptStore) -> None:
+        self._store, self._database, self._name = store, store.database, store.name
+        self.damaged_copies = self.withheld = self.released = 0
+        self.is_stale = False
+        self._damage: dict[bytes, _Damage] = {}
+        # By the key of each manifest that was read: the slots that it lacks, by container.
+        self._lacks: dict[str, dict[bytes, Slots]] = {}
+        # The manifests whose packs were searched for lost chunks.
+        self._searched: set[str] = set()
+
+    async def run(self) -> None:
+        """Deal with what is known as damaged now. Raises GatewayError and OSError."""
+        await self._examine([bytes.fromhex(one) async for one in self._store.marked(DAMAGED)])
+        families = {family for one in self._damage for family in self._families(one)}
+        keys = {key for family in families for key in manifests.members(self._database.read(), family)}
+        keys |= {one.hex() for one in self._damage if not layout.is_pack(one)}
+        keys |= {key async for key in self._store.marked(UNINDEXED)} if self._damage else set()
+        keys |= set(filter(self._is_withheld, owners.damaged(self._database.read())))
+        self._lacks = {key: self._lacks[key] for key in keys & self._lacks.keys()}
+        async for read in self._store.manifests(sorted(keys - self._lacks.keys())):
+            lacks = {pack: read.used[pack] & ~self._damage[pack].readable for pack in read.used.keys() & self._damage}
+            self._lacks[read.key] = {bytes.fromhex(read.key): -1} if read.is_damaged else _some(lacks)
+        for key, lacks in self._lacks.items():
+            self._judge(key, next(iter(lacks), None))
+        await self._hand_over()
+        for family in sorted(families):
+            await self._heal(family)
+
+    def has_news(self) -> bool:
+        """Whether damage was reported that is not examined yet."""
+        return self.is_stale or not self._damage.keys() >= set(DAMAGED.of(self._database.read(), self._name))
+
+    def _families(self, container: bytes) -> Iterable[str]:
+        return users.families(self._database.read(), layout.upload_of(container)) if layout.is_pack(container) else ()
+
+    async def _examine(self, suspects: list[bytes]) -> None:
+        now, is_stale, self.is_stale, before = time.monotonic(), self.is_stale, False, self._damage
+        valid = {one: before[one] for one in suspects if one in before and before[one].valid_until > now}
+        self._damage = {} if is_stale else valid
+        if len(self._damage) < max(len(suspects), len(before)):
+            self._lacks.clear()
+            self._searched.clear()
+        for some in in_groups(one for one in suspects if one not in self._damage):
+            self._damage |= zip(some, await together(map(self._examined, some)), strict=True)
+
+    async def _examined(self, container: bytes) -> _Damage:
+        pack_store = self._store.pack_store
+        try:
+            count, is_sound = await packs.mend(pack_store, container)
+        except NotFound:  # a sweep has just rewritten it
+            count, is_sound = await packs.mend(pack_store, container)
+        self.damaged_copies += count
+        readable = await packs.readable_of(pack_store, container) if layout.is_pack(container) else 0
+        return _Damage(is_sound, readable, time.monotonic() + self._database.limits.lost_data_check_s)
+
+    def _is_withheld(self, key: str) -> bool:
+        """Data with a wrong sha512 lack no chunk, and are not released here."""
+        rows = self._database.read()
+        return manifests.is_written(rows, self._name, key) and owners.is_unreadable(rows, key)
+
+    def _judge(self, key: str, cause: bytes | None) -> None:
+        """Withhold an image that lacks chunks, so that it is fetched as lost data; release one that is whole again."""
+        rows = self._database.read()
+        if not (image := owners.owner(rows, key)) or not manifests.is_written(rows, self._name, key):
+            return
+        if cause is not None and not owners.is_damaged(rows, key):
+            with self._database.transaction() as txn:
+                owners.note_checked(txn, key, "", is_damaged=True)
+            self.withheld += 1
+            what = layout.described(cause)
+            logger.error("image %s is withheld in store %s: %s is damaged or missing", image, self._name, what)
+        elif cause is None and self._is_withheld(key):
+            with self._database.transaction() as txn:
+                owners.note_checked(txn, key, owners.measured(txn, key) or "", is_damaged=False)
+            self.released += 1
+            logger.warning("image %s is whole again in store %s", image, self._name)
+
+    async def _hand_over(self) -> None:
+        """A sweep rewrites or deletes the damaged packs that no image misses anything of."""
+        lacked = {container for lacks in self._lacks.values() for container in lacks}
+        for container, damage in self._damage.items():
+            if container in lacked or damage.is_handed_over:
+                continue
+            damage.is_handed_over = True
+            damage.valid_until = time.monotonic() + self._database.limits.lost_data_retry_s
+            with self._database.transaction() as txn:
+                if damage.is_sound:
+                    self._store.pack_store.suspects.discard(container)
+                    DAMAGED.remove(txn, self._name, container)
+                    damage.valid_until = 0
+                elif layout.is_pack(container) and DUE.add(txn, self._name, container):
+                    manifests.count(txn, self._name, chores=1)
+            await self._database.pause()
+
+    async def _heal(self, family: str) -> None:
+        """A backup doesn't build on lost chunks. So the latest one has them again, if the server still does."""
+        members, pack_store = manifests.members(self._database.read(), family), self._store.pack_store
+        latest = max(members, key=lambda key: members[key].serial, default="")
+        if latest not in self._lacks or latest in self._searched or self.is_stale:
+            return
+        lost: dict[bytes, Slots] = {}
+        for key in members:
+            layout.unite(lost, self._lacks.get(key, {}))
+        wanted: dict[bytes, list[tuple[bytes, int]]] = defaultdict(list)
+        for pack in filter(layout.is_pack, lost):
+            if slots := lost[pack] & ~self._lacks[latest].get(pack, 0):
+                entries = await packs.entries_of(pack_store, pack)
+                for slot in entries.keys() & layout.each(slots):
+                    wanted[entries[slot].digest].append((pack, slot))
+        found = await self._find(latest, wanted) if wanted else {}
+        for pack, sources in found.items():
+            brought = {slot: data for slot, at in sources.items() for data in (await pack_store.chunks(*at)).values()}
+            try:
+                change = await packs.heal(self._store, pack, self._damage[pack].readable, brought)
+            except Damaged:
+                change = 0
+            with self._database.transaction() as txn:
+                manifests.count(txn, self._name, stored_bytes=change)
+            self.is_stale = self.is_stale or bool(
+                await packs.readable_of(pack_store, pack) ^ self._damage[pack].readable
+            )
+        self._searched.add(latest)
+
+    async def _find(
+        self, key: str, wanted: dict[bytes, list[tuple[bytes, int]]]
+    ) -> dict[bytes, dict[int, tuple[bytes, list[int]]]]:
+        """For each wanted pack and slot, a pack of this manifest and the slot in it that has the same digest."""
+        found: dict[bytes, dict[int, tuple[bytes, list[int]]]] = defaultdict(dict)
+        used = (await self._store.manifest(key)).used
+        for some in in_groups(used):
+            for source, index in zip(some, await together(map(self._store.pack_store.index, some)), strict=True):
+                digests = () if index is None else Span.of(source, 0, index.rows).digests
+                for digest in wanted.keys() & digests:
+                    if used[source] >> (at := digests.index(digest)) & 1:
+                        for pack, slot in wanted[digest]:
+                            found[pack][slot] = source, [at]
+        return found
+
+
+def _some(slots: dict[bytes, Slots]) -> dict[bytes, Slots]:
+    return {pack: some for pack, some in slots.items() if some}

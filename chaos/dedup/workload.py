@@ -6,7 +6,7 @@ import asyncio
 import hashlib
 import random
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from typing import Any, ClassVar
 
@@ -15,6 +15,8 @@ from chaos.checker.validators.dedup import ALONE, SETTLED
 from chaos.cluster import seaweed
 from chaos.cluster.groups import disks
 from chaos.cluster.readout import registry_images
+from chaos.cluster.state_file import ClusterError
+from chaos.dedup import damage
 from chaos.dedup.cluster import ON_FILES, DedupCluster
 from chaos.workloads.data import download
 from chaos.workloads.image_set import number
@@ -32,6 +34,8 @@ _PIECES = 16
 _BOOT_SECTOR = bytes(512)
 # A backup job waits longer than a fault lasts. An upload that it gives up would prove nothing.
 _PATIENCE_S = 30.0
+# The end of a disk never changes. Its middle is in a chunk of its own, which is stored as it is.
+_SYSTEM_BYTES, _PROBE = 160 << 10, slice(80 << 10, (80 << 10) + 32)
 _READER = "dedup-reader"
 # A lease; or a sweep of a minute on a busy machine, after which the next one waits four times as long.
 _SETTLE_MAX_S = 300.0
@@ -41,6 +45,8 @@ class Dedup(Workload):
     name: ClassVar[str] = "dedup"
 
     async def prepare(self, site: Site) -> None:
+        # By gateway: the UUID of each of its servers, and the part of the disk that never changes.
+        self._servers: dict[str, list[tuple[str, bytes]]] = defaultdict(list)
         async with site.cluster.client(config.RECOVERY_MAX_S) as registry:
             await registry.set_rule("backups", {"properties": {"image_type": "backup"}, "copies": 2, "keep_s": 0})
 
@@ -51,6 +57,8 @@ class Dedup(Workload):
         process = f"dedup-{home}-{rank}"
         chance, other = site.chance(process), next(one for one in site.cluster.gateways if one != home)
         server, disk, kept = new_uuid(chance), [_block(chance) for _ in range(_BLOCKS)], list[str]()
+        disk.append(chance.randbytes(_SYSTEM_BYTES))
+        self._servers[home].append((server, disk[-1]))
         async with (
             ZoneClient(site.cluster, home, site.history, process, timeout_s=_PATIENCE_S) as at_home,
             ZoneClient(site.cluster, other, site.history, process) as abroad,
@@ -70,10 +78,11 @@ class Dedup(Workload):
                     disk[chance.randrange(_BLOCKS)] = _block(chance)
 
     async def finish(self, site: Site) -> None:
-        """Wait for the copies, read everything in each zone without the other, and delete it all."""
+        """Wait for the copies, have damage repaired, read everything in each zone alone, and delete it all."""
         cluster = site.cluster
         assert isinstance(cluster, DedupCluster)
         await _settled(site, "every backup gets its copy in the other zone", lambda: _not_replicated(cluster))
+        await self._damage(site, cluster)
         await _settled(site, "packs and manifests are on two disks", lambda: asyncio.to_thread(_single, cluster))
         images = await _images(cluster)
         between = [f"interzone-{gateway}" for gateway in cluster.gateways]
@@ -90,6 +99,34 @@ class Dedup(Workload):
                 for one in (image["uuid"] for image in images if image["home_zone"] == zone.zone):
                     await _delete(zone, one)
         await _settled(site, "the stores are empty after the last delete", lambda: _left_over(cluster))
+
+    async def _damage(self, site: Site, cluster: DedupCluster) -> None:
+        """In each zone, a chunk of one of its own servers and one of the other zone's go bad. The next backup of each
+        server, and its copy, build on them: their packs were verified a moment ago."""
+        chance, spoilt = site.chance(_READER), list[tuple[str, bytes]]()
+        for home, servers in self._servers.items():
+            async with ZoneClient(cluster, home, site.history, _READER, timeout_s=_PATIENCE_S) as client:
+                for (server, system), zone in zip(servers, cluster.zones, strict=True):
+                    await _back_up(client, new_uuid(chance), server, _BOOT_SECTOR + system)
+                    await _settled(
+                        site,
+                        f"a backup of {home} is in both zones before its damage in {zone}",
+                        lambda: _not_replicated(cluster),
+                    )
+                    if not await damage.replace(cluster, zone, system[_PROBE], bad := damage.flipped(system[_PROBE])):
+                        raise ClusterError(f"no pack of zone {zone} has the chunk that is to be damaged")
+                    spoilt.append((zone, bad))
+                    await _back_up(client, new_uuid(chance), server, _BOOT_SECTOR + _block(chance) + system)
+        for gateway in cluster.single_gateways:
+            await asyncio.to_thread(cluster.zonegw, gateway, "data", "scrub")
+        for peer in (group := cluster.groups[ON_FILES]).peers:  # each reads its own disk
+            await asyncio.to_thread(group.zonegw, peer, "data", "scrub")
+
+        async def left() -> list[str]:
+            packs = [f"pack {name}" for zone, bad in spoilt for name in await damage.replace(cluster, zone, bad, bad)]
+            return packs + await _not_replicated(cluster)
+
+        await _settled(site, "damage to packs that were verified lately is found and repaired", left)
 
 
 def _block(chance: random.Random) -> bytes:

@@ -16,4 +16,5 @@ class ScrubRules:
     bytes_per_s: Count = 32 << 20
     """How fast each gateway reads for that. The default covers 79 TiB in 30 days."""
     object_stores: bool = True
-    """Whether stores without files are read too. Turn it off where each byte that is read costs money."""
+    """Whether stores without files are read too. Turn it off where each byte that is read costs money. In a
+    deduplicating store, a backup then reads those before it once in two periods."""

@@ -47,6 +47,8 @@ class Upkeep:
         self._problems: dict[str, str | None] = {}
         # By store, its `chores` when the last complete sweep began.
         self._done: dict[str, int] = {}
+        # The stores whose damage is being examined.
+        self._examining: set[str] = set()
 
     @property
     def problem(self) -> str | None:
@@ -59,7 +61,7 @@ class Upkeep:
             "dedup_images": sum(one.images for one in usage.values()),
             "dedup_uploaded_bytes": sum(one.uploaded_bytes for one in usage.values()),
             "dedup_stored_bytes": sum(one.stored_bytes for one in usage.values()),
-            "dedup_sweeps_due": len(due) if self._database.is_writable else 0,
+            "dedup_sweeps_due": len(self._examining.union(due)) if self._database.is_writable else 0,
         }
 
     async def run(self) -> None:
@@ -124,7 +126,9 @@ class Upkeep:
                 continue
             try:
                 self._check_mounted(store.name)
+                self._examining |= {store.name} if repair.has_news() else set()
                 await repair.run()
+                self._examining -= set() if repair.has_news() else {store.name}
                 backoff.reset()
                 due_at = time.monotonic() + min(_REST * (time.monotonic() - began), _REST_MAX_S)
             except (GatewayError, OSError) as error:

@@ -1,0 +1,49 @@
+"""Flips a bit of given data in every pack of a zone that has them, in all copies."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from pathlib import Path
+
+from chaos.dedup.cluster import ON_FILES, DedupCluster
+from zonegw.config.limits import Limits
+from zonegw.errors import NotFound
+from zonegw.stores.s3 import S3Store
+
+
+def flipped(data: bytes) -> bytes:
+    return bytes([data[0] ^ 1]) + data[1:]
+
+
+async def replace(cluster: DedupCluster, zone: str, old: bytes, new: bytes) -> list[str]:
+    """Returns the names of the packs that have the `old` bytes. They stay untouched if the `new` ones are the same."""
+    if zone == ON_FILES:
+        directories = map(cluster.groups[zone].data_dir, cluster.groups[zone].peers)
+        files = [file for directory in directories for file in directory.glob("data/??/*.pack")]
+        return [file.name for file in files if await asyncio.to_thread(_in_file, file, old, new)]
+    store, found = S3Store(cluster.bucket, Limits()), []
+    try:
+        for name, size, _ in [listed async for listed in store.names() if listed[0].endswith(".pack")]:
+            with suppress(NotFound):
+                if old in (data := b"".join([piece async for piece in store.read(name, 0, size)])):
+                    found.append(name)
+                    if new != old:
+                        await store.write(name, _body(data.replace(old, new)), size)
+    finally:
+        await store.close()
+    return found
+
+
+async def _body(data: bytes) -> AsyncIterator[bytes]:
+    yield data
+
+
+def _in_file(file: Path, old: bytes, new: bytes) -> bool:
+    with suppress(FileNotFoundError), file.open("rb+") as opened:
+        if (at := opened.read().find(old)) >= 0 and new != old:
+            opened.seek(at)
+            opened.write(new)
+        return at >= 0
+    return False

@@ -8,6 +8,7 @@ wrk          a turn of reads by wrk
 drain        a turn of the drain after an outage
 baseline     installs and runs the earlier release
 data         uploads and downloads
+dedup        what backups cost in deduplicating stores
 registry     requests to the registry
 images_api   requests to a gateway or to Glance
 etcd         runs etcd, and the requests to it

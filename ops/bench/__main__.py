@@ -1,10 +1,11 @@
 """`make bench`: measure against release 0.1.0, etcd and Glance, and hold the figures against targets.
 
-    make bench                     everything, in twenty minutes; QUICK=1: in three, with one short turn each
+    make bench                     everything, in half an hour; QUICK=1: in five minutes, with one short turn each
     make bench ARGS="registry --no-rivals --work create"
     make bench ARGS=ceph           a Ceph store beside Glance's, and what a nearly empty disk costs
     make bench ARGS=data           one upload and download beside sha512 alone, Glance and nginx
-    make bench ARGS=dedup          30 daily backups in deduplicating stores, beside restic; needs 12 GB of disk
+    make bench ARGS=dedup          what backups cost, beside restic; needs 20 GB of disk, and once root and debootstrap
+    make bench ARGS="dedup --work night --disk-mib 10240"
     make bench ARGS=state          the bytes of a live and of a deleted image at a peer
     make bench ARGS=distance       latency and throughput with delay between the peers
 
@@ -25,6 +26,7 @@ from functools import partial
 
 from chaos.checkout import commit
 from ops.bench import baseline, data, etcd, glance, parts, report, targets
+from ops.bench.dedup import run as dedup
 from ops.bench.load import Missing
 from ops.bench.parts import PARTS, Plan
 from ops.bench.targets import Figures
@@ -47,7 +49,7 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m ops.bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    works = list(dict.fromkeys(work.key for work, _ in (*targets.REGISTRY, *targets.GATEWAY)))
+    works = [*dict.fromkeys(work.key for work, _ in (*targets.REGISTRY, *targets.GATEWAY)), *dedup.WORKS]
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)}; default: all")
     parser.add_argument("--quick", action="store_true", help="fewer and shorter measurements")
     parser.add_argument("--only-ours", action="store_true", help="run no other system or release")
@@ -58,9 +60,10 @@ def _parser() -> argparse.ArgumentParser:
         "--steady", type=_positive, default=0.0, metavar="SECONDS",
         help="further load in the part registry, to count elections; the target asks for 3600",
     )  # fmt: skip
-    parser.add_argument("--days", type=partial(_at_least, 2), help="backups in the part dedup (default 30)")
-    parser.add_argument("--disk-mib", type=partial(_at_least, 32), help="size of their disk (default 1024)")
-    parser.add_argument("--compression", choices=("zstd", "zlib"), help="of their compressed qcow2 (default zstd)")
+    parser.add_argument("--days", type=partial(_at_least, 2), help="of the real server in dedup (default 7)")
+    parser.add_argument("--disk-mib", type=partial(_at_least, 32), help="of the image in its work night (default 1024)")
+    parser.add_argument("--backups", type=partial(_at_least, 150), help="in its work sweep (default 3000)")
+    parser.add_argument("--compression", choices=("zstd", "zlib"), help="in its work compression (default zlib)")
     parser.add_argument("--images", type=partial(_at_least, 10_000), help="in the part state (default 20000)")
     parser.add_argument("--write", action="store_true", help="write the figures and plots into docs/performance.md")
     parser.add_argument("--install", action="store_true", help="install the systems to compare with, and end")
@@ -80,11 +83,12 @@ def main(arguments: Sequence[str]) -> int:
         return 0
     if options.write:
         try:
-            report.around_generated(report.RESULTS)
+            for mark in (report.BEGIN, report.BEGIN_BACKUPS):
+                report.around_generated(report.RESULTS, mark)
         except (OSError, ValueError) as error:
             parser.error(str(error))
     plan = parts.QUICK if options.quick else parts.FULL
-    series = {name: value for name in ("days", "disk_mib", "compression") if (value := getattr(options, name))}
+    series = {name: value for name in ("days", "disk_mib", "backups", "compression") if (value := getattr(options, name))}
     plan = dataclasses.replace(
         plan, turn_s=options.seconds or plan.turn_s, steady_s=options.steady, compares=not options.only_ours,
         has_rivals=not options.no_rivals, works=tuple(options.work), series=dataclasses.replace(plan.series, **series),

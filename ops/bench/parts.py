@@ -20,7 +20,6 @@ from ops.bench import (
     baseline,
     ceph,
     data,
-    dedup,
     distance,
     drain,
     empty_server,
@@ -33,6 +32,7 @@ from ops.bench import (
     targets,
     wrk,
 )
+from ops.bench.dedup import run as dedup
 from ops.bench.images_api import GATEWAY, ZONE
 from ops.bench.load import System, Turn, Work
 from ops.bench.targets import BASELINE, Comparison, Figures, Target, rounded
@@ -51,7 +51,7 @@ _STEADY_TURN_S = 10.0
 
 @dataclass(frozen=True)
 class Plan:
-    """The size of a run. `works` restricts the turns by name.
+    """The size of a run. `works` restricts the turns, and the part `dedup`, by name.
 
     Without `compares`, all other systems are left out; without `has_rivals`, etcd and Glance in the parts for metadata.
     """
@@ -83,7 +83,7 @@ QUICK = Plan(
     data_mib=128,
     state_images=10_000,
     round_trips_ms=(20,),
-    series=dedup.Size(days=9, disk_mib=64, at_once=30),
+    series=dedup.QUICK,
 )
 
 
@@ -124,7 +124,7 @@ async def image_data(plan: Plan, figures: Figures) -> None:
 
 
 async def deduplication(plan: Plan, figures: Figures) -> None:
-    await dedup.measure(figures, plan.series)
+    await dedup.measure(figures, plan.series, plan.works)
 
 
 async def data_in_ceph(plan: Plan, figures: Figures) -> None:

@@ -13,12 +13,20 @@ from pathlib import Path
 from chaos.checkout import RUN_DIR
 from chaos.cluster import environment
 from chaos.cluster.processes import Process, until
+from chaos.cluster.programs import search_path
 from ops.bench.load import Missing
 from ops.dev import setup
 
 # Glance imports for many seconds on a busy machine.
 START_MAX_S = 120.0
 _SHOWN_CHARACTERS_MAX = 600
+
+
+def installed(name: str, package: str) -> str:
+    """The program of the system, or of `make deps`."""
+    if (found := shutil.which(name, path=search_path())) is None:
+        raise Missing(f"{name} is not installed: install the package {package}, or run `make deps`")
+    return found
 
 
 def find(program: str, package: str, elsewhere: Iterable[Path] = ()) -> Path:

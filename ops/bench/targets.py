@@ -109,6 +109,18 @@ class Target:
         return f"missed by {rounded(gap)}" + (f" ({gap / self.limit:.0%})" if self.limit else "")
 
 
+@dataclass(frozen=True)
+class Cost:
+    """A row in the table of backups. `ours` and `compared` are texts with units. A `limit` makes the ratio a target."""
+
+    what: str
+    ours: str
+    compared: str = ""
+    ratio: float | None = None
+    limit: float | None = None
+    is_minimum: bool = False
+
+
 @dataclass
 class Figures:
     """What a run has found. `versions` and `missing` are by system; the latter has the reasons."""
@@ -117,6 +129,7 @@ class Figures:
     missing: dict[str, str] = field(default_factory=dict)
     comparisons: list[Comparison] = field(default_factory=list)
     targets: list[Target] = field(default_factory=list)
+    costs: list[Cost] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
     # Of the registry, in all turns.
     elections: int = 0
@@ -138,15 +151,22 @@ class Figures:
                 self.problems.append(f"{system}, {comparison.title}: {turn.errors} errors, first {turn.first_error}")
         self.targets += comparison.targets
 
+    def add_costs(self, *costs: Cost) -> None:
+        """Record them, and print them at once."""
+        self.costs += costs
+        for one in costs:
+            print(f"    {one.what}: {'; '.join(filter(None, (one.ours, one.compared)))}", flush=True)
+
     @property
     def all_targets(self) -> list[Target]:
-        """With the target for elections. One election misses it, but only a whole hour without any reaches it."""
+        """With those of the costs, and that for elections: one misses it, but only an hour without any reaches it."""
+        costs = [Target(one.what, one.ratio, one.limit, one.is_minimum) for one in self.costs if one.limit is not None]
         if not self.load_s:
-            return self.targets
+            return [*self.targets, *costs]
         is_decided = self.elections or self.load_s >= WITHOUT_ELECTION_S_MIN
         note = f"{self.elections} in {self.load_s:.0f} s of load"
         elections = Target("unplanned elections in an hour", self.elections if is_decided else None, 0, False, note)
-        return [*self.targets, elections]
+        return [*self.targets, *costs, elections]
 
     def verdict(self) -> str:
         """One line. It ends with PASS only if there was no error, and every target was measured and reached."""

@@ -293,7 +293,7 @@ def ceph() -> str:
 
 def disk_tools() -> str:
     """The programs that make, convert and back up disk images."""
-    packages = {"qemu-img": "qemu-utils", "debugfs": "e2fsprogs", "restic": "restic"}
+    packages = {"qemu-img": "qemu-utils", "mke2fs": "e2fsprogs", "restic": "restic"}
     if missing := [package for name, package in packages.items() if program(name) is None]:
         _install_package(*missing, or_else="dnf install qemu-img e2fsprogs restic")
     return "are installed"

@@ -1,0 +1,12 @@
+"""`make bench ARGS=dedup`: what backups cost in deduplicating stores, measured from outside of the gateways.
+
+run          the size of a run, and its works
+night        a further backup and its copy, in S3
+sweep        the requests of a sweep, with few backups and with many
+series       a week of a real server beside restic, and what compressed qcow2 costs
+memory       peak memory beside a plain gateway
+backup       the costs of one backup and its copy
+debian       builds the real disks
+zones        starts the zones, and is their client
+s3           SeaweedFS behind a relay that counts
+"""

@@ -1,0 +1,54 @@
+"""Real disks of a Debian server, which `debian.sh` builds once below .run/soak, and their snapshots as Nova makes them."""
+
+import os
+import zlib
+from dataclasses import dataclass
+from pathlib import Path
+
+from chaos.cluster.programs import program
+from ops.bench import programs
+from ops.bench.load import Missing
+from ops.dev import setup
+from ops.soak.images import made_once
+
+WEEK, UPGRADE_DAY = 7, 3
+BASE, NEW_SERVER = "base", "new"
+_SCRIPT = Path(__file__).with_suffix(".sh")
+# With their Debian packages.
+_BUILDERS = {"debootstrap": "debootstrap", "mke2fs": "e2fsprogs", "qemu-img": "qemu-utils", "unshare": "util-linux"}
+
+
+@dataclass(frozen=True)
+class Disks:
+    """A directory with NAME.qcow2 for BASE, NEW_SERVER and each day from 1 on. Methods raise Missing."""
+
+    directory: Path
+
+    def snapshot(self, name: str | int, to: Path, *options: str) -> Path:
+        """Write the whole disk as qcow2."""
+        source = self.directory / f"{name}.qcow2"
+        programs.run([programs.installed("qemu-img", "qemu-utils"), "convert", "-O", "qcow2", *options, source, to])
+        return to
+
+    def compressed(self, name: str | int, compression: str) -> Path:
+        """The same with compression. That is slow, so the file is kept for later runs."""
+        kept = self.directory / f"{name}.{compression}.qcow2"
+        if not kept.exists():
+            self.snapshot(name, kept.with_suffix(".making"), "-c", "-o", f"compression_type={compression}").rename(kept)
+        return kept
+
+
+def disks(days: int) -> Disks:
+    """The disks of at least so many days. Raises Missing if they don't exist, and this machine can't build them."""
+    days = max(days, WEEK)
+
+    def build(directory: Path) -> None:
+        needs = [f"the package {package}" for name, package in _BUILDERS.items() if program(name) is None]
+        needs += ["root, to mount them"] if os.geteuid() else []
+        if needs:
+            raise Missing(f"the first run builds Debian disks, and for that it needs {' and '.join(needs)}")
+        setup.say(f"building {days} days of a Debian server in .run/soak; that takes some minutes, and Debian's mirror")
+        apart = ("unshare", "--mount", "--pid", "--kill-child")
+        programs.run([*apart, "bash", _SCRIPT, str(days), str(UPGRADE_DAY)], cwd=str(directory))
+
+    return Disks(made_once(f"debian-disks-{days}-{zlib.crc32(_SCRIPT.read_bytes()):08x}", build))

@@ -1,7 +1,8 @@
-"""`make bench`: measure against release 0.1.0, etcd and Glance, and hold the figures against targets.
+"""`make bench`: measure against an earlier release, etcd and Glance, and hold the figures against targets.
 
     make bench                     everything, in half an hour; QUICK=1: in five minutes, with one short turn each
     make bench ARGS="registry --no-rivals --work create"
+    make bench ARGS="registry gateway --no-rivals --baseline 18faf43"
     make bench ARGS=ceph           a Ceph store beside Glance's, and what a nearly empty disk costs
     make bench ARGS=data           one upload and download beside sha512 alone, Glance and nginx
     make bench ARGS=dedup          what backups cost, beside restic; needs 20 GB of disk, and once root and debootstrap
@@ -9,8 +10,9 @@
     make bench ARGS=state          the bytes of a live and of a deleted image at a peer
     make bench ARGS=distance       latency and throughput with delay between the peers
 
-The exit status is 1 after an error or a wrong answer. Missed targets are counted in the last line. The method is
-described in docs/performance.md.
+The earlier release runs with its own dependencies on the same Python. The last line ends with PASS, MISSED (a target;
+expect that on two cores), INCOMPLETE (a target was not measured) or FAIL (an error or a wrong answer). Only FAIL changes
+the exit status. The method is described in docs/performance.md.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from __future__ import annotations
 import argparse
 import dataclasses
 import math
+import re
 import shlex
 import sys
 import time
@@ -45,6 +48,12 @@ def _at_least(least: int, text: str) -> int:
     return int(text)
 
 
+def _commit(text: str) -> str:
+    if not re.fullmatch(r"[0-9a-f]{7,40}", text):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a commit; docs/guide/upgrade.md has those of the releases")
+    return text
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m ops.bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -54,6 +63,10 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--quick", action="store_true", help="fewer and shorter measurements")
     parser.add_argument("--only-ours", action="store_true", help="run no other system or release")
     parser.add_argument("--no-rivals", action="store_true", help="registry and gateway: without etcd and Glance")
+    parser.add_argument(
+        "--baseline", type=_commit, default=targets.BASELINE_COMMIT, metavar="COMMIT",
+        help="the earlier release (default %(default)s); against another, each target is to be no slower",
+    )  # fmt: skip
     parser.add_argument("--work", action="append", default=[], choices=works, help="only this work; can be repeated")
     parser.add_argument("--seconds", type=_positive, help=f"length of one turn (default {parts.FULL.turn_s})")
     parser.add_argument(
@@ -78,7 +91,7 @@ def main(arguments: Sequence[str]) -> int:
     except ValueError as error:
         parser.error(str(error))
     if options.install:
-        return _install()
+        return _install(options.baseline)
     if not names:
         return 0
     if options.write:
@@ -92,7 +105,7 @@ def main(arguments: Sequence[str]) -> int:
     plan = dataclasses.replace(
         plan, turn_s=options.seconds or plan.turn_s, steady_s=options.steady, compares=not options.only_ours,
         has_rivals=not options.no_rivals, works=tuple(options.work), series=dataclasses.replace(plan.series, **series),
-        state_images=options.images or plan.state_images,
+        state_images=options.images or plan.state_images, baseline=options.baseline,
     )  # fmt: skip
     command = f"make bench ARGS={shlex.quote(' '.join(arguments))}" if arguments else "make bench"
     run = f"`{command}` on commit {commit()}; {report.machine()}"
@@ -105,10 +118,10 @@ def main(arguments: Sequence[str]) -> int:
     return 1 if figures.problems else 0
 
 
-def _install() -> int:
+def _install(release: str) -> int:
     status = 0
     for name, install in (
-        (targets.BASELINE, baseline.install),
+        (targets.BASELINE, partial(baseline.install, release)),
         (etcd.NAME, etcd.install),
         (glance.NAME, glance.install),
         (data.NGINX, data.install_nginx),

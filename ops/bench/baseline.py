@@ -20,24 +20,24 @@ from ops.package.release import BuildError
 from ops.soak import images, releases
 
 
-def install() -> releases.Release:
+def install(commit: str = BASELINE_COMMIT) -> releases.Release:
     """Build and install it below .run, once for each interpreter. Raises Missing."""
 
     def build(directory: Path) -> None:
-        setup.say(f"installing release {BASELINE} into .run/soak")
-        releases.earlier(directory, BASELINE_COMMIT)
+        setup.say(f"installing the release {commit} into .run/soak")
+        releases.earlier(directory, commit)
 
     try:
-        directory = images.made_once(f"release-{BASELINE_COMMIT}-{zlib.crc32(sys.version.encode()):08x}", build)
+        directory = images.made_once(f"release-{commit}-{zlib.crc32(sys.version.encode()):08x}", build)
     except BuildError as error:
         raise Missing(str(error)) from error
     return releases.Release(BASELINE, directory / "env" / "bin" / "python")
 
 
 @contextlib.asynccontextmanager
-async def cluster(*, has_gateway: bool) -> AsyncIterator[Cluster]:
+async def cluster(commit: str, *, has_gateway: bool) -> AsyncIterator[Cluster]:
     """Three peers of the release, and a single gateway. Raises Missing."""
-    release = await asyncio.to_thread(install)
+    release = await asyncio.to_thread(install, commit)
     with tempfile.TemporaryDirectory(prefix="bench-") as base:
         made = releases.InstalledCluster(Path(base), release, has_group=False)
         async with started(made, gateways_run=has_gateway):
@@ -46,8 +46,8 @@ async def cluster(*, has_gateway: bool) -> AsyncIterator[Cluster]:
 
 @contextlib.asynccontextmanager
 async def running(
-    system: Callable[[Cluster], Awaitable[System[Http]]], *, has_gateway: bool
+    commit: str, system: Callable[[Cluster], Awaitable[System[Http]]], *, has_gateway: bool
 ) -> AsyncIterator[System[Http]]:
     """The system that `system` makes of such a cluster. Raises Missing."""
-    async with cluster(has_gateway=has_gateway) as made:
-        yield dataclasses.replace(await system(made), name=BASELINE, version="on the same Python")
+    async with cluster(commit, has_gateway=has_gateway) as made:
+        yield dataclasses.replace(await system(made), name=BASELINE, version=f"{commit} on the same Python")

@@ -70,6 +70,11 @@ class Plan:
     has_rivals: bool = True
     works: tuple[str, ...] = ()
     series: dedup.Size = field(default_factory=dedup.Size)
+    baseline: str = targets.BASELINE_COMMIT
+
+    def to_baseline(self, ratio_min: float | None) -> dict[str, float | None]:
+        """The target against the earlier release. `ratio_min` is that for the default one."""
+        return {BASELINE: ratio_min if self.baseline == targets.BASELINE_COMMIT else 1}
 
 
 FULL = Plan(turns=3, turn_s=1.5, pending_writes=5000, backups_s=15.0, zones=1000, kills=9, data_mib=512)
@@ -92,7 +97,7 @@ async def registry_and_etcd(plan: Plan, figures: Figures) -> None:
         ours = await registry.system(cluster)
         term = await asyncio.to_thread(registry.term, cluster)
         others: dict[str, Running] = {
-            BASELINE: partial(baseline.running, registry.system, has_gateway=False),
+            BASELINE: partial(baseline.running, plan.baseline, registry.system, has_gateway=False),
             **({etcd.NAME: etcd.running} if plan.has_rivals else {}),
             empty_server.NAME: partial(empty_server.running, load.READ, has_tls=True),
         }
@@ -106,7 +111,7 @@ async def gateway_and_glance(plan: Plan, figures: Figures) -> None:
         ours = await images_api.gateway(cluster)
         term = await asyncio.to_thread(registry.term, cluster)
         others: dict[str, Running] = {
-            BASELINE: partial(baseline.running, images_api.gateway, has_gateway=True),
+            BASELINE: partial(baseline.running, plan.baseline, images_api.gateway, has_gateway=True),
             **({glance.NAME: glance.running} if plan.has_rivals else {}),
             empty_server.NAME: partial(empty_server.running, load.GET, has_tls=False),
         }
@@ -149,7 +154,7 @@ async def _compare(
                 continue
             turn = wrk.turn if work in ours.reads and wrk.NAME not in figures.missing else load.turn
             able = {one.name: partial(turn, one, work, clients, plan.turn_s) for one in systems if work in one.requests}
-            held = dict.fromkeys(name for name in others if name in able) | {BASELINE: ratio_min}
+            held = dict.fromkeys(name for name in others if name in able) | plan.to_baseline(ratio_min)
             await _in_turns(plan, figures, Comparison(work, clients, {}, held), able)
             figures.load_s += plan.turns * plan.turn_s
 
@@ -182,12 +187,12 @@ async def drain_after_outage(plan: Plan, figures: Figures) -> None:
         clusters = {images_api.NAME: await stack.enter_async_context(peers.running(gateways={GATEWAY: ZONE}))}
         if plan.compares:
             with figures.unless_missing(BASELINE):
-                clusters[BASELINE] = await stack.enter_async_context(baseline.cluster(has_gateway=True))
+                clusters[BASELINE] = await stack.enter_async_context(baseline.cluster(plan.baseline, has_gateway=True))
         turns = {
             name: partial(drain.turn, cluster, await images_api.gateway(cluster), plan.pending_writes)
             for name, cluster in clusters.items()
         }
-        await _in_turns(plan, figures, Comparison(load.DRAIN, 1, {}, {BASELINE: targets.DRAIN_RATIO_MIN}), turns)
+        await _in_turns(plan, figures, Comparison(load.DRAIN, 1, {}, plan.to_baseline(targets.DRAIN_RATIO_MIN)), turns)
         created = plan.turns * plan.pending_writes
         for name, cluster in clusters.items():
             if (arrived := await drain.arrived(cluster)) != created:

@@ -22,7 +22,8 @@ from ops.bench.load import (
     Work,
 )
 
-BASELINE, BASELINE_COMMIT = "0.1.0", "922449c"
+# By default that is the second release 0.1.0. Against any other commit, each target is to be no slower.
+BASELINE, BASELINE_COMMIT = "earlier release", "922449c"
 # (work, clients) -> the least ratio of our operations per second to those of that release; None without a target.
 REGISTRY: dict[tuple[Work, int], float | None] = {
     (READ, 1): None, (READ, 64): 1.5, (ID, 64): 1.5, (CREATE, 1): None, (CREATE, 64): 1.5, (CREATE_BATCH, 16): None,

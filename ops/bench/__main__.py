@@ -101,7 +101,9 @@ def main(arguments: Sequence[str]) -> int:
         except (OSError, ValueError) as error:
             parser.error(str(error))
     plan = parts.QUICK if options.quick else parts.FULL
-    series = {name: value for name in ("days", "disk_mib", "backups", "compression") if (value := getattr(options, name))}
+    series = {
+        name: value for name in ("days", "disk_mib", "backups", "compression") if (value := getattr(options, name))
+    }
     plan = dataclasses.replace(
         plan, turn_s=options.seconds or plan.turn_s, steady_s=options.steady, compares=not options.only_ours,
         has_rivals=not options.no_rivals, works=tuple(options.work), series=dataclasses.replace(plan.series, **series),

@@ -15,7 +15,8 @@ import pytest
 
 from chaos.cluster.processes import Process, wait_until
 from chaos.cluster.readout import registry_images
-from ops.bench import data, distance, empty_server, etcd, images_api, load, programs, registry, report, wrk
+from ops.bench import __main__ as bench
+from ops.bench import data, distance, empty_server, etcd, images_api, load, parts, programs, registry, report, wrk
 from ops.bench.load import Missing, Numbers, Turn
 from ops.bench.targets import BASELINE, Comparison, Figures, Target
 from ops.measure.connections import C, Grpc, Http, WrongAnswer
@@ -91,7 +92,7 @@ def test_writing_replaces_only_the_generated_part_of_the_page(tmp_path: Path) ->
     assert int(ours.attrib["width"]) == 2 * int(theirs.attrib["width"])
     page.write_text("only prose")
     with pytest.raises(ValueError, match="no generated part"):
-        report.write(Figures(), "this run", page)
+        report.write(compared([turn(1)], None), "this run", page)
     assert page.read_text() == "only prose"
 
 
@@ -116,6 +117,15 @@ def test_the_earlier_release_and_the_targets_are_on_the_screen_but_not_on_the_pa
     assert not [file for file in tmp_path.iterdir() if BASELINE in file.read_text()]
     report.show(figures)
     assert f"÷ {BASELINE}" in capsys.readouterr().out
+
+
+def test_against_another_release_every_target_is_to_be_no_slower(capsys: pytest.CaptureFixture[str]) -> None:
+    other = dataclasses.replace(parts.FULL, baseline="18faf43")
+    assert [parts.FULL.to_baseline(least)[BASELINE] for least in (None, 1.5)] == [None, 1.5]
+    assert [other.to_baseline(least)[BASELINE] for least in (None, 1.5)] == [1, 1]
+    with pytest.raises(SystemExit, match="2"):
+        bench.main(["--baseline", "../x"])
+    assert "'../x' is not a commit" in capsys.readouterr().err
 
 
 async def test_wrong_answers_are_counted_and_are_no_operations() -> None:

@@ -53,7 +53,9 @@ async def measure(figures: Figures, large_mib: int, at_once: int) -> None:
         def note(when: str) -> None:
             ours, theirs = _peak_bytes(home), _peak_bytes(plain)
             what, most = f"peak memory: {when}", 1 + MORE_MIB_MAX * MIB / (theirs or 1)
-            figures.add_costs(Cost(what, mib(ours), f"a plain gateway, {mib(theirs)}", ours / theirs if theirs else None, most))
+            figures.add_costs(
+                Cost(what, mib(ours), f"a plain gateway, {mib(theirs)}", ours / theirs if theirs else None, most)
+            )
 
         plain.upload(_noise(0, large_mib // 10))
         for seed, size_mib in ((-1, large_mib // 10), (-2, large_mib)):
@@ -63,7 +65,9 @@ async def measure(figures: Figures, large_mib: int, at_once: int) -> None:
             home.collect([home.upload(_noise(seed, size_mib // 4), instance_uuid="one")])
             home.download(first, _noise(seed, size_mib))
             note(f"an image of {mib(size)}")
-        figures.add_costs(Cost("random data: stored", mib(stored), f"their size, {mib(size)}", stored / size, RANDOM_TO_SIZE_MAX))
+        figures.add_costs(
+            Cost("random data: stored", mib(stored), f"their size, {mib(size)}", stored / size, RANDOM_TO_SIZE_MAX)
+        )
         for zone in (home, plain):
             _at_once(zone, at_once)
         note(f"{at_once} backups at once")

@@ -56,7 +56,9 @@ def _stored_costs(ours: Sequence[int], theirs: Sequence[int], restic: str) -> li
 
     days, all_theirs = range(1, len(ours)), f"{restic}, {mib(theirs[-1])}"
     return [
-        Cost(f"Debian, {len(days)} days: stored", mib(ours[-1]), all_theirs, ours[-1] / theirs[-1], STORED_TO_RESTIC_MAX),
+        Cost(
+            f"Debian, {len(days)} days: stored", mib(ours[-1]), all_theirs, ours[-1] / theirs[-1], STORED_TO_RESTIC_MAX
+        ),
         cost("Debian, first day: stored", [1]),
         *([cost("Debian, day of the upgrade: stored", [UPGRADE_DAY])] if UPGRADE_DAY in days else []),
         cost("Debian, ordinary day: stored", [day for day in days[1:] if day != UPGRADE_DAY]),

@@ -71,7 +71,9 @@ class Zone:
         token = dict(self._api.headers)
         headers = token | {"Content-Type": "application/octet-stream", "X-Image-Meta-Store": f"{self.name}.{store}"}
         with self._connection() as connection:
-            connection.request("POST", "/v2/images", json.dumps(attributes), token | {"Content-Type": "application/json"})
+            connection.request(
+                "POST", "/v2/images", json.dumps(attributes), token | {"Content-Type": "application/json"}
+            )
             if (answer := connection.getresponse()).status != 201:
                 raise RuntimeError(f"a create got {answer.status} {answer.read(300)!r}")
             image: str = json.load(answer)["self"]
@@ -160,7 +162,10 @@ async def run_in(
     """
     groups = dict.fromkeys(zones, gateways) if gateways > 1 else None
     options = {"gateways": {f"{zone}-1": zone for zone in zones}, "groups": groups, "gateway_limits": _NO_SEARCHES}
-    async with peers.running(peers=("a",), gateways_run=False, **options) as cluster, contextlib.AsyncExitStack() as stack:
+    async with (
+        peers.running(peers=("a",), gateways_run=False, **options) as cluster,
+        contextlib.AsyncExitStack() as stack,
+    ):
         relays: dict[str, s3.Relay] = {}
         if in_s3:
             await stack.enter_async_context((server := s3.Server(cluster)).running())

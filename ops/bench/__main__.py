@@ -11,8 +11,8 @@
     make bench ARGS=distance       latency and throughput with delay between the peers
 
 The earlier release runs with its own dependencies on the same Python. The last line ends with PASS, MISSED (a target;
-expect that on two cores), INCOMPLETE (a target was not measured) or FAIL (an error or a wrong answer). Only FAIL changes
-the exit status. The method is described in docs/performance.md.
+expect that on two cores), INCOMPLETE (a target was not measured) or FAIL (an error or a wrong answer). Only FAIL
+changes the exit status. The method is described in docs/performance.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Real disks of a Debian server, which `debian.sh` builds once below .run/soak, and their snapshots as Nova makes them."""
+"""Real disks of a Debian server, which `debian.sh` builds once below .run/soak, and their snapshots."""
 
 import os
 import zlib

@@ -15,7 +15,8 @@ from ops.bench.dedup.debian import BASE, NEW_SERVER, UPGRADE_DAY, Disks
 from ops.bench.dedup.zones import HOME, OTHER, STORE, Zone, pieces_of
 from ops.bench.targets import Cost, Figures
 
-STORED_TO_RESTIC_MAX, RESTORE_TO_RESTIC_MIN, COLLECTED_TO_FRESH_MAX = 1.03, 1.5, 1.3
+# A week takes about 0.86 of restic's bytes. That varies, since each of its repositories cuts at other places.
+STORED_TO_RESTIC_MAX, RESTORE_TO_RESTIC_MIN, COLLECTED_TO_FRESH_MAX = 0.9, 1.5, 1.3
 _FRESH = "fresh"
 _RESTORES = 3
 

@@ -1,4 +1,4 @@
-"""The requests to S3 that one delete causes in a group of three gateways, with few backups and with ten times as many."""
+"""The requests to S3 that one delete causes in a group of three, with few backups and with ten times as many."""
 
 import random
 from concurrent.futures import ThreadPoolExecutor

@@ -82,8 +82,11 @@ class Server:
         command = [programs.installed("weed", "seaweedfs"), *options]
         self._process = Process("s3", command, log=cluster.base / "logs" / "s3.log", cwd=self._directory)
 
-    def running(self) -> contextlib.AbstractAsyncContextManager[None]:
-        return programs.serving([self._process], lambda: asyncio.to_thread(listens, self._address))
+    @contextlib.asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        async with programs.serving([self._process], lambda: asyncio.to_thread(listens, self._address)):
+            yield
+            await asyncio.to_thread(self._process.kill)  # after SIGTERM it goes on for many seconds
 
     @contextlib.asynccontextmanager
     async def bucket(self, name: str) -> AsyncIterator[tuple[dict[str, str], Relay]]:

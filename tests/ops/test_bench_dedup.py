@@ -85,7 +85,9 @@ def disks(tmp_path: Path) -> debian.Disks:
 async def test_the_series_counts_what_each_day_adds(disks: debian.Disks) -> None:
     await series.measure(figures := Figures(), disks, 3)
     found = ratios(figures)
-    assert found["Debian, first day: stored"] == pytest.approx(1, abs=0.1)
+    ours = {cost.what: float(cost.ours.split()[0]) for cost in figures.costs}  # restic's bytes vary by chance
+    stored = [ours[f"Debian, {days}: stored"] for days in ("first day", "ordinary day", "day of the upgrade", "3 days")]
+    assert stored == pytest.approx([5, 0.5, 0.5, 6], rel=0.1)
     assert found["Debian, ordinary day: WAN"] == pytest.approx(0.5 / 11, rel=0.5)
 
 

@@ -116,3 +116,14 @@ async def test_a_first_copy_has_a_small_journal_and_resumes_from_its_checkpoint(
             assert received(ams) < 6 * MIB
             await until(lambda: sum(file.suffix == ".manifest" for file in files(ams)) == 1, "the checkpoints to go")
             assert sum(file.stat().st_size for file in files(ams)) < 1.1 * len(data)
+
+
+async def test_a_copy_that_meets_damage_in_its_own_zone_does_not_build_on_it(zone_of):
+    async with zone_of("fra", "") as fra, zone_of("ams") as ams:
+        await copied(ams, fra, day(0))
+        with max(files(ams), key=lambda file: file.stat().st_size).open("rb+") as pack:
+            pack.seek(100_000)
+            pack.write(b"damage")
+        image = await copied(ams, fra, day(1))
+        await fra.close()
+        assert await ams.data(image) == day(1)

@@ -155,15 +155,12 @@ class Known:
                 listed = self._listed.pop(pack, 0)
                 self._listed[pack] = -1 if index is None else listed | used[pack]
                 new += [] if index is None else [(pack, index, used[pack] & ~listed)]
-                if not is_trusted or self._is_suspect(pack):
+                if not is_trusted or (self._trust is not None and self._trust.suspects(pack)):
                     self._readable.setdefault(pack, None)
             await on_disk(self._list, new)
             while len(self._listed) > _REMEMBERED_MAX:
                 del self._listed[next(iter(self._listed))]
         await on_disk(self._make_searchable, "IGNORE")
-
-    def _is_suspect(self, pack: bytes) -> bool:
-        return pack in self._pack_store.suspects or self._trust is None or self._trust.suspects(pack)
 
     def _list(self, new: list[tuple[bytes, Index, Slots]]) -> None:
         """The packs' other chunks may be dead, or another project's."""
@@ -207,7 +204,8 @@ class Known:
         return parts_of(source, self._find)
 
     def _unverified(self, parts: list[Part]) -> list[bytes]:
-        return sorted({one.pack for one in parts if isinstance(one, Span) and self._readable.get(one.pack, 0) is None})
+        used, doubted = {part.pack for part in parts if isinstance(part, Span)}, self._pack_store.doubted
+        return sorted(pack for pack in used if self._readable.get(pack, None if pack in doubted else -1) is None)
 
     def are_final(self, parts: list[Part]) -> bool:
         return not self._adoptions_left and not self._unverified(parts)

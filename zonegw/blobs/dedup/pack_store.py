@@ -100,11 +100,13 @@ class PackStore:
     """`places()` has this gateway's first. `write` makes an object durable at as many of them as the store requires.
     Methods raise DataUnavailable if a place that may have the data doesn't answer.
 
-    `suspects` are the IDs of containers that were found damaged or missing, until they are reported to the leader."""
+    `suspects` are the IDs of containers that were found damaged or missing, until they are reported to the leader.
+    They stay `doubted` until they are found intact."""
 
     def __init__(self, places: Callable[[], Sequence[Place]], write: Write) -> None:
         self.places, self._write = places, write
         self.suspects: set[bytes] = set()
+        self.doubted: set[bytes] = set()
         # Whether the zone's database has been compared with the store's objects. Until then it may be an older copy.
         self.is_accounted = False
         # Transfers under way. They share budgets of memory.
@@ -135,6 +137,9 @@ class PackStore:
     def suspect(self, container: bytes) -> None:
         if len(self.suspects) < _SUSPECTS_MAX:
             self.suspects.add(container)
+        if len(self.doubted) >= _SUSPECTS_MAX:
+            self.doubted.pop()
+        self.doubted.add(container)
 
     async def copies(self, container: bytes) -> list[Copy]:
         """All, of any generation."""
@@ -203,7 +208,9 @@ class PackStore:
                     raise Damaged(copy.name)
             return True
 
-        return bool(await self._search(container, verify))
+        if is_intact := bool(await self._search(container, verify)):
+            self.doubted.discard(container)
+        return is_intact
 
     async def chunks(self, container: bytes, slots: Iterable[int]) -> dict[int, bytes]:
         """The verified data in these slots, without those that no copy has intact."""

@@ -88,12 +88,13 @@ class Upkeep:
 
     async def _follow(self, name: str) -> None:
         """A gateway that has followed a leader with a complete database has one too, as long as it runs."""
-        pack_store = self._own.pack_stores[name]
+        pack_store, backoff = self._own.pack_stores[name], Backoff(LOOK_S, _RETRY_MAX_S)
         while not pack_store.is_accounted:
             await asyncio.sleep(LOOK_S)
             if self._own.deduplicates(name) or name in manifests.usage(self._database.committed()):
                 with suppress(GatewayError):
                     pack_store.is_accounted = await self._ask(IsAccounted(name))
+                await asyncio.sleep(backoff.next_s())
 
     async def _lead(self, name: str) -> None:
         await self._until_used(name)

@@ -20,7 +20,7 @@ async def written(zone, data, store=None):
     """The location of data that a single gateway has written for a new image, and is about to give to it."""
     image, ingest = await zone.create(**FORMATS), zone.gateway.blobs.ingest
     key = mint_key()
-    arrival = ingest.transfers.arrivals[key] = Arrival(key, ingest.transfers, ingest.ask)
+    arrival = ingest.transfers.arrivals[key] = Arrival(key, ingest.transfers, ingest.ask, ingest.trust)
     await arrival.begin(BeginUpload(arrival.ticket, Upload(ALICE, image["id"], store=store)))
     return await arrival.write(once(data), "test")
 

@@ -362,10 +362,12 @@ async def test_the_commands_speak_of_servers(site):
     assert "would lose a last copy" in await said("server", "forget", "server", "--yes", status=2)
     assert "--yes forgets 1 server" in await said("server", "forget", "--state", "volumes", status=2)
     assert "forgotten: 0" in await said("server", "forget", "--older-than", "1d", "--yes")
+    kept = [file for file in files(site.ams) if file.stat().st_size]  # the empty snapshot may have been copied too
+    assert kept
     assert "forgotten: 2" in await said("server", "forget", "--zone", "FRA", "--yes", "--lose-last-copies")
     assert "or was forgotten" in await said("server", "show", "server", status=1)
     await site.restart("ams")
-    await until(lambda: not files(site.ams), "the removal of the last copy")
+    await until(lambda: not any(file.exists() for file in kept), "the removal of the last copy")
 
 
 class Nights:

@@ -434,6 +434,30 @@ async def test_sweeps_alone_free_all_that_was_deleted_or_left_unfinished(tmp_pat
         assert not any(name.endswith(".pack") for disk in world.disks for name in disk.objects)
 
 
+async def test_a_backup_that_ends_while_its_servers_last_one_is_removed_keeps_its_chunks(tmp_path, store, monkeypatch):
+    remove_one, data = Sweep._remove_one, mixed()
+    for seed in range(5):
+        world = World(random.Random(seed), store, tmp_path)
+        world.is_accounted = True
+        for server in "ab":
+            await world._upload(data, server)
+        await world.settle(is_full=False)
+        of_a, of_b = world.images
+
+        async def after_an_upload(sweep, key, *, is_unread, world=world, of_b=of_b):
+            if key == of_b and len(world.images) == 1:
+                await world._upload(data, "b")
+            await remove_one(sweep, key, is_unread=is_unread)
+
+        monkeypatch.setattr(Sweep, "_remove_one", after_an_upload)
+        world.discard(of_b)
+        await world._sweep(world.term, is_full=False)
+        world.discard(of_a)
+        await world._sweep(world.term, is_full=False)
+        assert len(world.images) == 1
+        await world.check()
+
+
 async def stored(directory, data):
     disk = Disk(random.Random(SEED))
     await writer.write(PackStore.at(disk), directory, layout.Description(KEY, "fra", "s"), [], pieces(data))

@@ -40,6 +40,7 @@ configuration are read. The exit status is 0 only if the file is complete and ha
 the file gets all that is left, with zeros in the gaps; the gaps are listed, and the exit status is 1.
 """
 _LOOK_S = 0.25
+_GAPS_SHOWN = 20
 
 
 def add(verbs: Commands) -> None:
@@ -132,10 +133,13 @@ async def _from_store(arguments: argparse.Namespace) -> int:
             raise RuntimeError(f"different data were uploaded to that image; name one of their keys: {keys}")
         manifest = chosen[0] if len(chosen) == 1 else await _best(chosen)
         gaps = await _write(manifest, arguments.output)
-    document = _row(manifest) | {"gaps": [{"start": a, "end": b, "object": described(one)} for a, b, one in gaps]}
+    listed = [{"offset": start, "size": end - start, "object": described(one)} for start, end, one in gaps]
+    document = _row(manifest) | {"is_complete": not gaps, "gaps": listed}
     if not gaps:
         return show(arguments, document, f"{arguments.output}: {decimal(manifest.size)}, with the right sha512")
-    lines = [f"bytes {start} to {end - 1} are lost: {described(one)} is damaged or missing" for start, end, one in gaps]
+    lines = [f"{gap['size']} bytes at offset {gap['offset']}: {gap['object']} is damaged or missing" for gap in listed]
+    if len(lines) > _GAPS_SHOWN:
+        lines[_GAPS_SHOWN:] = [f"and {len(lines) - _GAPS_SHOWN} more gaps: --json lists all"]
     lost = f"{decimal(sum(gap.end - gap.start for gap in gaps))} of {decimal(manifest.size)}"
     show(arguments, document, *lines, f"{arguments.output} is INCOMPLETE: {lost} are lost, and zeros stand for them")
     return 1
@@ -187,5 +191,7 @@ def _list(arguments: argparse.Namespace, found: dict[str, Manifest | None]) -> i
         table.add_row(row["image"], row["name"] or "", row["owner"] or "", created, decimal(row["size"]))
     warnings = [f"the manifest {key} is damaged" for key in damaged]
     if not found and arguments.directory:
-        warnings.append("--directory takes the `directory` of a store, such as /var/lib/zonegw/data")
+        warnings.append(
+            "if you expected images: --directory takes the `directory` of a store, such as /var/lib/zonegw/data"
+        )
     return show(arguments, {"images": rows, "damaged": damaged}, table, *warnings)

@@ -15,7 +15,7 @@ Read the image data of this zone at full speed, and compare them with their sha5
 
 The gateway must be running. In a group, run it at each gateway. If data are damaged or missing, the exit status is 1,
 and the gateway begins a scrub. That replaces them if another gateway or zone has a good copy, and otherwise
-`raftreg image lost` lists the image.
+`raftreg image lost` lists the image. The kept copies of deleted images are not read: `zonegw data scrub` checks them.
 """
 
 

@@ -54,6 +54,11 @@ class Undelete:
                 raise Conflict(
                     f"the data of image {uuid} are gone, or another image has them: nothing is left to undelete"
                 )
+            if not (own := [at for at in own if not owners.is_damaged(txn, at["key"])]):
+                raise Conflict(
+                    f"the data of image {uuid} are damaged here: undelete it in another zone, or save what is left of "
+                    "a deduplicated image with `zonegw data extract`"
+                )
             image, position = self._create(txn, trashed["image"], [_own(at) for at in own])
             self._deletions.confirm(txn, trashed["image"]["number"])
             self._trash.remove(txn, trashed)

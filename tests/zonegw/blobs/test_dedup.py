@@ -106,9 +106,9 @@ async def test_backups_cost_what_changed_and_the_last_is_extracted_without_a_gat
     assert [gap["object"] for gap in gaps] == [f"pack {file.name[:48]}" for file in (lost, pack)]
     rest = bytearray(day(3))
     for gap in gaps:
-        rest[gap["start"] : gap["end"]] = bytes(gap["end"] - gap["start"])
+        rest[gap["offset"] : gap["offset"] + gap["size"]] = bytes(gap["size"])
     assert (tmp_path / "rest").read_bytes() == rest
-    assert sum(gap["end"] - gap["start"] for gap in gaps) < SIZE / 5
+    assert sum(gap["size"] for gap in gaps) < SIZE / 5
 
 
 async def test_chunks_of_another_project_are_used_only_if_everyone_can_download_them(tmp_path):

@@ -11,6 +11,7 @@ from tests.zonegw.blobs.test_dedup import (  # noqa: F401
     SIZE,
     STORE,
     back_up,
+    command,
     day,
     objects,
     quick_and_small,
@@ -101,3 +102,23 @@ async def test_damage_is_withheld_and_healed_while_a_sweep_lasts(tmp_path, monke
         await back_up(zone, 0)
         await withheld(zone, 0)
         assert await zone.data(image) == day(0)
+
+
+async def test_a_deleted_backup_that_is_withheld_is_not_undeleted_until_its_pack_is_back(tmp_path, cluster):
+    async with running(tmp_path, registry=cluster, more=f"{STORE}[deletion]\ndelay_h = 1\n") as zone:
+        image, undelete = await back_up(zone, 0), ("undelete", "--config", tmp_path / "zonegw.toml")
+        await zone.drained()
+        assert await zone.status("DELETE", image["self"]) == 204
+        await until(lambda: zone.gateway.store.committed().count("graves"), "the delay to begin")
+        pack = objects(tmp_path, "*.pack")[0]
+        pack.rename(tmp_path / "away")
+        await zone.gateway.blobs.scrub.begin()
+        await withheld(zone, 1)
+        with pytest.raises(RuntimeError, match="damaged here"):
+            await command(*undelete, image["id"])
+        (tmp_path / "away").rename(pack)
+        await zone.gateway.blobs.scrub.begin()
+        await withheld(zone, 0)
+        await command(*undelete, image["id"])
+        (new,) = (await zone.get("/v2/images"))["images"]
+        assert await zone.data(new) == day(0)

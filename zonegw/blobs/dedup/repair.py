@@ -42,6 +42,8 @@ class Repair:
         self._damage: dict[bytes, _Damage] = {}
         # By the key of each manifest that was read: the slots that it lacks, by container.
         self._lacks: dict[str, dict[bytes, Slots]] = {}
+        # By family, what its manifests have lacked: rotation may remove them before the next backup is searched.
+        self._lost: dict[str, dict[bytes, Slots]] = defaultdict(dict)
         # The manifests whose packs were searched for lost chunks.
         self._searched: set[str] = set()
 
@@ -76,6 +78,7 @@ class Repair:
         self._damage = {} if is_stale else valid
         if len(self._damage) < max(len(suspects), len(before)):
             self._lacks.clear()
+            self._lost.clear()
             self._searched.clear()
         for some in in_groups(one for one in suspects if one not in self._damage):
             self._damage |= zip(some, await together(map(self._examined, some)), strict=True)
@@ -135,7 +138,7 @@ class Repair:
         latest = max(members, key=lambda key: members[key].serial, default="")
         if latest not in self._lacks or latest in self._searched or self.is_stale:
             return
-        lost: dict[bytes, Slots] = {}
+        lost = self._lost[family]
         for key in members:
             layout.unite(lost, self._lacks.get(key, {}))
         wanted: dict[bytes, list[tuple[bytes, int]]] = defaultdict(list)

@@ -52,7 +52,8 @@ class Upkeep:
 
     @property
     def problem(self) -> str | None:
-        return next((f"store {name} frees no space: {text}" for name, text in self._problems.items() if text), None)
+        found = (f"store {name} can't free all dead chunks: {text}" for name, text in self._problems.items() if text)
+        return next(found, None)
 
     def document(self) -> dict[str, int]:
         usage = manifests.usage(self._database.committed())

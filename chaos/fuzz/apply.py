@@ -335,6 +335,11 @@ class Fuzzer:
         doubts = {"problem": None, "owners": ["p1"] * self.maybe(0.5), "kept": self.numbers[-2:] * self.maybe(0.5)}
         return {"op": "set_doubts", "zone": self.random.choice(ZONES), "doubts": doubts}
 
+    def record_drill(self) -> Document:
+        backup = uuid_of(f"i{self.random.randrange(1, self.next_uuid + 2)}")
+        drill = {"backup": backup, "failure": self.random.choice((None, "no output"))}
+        return {"op": "record_drill", "zone": self.random.choice(ZONES), **drill}
+
     def set_places(self) -> Document:
         places = {store: self.random.choice((None, [""], ["a"], ["b"], ["a", "c"])) for store in ("default", "s")}
         return {"op": "set_places", "zone": self.random.choice(ZONES), "places": places}

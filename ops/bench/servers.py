@@ -22,6 +22,8 @@ from raftreg.state.servers.report import Report, Selection
 from raftreg.state.tables import View
 
 FEW, RATIO_MAX, BYTES_MAX = 10_000, 1.5, 300
+# A drill that has passed has 31 bytes, and pages that have just been split are half empty.
+DRILL_BYTES_MAX = 100
 _NOW_US, _DAY_US, _ENTRY, _PAGE, _TURNS = 1_800_000_000_000_000, 86_400_000_000, 500, 100, 101
 _SELECTIONS = {
     "all servers": Selection(), "one zone": Selection(zones=["zone1"]), "one state": Selection(states=["safe"]),
@@ -35,6 +37,11 @@ def _backup(server: int, day: int, made_us: int) -> Command:
     copies = [original | {"zone": f"zone{(server + 1) % ZONES}", "key": original["key"][::-1]}] * (server % 11 > 0)
     made = {"attributes": create["attributes"] | upload["set"], "locations": [original, *copies], "created_at": made_us}
     return create | made | {"number": None, "actor": None}
+
+
+def _drill(server: int, day: int) -> Command:
+    image = backup(server, day, "", 0)[0]["uuid"]
+    return {"op": "record_drill", "zone": f"zone{(server + 1) % ZONES}", "backup": image, "failure": None}
 
 
 @contextmanager
@@ -69,8 +76,10 @@ def _read_s(registry: Registry, selection: Selection) -> float:
         return time.process_time() - began
 
 
-def bytes_of_server(servers: int, days: int) -> float:
+def bytes_of_server(servers: int, days: int, *, drilled: bool = False) -> float:
     with loaded(servers, days) as registry:
+        for start in range(0, servers if drilled else 0, _ENTRY):
+            registry.do("", *(_drill(one, days - 1) for one in range(servers)[start : start + _ENTRY]))
         return registry.bytes_by_table()["servers"] / servers
 
 
@@ -86,9 +95,10 @@ def main() -> None:
             ratios.append(large / small)
             print(f"| {name} | {small * 1000:.2f} | {large * 1000:.2f} | {large / small:.2f} |")
         sizes = many.bytes_by_table()["servers"] / servers, bytes_of_server(FEW, DAYS)
-    print(f"\nbytes of a server: {sizes[0]:.0f} with one backup, {sizes[1]:.0f} with {DAYS}")
-    is_met = max(ratios) <= RATIO_MAX and max(sizes) <= BYTES_MAX
-    print(f"at most {RATIO_MAX} times as long, and {BYTES_MAX} bytes: {'PASS' if is_met else 'FAIL'}")
+    drill = bytes_of_server(FEW, DAYS, drilled=True) - sizes[1]
+    print(f"\nbytes of a server: {sizes[0]:.0f} with one backup, {sizes[1]:.0f} with {DAYS}; a drill adds {drill:.0f}")
+    is_met = max(ratios) <= RATIO_MAX and max(sizes) <= BYTES_MAX and drill <= DRILL_BYTES_MAX
+    print(f"at most {RATIO_MAX} times as long, {BYTES_MAX} and {DRILL_BYTES_MAX} bytes: {'PASS' if is_met else 'FAIL'}")
     raise SystemExit(0 if is_met else 1)
 
 

@@ -80,6 +80,7 @@ ROUTES: Mapping[str, Rights] = {
     f"POST {_V1}/zones/{{zone}}/deletions": _GATEWAY,
     f"GET {_V1}/zones/{{zone}}/kept": _GATEWAY,
     f"PUT {_V1}/zones/{{zone}}/doubts": _GATEWAY,
+    f"POST {_V1}/zones/{{zone}}/drills": _GATEWAY,
     f"PUT {_V1}/zones/{{zone}}/places": _GATEWAY,
     f"GET {_V1}/zones/{{zone}}/imports": _GATEWAY,
     f"POST {_V1}/zones/{{zone}}/imports": _GATEWAY,
@@ -125,6 +126,7 @@ COMMANDS: Mapping[str, Rights] = {
     "heartbeat": _GATEWAY,  # not a command of the log: the leader keeps leases in memory
     "confirm_deletions": _GATEWAY,
     "set_doubts": _GATEWAY,
+    "record_drill": _GATEWAY,
     "set_places": _GATEWAY,
     "import_image": _GATEWAY,
     "withdraw_import": _GATEWAY,

@@ -33,13 +33,18 @@ class DoubtsBody(Body):
     doubts: dict[str, Any]
 
 
+class DrillBody(Body):
+    backup: str
+    failure: str | None
+
+
 class PlacesBody(Body):
     places: dict[str, list[str] | None]
     others: Annotated[tuple[Annotated[str, Meta(max_length=255)], ...], Meta(max_length=STORES_MAX)] = ()
 
 
 class Servers(Handlers):
-    """Handlers of /registry/v1/servers, forgotten-servers, and a zone's kept, doubts and places."""
+    """Handlers of /registry/v1/servers, forgotten-servers, and a zone's kept, doubts, drills and places."""
 
     def __init__(self, context: Context) -> None:
         super().__init__(context)
@@ -52,6 +57,7 @@ class Servers(Handlers):
             web.post(f"{wire.PREFIX}/forgotten-servers", self.forget),
             web.get(f"{wire.PREFIX}/zones/{{zone}}/kept", self.kept, allow_head=False),
             web.put(f"{wire.PREFIX}/zones/{{zone}}/doubts", self.set_doubts),
+            web.post(f"{wire.PREFIX}/zones/{{zone}}/drills", self.record_drill),
             web.put(f"{wire.PREFIX}/zones/{{zone}}/places", self.set_places),
         ]
 
@@ -124,6 +130,12 @@ class Servers(Handlers):
         if doubts == rows.doubts_of(view, zone[:255]):
             return context.answer(request, {"changed": False, "revision": queries.revision(view)})
         return await context.write(request, {"op": "set_doubts", "zone": zone, "doubts": doubts})
+
+    async def record_drill(self, request: web.Request) -> web.Response:
+        """{"server": the ID of the backup's server}. May be repeated."""
+        body = await self._context.body(request, DrillBody)
+        drill = {"zone": request.match_info["zone"], "backup": body.backup, "failure": body.failure}
+        return await self._context.write(request, {"op": "record_drill", **drill})
 
     async def set_places(self, request: web.Request) -> web.Response:
         """{"zones": the places of this zone, of those that share one with it, and of the `others`}. Gateways repeat

@@ -11,6 +11,7 @@ from uuid import UUID
 
 from rich.table import Table
 
+from raftreg import errors
 from raftreg.cli.connection import (
     AT_RISK,
     DONE,
@@ -26,12 +27,21 @@ from raftreg.cli.connection import (
     print_result,
     rows_table,
 )
+from raftreg.cli.progress import bar
 from raftreg.cli.typed_options import project_id, zone_named
 from raftreg.client.client import Client, ServerPage
-from raftreg.service.printing import plain
+from raftreg.service.printing import printable
 from raftreg.service.typed_values import counted
 from raftreg.state.commands import SERVERS_MAX
-from raftreg.state.schema import ServerBackup, ServerRef, ServerReport, ServerState, ServerSums, ZoneServers
+from raftreg.state.schema import (
+    ServerBackup,
+    ServerDrill,
+    ServerRef,
+    ServerReport,
+    ServerState,
+    ServerSums,
+    ZoneServers,
+)
 from raftreg.state.servers.report import STATES
 
 _EXAMPLES = """\
@@ -39,12 +49,13 @@ _EXAMPLES = """\
   raftreg server list --zone fra --state behind,no_rule
   raftreg server list --max-age 36h --limit 1      for monitoring
   raftreg server show 4fa44310-91b3-4000-8000-000000000001
+  raftreg server show web-1
   raftreg server forget 4fa44310-91b3-4000-8000-000000000001
   raftreg server forget --zone fra --older-than 30d --yes
 """
 _LIST = """\
-List the servers that have backups. A server is safe if a rule covers its newest backup, and another zone can read that.
-Its age is that of the newest backup which another zone can read.
+List the servers that have backups. A server is safe if a rule covers its newest backup, and another zone can read that,
+unless its last drill has failed. Its age is that of the newest backup which another zone can read.
 
 The registry knows no server that was never backed up, and no volume that is attached to one. The exit status is 0 only
 if there are servers, and all that match are safe. With --max-age, they may be behind, but no copy may be older.
@@ -57,6 +68,7 @@ A last copy, which is a deleted backup that another zone keeps, does not stay. I
 --keep, or at once. So forgetting a server that has one needs --lose-last-copies.
 """
 _FIRST = f"{'state':13} {'age':7} server"
+_FIELDS = ("server", "name", "project", "zone", "state", "reason")
 _APPLYING = "A change has not reached all servers yet: this is not complete."
 
 
@@ -67,7 +79,9 @@ def add(commands: Commands) -> None:
     listing.add_argument("--max-age", type=_age_s, metavar="TIME", help="for the exit status: 36h, 2d")
     listing.add_argument("--limit", type=count, default=100, metavar="N", help="the most servers; default 100")
     showing = add_command(verbs, "show", "a server's state, and where its backups are", _show)
-    showing.add_argument("server", metavar="ID", type=_server_id)
+    showing.add_argument(
+        "server", metavar="ID_OR_NAME", help="a name is looked for among all servers, or the project's"
+    )
     showing.add_argument("--project", type=_project_id, metavar="ID", help="if several projects claim the server")
     forgetting = add_command(
         verbs, "forget", "take servers that are gone out of the report", _forget, description=_FORGET
@@ -193,7 +207,9 @@ def servers_table(servers: Iterable[ServerReport]) -> Table:
         newest, copy = one["newest"], one["copy"]
         backups = f"newest backup {_named(newest)}" + ("" if _is_same(newest, copy) else f"; copy {_named(copy)}")
         where = f"zone {one['zone']}, project {one['project']}"
-        rows.append({_FIRST: first, "details": "; ".join([one["reason"], *one["notes"], backups, where])})
+        name, drill = one["name"] and repr(one["name"]), one["drill"] and f"drill {_drilled(one['drill'])}"
+        details = filter(None, [name, one["reason"], *one["notes"], drill, backups, where])
+        rows.append({_FIRST: first, "details": "; ".join(details)})
     return rows_table((_FIRST, "details"), rows)
 
 
@@ -212,17 +228,33 @@ def _named(backup: ServerBackup | None) -> str:
     return f"{backup['name'] or backup['uuid']} {moment(backup['created_at'])}{' (deleted)' * backup['deleted']}"
 
 
+def _drilled(drill: ServerDrill) -> str:
+    when = f"{moment(drill['time'])} in {drill['zone']}"
+    return f"passed {when}" if drill["passed"] else f"FAILED {when}: {drill['failure']!r}"
+
+
+async def _found(client: Client, text: str, project: str | None) -> list[ServerReport]:
+    """Return the servers with this ID, else those with this name. Names have no index, so that reads the report."""
+    try:
+        return await client.server(_server_id(text), project=project)
+    except errors.NotFound:
+        with bar("reading the servers"):
+            named = [one for one in (await collect(client, None, project=project))["servers"] if one["name"] == text]
+        if not named:
+            raise
+    return [found for one in named for found in await client.server(one["server"], project=one["project"])]
+
+
 def _show(arguments: argparse.Namespace) -> int:
-    servers = ask(arguments, lambda client: client.server(arguments.server, project=arguments.project))
+    servers = ask(arguments, lambda client: _found(client, arguments.server, arguments.project))
     parts: list[Table | str] = []
     for one in servers:
-        copy = one["copy"]
-        fields: dict[str, Any] = {
-            name: value for name, value in one.items() if name in ("server", "project", "zone", "state", "reason")
-        }
+        copy, drill = one["copy"], one["drill"]
+        fields: dict[str, Any] = {name: value for name, value in one.items() if name in _FIELDS}
         fields["comes back from"] = "nothing" if copy is None else f"{copy['uuid']} in {', '.join(copy['zones'])}"
         fields["comes back from"] += "" if copy is None or one["restorable"] else ", but not now"
         fields["age"] = None if one["age_s"] is None else age(one["age_s"])
+        fields["last drill"] = "none" if drill is None else f"{_drilled(drill)}, from backup {drill['backup']}"
         rows = [
             {
                 **backup, "made": moment(backup["created_at"]),
@@ -230,7 +262,11 @@ def _show(arguments: argparse.Namespace) -> int:
             }
             for backup in one["backups"]
         ]  # fmt: skip
-        parts += fields_table(fields), rows_table(("uuid", "name", "made", "is_in"), rows), *map(plain, one["notes"])
+        parts += (
+            fields_table(fields),
+            rows_table(("uuid", "name", "made", "is_in"), rows),
+            *map(printable, one["notes"]),
+        )
         if copy is not None and copy["deleted"]:
             parts.append(f"`zonegw data undelete {copy['uuid']}` in {copy['zones'][0]} makes it an image again.")
     print_result(arguments, {"servers": servers}, *parts)

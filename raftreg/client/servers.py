@@ -51,6 +51,11 @@ class ServerRequests(Requests):
         """Replace what the zone knows against its copies."""
         await self.request("PUT", path_of("zones", zone, "doubts"), body={"doubts": doubts}, safe=True)
 
+    async def record_drill(self, zone: str, backup: str, failure: str | None = None) -> None:
+        """Record that the backup with this UUID has booted in the zone, or why it has not. Raises NotFound."""
+        body = {"backup": backup, "failure": failure}
+        await self.request("POST", path_of("zones", zone, "drills"), body=body, safe=True)
+
     async def set_places(
         self, zone: str, places: Mapping[str, list[str] | None], others: Sequence[str] = ()
     ) -> dict[str, Places]:

@@ -344,6 +344,10 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
     "apply_rules": ({}, ()),
     "forget_servers": ({"servers": _servers}, ("servers",)),
     "set_doubts": ({"zone": identifier, "doubts": _doubts}, ("zone", "doubts")),
+    "record_drill": (
+        {"zone": identifier, "backup": uuid, "failure": or_null(text(NAME_CHARS_MAX, empty=False, nul=True))},
+        ("zone", "backup", "failure"),
+    ),
     "set_places": ({"zone": identifier, "places": check_places}, ("zone", "places")),
     "begin_epoch": (
         {
@@ -370,6 +374,7 @@ NEWER: Mapping[str, int] = {
     "compact_changes.history_keep_s": 3,
     "update_image.late_hashes": 4,
     "set_places": 5,
+    "record_drill": 5,
     **dict.fromkeys(("import_image.replace", "import_image.exported"), 5),
     **dict.fromkeys(("forget_servers", "set_doubts", "delete_image.rotated", "update_image.undeleted"), 5),
 }

@@ -99,6 +99,11 @@ async def fill(client: Client, peer: Peer) -> None:
         await client.retire_zone("lon", "ams")
     await client.set_places("fra", {"default": ["1f"]})
     await client.set_doubts("fra", {"problem": None, "owners": ["other"], "kept": []})
+    drilled = await client.create_image(
+        attributes={"status": "active"}, locations=[location("k6")],
+        properties={"image_type": "backup", "instance_uuid": "db"},
+    )  # fmt: skip
+    await client.record_drill("ams", drilled["uuid"], "no output")
     await client.forget_servers([{"server": "web", "project": "demo"}])
     await client.set_rule("twice", {"copies": 2, "projects": ["demo"], "keep_s": 60})
     await peer.proposer.propose([{"op": "apply_rules", "actor": {}}])

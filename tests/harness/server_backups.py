@@ -7,11 +7,13 @@ from typing import Any
 
 from raftreg.client.client import Client, new_key
 from raftreg.protocol.zone_report import ZoneReport
+from raftreg.service import server_description
 from raftreg.state.schema import Rule
 from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.state_life import create, location
 
 BACKUPS: Rule = {"properties": {"image_type": "backup"}, "from_zones": ["ams"], "to_zones": ["fra"]}
+ODD_NAMES = ('it\'s "db"; $(id) \\', "two\nlines \x1b[2J[red]x[/]", "サーバー שרת сервер :fire:")
 
 
 async def live_zones(client: Client, *zones: str) -> None:
@@ -22,15 +24,20 @@ async def live_zones(client: Client, *zones: str) -> None:
         await client.heartbeat(zone, f"{zone}-1", level=FEATURE_LEVEL, report=report)
 
 
-async def back_up(client: Client, server: str, *zones: str, age_h: float = 1, **more: Any) -> None:
-    """Add a backup that was made in the first of the zones, and is in all. `more` replace arguments of `create`."""
-    key = new_key()
+async def back_up(
+    client: Client, server: str, *zones: str, age_h: float = 1, server_name: str = "", **more: Any
+) -> str:
+    """Add a backup that was made in the first of the zones, and is in all; return its UUID. `more` replace arguments
+    of `create`."""
+    key, made_s = new_key(), time.time() - age_h * 3600
+    named = {"server_name": server_name, "server_described": server_description.described(server, made_s)}
     fields = {
         "name": f"{server} nightly", "owner": "demo", "status": "active", "size": 1, "disk_format": "raw",
         "container_format": "bare", "home_zone": zones[0], "key": key,
-        "properties": {"image_type": "backup", "instance_uuid": server},
+        "properties": {"image_type": "backup", "instance_uuid": server} | (named if server_name else {}),
     } | more  # fmt: skip
     locations = [location(f"{key}-{zone}", zone) | {"store": "default", "size": fields["size"]} for zone in zones]
-    command = create(key, locations=locations, **fields) | {"created_at": int((time.time() - age_h * 3600) * 1e6)}
+    command = create(key, locations=locations, **fields) | {"created_at": int(made_s * 1e6)}
     (result,) = await client.batch([command])
     assert "ok" in result, result
+    return str(command["uuid"])

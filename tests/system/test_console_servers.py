@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -25,7 +26,7 @@ from raftreg.console.local import build_local_app
 from raftreg.peer.rule_pass import RulePass
 from raftreg.state.servers.rows import NO_DOUBTS
 from tests.harness.registry import Registry, registry
-from tests.harness.server_backups import BACKUPS, back_up, live_zones
+from tests.harness.server_backups import BACKUPS, ODD_NAMES, back_up, live_zones
 from tests.system.test_console import AUDIT, HOSTILE, Open, chromium, open_page, pytestmark
 
 __all__ = ["chromium", "open_page", "pytestmark"]
@@ -99,6 +100,7 @@ async def test_a_server_is_behind_without_an_alarm_until_its_copy_is_old_or_over
     await back_up(cloud.client, "db-1", "ams", "fra", age_h=26)
     await cloud.says("good", "All 2 servers are safe")
     await expect(cloud.part("tbody tr")).to_contain_text(["26 h old, in fra", "3 h old, in fra"])
+    await expect(cloud.part(".drill")).to_have_text(["No drill yet"] * 2)
     await cloud.looks_well("safe")
 
     await back_up(cloud.client, "db-1", "ams", age_h=0)
@@ -196,6 +198,20 @@ async def test_the_worst_of_many_servers_are_listed_and_their_names_stay_text(cl
     await cloud.looks_well("many")
     await cloud.page.locator("#verdict-advice button").click()
     await cloud.looks_well("advice")
+
+
+async def test_servers_have_their_names_and_last_drills_as_text(cloud: Cloud) -> None:
+    names = [*HOSTILE, *ODD_NAMES]
+    for age_h, name in enumerate(names):
+        backup = await back_up(cloud.client, f"id-{age_h}", "ams", "fra", age_h=4 + age_h, server_name=name)
+        await cloud.client.record_drill("fra", backup, name if age_h else None)
+    await cloud.says("bad", "7 servers at risk: the last drill failed")
+    shown = [re.sub("[\n\x1b\u202e]", "\ufffd", name) for name in reversed(names)]
+    await expect(cloud.part("tbody b")).to_have_text(shown)
+    await expect(cloud.part(".drill")).to_contain_text([*(f"ago in fra: {one}" for one in shown[:-1]), "Drill passed"])
+    assert await cloud.page.locator("main img, main script").count() == 0
+    await cloud.advises(cloud.part("tbody tr").first, "--state drill_failed")
+    await cloud.looks_well("drills")
 
 
 async def test_the_page_says_why_it_knows_no_servers(tmp_path: Path, open_page: Open) -> None:

@@ -68,7 +68,8 @@ DEFAULTS: Mapping[str, str] = {
     "operate_zone": _ADMIN,
 }
 """Glance's defaults for the actions that a gateway has. Glance lacks `operate_zone`: status and parked writes in the
-console; and `copy_image_for_clones`: a copy into this zone's Ceph, which Nova asks for with its user's token."""
+console, and recording drills; and `copy_image_for_clones`: a copy into this zone's Ceph, which Nova asks for with its
+user's token."""
 
 ONLY_IN_GLANCE: Mapping[str, str] = {
     "set_image_location": _OWN_MEMBER,

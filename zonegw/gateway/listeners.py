@@ -16,6 +16,7 @@ from zonegw.api.admission import Status
 from zonegw.api.app import build_images_app, images_routes
 from zonegw.api.console import ParkedApi
 from zonegw.api.data_transfer import Downloads
+from zonegw.api.drills import Drills
 from zonegw.api.interzone import InterzoneHandlers, build_interzone_app
 from zonegw.api.learning import Waiting
 from zonegw.api.monitoring import Monitoring
@@ -83,6 +84,7 @@ class Listeners:
             self._config, role.machine.metrics, self._downloads, images=role.images, data=role.data.image_data,
             metadefs=role.metadata.metadefs, imports=role.importing.imports, stores=role.data.stores, cache=cache,
         )  # fmt: skip
+        routes += Drills(role.uplink, self._config.policy, self._config.limits).routes()
         # In a group, the leader's setting decides what the catalogue holds.
         if self._config.learn_tenants or self._config.group or learnt.is_partial(role.store.committed()):
             return [*map(Waiting(role.images, role.sync.held_projects).before, routes)]

@@ -393,6 +393,11 @@ class Uplink:
         with _translated():
             await self._client.set_doubts(self._config.zone, {"problem": problem, "owners": owners, "kept": kept})
 
+    async def record_drill(self, backup: str, failure: str | None) -> None:
+        """Record that this backup has booted in this zone, or why it has not."""
+        with _translated():
+            await self._client.record_drill(self._config.zone, backup, failure)
+
     async def directory(self, known: str | None) -> Directory:
         """The zones by name, with the endpoints of their gateways, unless `known` is still their digest."""
         if self._slack_s and not self.up:

@@ -48,6 +48,12 @@ const ADVICE = {
     "The copy is there, but that zone's Keystone lacks the server's project, or has disabled it.",
     "`zonegw status` in that zone names the projects in the error `owners`. Map each, or create it with the same ID.",
   ],
+  drill_failed: [
+    "A server did not come back in its last drill",
+    "runbooks.md#serversatrisk",
+    "`raftreg server list --state drill_failed` has these servers, each with the reason.",
+    "Repair the cause, and repeat `zonegw server restore --drill` for the server. Only a passed drill ends this state.",
+  ],
   unreadable: [
     "A zone can't read its copies",
     "runbooks.md#serversatrisk",

@@ -11,6 +11,7 @@ const OLD_S = 36 * 3600;
 const STATES = {
   zone_away: ["bad", "at risk: a zone is away"],
   unreadable: ["bad", "at risk: the copy can't be read"],
+  drill_failed: ["bad", "at risk: the last drill failed"],
   zone_retired: ["bad", "of a retired zone"],
   no_rule: ["warn", "at risk: no rule covers the newest backup"],
   owner_unknown: ["warn", "at risk: the owner can't log in where the copy is"],
@@ -155,14 +156,14 @@ function ages({ ages: ranges, without_copy: none }) {
 }
 
 function table(servers, time) {
-  const columns = { server: "Newest backup, and server", zone: "Zone", copy: "Copy in another zone", state: "State" };
+  const columns = { server: "Server", zone: "Zone", copy: "Copy in another zone", state: "State" };
   const heads = Object.entries(columns).map(([name, text]) => h("th", { scope: "col", class: name }, text));
   const body = h("tbody", {}, servers.map((server) => row(server, time)));
   return h("table", { "aria-label": "The least protected servers" }, h("thead", {}, h("tr", {}, heads)), body);
 }
 
 function row(one, time) {
-  const { server, project, zone, state, reason, newest, copy, age_s: age, notes } = one;
+  const { server, name, project, zone, state, reason, newest, copy, age_s: age, notes, drill } = one;
   const isOld = age > OLD_S;
   const [tone] = stateOf(state);
   const shown = tone !== "bad" && (isOld || isOverdue(one, time)) ? "warn" : tone;
@@ -172,7 +173,7 @@ function row(one, time) {
     h(
       "td",
       {},
-      h("p", {}, h("b", {}, foreign((newest ?? copy)?.name?.trim() || "(no name)"))),
+      h("p", {}, h("b", {}, foreign(name || (newest ?? copy)?.name?.trim() || "(no name)"))),
       h("p", { class: "quiet" }, foreign(server)),
     ),
     h("td", { "data-label": "Zone" }, foreign(zone ?? "unknown")),
@@ -183,6 +184,12 @@ function row(one, time) {
       h("span", { class: `badge ${shown}` }, words(state), isOld && ", old"),
       adviceButton(state === "safe" && isOld ? "old" : state),
       [reason, ...notes].map((text) => h("p", { class: "quiet" }, foreign(text))),
+      h("p", { class: "quiet drill" }, drill ? drilled(drill, time) : "No drill yet"),
     ),
   );
+}
+
+function drilled({ passed, failure, time: then, zone }, time) {
+  const when = `${duration(Math.max(0, time - then) / 1e6)} ago in `;
+  return [`Drill ${passed ? "passed" : "failed"} ${when}`, foreign(zone), !passed && [": ", foreign(failure)]];
 }

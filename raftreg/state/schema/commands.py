@@ -316,6 +316,15 @@ class SetDoubts(_Command):
     doubts: Doubts
 
 
+class RecordDrill(_Command):
+    """`backup` is the UUID of the image that was booted in the zone. Without a `failure`, the drill has passed."""
+
+    op: Literal["record_drill"]
+    zone: str
+    backup: str
+    failure: str | None
+
+
 class SetPlaces(_Command):
     op: Literal["set_places"]
     zone: str
@@ -373,6 +382,7 @@ Command = (
     | ApplyRules
     | ForgetServers
     | SetDoubts
+    | RecordDrill
     | SetPlaces
     | BeginEpoch
     | RaiseLevel

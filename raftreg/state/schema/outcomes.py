@@ -188,6 +188,11 @@ class DoubtsSet(_Revised):
 
 
 @final
+class DrillRecorded(_Revised):
+    server: str
+
+
+@final
 class EpochBegun(_Revised):
     epoch: int
     next_id: int
@@ -227,6 +232,7 @@ Ok = (
     | RulesApplied
     | ServersForgotten
     | DoubtsSet
+    | DrillRecorded
     | EpochBegun
     | LevelRaised
     | AtomicDone

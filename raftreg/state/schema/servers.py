@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Literal, NotRequired, TypedDict
 
 ServerState = Literal[
-    "safe", "behind", "no_rule", "volumes", "owner_unknown", "unreadable", "zone_away", "zone_retired"
+    "safe", "behind", "no_rule", "volumes", "owner_unknown", "drill_failed", "unreadable", "zone_away", "zone_retired"
 ]  # fmt: skip
 
 
@@ -39,13 +39,25 @@ class ServerBackup(TypedDict):
     deleted: bool
 
 
+class ServerDrill(TypedDict):
+    """A trial restore in `zone`, from the image `backup`, which may be deleted since."""
+
+    passed: bool
+    failure: str | None
+    time: int
+    zone: str
+    backup: str
+
+
 class ServerReport(TypedDict):
     """`copy` is the server's newest backup that another zone can read, and `age_s` the age of that.
 
-    `restorable`: a zone with that copy is there now, and lets the server's project in.
+    `restorable`: a zone with that copy is there now, and lets the server's project in. `name` is what a backup says,
+    and `drill` the last one.
     """
 
     server: str
+    name: str | None
     project: str | None
     zone: str | None
     state: ServerState
@@ -55,6 +67,7 @@ class ServerReport(TypedDict):
     age_s: int | None
     restorable: bool
     notes: list[str]
+    drill: ServerDrill | None
     backups: NotRequired[list[ServerBackup]]
 
 

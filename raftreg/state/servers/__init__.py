@@ -6,7 +6,7 @@ A *group* is the servers with the same zone, state and zones of their copy; a *s
 
 | `Y`, then | value |
 |---|---|
-| `s`, key | numbers of its backups; its last copies; its group and the time of its copy |
+| `s`, key | numbers of its backups; its last copies; its group and the time of its copy; its last drill, if any |
 | `g`, scope, group | how many servers; for the scope of all, also what the group is |
 | `a`, scope, group, time of the copy, key | nothing: the index by age |
 | `h`, hour | how many servers have their copy from that hour |

@@ -9,20 +9,22 @@ from raftreg.state import places, replication
 from raftreg.state.commands import STORES_MAX
 from raftreg.state.context import Context, Refused
 from raftreg.state.image_rows import unpack_image
-from raftreg.state.queries import get_zone, is_retired
+from raftreg.state.queries import get_image, get_zone, is_retired
 from raftreg.state.schema import (
     Actor,
     DeleteImage,
     DoubtsSet,
+    DrillRecorded,
     ForgetServers,
     Image,
     Location,
+    RecordDrill,
     ServersForgotten,
     SetDoubts,
     SetPlaces,
 )
 from raftreg.state.servers import backups, kept, rows
-from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, WORK, Group, Row
+from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, WORK, Drill, Group, Row
 from raftreg.state.tables import IMAGES, View, pack, prefix_end, unpack_row
 from raftreg.state.zones import require_zone
 
@@ -200,6 +202,21 @@ def forget_servers(ctx: Context, command: ForgetServers) -> ServersForgotten:
         _release(ctx, row, list(row.last))
         _save(ctx, row)
     return {"forgotten": forgotten, "revision": ctx.head.revision}
+
+
+def record_drill(ctx: Context, command: RecordDrill) -> DrillRecorded:
+    """Replace the last drill of a backup's server. It stays as long as the server is in the report."""
+    require_zone(ctx, command["zone"])
+    uuid = command["backup"]
+    image = get_image(ctx.view, {"uuid": uuid})
+    server = None if image is None or "deleted" in image else backups.server_of(image)
+    if server is None or not (row := rows.read(ctx.view, rows.key_of(server))).place:
+        raise Refused("server_not_found", f"image {uuid} is deleted, or is no backup of a server in the report")
+    row.drill = Drill(
+        ctx.time_us // 1_000_000, command["zone"], bytes.fromhex(uuid.replace("-", "")), command["failure"]
+    )
+    _save(ctx, row)
+    return {"server": server[0], "revision": ctx.head.revision}
 
 
 def set_doubts(ctx: Context, command: SetDoubts) -> DoubtsSet:

@@ -10,15 +10,26 @@ from collections import Counter
 from collections.abc import Collection, Iterator
 from dataclasses import astuple, dataclass
 from functools import cache, cached_property
-from itertools import islice
+from itertools import chain, islice
 from typing import get_args
 
+from raftreg.service import server_description
 from raftreg.state.queries import get_image, get_zone
 from raftreg.state.replication import PASS
-from raftreg.state.schema import AgeRange, Image, ServerBackup, ServerReport, ServerState, ServerSums, ZoneServers
+from raftreg.state.schema import (
+    AgeRange,
+    Image,
+    ServerBackup,
+    ServerDrill,
+    ServerReport,
+    ServerState,
+    ServerSums,
+    ZoneServers,
+)
 from raftreg.state.servers import backups, changes, rows
 from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, TIME_BYTES, Group, Row, Verdict
 from raftreg.state.tables import View, prefix_end, unpack_row
+from raftreg.state.words import uuid_text
 
 STATES: tuple[ServerState, ...] = get_args(ServerState)
 AGES_H = (6, 12, 24, 48, 168)
@@ -26,6 +37,8 @@ AGES_H = (6, 12, 24, 48, 168)
 _BEYOND = b"\xff" * 64
 _RANKS = {"behind": b"1", "safe": b"2"}
 _NAMESAKES_MAX = 16
+# Backups that are asked for the name. Those that a user makes between the nightly ones have none.
+_NAMING_MAX = 4
 _is_uuid = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}").fullmatch
 
 
@@ -62,10 +75,10 @@ class Report:
     def _state(self, group: Group) -> tuple[ServerState, str | None]:
         """Return the state that is reported, with its reason if a zone is the cause."""
         home, there = self._trouble(group.zone), [self._trouble(zone) for zone in group.holders]
-        if home and home[0] == "zone_retired" and group.state in ("safe", "behind", "no_rule"):
+        if home and home[0] == "zone_retired" and group.state in ("safe", "behind", "no_rule", "drill_failed"):
             then = "restore the server elsewhere, then forget it" if group.holders else "no other zone has a backup"
             return home[0], f"{home[1]}: {then}"
-        if group.state in ("safe", "behind"):
+        if group.state in ("safe", "behind", "drill_failed"):
             if there and None not in there and (first := there[0]):
                 state: ServerState = "zone_away" if first[0] == "zone_away" else "unreadable"
                 return state, f"its copy may be lost: {first[1]}"
@@ -165,12 +178,18 @@ class Report:
         (server, project), group, newest, copy = verdict
         state, reason = self._state(group)
         return {
-            "server": server, "project": project, "zone": group.zone, "state": state,
+            "server": server, "name": self._name(row, verdict), "project": project, "zone": group.zone, "state": state,
             "reason": reason or _reason(row, verdict), "newest": _backup(row, newest) if row.backups else None,
             "copy": None if copy is None else {**_backup(row, copy), "zones": group.holders},
             "age_s": None if copy is None else self._age_s(copy["created_at"]), "notes": list(self._notes(verdict)),
-            "restorable": self._is_restorable(group),
+            "restorable": self._is_restorable(group), "drill": None if row.drill is None else _drill(row.drill),
         }  # fmt: skip
+
+    def _name(self, row: Row, verdict: Verdict) -> str | None:
+        older = Row(row.key, row.backups[1:_NAMING_MAX]).images(self._view)
+        images = chain([verdict.newest], older, [verdict.copy] if verdict.copy else [])
+        names = (server_description.name_of(image["properties"], image["created_at"] / 1e6) for image in images)
+        return next(filter(None, names), None)
 
     def _notes(self, verdict: Verdict) -> Iterator[str]:
         if (copy := verdict.copy) is None:
@@ -197,6 +216,13 @@ def _backup(row: Row, image: Image) -> ServerBackup:
     }  # fmt: skip
 
 
+def _drill(drill: rows.Drill) -> ServerDrill:
+    return {
+        "passed": drill.failure is None, "failure": drill.failure, "time": drill.time_s * 1_000_000, "zone": drill.zone,
+        "backup": uuid_text(drill.backup),
+    }  # fmt: skip
+
+
 def _reason(row: Row, verdict: Verdict) -> str:
     (_, project), group, newest, _ = verdict
     there = ", ".join(group.holders)
@@ -206,6 +232,8 @@ def _reason(row: Row, verdict: Verdict) -> str:
         return "its data are not in the image, but in Cinder's volumes, which no rule copies"
     if group.state == "owner_unknown":
         return f"its project can't log in to {there}; `zonegw status` there says why"
+    if group.state == "drill_failed":
+        return "it did not come back in its last drill"
     if group.state == "no_rule":
         by_admin = f"; an administrator made it, so it belongs to project {newest['owner']}"
         return "no rule covers its newest backup" + ("" if newest["owner"] == project else by_admin)

@@ -53,6 +53,15 @@ def _decoded(row: bytes | None) -> Doubts:
     return NO_DOUBTS if row is None else unpack_row(row)
 
 
+class Drill(NamedTuple):
+    """A server's last drill. `backup` is the bytes of a UUID."""
+
+    time_s: int
+    zone: str
+    backup: bytes
+    failure: str | None
+
+
 @dataclass(slots=True)
 class Row:
     """`backups` are numbers, the newest first; those with a copy in another zone are negative. `last` has the number of
@@ -62,9 +71,10 @@ class Row:
     backups: list[int] = field(default_factory=list)
     last: dict[str, int] = field(default_factory=dict)
     place: bytes = b""
+    drill: Drill | None = None
 
     def packed(self) -> bytes:
-        return pack((self.backups, self.last, self.place))
+        return pack((self.backups, self.last, self.place, *(self.drill or ())))
 
     def images(self, view: View, *, copied: bool = False) -> Iterator[Image]:
         """Yield the backups, the newest first."""
@@ -79,8 +89,10 @@ class Row:
 
 
 def read(view: View, key: bytes) -> Row:
-    row = view.get(ROWS + key)
-    return Row(key) if row is None else Row(key, *unpack_row(row))
+    if (row := view.get(ROWS + key)) is None:
+        return Row(key)
+    numbers, last, place, *drill = unpack_row(row)
+    return Row(key, numbers, last, place, Drill(*drill) if drill else None)
 
 
 class Group(NamedTuple):
@@ -134,6 +146,8 @@ def judge(view: View, row: Row) -> Verdict:
         state = "no_rule"
     elif holders and not usable:
         state = "owner_unknown"
+    elif row.drill and row.drill.failure:
+        state = "drill_failed"
     elif live is not None and live["number"] == newest["number"] and live is copy and live["status"] == "active":
         state = "safe" if backups.keepers(live) else "behind"
     return Verdict(server, Group(zone, state, usable or holders), newest, copy)

@@ -373,7 +373,10 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
         "properties": {"image_type": "backup", "instance_uuid": "web"},
     }
     copies = [{"zone": zone, "store": "s", "key": f"{zone} {accept}", "size": 1} for zone in ("fra", "ams")]
-    await checked("POST", "images", backup | {"locations": copies}, accept=accept)
+    drilled = UUID[:-2] + f"{len(accept):02}"
+    await checked("POST", "images", backup | {"locations": copies, "uuid": drilled}, accept=accept)
+    for booted, failure in ((drilled, None), (drilled, "no output"), (drilled, ""), (UUID, None)):
+        await checked("POST", "zones/ams/drills", {"backup": booted, "failure": failure}, accept=accept)
     for path in ("servers?limit=1", "servers?state=good", "servers/web", "servers/db", "zones/ams/kept"):
         await checked("GET", path, accept=accept)
     for owners in (["p"], ["p"], [1]):

@@ -5,6 +5,7 @@ import itertools
 import pytest
 
 from ops.bench import servers as bench
+from raftreg.service.server_description import described
 from raftreg.state import levels, queries, replication
 from raftreg.state.servers import changes, kept
 from raftreg.state.servers.report import Report, Selection
@@ -365,5 +366,66 @@ def test_the_migration_finds_all_servers_while_they_rotate(tmp_path, monkeypatch
         assert [one["state"] for one in listed(life)] == ["behind"] * len(rotated) + ["safe"] * len(old)
 
 
+def naming(life, name, server="web"):
+    """The description for the next `backup`."""
+    return {"server_name": name, "server_described": described(server, (life.now_us + HOUR_US) / 1e6)}
+
+
+def drill(life, number, failure=None):
+    life.ok({"op": "record_drill", "zone": "ams", "backup": life.image(number)["uuid"], "failure": failure})
+
+
+def test_the_name_is_that_of_the_newest_description_which_was_not_inherited(life):
+    first = naming(life, "old")
+    backup(life, properties=first)
+    backup(life, properties=naming(life, "new"))
+    backup(life, properties=first)  # after a rebuild from the first backup
+    backup(life, "clone", properties=naming(life, "new"))
+    assert {one["server"]: one["name"] for one in listed(life)} == {"web": "new", "clone": None}
+
+
+def test_a_last_copy_keeps_the_name(life):
+    monday = backup(life, to=["ams"], properties=naming(life, "shop"))
+    life.ok(delete(monday, rotated=True))
+    assert (the_server(life)["name"], the_server(life)["newest"]) == ("shop", None)
+
+
+def test_a_drill_outlasts_its_backup_until_the_server_is_forgotten(life):
+    monday = backup(life, to=["ams"])
+    drill(life, monday)
+    passed = the_server(life)["drill"]
+    assert passed == {
+        "passed": True, "failure": None, "zone": "ams", "backup": life.image(monday)["uuid"],
+        "time": life.now_us // 1_000_000 * 1_000_000,
+    }  # fmt: skip
+    backup(life, to=["ams"])
+    life.ok(delete(monday))
+    assert (the_server(life)["state"], the_server(life)["drill"]) == ("safe", passed)
+    life.ok({"op": "forget_servers", "servers": [{"server": "web", "project": "p"}]})
+    backup(life)
+    assert the_server(life)["drill"] is None
+
+
+def test_a_server_is_not_safe_from_a_failed_drill_until_one_passes(life):
+    backup(life, "older", to=["ams"])
+    drill(life, backup(life, to=["ams"]), "no output")
+    tuesday = backup(life, to=["ams"])
+    assert [(one["server"], one["state"]) for one in listed(life)] == [("web", "drill_failed"), ("older", "safe")]
+    life.ok(lease("ams", live=False))
+    assert [(one["state"], one["restorable"]) for one in listed(life)] == [("zone_away", False)] * 2
+    life.ok(lease("ams"))
+    drill(life, tuesday)
+    assert [one["state"] for one in listed(life)] == ["safe", "safe"]
+
+
+def test_the_drill_of_another_projects_image_says_nothing_of_a_server(life):
+    backup(life, to=["ams"])
+    claims = naming(life, "theirs") | {"owner_id": "p"}
+    drill(life, backup(life, owner="q", actor={"project": "q", "roles": ["member"]}, properties=claims, members=["p"]))
+    found = {one["project"]: (one["name"], bool(one["drill"])) for one in listed(life)}
+    assert found == {"p": (None, False), "q": ("theirs", True)}
+
+
 def test_a_server_with_a_week_of_backups_adds_few_bytes():
-    assert bench.bytes_of_server(600, 7) <= bench.BYTES_MAX
+    assert (size := bench.bytes_of_server(600, 7)) <= bench.BYTES_MAX
+    assert size < bench.bytes_of_server(600, 7, drilled=True) <= size + bench.DRILL_BYTES_MAX

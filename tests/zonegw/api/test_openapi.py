@@ -366,6 +366,15 @@ async def exercise_parked(described_api: DescribedApi) -> None:
         await described_api("POST", path, 404, json={}, user="root")
 
 
+async def exercise_drills(described_api: DescribedApi) -> None:
+    zone, path = described_api.zone, "/zonegw/v1/drills"
+    backup = await zone.create_active(b"disk", image_type="backup", instance_uuid="web")
+    await zone.drained()
+    drill = {"backup": backup["id"], "failure": None}
+    await described_api("POST", path, 403, json=drill)
+    await described_api("POST", path, 204, json=drill, user="root")
+
+
 async def exercise_metadefs(described_api: DescribedApi) -> None:
     """Every operation on metadata definitions."""
     root, namespaces = {"user": "root"}, "/v2/metadefs/namespaces"
@@ -407,6 +416,7 @@ async def test_answers_are_as_documented_and_every_operation_was_asked(described
     await exercise_descriptions(described_api)
     await exercise_metadefs(described_api)
     await exercise_parked(described_api)
+    await exercise_drills(described_api)
     await described_api("PUT", "/v2/images", 405)
     await described_api("POST", "/metrics", 405)
     await described_api("GET", "/v2/nothing", 404)

@@ -1,0 +1,47 @@
+"""Names and drills in `raftreg server`."""
+
+import json
+import shlex
+
+import pytest
+
+from raftreg.cli.connection import AT_RISK
+from tests.harness.registry import registry
+from tests.harness.server_backups import BACKUPS, ODD_NAMES, back_up, live_zones
+from tests.raftreg.cli.test_understood import LONG_LEASES, run
+
+
+@pytest.fixture
+async def cloud(tmp_path):
+    async with registry(tmp_path, "a", limits=LONG_LEASES) as cluster, cluster.client() as client:
+        await client.raise_level()
+        await live_zones(client, "ams", "fra")
+        await client.set_rule("backups", BACKUPS)
+        yield cluster, client
+
+
+@pytest.mark.parametrize("name", ODD_NAMES)
+async def test_a_name_and_a_failure_stay_text_in_one_line(cloud, name, monkeypatch):
+    monkeypatch.delenv("COLUMNS", raising=False)
+    cluster, client = cloud
+    await client.record_drill("fra", await back_up(client, "id-1", "ams", "fra", server_name=name), name)
+    (one,) = json.loads((await run(cluster, "server list --json", AT_RISK)).out)["servers"]
+    assert (one["name"], one["drill"]["failure"], one["state"]) == (name, name, "drill_failed")
+    listed = (await run(cluster, "server list --state drill_failed", AT_RISK)).out
+    (line,) = [line for line in listed.splitlines() if "id-1" in line]
+    assert (line.count(repr(name)), "drill FAILED" in line) == (2, True)
+    shown = (await run(cluster, f"server show {shlex.quote(name)}", AT_RISK)).out
+    assert name.replace("\n", "\ufffd").replace("\x1b", "\ufffd") in shown
+    assert f"in fra: {name!r}, from backup {one['drill']['backup']}" in shown
+    assert all(line.isprintable() for line in (listed + shown).splitlines())
+
+
+async def test_a_name_finds_all_servers_that_have_it_unless_it_is_an_id(cloud):
+    cluster, client = cloud
+    for server, name, owner in (("id-1", "web", "demo"), ("id-2", "web", "shop"), ("id-3", "id-1", "shop")):
+        await client.record_drill("fra", await back_up(client, server, "ams", "fra", server_name=name, owner=owner))
+    for words, servers in (("web", ["id-1", "id-2"]), ("web --project shop", ["id-2"]), ("id-1", ["id-1"])):
+        found = json.loads((await run(cluster, f"server show {words} --json")).out)["servers"]
+        assert sorted(one["server"] for one in found if one["backups"] and one["drill"]["passed"]) == servers
+    assert "'mail' has no backup" in (await run(cluster, "server show mail", 1)).err
+    assert "'web' has no backup" in (await run(cluster, "server forget web", 1)).err

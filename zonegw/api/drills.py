@@ -1,0 +1,53 @@
+"""The route by which `zonegw server restore --drill` records its results in the registry's report by server."""
+
+from dataclasses import dataclass
+from typing import Protocol
+
+from aiohttp import web
+
+from raftreg.listeners.request_log import note
+from zonegw.access.policy import Policy
+from zonegw.api.context import identity, json_body
+from zonegw.config.limits import Limits
+from zonegw.errors import BadRequest, Conflict, Degraded, NotFound, OutcomeUnknown, RegistryAway, RegistryRefused
+
+# What the registry takes.
+FAILURE_CHARS_MAX = 255
+_USAGE = 'the body must be {"backup": "UUID", "failure": null}, or have the reason as "failure"'
+
+
+class Registry(Protocol):
+    @property
+    def up(self) -> bool: ...
+
+    async def record_drill(self, backup: str, failure: str | None) -> None: ...
+
+
+@dataclass(slots=True)
+class Drills:
+    """Handler of /zonegw/v1/drills. Nothing is queued, and the zone stores nothing."""
+
+    registry: Registry
+    policy: Policy
+    limits: Limits
+
+    def routes(self) -> list[web.RouteDef]:
+        return [web.post("/zonegw/v1/drills", self.record)]
+
+    async def record(self, request: web.Request) -> web.Response:
+        self.policy.require("operate_zone", identity(request))
+        match await json_body(request, self.limits):
+            case {"backup": str(backup), "failure": str() | None as failure, **others} if not others:
+                note(request, image=backup[:36])
+            case _:
+                raise BadRequest(_USAGE)
+        if not self.registry.up:
+            raise Degraded("the registry is away, so the drill was not recorded: repeat it later")
+        try:
+            await self.registry.record_drill(backup, failure and failure[:FAILURE_CHARS_MAX])
+        except RegistryAway as error:
+            raise OutcomeUnknown("the registry did not confirm the drill: repeat the request", cause=error) from error
+        except RegistryRefused as refused:
+            kind = BadRequest if refused.malformed else NotFound if refused.code == "server_not_found" else Conflict
+            raise kind(f"the drill was not recorded: {refused.message}") from refused
+        return web.Response(status=204)

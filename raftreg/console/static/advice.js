@@ -52,7 +52,7 @@ const ADVICE = {
     "A server did not come back in its last drill",
     "runbooks.md#serversatrisk",
     "`raftreg server list --state drill_failed` has these servers, each with the reason.",
-    "Repair the cause, and repeat `zonegw server restore --drill` for the server. Only a passed drill ends this state.",
+    "Repair the cause, and repeat the server's drill. Only a drill that passes ends this state.",
   ],
   unreadable: [
     "A zone can't read its copies",

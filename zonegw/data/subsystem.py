@@ -1,6 +1,7 @@
 """The use cases on image data: upload, download, adoption and undelete."""
 
 from zonegw.blobs.subsystem import Blobs
+from zonegw.data.backups import Backups
 from zonegw.data.image_data import ImageData
 from zonegw.data.late_hashes import LateHashes
 from zonegw.data.store_names import StoreNames
@@ -20,6 +21,7 @@ class DataUseCases(Subsystem):
         self.stores = StoreNames(own, zones.with_endpoints, blobs.machine.link.client, config.limits)
         self.image_data = ImageData(images, blobs, self.stores, config.inspection)
         self.undelete = Undelete(images, ledger.trash, blobs.deletions, own, ledger.garbage)
+        self.backups = Backups(images, ledger.trash, blobs.machine.link.client.reaches)
         self.late_hashes = LateHashes(images, own, blobs.machine.findings, adopted)
         blobs.steps.add(self.image_data, UploadSteps(images, ledger, blobs.leases, self.stores, config.inspection))
 

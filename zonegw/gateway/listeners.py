@@ -14,6 +14,7 @@ from raftreg.listeners.metrics import AtScrape, ConnectionMetrics
 from raftreg.listeners.monitoring import serve_monitoring
 from zonegw.api.admission import Status
 from zonegw.api.app import build_images_app, images_routes
+from zonegw.api.backups import BackupsApi
 from zonegw.api.console import ParkedApi
 from zonegw.api.data_transfer import Downloads
 from zonegw.api.drills import Drills
@@ -85,6 +86,7 @@ class Listeners:
             metadefs=role.metadata.metadefs, imports=role.importing.imports, stores=role.data.stores, cache=cache,
         )  # fmt: skip
         routes += Drills(role.uplink, self._config.policy, self._config.limits).routes()
+        routes += BackupsApi(role.data.backups).routes()
         # In a group, the leader's setting decides what the catalogue holds.
         if self._config.learn_tenants or self._config.group or learnt.is_partial(role.store.committed()):
             return [*map(Waiting(role.images, role.sync.held_projects).before, routes)]

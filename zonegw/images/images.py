@@ -138,7 +138,7 @@ class Images:
             image = self.find_committed(who, uuid)
         except NotFound:
             # The server of a lost zone boots from its last copy without an operator, and without the registry.
-            last = trash.readable(self.store.committed(), uuid) if is_uuid(uuid) else None
+            last = trash.readable(self.store.committed(), uuid, self.catalogue.now_us()) if is_uuid(uuid) else None
             if last is None or not visibility.may_see(who, last):
                 raise
             image = last

@@ -69,7 +69,8 @@ class StagedRow(StoredLocation):
 class TrashRow(TypedDict):
     """A deleted image whose data are kept until the running clock reaches `due_ms`.
 
-    `delay_ms` is the delay of a last copy, which has not begun. `kept_bytes` count for its project's bound.
+    `delay_ms` is the delay of a last copy, which has not begun. `kept_bytes` count for its project's bound. Until
+    `lent_until_us`, its project can boot it.
     """
 
     image: Image
@@ -78,6 +79,7 @@ class TrashRow(TypedDict):
     due_ms: int
     delay_ms: NotRequired[int]
     kept_bytes: NotRequired[int]
+    lent_until_us: NotRequired[int]
 
 
 DeletionStatus = Literal["live", "deleted", "unknown"]

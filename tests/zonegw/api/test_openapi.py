@@ -373,6 +373,10 @@ async def exercise_drills(described_api: DescribedApi) -> None:
     drill = {"backup": backup["id"], "failure": None}
     await described_api("POST", path, 403, json=drill)
     await described_api("POST", path, 204, json=drill, user="root")
+    await described_api("GET", "/zonegw/v1/backups", 200, user="root")
+    await described_api("GET", "/zonegw/v1/backups?after=x", 400, user="root")
+    await described_api("GET", "/zonegw/v1/zones/ams", 200, user="root")
+    await described_api("POST", f"/zonegw/v1/backups/{backup['id']}/lend", 404, user="root")
 
 
 async def exercise_metadefs(described_api: DescribedApi) -> None:
@@ -423,4 +427,5 @@ async def test_answers_are_as_documented_and_every_operation_was_asked(described
     asked = {(method, path) for method, path, status in described_api.seen if status < 400}
     # The gateway alone has no second store to take a copy from, and no other zone whose data it could cache.
     refused = {("DELETE", "/v2/stores/{store}/{id}"), ("PUT", "/v2/cache/{id}"), ("GET", "/v2/cache/nodes/{id}")}
+    refused.add(("POST", "/zonegw/v1/backups/{image}/lend"))  # and no kept copy
     assert set(operations()) - asked == refused

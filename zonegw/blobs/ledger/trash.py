@@ -119,10 +119,19 @@ def is_last(trashed: TrashRow) -> bool:
     return "delay_ms" in trashed
 
 
-def readable(txn: Txn, uuid: str) -> Image | None:
-    """The last copy with this UUID as an image, while the zone that it is from can't be reached."""
+def lend(txn: Txn, trashed: TrashRow, until_us: int) -> None:
+    txn.put_row("graves", UUID(trashed["image"]["uuid"]).bytes, trashed | {"lent_until_us": until_us})
+
+
+def readable(txn: Txn, uuid: str, now_us: int) -> Image | None:
+    """The kept copy with this UUID as an image: one that is lent, or a last one while its zone can't be reached."""
     trashed: TrashRow | None = txn.row("graves", UUID(uuid).bytes)
-    if trashed is None or not is_last(trashed) or replicas.origin(image := trashed["image"]) not in lost_zones(txn):
+    if trashed is None:
+        return None
+    image = trashed["image"]
+    if now_us >= trashed.get("lent_until_us", 0) and not (
+        is_last(trashed) and replicas.origin(image) in lost_zones(txn)
+    ):
         return None
     return image | {
         "locations": trashed["locations"],

@@ -1,0 +1,98 @@
+"""Backups of servers as `zonegw server` needs them: kept copies too, with their zone, and without the registry."""
+
+import heapq
+from collections.abc import Awaitable, Callable
+from itertools import groupby, islice
+from typing import Any
+
+from zonegw.access.identity import Identity
+from zonegw.blobs.ledger import trash
+from zonegw.database import replicas
+from zonegw.database.catalogue import key_of
+from zonegw.database.store import Txn, uuid_text
+from zonegw.errors import BadRequest, NotFound
+from zonegw.images.images import Images, is_uuid
+from zonegw.records import Image, TrashRow
+
+_RULE = "operate_zone"
+# Images that are read for a page. No other request runs meanwhile.
+_PAGE_IMAGES = 500
+# A property of Nova's or of a description has no more. Tenants can write far longer ones.
+_VALUE_CHARS_MAX = 255
+# A compute host may download the image hours after the request.
+_LENT_US = 24 * 3600 * 1_000_000
+
+
+class Backups:
+    """Use cases for administrators. `reaches(zone)` says whether a gateway of that zone answers now."""
+
+    def __init__(self, images: Images, kept: trash.Trash, reaches: Callable[[str], Awaitable[bool]]) -> None:
+        self._images, self._trash, self._reaches = images, kept, reaches
+
+    def page(self, who: Identity, zone: str | None, after: str | None) -> dict[str, Any]:
+        """The backups from `zone`, by default this one, among the next images by UUID. A page can be empty."""
+        images, read = self._images, self._images.store.committed()
+        images.policy.require(_RULE, who)
+        if after is not None and not is_uuid(after):
+            raise BadRequest(f"after must be the UUID of an image, not {after!r:.60}")
+        images.require_catalogue(read)
+        start = b"" if after is None else key_of(after) + b"\0"
+        keys = heapq.merge(*((key for key, _ in read.scan(one, start)) for one in ("catalogue", "overlay", "graves")))
+        uuids = [uuid_text(key) for key, _ in islice(groupby(keys), _PAGE_IMAGES)]
+        return {
+            "backups": [row for uuid in uuids if (row := self._row(read, who, uuid, zone or images.zone))],
+            "next": uuids[-1] if len(uuids) == _PAGE_IMAGES else None,
+        }
+
+    def _row(self, read: Txn, who: Identity, uuid: str, zone: str) -> dict[str, Any] | None:
+        trashed: TrashRow | None = None
+        if (image := self._images.catalogue.get(read, uuid)) is None:
+            if (trashed := self._trash.get(read, uuid)) is None:
+                return None
+            image = trashed["image"] | {"locations": trashed["locations"]}
+        if (
+            replicas.origin(image) != zone
+            or (server := _server_of(image)) is None
+            or not self._images.lists(who, image)
+        ):
+            return None
+        outward, properties = self._images.projects.outward, self._images.readable(who, image)["properties"]
+        return {
+            "id": uuid, "server": server[0], "project": outward(server[1]), "owner": outward(image["owner"]),
+            "created_us": image["created_at"], "status": image["status"],
+            "size": image["size"] or 0, "virtual_size": image["virtual_size"] or 0,
+            "min_disk": image["min_disk"], "min_ram": image["min_ram"],
+            "copies": sorted({at["zone"] for at in image["locations"] if at["zone"] and at["status"] == "active"}),
+            "kept": None if trashed is None else "last" if trash.is_last(trashed) else "delay",
+            "properties": {
+                name: value[:_VALUE_CHARS_MAX] for name, value in properties.items()
+                if name.startswith("server_") or name == "instance_uuid"
+            },
+        }  # fmt: skip
+
+    async def is_alive(self, who: Identity, zone: str) -> bool:
+        self._images.policy.require(_RULE, who)
+        return zone == self._images.zone or await self._reaches(zone)
+
+    async def lend(self, who: Identity, uuid: str) -> None:
+        """Let its project boot a kept copy by its UUID for a day. The copy's delay stays as it is. Raises NotFound."""
+        images = self._images
+        images.policy.require(_RULE, who)
+        with images.store.transaction() as txn:
+            trashed = self._trash.get(txn, uuid) if is_uuid(uuid) else None
+            if trashed is None or _server_of(trashed["image"]) is None or not images.lists(who, trashed["image"]):
+                raise NotFound(f"this zone keeps no deleted backup {uuid:.60}")
+            trash.lend(txn, trashed, images.catalogue.now_us() + _LENT_US)
+        await images.store.durable()
+
+
+def _server_of(image: Image) -> tuple[str, str | None] | None:
+    """The server and the project that a backup claims, as `raftreg.state.servers.backups` finds them."""
+    properties = image["properties"]
+    if "backup_of" in image:
+        return image["backup_of"]["server"] or "", image["backup_of"]["project"]
+    is_counted = properties.get("image_type") == "backup" or "replication" in image
+    if not (replicas.is_backup(image) and is_counted and image["status"] in ("active", "deactivated")):
+        return None
+    named = properties.get("owner_id")
+    return properties["instance_uuid"][:_VALUE_CHARS_MAX], named if named in image["members"] else image["owner"]

@@ -20,8 +20,10 @@ from chaos.cluster.cluster import READY_TIMEOUT_S, Cluster
 from ops.dev import setup
 from ops.package import deb, manuals, release
 from tests.harness import network
+from zonegw.cli.server import EXIT_SKIPPED
 
-UNITS = sorted((deb.DEPLOY / "systemd").iterdir())
+UNITS = sorted((deb.DEPLOY / "systemd").glob("*.service"))
+TIMER = deb.DEPLOY / "systemd" / "zonegw-server-backup.timer"
 PROGRAMS = Path(sys.executable).parent
 # Of 100. systemd calls up to 49 "OK"; a unit without a sandbox has 96.
 EXPOSURE_MAX = 20
@@ -49,8 +51,18 @@ def test_systemd_accepts_a_unit_and_finds_it_well_confined(unit: Path, tmp_path:
     print(rated.stdout.splitlines()[-1])
 
 
+@pytest.mark.needs("systemd-analyze")
+def test_systemd_accepts_the_timer_whose_service_bears_skipped_servers(tmp_path: Path) -> None:
+    service = TIMER.with_suffix(".service")
+    (tmp_path / service.name).write_text(re.sub(r"ExecStart=\S+", "ExecStart=/bin/true", service.read_text()))
+    (copy := tmp_path / TIMER.name).write_text(TIMER.read_text())
+    verified = ran("systemd-analyze", "verify", "--man=no", copy)
+    assert (verified.returncode, copy.name in verified.stderr) == (0, False), verified.stderr
+    assert setting(service, "SuccessExitStatus") == str(EXIT_SKIPPED)
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.name)
+@pytest.mark.parametrize("unit", [unit for unit in UNITS if unit.stem != TIMER.stem], ids=lambda unit: unit.name)
 def test_a_wrong_configuration_ends_a_service_with_the_status_that_prevents_a_restart(
     unit: Path, tmp_path: Path
 ) -> None:
@@ -160,6 +172,7 @@ def test_the_debian_package_runs_with_nothing_but_debian_s_python(tmp_path: Path
     (package,), root = tmp_path.glob("raftreg_*.deb"), tmp_path / "root"
     release.run("dpkg-deb", "--raw-extract", package, root)
     release.run("md5sum", "--check", "--quiet", "DEBIAN/md5sums", cwd=root)
+    assert (root / "lib/systemd/system" / TIMER.name).is_file()
     for unit in UNITS:
         assert (root / "lib/systemd/system" / unit.name).is_file()
         launcher = root / setting(unit, "ExecStart").split()[0].lstrip("/")

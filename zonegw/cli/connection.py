@@ -82,6 +82,15 @@ def add_config(command: argparse.ArgumentParser) -> None:
     command.add_argument("--config", type=Path, default=default, metavar="FILE", help=text)
 
 
+def add_login(add: Callable[..., object]) -> None:
+    """Add the options of the `openstack` command that choose the cloud. `add` is an `add_argument`."""
+    add("--os-cloud", metavar="NAME", help="a cloud of clouds.yaml; default: $OS_CLOUD, or the other variables OS_*")
+    text = "default: $OS_REGION_NAME, or that of the cloud"
+    add("--os-region-name", metavar="NAME", default=os.environ.get("OS_REGION_NAME"), help=text)
+    text = "the CA of OpenStack's services; default: $OS_CACERT, or that of the cloud"
+    add("--os-cacert", metavar="FILE", default=os.environ.get("OS_CACERT"), help=text)
+
+
 def add_witness(command: argparse.ArgumentParser) -> None:
     command.add_argument("--witness", action="store_true", help="this peer of a group only votes, and is no gateway")
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import re
 import sys
 import time
@@ -15,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from raftreg.service.printing import plain, progress_console
-from zonegw.cli.connection import Commands, add_noun, add_verb, configured, exchange
+from zonegw.cli.connection import Commands, add_login, add_noun, add_verb, configured, exchange
 from zonegw.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -84,11 +83,7 @@ def add(commands: Commands) -> None:
 
 def _add_login(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument_group("Glance").add_argument
-    add("--os-cloud", metavar="NAME", help="a cloud of clouds.yaml; default: $OS_CLOUD, or the other variables OS_*")
-    text = "default: $OS_REGION_NAME, or that of the cloud"
-    add("--os-region-name", metavar="NAME", default=os.environ.get("OS_REGION_NAME"), help=text)
-    text = "the CA of Keystone and Glance; default: $OS_CACERT, or that of the cloud"
-    add("--os-cacert", metavar="FILE", default=os.environ.get("OS_CACERT"), help=text)
+    add_login(add)
     add("--endpoint", metavar="URL", help="Glance's address, if the service catalogue no longer has it")
     add("--admin-role", metavar="ROLE", default="admin", help="the role that sees all images; default: admin")
 

@@ -24,7 +24,7 @@ from raftreg.service import logs, mistakes
 from raftreg.service.capacity import forecast
 from raftreg.service.causes import cause_of
 from raftreg.service.printing import PlainTable, grouped_help
-from zonegw.cli import cache, data, glance, group, id, init, parked, quarantine, queue, token
+from zonegw.cli import cache, data, glance, group, id, init, parked, quarantine, queue, server, token
 from zonegw.cli import config as config_command
 from zonegw.cli.connection import (
     ExampleParser,
@@ -58,6 +58,7 @@ EXAMPLES = """examples:
   zonegw parked list --config zonegw.toml --json
   zonegw queue stats --config zonegw.toml
   zonegw id status --config zonegw.toml
+  zonegw server backup --os-cloud fra
   zonegw glance import --os-cloud fra --dry-run
   zonegw peer list --config zonegw.toml
   zonegw join --config zonegw.toml TOKEN
@@ -89,7 +90,7 @@ def parser() -> argparse.ArgumentParser:
     run.set_defaults(run=_serve)
     status = add_verb(commands, "status", "show the state of a running gateway", _status)
     status.add_argument("--endpoint", help="URL of the gateway, instead of --config")
-    for noun in (config_command, token, parked, quarantine, queue, id, cache, data, glance, group):
+    for noun in (config_command, token, parked, quarantine, queue, id, cache, data, server, glance, group):
         noun.add(commands)
     commands.add_parser("version", help="print the version").set_defaults(run=_version)
     return top

@@ -1,4 +1,4 @@
-"""Finds a Glance and logs in, with the files and variables of the `openstack` command."""
+"""Logs in with the files and variables of the `openstack` command, and finds a Glance."""
 
 import getpass
 import logging
@@ -11,6 +11,7 @@ import yaml
 from keystoneauth1.exceptions import ClientException
 from keystoneauth1.identity.base import BaseIdentityPlugin
 from keystoneauth1.session import Session
+from openstack.config.cloud_region import CloudRegion
 from openstack.config.loader import OpenStackConfig
 from openstack.exceptions import SDKException
 
@@ -20,7 +21,7 @@ from zonegw.takeover.glance import ANSWER_MAX_S, Glance, GlanceError
 
 def logged_in(cloud: str | None, region: str | None, endpoint: str | None, admin_role: str, ca: str | None) -> Glance:
     """The image service of a cloud in clouds.yaml, or of the variables OS_*. Raises ConfigError, GlanceError."""
-    session, wanted, override = _session(cloud, region, ca)
+    session, chosen = session_of(cloud, region, ca)
     roles = [admin_role]
     try:
         if isinstance(session.auth, BaseIdentityPlugin):
@@ -31,7 +32,7 @@ def logged_in(cloud: str | None, region: str | None, endpoint: str | None, admin
                     f"Glance would hide images from user {access.username}: log in to a project with the role "
                     f"{admin_role}, or name the role of Glance's administrators with --admin-role"
                 )
-        url = endpoint or override or session.get_endpoint(service_type="image", **wanted)
+        url = endpoint or endpoint_of(chosen, "image")
     except ClientException as error:
         raise GlanceError(f"can't log in and find Glance: {error}") from None
     if not url or not re.match(r"https?://[^/@]+(/|$)", url):
@@ -39,8 +40,16 @@ def logged_in(cloud: str | None, region: str | None, endpoint: str | None, admin
     return Glance(session, re.sub(r"(/v[12](\.\d+)?)?/*$", "", url), roles)
 
 
-def _session(cloud: str | None, region: str | None, ca: str | None) -> tuple[Session, dict[str, Any], str | None]:
-    """The session, what to look for in the service catalogue, and the endpoint that overrides it."""
+def endpoint_of(chosen: CloudRegion, kind: str) -> str | None:
+    """The address of a type of service, from the settings or the service catalogue. Raises ClientException."""
+    wanted: dict[str, Any] = {"region_name": chosen.get_region_name(kind) or None}
+    return chosen.get_endpoint(kind) or chosen.get_session().get_endpoint(
+        service_type=kind, interface=chosen.get_interface(kind), **wanted
+    )
+
+
+def session_of(cloud: str | None, region: str | None, ca: str | None) -> tuple[Session, CloudRegion]:
+    """The session, which has not logged in yet, and the cloud's settings. Raises ConfigError."""
     logging.getLogger("openstack.config").addFilter(_no_skipped_file)
     try:
         clouds = OpenStackConfig(pw_func=_secret)
@@ -60,8 +69,7 @@ def _session(cloud: str | None, region: str | None, ca: str | None) -> tuple[Ses
     if isinstance(session.verify, str) and not os.path.exists(session.verify):
         raise ConfigError(f"{session.verify} does not exist: name the file of the cloud's CA with --os-cacert")
     session.timeout = session.timeout or ANSWER_MAX_S
-    wanted = {"region_name": chosen.get_region_name("image") or None, "interface": chosen.get_interface("image")}
-    return session, wanted, chosen.get_endpoint("image")
+    return session, chosen
 
 
 def _no_skipped_file(record: logging.LogRecord) -> bool:

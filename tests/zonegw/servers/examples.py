@@ -1,0 +1,36 @@
+"""Servers as Nova shows them, and their backups as the gateway lists them."""
+
+from zonegw.servers.backups import Backup
+from zonegw.servers.description import describe, properties_of
+
+ID = "4fa44310-91b3-4000-8000-000000000001"
+DAY_S = 86_400
+MONDAY_S = 20_000 * DAY_S
+
+
+def address(text, mac="fa:16:3e:00:00:01", kind="fixed"):
+    return {"addr": text, "OS-EXT-IPS:type": kind, "OS-EXT-IPS-MAC:mac_addr": mac}
+
+
+def server(**fields):
+    return {
+        "id": ID, "name": "web-frontend-01", "status": "ACTIVE", "tenant_id": "demo", "key_name": "deploy",
+        "flavor": {"original_name": "m1.small", "vcpus": 1, "ram": 2048, "disk": 20, "ephemeral": 0},
+        "addresses": {"private": [address("192.168.1.77"), address("203.0.113.9", kind="floating")]},
+        "security_groups": [{"name": "default"}, {"name": "www"}], "tags": ["nightly"],
+        "metadata": {"role": "frontend", "environment": "production"},
+        "os-extended-volumes:volumes_attached": [{"id": "0b1c2d3e-0000-4000-8000-00000000000a"}],
+    } | fields  # fmt: skip
+
+
+def properties(shown, at_s=MONDAY_S):
+    return properties_of(shown["id"], shown["name"], describe(shown, "demo", {"private"}), at_s)
+
+
+def backup(day=0, shown=None, **fields):
+    at_s = MONDAY_S + day * DAY_S
+    return Backup(**{
+        "id": f"day {day}", "server": ID, "project": "demo", "owner": "demo", "status": "active",
+        "created_us": at_s * 1_000_000, "size": 1000, "virtual_size": 0, "min_disk": 20, "min_ram": 0, "kept": None,
+        "copies": ["ams", "fra"], "properties": {"instance_uuid": ID} | properties(shown or server(), at_s),
+    } | fields)  # fmt: skip

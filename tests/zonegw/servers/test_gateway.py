@@ -1,0 +1,53 @@
+"""What a gateway tells `zonegw server`, with a real registry."""
+
+import msgspec
+import pytest
+
+from tests.harness.gateway import until
+from tests.zonegw.copies.test_last_copies import WEEK_S, site  # noqa: F401
+from tests.zonegw.copies.test_replication import BACKUPS, disk
+from zonegw.blobs.ledger import trash
+from zonegw.data import backups
+from zonegw.servers.backups import Backup
+
+pytestmark = pytest.mark.slow
+
+
+async def listed(zone, made_in):
+    found, query = [], ""
+    while query is not None:
+        page = await zone.get(f"/zonegw/v1/backups?zone={made_in}{query}", user="root")
+        found += msgspec.convert(page["backups"], list[Backup])
+        query = page["next"] and f"&after={page['next']}"
+    return sorted(found, key=lambda one: one.created_us)
+
+
+async def test_a_zone_lists_and_lends_its_copies_without_the_registry_and_only_for_administrators(site, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(backups, "_PAGE_IMAGES", 2)
+    await site.client.set_rule("backups", BACKUPS | {"keep_s": WEEK_S})
+    await site.fra.create_active(b"no backup")
+    monday = await site.rotate(0, server_name="web", other="hidden")
+    await site.server("safe")
+    tuesday = await site.rotate(1)
+    await until(lambda: site.trashed() == {monday["id"]: False}, "the delay of the first backup")
+    await site.ams.seen(tuesday)
+    assert await site.ams.get("/zonegw/v1/zones/fra", user="root") == {"alive": True}
+    await site.stop("fra")
+    await site.links["ams"].disable()
+
+    assert await site.ams.get("/zonegw/v1/zones/fra", user="root") == {"alive": False}
+    assert await listed(site.ams, "ams") == []
+    found = await listed(site.ams, "fra")
+    assert [(one.id, one.kept) for one in found] == [(monday["id"], "delay"), (tuesday["id"], None)]
+    assert (found[0].copies, found[0].properties) == (["ams"], {"instance_uuid": "server", "server_name": "web"})
+    lend = f"/zonegw/v1/backups/{monday['id']}/lend"
+    for method, path in (("GET", "/zonegw/v1/backups"), ("GET", "/zonegw/v1/zones/fra"), ("POST", lend)):
+        assert await site.ams.status(method, path) == 403
+    assert await site.ams.status("GET", monday["self"]) == 404
+    assert await site.ams.status("POST", f"/zonegw/v1/backups/{tuesday['id']}/lend", user="root") == 404
+    assert await site.ams.status("POST", lend, user="root") == 204
+    assert await site.ams.data(monday) == disk(0)
+    assert await site.ams.status("GET", monday["self"], user="bob") == 404
+    assert ("day 0" in await site.ams.names(), site.trashed()) == (False, {monday["id"]: False})
+    gateway = site.ams.gateway
+    assert trash.readable(gateway.store.committed(), monday["id"], gateway.db.now_us() + 86_400_000_000) is None

@@ -1,0 +1,151 @@
+"""Which backup a server comes back from, and with which flavor, networks and groups."""
+
+import re
+
+import pytest
+
+from raftreg.service.server_description import described
+from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S, address, backup, server
+from zonegw.errors import ConfigError
+from zonegw.servers.backups import by_server
+from zonegw.servers.matching import Map, Matcher, Offer, read_map
+from zonegw.servers.plan import Wanted, choose, losses
+from zonegw.servers.work import Outcome
+
+
+def chosen(*backups, **wanted):
+    (series,) = by_server(backups, ["admin"])
+    outcome = Outcome(series.server, "", series.project)
+    choose(series, Wanted("fra", **wanted), lambda zone: zone == "ams", outcome)
+    return outcome
+
+
+@pytest.mark.parametrize("flaw", [{"copies": ["fra"]}, {"size": 0}, {"status": "deactivated"}])
+def test_the_newest_backup_that_can_be_read_is_taken_also_a_kept_one(flaw):
+    outcome = chosen(backup(0, kept="delay"), backup(1, kept="last"), backup(2, **flaw))
+    assert (outcome.backup, outcome.name) == ("day 1", "web-frontend-01")
+    assert "its newer backup" in outcome.notes[0]
+    assert chosen(backup(**flaw)).result == "failed"
+
+
+def test_a_point_in_time_takes_the_last_backup_until_then():
+    backups = backup(0, kept="delay"), backup(1), backup(2)
+    assert [chosen(*backups, at_s=MONDAY_S + s).backup for s in (-1, 0, DAY_S - 1, DAY_S)] == [
+        None,
+        "day 0",
+        "day 0",
+        "day 1",
+    ]
+
+
+def test_a_deleted_server_comes_back_only_by_its_id_or_from_before_its_delete():
+    last = backup(1, copies=["fra"])
+    last.properties["server_deleted"] = described(ID, MONDAY_S + 2 * DAY_S)
+    assert chosen(backup(), last).result == chosen(backup(kept="delay")).result == "left out"
+    assert chosen(backup(), last, at_s=MONDAY_S + 3 * DAY_S).result == "left out"
+    assert (
+        chosen(backup(), last, at_s=MONDAY_S + DAY_S).backup == chosen(backup(), last, servers=[ID]).backup == "day 0"
+    )
+    for inherited_or_edited in (described("another", MONDAY_S), f"{ID} soon", f"{ID} 0001-01-01T00:00:00Z"):
+        last.properties["server_deleted"] = inherited_or_edited
+        assert chosen(backup(), last).backup == "day 0"
+
+
+def test_a_newer_snapshot_gives_the_data_and_the_last_described_backup_the_rest():
+    outcome = chosen(backup(0), backup(1, properties=backup(-9, server(name="stale")).properties))
+    assert (outcome.backup, outcome.name) == ("day 1", "web-frontend-01")
+    assert chosen(backup(properties={})).name == f"restored-{ID}"
+
+
+def test_only_an_administrators_image_can_be_the_backup_of_another_projects_server():
+    forged, by_admin = backup(2, owner="mallory"), backup(1, owner="admin")
+    found = {
+        one.project: [image.id for image in one.backups] for one in by_server([backup(), by_admin, forged], ["admin"])
+    }
+    assert found == {"demo": ["day 1", "day 0"], "mallory": ["day 2"]}
+    assert (chosen(forged).result, chosen(forged).backup) == ("failed", None)
+
+
+def test_edited_names_and_ids_reach_nova_only_in_a_form_that_it_accepts():
+    assert chosen(backup(shown=server(name=' "a"\n\x1b語😀 '))).name == '"a"  語'
+    assert chosen(backup(server="../flavors?x,y")).result == "left out"
+
+
+def flavor(name, ram=2048, disk=20, **more):
+    return {"id": f"id of {name}", "name": name, "vcpus": 1, "ram": ram, "disk": disk, **more}
+
+
+def named(*names):
+    return [{"id": f"id of {name}", "name": name.rstrip("+")} for name in names]
+
+
+def matcher(names=None, **offered):
+    usual = {"flavors": [flavor("m1.small")], "own": named("private"), "groups": named("www")}
+    return Matcher(Offer(**usual | {"ranges": {"id of private": ["192.168.1.0/24"]}} | offered), names or Map())
+
+
+def matched(matcher, server_id=ID, **fields):
+    one = backup(shown=server(**fields))
+    return matcher.described(one, one.description(), server_id)
+
+
+def test_equal_names_match_and_one_server_gets_an_address():
+    match = matched(both := matcher())
+    assert (match.flavor["name"], match.groups, match.missing) == ("m1.small", ["default", "id of www"], [])
+    assert match.networks == [{"uuid": "id of private", "fixed_ip": "192.168.1.77"}]
+    for other in (matched(both, "another"), matched(both, addresses={"private": [address("10.0.0.1"), address("x")]})):
+        assert (other.networks, "can't ask for" in other.notes[0]) == ([{"uuid": "id of private"}], True)
+    assert [line.split()[1] for line in losses(backup().description())] == ["volume", "gets"]
+
+
+def test_all_that_is_missing_is_named_and_nothing_is_guessed():
+    match = matched(matcher(flavors=[flavor("alike")], own=[], shared=named("private"), groups=named("www", "www+")))
+    assert match.missing == ["flavor 'm1.small' (1 vCPU, 2048 MiB, 20 GiB, like alike)", "network 'private'"]
+    assert matched(matcher(groups=named("www", "www+"))).missing == ["the choice among 2 security groups 'www'"]
+    assert matched(matcher(flavors=[flavor("m1.small", disk=10)])).flavor is None
+
+
+@pytest.mark.parametrize("name", ["theirs", "id of theirs"])
+def test_only_the_map_leads_to_a_network_of_another_project(name):
+    wish = {"addresses": {name: [address("10.0.0.1")]}}
+    assert matched(matcher(others=named("theirs")), **wish).networks == []
+    mapped = matcher(Map(networks={name: "id of theirs"}), others=named("theirs"))
+    assert matched(mapped, **wish).networks == [{"uuid": "id of theirs"}]
+
+
+def test_the_map_replaces_and_leaves_out():
+    names = Map({"m1.small": "id of large"}, security_groups={"default": "", "www": "web"})
+    match = matched(matcher(names, flavors=[flavor("large", 4096)], groups=named("web")))
+    assert (match.flavor["name"], match.groups) == ("large", ["id of web"])
+    assert "its flavor had 1 vCPU, 2048 MiB" in match.notes[0]
+    assert matched(matcher(Map(networks={"private": ""}))).networks == []
+
+
+def test_a_backup_without_a_description_gets_the_smallest_plain_flavor_that_fits():
+    flavors = [flavor("none", disk=0), flavor("small", disk=10), flavor("gpu", 512, extra_specs={"a": "b"})]
+    offered = matcher(flavors=[*flavors, flavor("huge", disk=80), flavor("fits")])
+    assert offered.undescribed(backup(), None, None).flavor["name"] == "fits"
+    assert offered.undescribed(backup(), "huge", "private").networks == [{"uuid": "id of private"}]
+    assert offered.undescribed(backup(virtual_size=99 << 30), None, None).missing == ["a flavor with 99 GiB of disk"]
+
+
+def test_a_map_is_read_as_people_type_it(tmp_path):
+    (file := tmp_path / "map").write_bytes('\ufeff[flavors]\r\nm1.small = "a"\r\n"m1.large" = "b"\r\n'.encode())
+    assert read_map(file) == Map({"m1.small": "a", "m1.large": "b"})
+
+
+@pytest.mark.parametrize(
+    ("text", "told"),
+    [
+        ('[flavours]\na = "b"', "flavors"),
+        ("[flavors]\n\na = 1", ":3: flavors.a must be a name or ID in double quotes"),
+        ("[flavors]\na = b", "put a string in double quotes"),
+        ('[flavors]\na.b = "c"\n"a.b" = "d"', "flavors.a.b stands twice"),
+        ('flavors = "b"', "flavors"),
+        ("", "the map has no names"),
+    ],
+)
+def test_a_wrong_map_is_refused_with_its_remedy(tmp_path, text, told):
+    (file := tmp_path / "map").write_text(text)
+    with pytest.raises(ConfigError, match=re.escape(told)):
+        read_map(file)

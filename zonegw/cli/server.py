@@ -1,0 +1,256 @@
+"""`zonegw server`: back up a zone's servers, and bring them back in another zone."""
+
+from __future__ import annotations
+
+import argparse
+import re
+import sys
+from collections import Counter
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import asdict
+from datetime import datetime
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from raftreg.service import mistakes, typed_files, typed_values
+from raftreg.service.printing import PlainTable, printable, progress_console
+from zonegw.cli.connection import Commands, add_login, add_noun, show
+from zonegw.errors import ConfigError
+from zonegw.servers.work import FAILED, SKIPPED, Job, Outcome, worked_off
+
+if TYPE_CHECKING:
+    from zonegw.servers.cloud import Cloud
+
+EXIT_SKIPPED = 5
+_DRILLED = 5
+_EXAMPLES = """\
+  zonegw server backup --os-cloud fra
+  zonegw server backup --os-cloud fra --project shop --tag nightly --keep 14
+  zonegw server backup --os-cloud fra --type before-upgrade --min-age 0 web
+  zonegw server restore --os-cloud ams --from fra --dry-run
+  zonegw server restore --os-cloud ams --from fra --map fra.toml
+  zonegw server restore --os-cloud ams --from fra --at 2026-01-31T12:00Z web
+  zonegw server restore --os-cloud ams --from fra --drill
+"""
+
+
+def add(commands: Commands) -> None:
+    verbs = add_noun(commands, "server", "back up this zone's servers, or bring back those of another", _EXAMPLES)
+    add = _verb(verbs, "backup", "back up the servers, and delete their oldest backups; it can be repeated", _backup)
+    add("--tag", action="append", default=[], help="only servers with this tag; may be repeated")
+    text = "only servers with this metadata; may be repeated"
+    add("--metadata", action="append", default=[], type=_pair, metavar="KEY=VALUE", help=text)
+    add("--availability-zone", metavar="NAME", help="only servers in it, if Nova serves several zones")
+    text = "backups of different types rotate apart; default: scheduled"
+    add("--type", default="scheduled", type=_word, metavar="WORD", help=text)
+    add("--keep", default=7, type=_count, metavar="N", help="backups of this type for each server; default: 7")
+    text = "a server whose last backup of this type is younger gets none; default: 12h"
+    add("--min-age", default="12h", type=_duration, metavar="AGE", help=text)
+    add("--per-host", default=2, type=_count, metavar="N", help="backups at once on one host; default: 2")
+    add("--timeout", default="6h", type=_duration, metavar="TIME", help="for one server; default: 6h")
+
+    add = _verb(verbs, "restore", "start a lost zone's servers here from their backups; it can be repeated", _restore)
+    add("--from", dest="zone", required=True, metavar="ZONE", help="the zone in which the backups were made")
+    add("--dry-run", action="store_true", help="only show the plan, and all that is missing")
+    text = "take the last backups before this time, like 2026-01-31T12:00Z or '2026-01-31 13:00+01:00'"
+    add("--at", type=_time, metavar="TIME", help=text)
+    add("--map", type=Path, metavar="FILE", help="TOML with other names for flavors, networks and security groups")
+    add("--flavor", metavar="NAME", help="for servers that no backup describes; default: the smallest that fits")
+    add("--network", metavar="NAME", help="for servers that no backup describes; default: none")
+    text = "its backups of other projects' servers count for those; may be repeated. The login's project always does"
+    add("--admin-project", action="append", default=[], metavar="PROJECT", help=text)
+    add("--availability-zone", metavar="NAME", help="for the new servers, if Nova serves several zones")
+    add("--force", action="store_true", help="restore although the zone answers; its servers may then run twice")
+    add("--drill", action="store_true", help="boot some servers without networks, remove them, and record the result")
+    text = f"with --drill: so many servers, by chance; default: {_DRILLED}, or all that are named"
+    add("--count", type=_count, metavar="N", help=text)
+    text = "with --drill: the console of a guest that has booted matches it; '' trusts Nova's ACTIVE; default: login:"
+    add("--expect", type=_pattern, metavar="REGEX", help=text)
+    add("--timeout", type=_duration, metavar="TIME", help="for one server; default: 2h, in a drill 30m")
+
+
+def _verb(verbs: Commands, name: str, text: str, run: Callable[[argparse.Namespace], int]) -> Callable[..., object]:
+    """These commands need no zonegw.toml, and run on any machine that reaches the zone's APIs."""
+    parser: argparse.ArgumentParser = verbs.add_parser(name, help=text, description=f"{text[0].upper()}{text[1:]}.")
+    parser.set_defaults(run=run)
+    login = parser.add_argument_group("login").add_argument
+    add_login(login)
+    login("--role", default="member", help="the user is given it in each project in which it acts; default: member")
+    add = parser.add_argument
+    add("servers", nargs="*", metavar="SERVER", help="name or ID; default: all")
+    add("--project", action="append", default=[], help="only its servers, by name or ID; may be repeated")
+    add("--parallel", default=16, type=_count, metavar="N", help="servers at once; default: 16")
+    add("--json", action="store_true", help="print one JSON document")
+    return add
+
+
+def _count(text: str) -> int:
+    if not re.fullmatch(r"[1-9]\d{0,5}", text, re.ASCII):
+        raise argparse.ArgumentTypeError(f"{text!r:.40} is not a number from 1 to 999999")
+    return int(text)
+
+
+def _word(text: str) -> str:
+    if not re.fullmatch(r"[\w-]{1,32}", text, re.ASCII):
+        raise argparse.ArgumentTypeError(f"{text!r:.40} is not a word of up to 32 letters, digits and dashes")
+    return text
+
+
+def _pair(text: str) -> tuple[str, str]:
+    key, equals, value = text.partition("=")
+    if not (key and equals):
+        raise argparse.ArgumentTypeError(f"{text!r:.60} is not KEY=VALUE")
+    return key, value
+
+
+def _duration(text: str) -> int:
+    try:
+        return typed_values.duration_s(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _time(text: str) -> float:
+    with suppress(ValueError, OverflowError):
+        time = datetime.fromisoformat(re.sub(r" ?(UTC|Z)$", "Z", typed_files.plain(text).strip().upper()))
+        if time.tzinfo is not None:
+            return time.timestamp()
+    raise argparse.ArgumentTypeError(f"{text!r:.60} is not a time with its time zone, like 2026-01-31T12:00Z")
+
+
+def _pattern(text: str) -> re.Pattern[str]:
+    try:
+        return re.compile(text, re.MULTILINE)
+    except re.error as error:
+        raise argparse.ArgumentTypeError(f"{text!r:.60} is not a regular expression: {error}") from None
+
+
+def _cloud(arguments: argparse.Namespace) -> Cloud:
+    from zonegw.servers.cloud import Cloud
+    from zonegw.takeover.login import session_of
+
+    return Cloud(*session_of(arguments.os_cloud, arguments.os_region_name, arguments.os_cacert), arguments.role)
+
+
+def _backup(arguments: argparse.Namespace) -> int:
+    from zonegw.servers.backing_up import DONE, RECENT, BackupRun, Wanted
+
+    cloud = _cloud(arguments)
+    wanted = Wanted(
+        kind=arguments.type, keep=arguments.keep, min_age_s=arguments.min_age, timeout_s=arguments.timeout,
+        servers=arguments.servers, projects=list(map(cloud.project_named, arguments.project)), tags=arguments.tag,
+        metadata=dict(arguments.metadata), availability_zone=arguments.availability_zone,
+    )  # fmt: skip
+    run = BackupRun(cloud, wanted)
+    outcomes = _work("backups", run.jobs(), arguments.parallel, arguments.per_host)
+    is_empty = not outcomes
+    try:
+        noted = worked_off(run.deleted_servers(outcomes), arguments.parallel, arguments.parallel)
+        outcomes = list({id(one): one for one in (*outcomes, *noted)}.values())
+    finally:
+        status = _report(arguments, cloud, outcomes, [one for one in outcomes if one.result not in (DONE, RECENT)])
+    if is_empty:
+        raise RuntimeError("nothing was backed up: Nova has no server that the options choose")
+    return status
+
+
+def _restore(arguments: argparse.Namespace) -> int:
+    from zonegw.servers.matching import Map, read_map
+    from zonegw.servers.plan import LEFT_OUT, READY, Plan, Wanted
+    from zonegw.servers.restoring import Builder, Drill, Restore
+
+    if not arguments.drill and (arguments.count or arguments.expect):
+        raise ConfigError("--count and --expect are for a drill: add --drill")
+    with mistakes.collected(lambda sentence: print(f"zonegw: warning: {sentence}", file=sys.stderr)):
+        names = read_map(arguments.map) if arguments.map else Map()
+    cloud = _cloud(arguments)
+    wanted = Wanted(
+        zone=arguments.zone, servers=arguments.servers, projects=list(map(cloud.project_named, arguments.project)),
+        at_s=arguments.at, names=names, flavor=arguments.flavor, network=arguments.network,
+        admin_projects=list(map(cloud.project_named, arguments.admin_project)), is_drill=arguments.drill,
+    )  # fmt: skip
+    plan, remarks = Plan(cloud, wanted), []
+    if not (arguments.drill or arguments.force) and plan.is_alive(wanted.zone):
+        remarks.append(f"{wanted.zone} is alive, so its servers would run twice: try --drill, or insist with --force")
+        if not arguments.dry_run:
+            raise RuntimeError(f"nothing was restored: {remarks[0]}")
+    builder = Builder(cloud, arguments.timeout or (1800 if arguments.drill else 7200), arguments.availability_zone)
+    work = partial(_work, parallel=arguments.parallel, per_host=arguments.parallel)
+    outcomes = plan.outcomes
+    if arguments.dry_run:
+        for outcome in outcomes:
+            if outcome.result == READY and outcome.reason:  # a real run leaves quotas to Nova
+                outcome.result = FAILED
+    elif arguments.drill:
+        drill = Drill(builder, arguments.expect or _pattern("login:"))
+        removed = work("leftovers", drill.leftovers())
+        count = arguments.count or len(arguments.servers) or _DRILLED
+        work("drills", drill.jobs(plan.items, count))
+        outcomes = removed + [one for one in outcomes if one.result != READY]
+    else:
+        work("servers", Restore(builder).jobs(plan.items))
+    status = _report(arguments, cloud, outcomes, outcomes, remarks)
+    if all(one.result == LEFT_OUT for one in plan.outcomes):
+        raise RuntimeError("there is no server to start: all are left out")
+    return status
+
+
+def _work(what: str, jobs: Sequence[Job], parallel: int, per_host: int) -> list[Outcome]:
+    """Run the jobs with a bar on a terminal, and with a line for each server in a log."""
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeElapsedColumn
+
+    console = progress_console()
+    columns = (what, BarColumn(), MofNCompleteColumn(), "{task.fields[failed]} failed", TimeElapsedColumn())
+    with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as bar:
+        task, failed = bar.add_task(what, total=len(jobs), failed=0), 0
+        for number, outcome in enumerate(worked_off(jobs, parallel, per_host), 1):
+            failed += outcome.result == FAILED
+            bar.update(task, advance=1, failed=failed)
+            if not console.is_terminal:
+                print(f"{number} of {len(jobs)}: {_title(outcome)}: {outcome.result}", file=sys.stderr, flush=True)
+    return [job.outcome for job in jobs]
+
+
+def _report(
+    arguments: argparse.Namespace,
+    cloud: Cloud,
+    outcomes: list[Outcome],
+    rows: list[Outcome],
+    remarks: Sequence[str] = (),
+) -> int:
+    """Print the `rows` as a table, and the reasons and notes of all outcomes. Returns the exit status."""
+    counts, is_dry = Counter(one.result for one in outcomes), getattr(arguments, "dry_run", False)
+    if cloud.joined:
+        names = typed_values.listed(sorted(map(cloud.name_of, cloud.joined)))
+        remarks = [*remarks, f"the user now has the role {arguments.role} in {names}"]
+    columns: dict[str, Callable[[Outcome], str | None]] = {
+        "name": lambda one: one.name or one.server, "project": lambda one: one.project,
+        "result": lambda one: one.result, "age": lambda one: None if one.age_s is None else _age(one.age_s),
+        "flavor": lambda one: one.flavor, "networks": lambda one: ", ".join(one.networks),
+        "ID": lambda one: one.server,
+    }  # fmt: skip
+    columns = {name: cell for name, cell in columns.items() if any(map(cell, rows))}
+    table, lines = PlainTable(*columns), []
+    for one in sorted(rows, key=lambda one: (one.project, one.name)):
+        table.add_row(*(cell(one) or "" for cell in columns.values()))
+    for one in sorted(outcomes, key=lambda one: (one.result == FAILED, one.project, one.name)):
+        lines += [f"note: {_title(one)}: {note}" for note in one.notes]
+        lines += [f"{one.result}: {_title(one)}: {one.reason}"] * bool(one.reason)
+    summary = ", ".join(f"{number} {result}" for result, number in sorted(counts.items())) or "none"
+    lines += [*remarks, f"{'dry run, nothing was changed; ' if is_dry else ''}servers: {summary}"]
+    document = {"servers": list(map(asdict, outcomes)), "counts": counts, "remarks": remarks, "dry_run": is_dry}
+    show(arguments, document, *[table] * bool(rows), *map(printable, lines))
+    return 1 if counts[FAILED] else EXIT_SKIPPED if counts[SKIPPED] else 0
+
+
+def _title(outcome: Outcome) -> str:
+    return printable(f"{outcome.name} ({outcome.server})" if outcome.name else outcome.server)
+
+
+def _age(seconds: int) -> str:
+    hours = seconds / 3600
+    if hours < 2:
+        return f"{seconds // 60} min"
+    return f"{hours:.0f} h" if hours < 48 else f"{hours / 24:.0f} d"

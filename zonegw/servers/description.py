@@ -1,0 +1,129 @@
+"""The description of a server in the properties of its backup.
+
+Nova takes values of 255 characters. So beside the two properties of `raftreg.service.server_description`, there is one
+JSON object in the pieces `server_0`, `server_1` and so on. It is ASCII: Nova copies the properties into its database,
+which may refuse other characters. Tenants can edit it, so it has only wishes, and nothing that a right depends on.
+"""
+
+import json
+import re
+from collections.abc import Mapping
+from itertools import takewhile
+from typing import Any
+
+import msgspec
+
+from raftreg.service import server_description
+from raftreg.service.server_description import DESCRIBED, NAME, NAME_CHARS_MAX
+
+RESTORED_FROM, UNFINISHED, DRILL = "restored-from:", "zonegw-restoring", "zonegw-drill"
+"""Tags of the servers that a restore or a drill makes. The first is followed by the ID of the lost server."""
+DELETED = "server_deleted"
+"""The property of a backup whose server was deleted. Its value has the form of DESCRIBED."""
+
+_PIECE_CHARS = 255
+# An image has at most 128 properties, and each takes room in every zone.
+_PIECES_MAX = 16
+# Cloudbase-init, for one, reads the administrator's password from the metadata.
+_SECRET = re.compile(r"(?i)pass|pwd|secret|token|credential|(private|api|access).?key|user.?data")
+
+
+class Flavor(msgspec.Struct, array_like=True, frozen=True):
+    """Memory is in MiB, disks are in GiB."""
+
+    name: str
+    vcpus: int
+    ram: int
+    disk: int
+    ephemeral: int = 0
+
+    def sizes(self) -> str:
+        return f"{self.vcpus} vCPU, {self.ram} MiB, {self.disk} GiB"
+
+
+class Network(msgspec.Struct, array_like=True, frozen=True):
+    """One interface. `is_own`: the network belongs to the server's project."""
+
+    name: str
+    is_own: bool
+    addresses: list[str]
+
+
+class Description(msgspec.Struct, omit_defaults=True):
+    """`project` is a name, and only for people. `left_out` names what was too long, or may be a secret."""
+
+    flavor: Flavor
+    project: str = ""
+    networks: list[Network] = []
+    floating: list[str] = []
+    groups: list[str] = []
+    key: str | None = None
+    metadata: dict[str, str] = {}
+    tags: list[str] = []
+    volumes: list[str] = []
+    stopped: bool = False
+    config_drive: bool = False
+    left_out: list[str] = []
+
+
+def is_own_tag(tag: str) -> bool:
+    """Whether the tag is one of these commands. A restore would take a server that inherits it for another one."""
+    return tag in (UNFINISHED, DRILL) or tag.startswith(RESTORED_FROM)
+
+
+def is_drill(server: Mapping[str, Any]) -> bool:
+    """A tag alone is given too easily, and a drill's server is deleted."""
+    return DRILL in server["tags"] and server["name"].startswith(f"{DRILL}-") and not server["addresses"]
+
+
+def describe(server: Mapping[str, Any], project_name: str, own_networks: set[str]) -> Description:
+    """The description of a server as Nova shows it. `own_networks` are the names of its project's networks."""
+    flavor, interfaces, floating = server["flavor"], dict[tuple[str, str], list[str]](), []
+    for name, addresses in server["addresses"].items():
+        for address in addresses:
+            if address.get("OS-EXT-IPS:type") == "floating":
+                floating.append(address["addr"])
+            else:
+                interfaces.setdefault((name, address.get("OS-EXT-IPS-MAC:mac_addr")), []).append(address["addr"])
+    secrets = [key for key, value in server["metadata"].items() if _SECRET.search(key) or "PRIVATE KEY" in value]
+    return Description(
+        Flavor(flavor["original_name"], flavor["vcpus"], flavor["ram"], flavor["disk"], flavor["ephemeral"]),
+        project=project_name,
+        networks=[Network(name, name in own_networks, addresses) for (name, _), addresses in interfaces.items()],
+        floating=floating,
+        groups=sorted({group["name"] for group in server.get("security_groups", ())}),
+        key=server.get("key_name"),
+        metadata={key: value for key, value in server["metadata"].items() if key not in secrets},
+        tags=[tag for tag in server["tags"] if not is_own_tag(tag)],
+        volumes=[volume["id"] for volume in server.get("os-extended-volumes:volumes_attached", ())],
+        stopped=server["status"] in ("SHUTOFF", "SUSPENDED", "PAUSED"),
+        config_drive=bool(server.get("config_drive")),
+        left_out=[f"metadata {key}" for key in secrets],
+    )
+
+
+def properties_of(server_id: str, name: str, description: Description, now_s: float) -> dict[str, str]:
+    """The properties for a backup that is made now. What does not fit is named in `left_out`."""
+    fields = msgspec.to_builtins(description)
+    for field in ("left_out", "metadata", "tags", "floating", "volumes", "networks", "groups", None):
+        text = json.dumps(fields, separators=(",", ":"))
+        if len(text) <= _PIECES_MAX * _PIECE_CHARS:
+            break
+        if fields.pop(field, None):
+            fields["left_out"] = [*fields.get("left_out", ()), "some metadata" if field == "left_out" else field]
+    starts = range(0, min(len(text), _PIECES_MAX * _PIECE_CHARS), _PIECE_CHARS)
+    pieces = {f"server_{number}": text[start : start + _PIECE_CHARS] for number, start in enumerate(starts)}
+    return {NAME: name[:NAME_CHARS_MAX], DESCRIBED: server_description.described(server_id, now_s), **pieces}
+
+
+def description_in(properties: Mapping[str, str], created_s: float) -> Description | None:
+    """None unless the image has a description that was made for it, and that can be read."""
+    if not server_description.is_current(properties, created_s):
+        return None
+    pieces = takewhile(bool, (properties.get(f"server_{number}", "") for number in range(_PIECES_MAX)))
+    try:
+        # Pieces of a longer, inherited description may follow.
+        text = "".join(pieces)
+        return msgspec.json.decode(text[: json.JSONDecoder().raw_decode(text)[1]], type=Description)
+    except (ValueError, RecursionError, msgspec.DecodeError):
+        return None

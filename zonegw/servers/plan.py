@@ -1,0 +1,233 @@
+"""The plan of a restore: for each server of the lost zone, the backup to start from, and all that is missing."""
+
+import unicodedata
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from functools import cache
+from itertools import groupby
+from urllib.parse import quote
+
+from raftreg.service.typed_values import listed
+from zonegw.errors import ConfigError
+from zonegw.servers import backups
+from zonegw.servers.backups import Backup, Series
+from zonegw.servers.cloud import GATEWAY, Cloud, Document
+from zonegw.servers.description import RESTORED_FROM, UNFINISHED, Description
+from zonegw.servers.matching import Map, Match, Matcher
+from zonegw.servers.offers import Offers
+from zonegw.servers.work import FAILED, Outcome, ServerError
+
+READY, EXISTS, LEFT_OUT = "ready", "there already", "left out"
+
+
+@dataclass(frozen=True)
+class Wanted:
+    """Which servers, and as of when. `flavor` and `network` are for servers that no backup describes."""
+
+    zone: str
+    servers: Sequence[str] = ()
+    projects: Sequence[str] = ()
+    at_s: float | None = None
+    names: Map = field(default_factory=Map)
+    flavor: str | None = None
+    network: str | None = None
+    admin_projects: Sequence[str] = ()
+    is_drill: bool = False
+
+
+@dataclass
+class Item:
+    """A server that has a backup to start from. Its outcome is READY if nothing is missing. `earlier` is the server
+    that an earlier run has begun."""
+
+    series: Series
+    backup: Backup
+    description: Description | None
+    outcome: Outcome
+    match: Match = field(default_factory=Match)
+    earlier: Document | None = None
+
+
+def choose(series: Series, wanted: Wanted, can_read: Callable[[str], bool], outcome: Outcome) -> Item | None:
+    """The backup to start from; without one, `outcome` has the reason. `can_read(zone)`: its copies can be read."""
+    until_s = float("inf") if wanted.at_s is None else wanted.at_s
+    candidates = [one for one in series.backups if int(one.created_s) <= until_s]
+    if why := _why_left_out(series, wanted, candidates):
+        outcome.end(LEFT_OUT, why)
+        return None
+    if claimed := next((one.project for one in candidates if one.project != series.project), None):
+        outcome.end(
+            FAILED,
+            f"its backup claims to be of project {claimed}, and belongs to {series.project}: if only administrators "
+            "are in the latter, name it with --admin-project",
+        )
+        return None
+    backup = next(
+        (one for one in candidates if one.status == "active" and one.size and any(map(can_read, one.copies))), None
+    )
+    if backup is None:
+        outcome.end(FAILED, f"no active backup of it has a copy outside {wanted.zone} that this zone can read")
+        return None
+    if backup is not candidates[0]:
+        outcome.notes.append(f"its newer backup of {_moment(candidates[0].created_s)} can't be read here")
+    # A tenant's own snapshot may be newer than the last nightly backup.
+    older = candidates[candidates.index(backup) :]
+    source, description = next(((one, found) for one in older if (found := one.description())), (backup, None))
+    if source is not backup:
+        outcome.notes.append(f"its description is that of its backup of {_moment(source.created_s)}")
+    outcome.backup, outcome.name = backup.id, _fit_for_nova(source.name() or "") or f"restored-{series.server}"
+    return Item(series, backup, description, outcome)
+
+
+def _why_left_out(series: Series, wanted: Wanted, candidates: Sequence[Backup]) -> str | None:
+    if not series.has_nova_id():
+        return "this is not the ID of a server of Nova"
+    if not candidates:
+        return "it has no backup from before --at"
+    if wanted.servers and (series.server in wanted.servers or wanted.at_s is not None):
+        return None
+    deleted_s = next(filter(None, (one.server_deleted_s() for one in series.backups)), None)
+    if deleted_s is not None and (wanted.at_s is None or deleted_s <= wanted.at_s):
+        return f"it was deleted on {_moment(deleted_s)}; name its ID to restore it anyway"
+    if wanted.at_s is None and all(one.kept == "delay" for one in series.backups):
+        return "all its backups were deleted; name its ID to restore it from a kept copy"
+    return None
+
+
+def _fit_for_nova(name: str) -> str:
+    """Nova refuses control characters, line breaks, and characters beyond U+FFFF."""
+
+    def is_refused(character: str) -> bool:
+        category = unicodedata.category(character)
+        return category[0] == "C" or category in ("Zl", "Zp") or character > "\uffff"
+
+    return "".join(" " if is_refused(one) else one for one in name).strip()
+
+
+def _moment(time_s: float) -> str:
+    return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%d %H:%M} UTC"
+
+
+def losses(description: Description) -> Iterable[str]:
+    """What the server had, and does not get back."""
+    yield from (f"its volume {volume} is lost: no backup holds it" for volume in description.volumes)
+    if description.flavor.ephemeral:
+        yield "its ephemeral disk is lost: no backup holds it"
+    if description.floating:
+        yield f"it gets no floating address; it had {listed(description.floating)}"
+    if description.left_out:
+        yield f"its description lacks {listed(description.left_out)}"
+
+
+class Plan:
+    """Reads the backups and the zone, and changes nothing. Raises ConfigError and ServerError.
+
+    `outcomes` has all chosen servers, `items` those that can be started.
+    """
+
+    def __init__(self, cloud: Cloud, wanted: Wanted) -> None:
+        self._cloud, self._wanted, self._offers = cloud, wanted, Offers(cloud)
+        self.is_alive = cache(self._is_alive)
+        self.outcomes: list[Outcome] = []
+        self.items: list[Item] = []
+        for project, series in groupby(self._chosen(), lambda one: one.project):
+            self._plan_project(project, list(series))
+
+    def _is_alive(self, zone: str) -> bool:
+        return bool(self._cloud.ask(GATEWAY, "GET", f"zonegw/v1/zones/{quote(zone, safe='')}")["alive"])
+
+    def _can_read(self, zone: str) -> bool:
+        """A drill must show what is left without the zone, so its own copies never count."""
+        return zone == self._cloud.zone or (zone != self._wanted.zone and self.is_alive(zone))
+
+    def _chosen(self) -> list[Series]:
+        cloud, wanted = self._cloud, self._wanted
+        found = backups.by_server(backups.listed(cloud, wanted.zone), [cloud.project, *wanted.admin_projects])
+        if not found:
+            raise ConfigError(f"{cloud.zone} knows no backup from a zone {wanted.zone!r:.80}: see `raftreg zone list`")
+        found = [one for one in found if not wanted.projects or one.project in wanted.projects]
+        if without := sorted(set(wanted.projects) - {one.project for one in found}):
+            raise ConfigError(f"project {cloud.name_of(without[0])} has no backup from {wanted.zone}")
+        named = [self._named(found, typed) for typed in wanted.servers]
+        return [one for one in found if not named or any(one is other for other in named)]
+
+    def _named(self, among: list[Series], typed: str) -> Series:
+        found = [one for one in among if one.server == typed] or [one for one in among if one.name() == typed]
+        if len(found) > 1:  # such as a deleted server, and its successor
+            found = [one for one in found if not _why_left_out(one, self._wanted, one.backups)] or found
+        if len(found) > 1:
+            which = listed([f"{one.server!r:.40} of {self._cloud.name_of(one.project)}" for one in found[:10]])
+            raise ConfigError(f"{typed!r:.80} may be {which}: give an ID, or --project")
+        if not found:
+            raise ConfigError(f"no server {typed!r:.80} has a backup from {self._wanted.zone}: --dry-run lists all")
+        return found[0]
+
+    def _plan_project(self, project: str, chosen: list[Series]) -> None:
+        cloud, items = self._cloud, []
+        for series in chosen:
+            self.outcomes.append(outcome := Outcome(series.server, series.name() or "", cloud.name_of(project)))
+            if item := choose(series, self._wanted, self._can_read, outcome):
+                outcome.age_s = max(0, int(cloud.now_s() - item.backup.created_s))
+                items.append(item)
+        try:
+            if problem := cloud.why_unusable(project):
+                was = next((one.description.project for one in items if one.description), None)
+                raise ServerError(problem + (f"; its name was {was!r:.80}" if was else ""))
+            if items := items if self._wanted.is_drill else self._not_there(project, items):
+                self._match(project, items)
+        except ServerError as error:
+            for item in items:
+                if item.outcome.result != EXISTS:
+                    item.outcome.end(FAILED, str(error))
+        self.items += [item for item in items if item.outcome.result == READY]
+
+    def _not_there(self, project: str, items: list[Item]) -> list[Item]:
+        """A server is there if one of its project has its tag or ID, or its name and one of its backups as image."""
+        known: dict[object, list[Document]] = {}
+        for server in self._cloud.servers(tenant_id=project) if items else ():
+            brief = {name: server[name] for name in ("id", "status")} | {"is_unfinished": UNFINISHED in server["tags"]}
+            for key in (*server["tags"], (server["name"], (server["image"] or {}).get("id"))):
+                known.setdefault(key, []).append(brief)
+            if self._wanted.zone == self._cloud.zone:
+                known.setdefault(RESTORED_FROM + server["id"], []).append(brief)
+        for item in items:
+            keys = [RESTORED_FROM + item.series.server, *((item.outcome.name, one.id) for one in item.series.backups)]
+            found = [server for key in keys for server in known.get(key, ())]
+            item.earlier = next((one for one in found if one["is_unfinished"]), None)
+            if found and item.earlier is None:
+                item.outcome.new_server, item.outcome.backup, item.outcome.age_s = found[0]["id"], None, None
+                item.outcome.notes.clear()
+                item.outcome.end(
+                    EXISTS, "" if found[0]["status"] in ("ACTIVE", "SHUTOFF") else f"it is {found[0]['status']}"
+                )
+        return [item for item in items if item.outcome.result != EXISTS]
+
+    def _match(self, project: str, items: list[Item]) -> None:
+        wanted = self._wanted
+        with_networks = bool(wanted.network) or any(one.description and one.description.networks for one in items)
+        matcher = Matcher(self._offers.of(project, with_networks=with_networks), wanted.names)
+        room = Counter[str]() if wanted.is_drill else self._offers.room(project)
+        # If two servers had the same address, the later one gets it.
+        for item in sorted(items, key=lambda one: -one.backup.created_us):
+            outcome, description = item.outcome, item.description
+            if description is None:
+                item.match = match = matcher.undescribed(item.backup, wanted.flavor, wanted.network)
+            else:
+                server = item.earlier["id"] if item.earlier else item.series.server
+                item.match = match = matcher.described(item.backup, description, server)
+                outcome.notes += losses(description)
+            outcome.notes += match.notes
+            outcome.flavor, outcome.networks = (match.flavor or {}).get("name"), match.labels
+            if match.flavor is None or (match.missing and not wanted.is_drill):
+                outcome.end(FAILED, f"missing: {'; '.join(match.missing)}")
+                continue
+            outcome.notes += [f"a restore would miss: {one}" for one in match.missing]
+            outcome.end(READY)
+            if item.earlier is None or item.earlier["status"] == "ERROR":
+                needs = {"instances": 1, "cores": match.flavor["vcpus"], "ram": match.flavor["ram"]}
+                if short := [name for name in room if room[name] < needs[name]]:
+                    outcome.reason = f"missing: quota of {listed(short)} in Nova"
+                else:
+                    room.subtract({name: needs[name] for name in room})

@@ -8,5 +8,6 @@ opening    starts a cloud, with a flavor, an image and a replication rule
 cloud      has all parts; cuts, heals and burns zones
 identity   the Keystones, their users and catalogues
 nova       Placement and Nova of one zone; `serve` runs them in the environment of OpenStack
-libvirt, mariadb, neutron, guest, machine      what Nova needs
+libvirt, mariadb, guest, machine      what Nova needs
+neutron, cinder, stand_in, drivers    what stands in for networks and volumes
 """

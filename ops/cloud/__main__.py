@@ -60,7 +60,7 @@ def play(base: Path, plan: Plan, stay: bool) -> None:
             prompt.serve(cloud)
         else:
             story.tell()
-            say("The server has outlived its zone. To try such a cloud yourself: make cloud ARGS=--stay")
+            say("The servers have outlived their zone. To try such a cloud yourself: make cloud ARGS=--stay")
 
 
 def _end(number: int, _frame: object) -> None:

@@ -19,28 +19,33 @@ from chaos.cluster.links import Mode
 from chaos.cluster.ports import HOST
 from chaos.cluster.processes import Process, run_module, wait_until
 from chaos.cluster.state_file import ClusterError
-from ops.cloud import guest, neutron
+from ops.cloud import guest, stand_in
+from ops.cloud.cinder import Cinder
 from ops.cloud.identity import Identity, Way
 from ops.cloud.machine import LOOK_EVERY_S, WAIT_MAX_S
 from ops.cloud.mariadb import MariaDb
+from ops.cloud.neutron import Neutron
 from ops.cloud.nova import USER, Nova, Settings, Site
 from ops.dev.keystone import PASSWORD, TOKEN_LIFE_S
 from ops.dev.rabbitmq import RabbitMq
 from raftreg.service.settings import to_toml
 
 ZONES = HOME, OTHER = "fra", "ams"
+SPARE = "lon"
 HOME_GATEWAYS = 3
 STORE = {"name": "default", "type": "filesystem", "directory": "data/data", "deduplicate": True}
 
 
 @dataclass(frozen=True)
 class Plan:
-    """The choices of a cloud. With `ceph`, images and guests of HOME are in Ceph. `nova` is added to each nova.conf."""
+    """The choices of a cloud. With `ceph`, images and guests of HOME are in Ceph. `nova` is added to each nova.conf.
+    With `spare`, there is a third zone SPARE, which has only a gateway."""
 
     keystones: Way = Way.COMMON
     token_life_s: int = TOKEN_LIFE_S
     ceph: bool = False
     nova: Settings = field(default_factory=dict)
+    spare: bool = False
 
 
 class Cloud:
@@ -57,10 +62,19 @@ class Cloud:
         self.ceph = stack.enter_context(ceph.running(base / "ceph")) if plan.ceph else None
         if self.ceph:
             self.ceph.start_manager(stack)
-        self.cluster = Cluster(base, proxied=True, peers=("a",), groups={HOME: HOME_GATEWAYS})
+        gateways = {f"{zone}-1": zone for zone in (*sorted(ZONES), *[SPARE] * plan.spare)}
+        self.cluster = Cluster(base, proxied=True, peers=("a",), gateways=gateways, groups={HOME: HOME_GATEWAYS})
         stack.callback(self.cluster.stop)
         self.cluster.prepare()
-        self._network_url = stack.enter_context(neutron.serving())
+        self.neutrons = {zone: Neutron() for zone in ZONES}
+        self.cinders = {zone: Cinder(base / zone / "volumes") for zone in ZONES}
+        self._stand_ins = {
+            zone: {
+                "network": stack.enter_context(stand_in.serving(self.neutrons[zone].answer)),
+                "block-storage": stack.enter_context(stand_in.serving(self.cinders[zone].answer)) + "/v3",
+            }
+            for zone in ZONES
+        }
         self._database = MariaDb(base / "mariadb", sockets / "mariadb", self.logs / "mariadb.log")
         stack.callback(self._database.process.kill)
         self._rabbit = _broker(base / "rabbitmq", stack)
@@ -74,8 +88,8 @@ class Cloud:
                 zone, base / zone / "nova", sockets, self.logs, self._database, transport, self.identity.urls[zone]
             )
             self.novas[zone] = Nova(site, stack, self._ceph_of(zone), self.identity.nova_settings(zone), plan.nova)
-            gateways = self.cluster.zones[zone].url.removeprefix("http://")
-            self.image_urls[zone] = f"http://{self.cluster.links.create(self.images_link(zone), gateways)}"
+            address = self.cluster.zones[zone].url.removeprefix("http://")
+            self.image_urls[zone] = f"http://{self.cluster.links.create(self.images_link(zone), address)}"
 
     def start(self) -> None:
         """Start all processes. Nova goes on starting after this returns."""
@@ -86,7 +100,7 @@ class Cloud:
         self.identity.add_users()
         self.identity.write_clouds_yaml(self.clouds_yaml)
         for zone, nova in self.novas.items():
-            services = {"compute": nova.url, "placement": nova.placement_url, "network": self._network_url}
+            services = {"compute": nova.url, "placement": nova.placement_url, **self._stand_ins[zone]}
             self.identity.offer(zone, image=self.image_urls[zone], **services)
             self._configure_gateways(zone)
             self.cluster.start_process(nova.process.name)

@@ -14,7 +14,7 @@ from ops.dev.keystone import PASSWORD, PROJECT, USER, Keystone
 from raftreg.service.settings import to_toml
 
 # The project of each tenant.
-TENANTS = {"alice": "demo"}
+TENANTS = {"alice": "demo", "bob": "shop"}
 PROJECTS = {USER: PROJECT, **TENANTS}
 LINK = "central-keystone"
 # With this role, a gateway can ask whether the owners of its copies exist.
@@ -67,6 +67,10 @@ class Identity:
                 for project, common_id in self._first_ids.items():
                     keystone.manage("project_setup", "--project-name", project, "--project-id", common_id)
             self._ids[zone] = {project: keystone.add_user(user, project, "member") for user, project in TENANTS.items()}
+
+    def project_id(self, zone: str, name: str) -> str:
+        """The ID of a tenant's project in the zone."""
+        return self._ids.get(zone, self._first_ids)[name]
 
     @property
     def _first_ids(self) -> dict[str, str]:

@@ -146,6 +146,7 @@ class Nova:
             "database": {"connection": main},
             "placement": account,
             "neutron": account,
+            "cinder": {"catalog_info": "block-storage::publicURL", "os_region_name": site.zone},
             "service_user": account | {"send_service_user_token": "true"},
             "libvirt": {"connection_uri": self._libvirt.uri},
             "oslo_concurrency": {"lock_path": site.directory / "locks"},

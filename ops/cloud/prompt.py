@@ -24,6 +24,8 @@ The cloud keeps running. In another terminal, as root:
   openstack --os-cloud {other}-alice server create --flavor {flavor} --no-network --image tuesday {server}
   {raftreg} rule list --config {registry}
   {raftreg} server list --max-age 1d --config {registry}
+  {zonegw} server backup --os-cloud {home}-admin
+  {zonegw} server restore --os-cloud {other}-admin --from {home} --dry-run
 
 The administrators are {home}-admin and {other}-admin. Logs are in {logs}.
 """
@@ -41,6 +43,7 @@ def serve(cloud: Cloud) -> None:
     paths = {
         "clouds_yaml": cloud.clouds_yaml, "clients": setup.CLIENTS.python.parent, "logs": cloud.logs,
         "raftreg": Path(sys.executable).with_name("raftreg"), "registry": cloud.cluster.wiring.registry,
+        "zonegw": Path(sys.executable).with_name("zonegw"),
     }  # fmt: skip
     quoted = {name: shlex.quote(str(path)) for name, path in paths.items()}
     print(

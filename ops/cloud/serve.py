@@ -12,6 +12,7 @@ from __future__ import annotations
 import gc
 import importlib
 import os
+import runpy
 import sys
 import traceback
 from collections.abc import Callable
@@ -25,6 +26,11 @@ def serve_api(module: str, address: str) -> None:
     application = importlib.import_module(module).application
     host, port = address.split(":")
     importlib.import_module("paste.httpserver").serve(application, host, port, use_threadpool=False)
+
+
+def compute(main: Callable[[], int | None]) -> int | None:
+    runpy.run_path(os.path.join(os.path.dirname(__file__), "drivers.py"))
+    return main()
 
 
 def forked(main: Callable[[], int | None], arguments: list[str], log: str | None = None) -> int:
@@ -57,6 +63,7 @@ def nova(directory: str, address: str, log_prefix: str) -> str:
     for command in PREPARATIONS:
         if os.waitpid(forked(mains["manage"], ["nova-manage", *options, *command.split()]), 0)[1]:
             return f"nova-manage {command} failed"
+    mains["compute"] = partial(compute, mains["compute"])
     mains["api"] = partial(serve_api, "nova.wsgi.osapi_compute", address)
     logs = {name: f"{log_prefix}-{name}.log" for name in ("api", *SERVICES)}
     children = {forked(mains[name], [f"nova-{name}", *options], log): name for name, log in logs.items()}

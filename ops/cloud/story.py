@@ -10,6 +10,7 @@ from ops.cloud.cloud import HOME, OTHER, Cloud
 from ops.cloud.guest import Report
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import User, check, until
+from ops.dev.keystone import USER as ADMIN
 
 SERVER = "web"
 # Longer than Nova's three repetitions of an upload, a second apart.
@@ -22,6 +23,7 @@ class Story:
     def __init__(self, cloud: Cloud, say: Callable[[str], None]) -> None:
         self._cloud, self._say = cloud, say
         self._home, self._other = (User(cloud, zone, say=say) for zone in (HOME, OTHER))
+        self._operators = {zone: User(cloud, zone, ADMIN, say) for zone in (HOME, OTHER)}
 
     def tell(self) -> None:
         self.boot_and_back_up()
@@ -31,13 +33,13 @@ class Story:
         if self._cloud.identity.is_central:
             self._fail_to_log_in()
             self._heal()
-            saved = self._back_up_and_build()
+            self._back_up_and_build()
         else:
-            saved = self._back_up_and_build()
+            self._back_up_and_build()
             check(not self._other.image("wednesday"), f"{OTHER} knows a backup that was made during the cut")
             self._heal()
         self._wait_for_copy("wednesday")
-        self._burn(saved)
+        self._burn(self._back_up_all())
 
     def boot_and_back_up(self) -> None:
         self._say(f"Alice boots a server in {HOME}. Every second its guest writes a record to its disk.")
@@ -70,14 +72,26 @@ class Story:
         self._cloud.cut(HOME)
         self._cloud.wait_state(HOME, "degraded")
 
-    def _back_up_and_build(self) -> Report:
-        """Returns what the guest has reported before the backup."""
+    def _back_up_and_build(self) -> None:
         self._say("Alice logs in, takes a backup, and builds a second server from it.")
         saved = self._home.report(SERVER)
         self._home.back_up(SERVER, "wednesday")
         self._check_backups("tuesday", "wednesday")
         self._check_data(self._boot(self._home, "clone", "wednesday"), saved)
+
+    def _back_up_all(self) -> dict[str, Report]:
+        """Returns what each guest has reported before its backup."""
+        self._say(f"At night, a timer backs up all servers of {HOME}.")
+        saved = {name: self._home.report(name) for name in (SERVER, "clone")}
+        self._operate(HOME, "backup")
+        for name in saved:
+            self._home.wait_reported(name, "safe", self._home.backups(name)[-1])
+        self._show_report()
         return saved
+
+    def _operate(self, zone: str, line: str) -> None:
+        for printed in self._operators[zone].zonegw_server(line).splitlines():
+            self._say(f"  {printed}")
 
     def _fail_to_log_in(self) -> None:
         self._say(f"The only Keystone is in {OTHER}, so Alice can't log in, build or back up.")
@@ -89,14 +103,18 @@ class Story:
         self._say("The links are healed.")
         self._cloud.heal()
 
-    def _burn(self, before: Report) -> None:
+    def _burn(self, before: dict[str, Report]) -> None:
         self._say(f"{HOME} burns: its guests, Nova, Keystone and gateways are killed, and their disks are erased.")
         self._cloud.burn(HOME)
-        self._say(f"Alice boots the last backup in {OTHER}.")
-        self._check_data(self._boot(self._other, SERVER, "wednesday"), before)
+        self._say(f"The operator brings its servers back in {OTHER}.")
+        self._operate(OTHER, f"restore --from {HOME}")
+        for name, saved in before.items():
+            self._check_data(self._console(name, self._other.report(name)), saved)
 
     def _boot(self, user: User, server: str, image: str) -> Report:
-        report = user.boot(server, image)
+        return self._console(server, user.boot(server, image))
+
+    def _console(self, server: str, report: Report) -> Report:
         self._say(f"  The console of {server} says: {report}")
         return report
 
@@ -130,7 +148,11 @@ class Story:
     def _wait_for_copy(self, name: str) -> None:
         self._other.wait_for_copy(name)
         self._home.wait_reported(SERVER, "safe", name)
-        self._say(f"  {OTHER} has a copy of {name}. The operator asks which servers would come back:")
+        self._say(f"  {OTHER} has a copy of {name}.")
+        self._show_report()
+
+    def _show_report(self) -> None:
+        self._say("  The operator asks which servers would come back:")
         self._say("  $ raftreg server list")
         for line in self._cloud.raftreg("server list").splitlines():
             self._say(f"  {line}")

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 import shlex
+import subprocess
 from collections.abc import Callable
 from typing import Any, TypeVar
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
-from chaos.cluster.processes import ProcessError, wait_until
+from chaos.checkout import ROOT
+from chaos.cluster.processes import ProcessError, python_command, wait_until
 from ops.cloud import guest, machine
 from ops.cloud.cloud import Cloud
 from ops.cloud.identity import PROJECTS
@@ -57,8 +59,26 @@ class User:
         """Run a command, which logs in anew, and return its output. Raises ProcessError."""
         words = ["--os-cloud", f"{self.zone}-{self.name}", *shlex.split(line)]
         self._say(f"  $ openstack {shlex.join(words)}")
-        env = {"OS_CLIENT_CONFIG_FILE": str(self.cloud.clouds_yaml), "XDG_CACHE_HOME": str(self.cloud.base / "cache")}
-        return machine.run(setup.CLIENTS.command("openstack"), *words, env=env)
+        return machine.run(setup.CLIENTS.command("openstack"), *words, env=self.variables())
+
+    def variables(self) -> dict[str, str]:
+        """The environment in which a client finds the cloud."""
+        return {"OS_CLIENT_CONFIG_FILE": str(self.cloud.clouds_yaml), "XDG_CACHE_HOME": str(self.cloud.base / "cache")}
+
+    def server_command(self, line: str) -> list[str]:
+        """The words of `zonegw server LINE` with this user's login."""
+        return python_command("zonegw.cli.main", "server", *shlex.split(line), "--os-cloud", f"{self.zone}-{self.name}")
+
+    def zonegw_server(self, line: str, status: int = 0) -> str:
+        """Run `zonegw server LINE`, which must end with `status`. Returns its output, or without one its errors."""
+        self._say(f"  $ zonegw server {line} --os-cloud {self.zone}-{self.name}")
+        env = machine.variables() | self.variables()
+        done = subprocess.run(self.server_command(line), env=env, cwd=ROOT, input="", capture_output=True, text=True)
+        check(
+            done.returncode == status,
+            f"`zonegw server {line}` ended with {done.returncode}: {done.stdout}{done.stderr}",
+        )
+        return done.stdout or done.stderr
 
     def refusal(self, line: str) -> str:
         """Run a command that must fail, and return its message. Raises CloudError."""
@@ -72,21 +92,22 @@ class User:
         """Get a new token for `ask`. A cut does not prevent that."""
         self._token, _ = self.cloud.identity.keystones[self.zone].log_in(self.name, PASSWORD, PROJECTS[self.name])
 
-    def ask(self, url: str, body: Document | None = None) -> Any:
-        """GET, or POST with a body. A token that has ended is renewed. Raises OSError."""
+    def ask(self, url: str, body: Document | None = None, method: str | None = None) -> Any:
+        """By default GET, or POST with a body. A token that has ended is renewed. Raises OSError."""
         if self._token:
             try:
-                return self._send(url, body)
+                return self._send(url, body, method)
             except HTTPError as error:
                 if error.code != 401:
                     raise
         self.log_in()
-        return self._send(url, body)
+        return self._send(url, body, method)
 
-    def _send(self, url: str, body: Document | None) -> Any:
+    def _send(self, url: str, body: Document | None, method: str | None) -> Any:
         versions = "compute 2.96, placement 1.39"
-        headers = {"X-Auth-Token": self._token, "Content-Type": "application/json", "OpenStack-API-Version": versions}
-        request = Request(url, None if body is None else json.dumps(body).encode(), headers)
+        kind = "application/openstack-images-v2.1-json-patch" if method == "PATCH" else "application/json"
+        headers = {"X-Auth-Token": self._token, "Content-Type": kind, "OpenStack-API-Version": versions}
+        request = Request(url, None if body is None else json.dumps(body).encode(), headers, method=method)
         with urlopen(request, timeout=machine.WAIT_MAX_S) as answer:
             return json.loads(answer.read() or "null")
 

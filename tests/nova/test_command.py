@@ -37,6 +37,8 @@ def test_the_printed_commands_work_and_ctrl_c_leaves_nothing(tmp_path):
         run(f"{lines[3]} --wait")
         assert "backups" in run(lines[4])
         assert "1 server" in run(lines[5])
+        assert "1 backed up" in run(lines[6])
+        assert "dry run, nothing was changed" in run(lines[7])
         for _ in range(2):
             command.type("burn")
             command.read_until("is destroyed.")

@@ -33,7 +33,7 @@ def test_any_text_comes_back_from_values_that_nova_accepts(name, values):
 
 
 def test_a_usual_description_takes_the_room_that_the_guide_says():
-    assert 400 < len(pack(properties(server()))) < 500
+    assert 400 < len(pack(properties(server()))) < 440
 
 
 def test_each_interface_is_described_in_its_order_and_floating_addresses_apart():

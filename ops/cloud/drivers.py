@@ -1,0 +1,69 @@
+"""What the compute service of this cloud does otherwise than Nova's. `serve` runs this file in that process.
+
+Guests get no network card for their ports, which would need devices of the machine, and a volume is a file. The fake
+driver, which has no guests, uploads a small image as a snapshot, and fails if a server's metadata say so.
+"""
+
+from __future__ import annotations
+
+import functools
+import importlib
+import io
+import subprocess
+import tempfile
+from typing import Any
+
+_libvirt = importlib.import_module("nova.virt.libvirt.driver").LibvirtDriver
+_fake = importlib.import_module("nova.virt.fake").FakeDriver
+_guest_xml, _volume_config = _libvirt._get_guest_xml, _libvirt._get_volume_config
+_init_host, _spawn = _fake.init_host, _fake.spawn
+
+
+def _xml_without_cards(driver: Any, context: Any, instance: Any, _networks: Any, *more: Any, **options: Any) -> Any:
+    return _guest_xml(driver, context, instance, [], *more, **options)
+
+
+def _volume_as_file(*arguments: Any) -> Any:
+    disk = _volume_config(*arguments)
+    disk.source_type, disk.driver_cache, disk.driver_io = "file", "writeback", None
+    return disk
+
+
+def _fake_init_host(driver: Any, host: str) -> None:
+    """For its PCI devices, each build would ask Placement about every server of the host, which here has hundreds."""
+    _init_host(driver, host)
+    placement = importlib.import_module("nova.scheduler.client.report").SchedulerReportClient
+    placement.get_allocations_for_provider_tree = lambda *_: {}
+
+
+def _fail_if_asked(driver: Any, instance: Any, step: str) -> None:
+    if instance.metadata.get("fail") == f"{step} on {driver._host}":
+        raise RuntimeError(f"the fake driver fails at this {step}")
+
+
+def _fake_spawn(driver: Any, context: Any, instance: Any, *more: Any, **options: Any) -> None:
+    _fail_if_asked(driver, instance, "spawn")
+    _spawn(driver, context, instance, *more, **options)
+
+
+@functools.cache
+def _empty_disk() -> bytes:
+    with tempfile.NamedTemporaryFile() as file:
+        subprocess.run(
+            ["qemu-img", "create", "-q", "-f", "qcow2", "-o", "cluster_size=512", file.name, "1M"], check=True
+        )
+        return file.read()
+
+
+def _fake_snapshot(driver: Any, context: Any, instance: Any, image: str, update_task_state: Any) -> None:
+    update_task_state(task_state="image_uploading")
+    _fail_if_asked(driver, instance, "snapshot")
+    data = io.BytesIO(_empty_disk())
+    fields = {"disk_format": "qcow2", "container_format": "bare", "properties": {"owner_id": instance.project_id}}
+    importlib.import_module("nova.image.glance").API().update(context, image, fields, data)
+
+
+_libvirt._get_guest_xml, _libvirt._get_volume_config = _xml_without_cards, _volume_as_file
+_libvirt.plug_vifs = _libvirt._unplug_vifs = lambda *_, **__: None
+_libvirt.get_volume_connector = lambda *_: {"host": "local"}  # or it would examine the machine's storage adapters
+_fake.init_host, _fake.spawn, _fake.snapshot = _fake_init_host, _fake_spawn, _fake_snapshot

@@ -1,0 +1,91 @@
+"""What the tests of `zonegw server` do in a cloud."""
+
+import json
+
+from ops.cloud.identity import PROJECTS
+from ops.cloud.opening import IMAGE
+from ops.cloud.user import FLAVOR, User, until
+from ops.dev.keystone import USER as ADMIN
+
+ALL = "?all_tenants=1"
+
+
+class Operator(User):
+    def __init__(self, cloud, zone):
+        super().__init__(cloud, zone, ADMIN)
+        self.keystone = cloud.identity.keystones[zone]
+
+    def outcomes(self, line, status=0):
+        """The command's line for each server, by name."""
+        servers = json.loads(self.zonegw_server(f"{line} --json", status))["servers"]
+        assert len({one["name"] for one in servers}) == len(servers)
+        return {one["name"]: one for one in servers}
+
+    def results(self, line, status=0):
+        return {name: one["result"] for name, one in self.outcomes(line, status).items()}
+
+    def project(self, user):
+        return self.cloud.identity.project_id(self.zone, PROJECTS[user])
+
+    def add_flavor(self, name, ram, *users):
+        """With `users`, only their projects may use it."""
+        flavor = {"name": name, "vcpus": 1, "ram": ram, "disk": 1, "os-flavor-access:is_public": not users}
+        made = self.ask(f"{self.nova.url}/flavors", {"flavor": flavor})["flavor"]["id"]
+        for user in users:
+            self.ask(f"{self.nova.url}/flavors/{made}/action", {"addTenantAccess": {"tenant": self.project(user)}})
+
+    def set_quota(self, user, instances):
+        quotas = {"instances": instances, "cores": -1, "ram": -1}
+        self.ask(f"{self.nova.url}/os-quota-sets/{self.project(user)}", {"quota_set": quotas}, "PUT")
+
+    def all_servers(self):
+        return self.ask(f"{self.nova.url}/servers/detail{ALL}")["servers"]
+
+    def all_backups(self):
+        """In any status."""
+        url, found, path = self.cloud.cluster.zones[self.zone].url, [], "/v2/images?image_type=backup&limit=500"
+        while path:
+            page = self.ask(url + path)
+            found += page["images"]
+            path = page.get("next")
+        return found
+
+    def wait_safe(self, count):
+        """Wait until the newest backups of so many servers have their copies, and this zone knows that."""
+
+        def is_so():
+            found = self.all_backups()
+            return len({one["instance_uuid"] for one in found}) >= count and all(
+                "," in one.get("stores", "") for one in found
+            )
+
+        until(f"copies of the backups of {count} servers", is_so)
+
+
+def request(user, flavor=FLAVOR, **fields):
+    """A request for a server, without its name."""
+    (found,) = (one["id"] for one in user.ask(f"{user.nova.url}/flavors")["flavors"] if one["name"] == flavor)
+    return {"imageRef": user.image(IMAGE)["id"], "flavorRef": found, "networks": "none"} | fields
+
+
+def create(user, name, **fields):
+    """Ask for a server, and return its ID."""
+    return user.ask(f"{user.nova.url}/servers", {"server": request(user, name=name, **fields)})["server"]["id"]
+
+
+def settled(user, server_id, status="ACTIVE"):
+    def look():
+        server = user.ask(f"{user.nova.url}/servers/{server_id}")["server"]
+        assert server["status"] != "ERROR", server.get("fault")
+        return server if server["status"] == status and not server["OS-EXT-STS:task_state"] else None
+
+    return until(f"server {server_id} to be {status}", look)
+
+
+def act(user, server_id, action):
+    return user.ask(f"{user.nova.url}/servers/{server_id}/action", action)
+
+
+def delete(user, server_id):
+    user.ask(f"{user.nova.url}/servers/{server_id}", method="DELETE")
+    until("the delete", lambda: server_id not in str(user.ask(f"{user.nova.url}/servers{ALL * (user.name == ADMIN)}")))

@@ -1,0 +1,294 @@
+"""`zonegw server` with Nova's fake driver: SIGKILL, failures, rights, and 500 servers.
+
+No zone burns here, so restores are forced. Each test removes its servers and backups.
+"""
+
+import json
+import random
+import signal
+import subprocess
+from collections import Counter
+from itertools import count
+
+import pytest
+
+from chaos.checkout import ROOT
+from chaos.cluster.processes import python_command
+from ops.cloud import machine
+from ops.cloud.cloud import HOME, OTHER, Plan
+from ops.cloud.user import TASK, User, until
+from tests.harness.seeds import SEED
+from tests.nova.conftest import NEEDS, TIMEOUT_S
+from tests.nova.operators import ALL, Operator, act, create, delete, request, settled
+
+pytestmark = [NEEDS, pytest.mark.timeout(5 * TIMEOUT_S), pytest.mark.release]
+
+RESTORE = f"restore --from {HOME} --force"
+SERVERS = {"bob": 100, "alice": 400}
+AT_ONCE = 50
+
+
+@pytest.fixture(scope="module")
+def plan():
+    """Nova's periodic tasks read all servers of the host."""
+    never = dict.fromkeys(("update_resources_interval", "sync_power_state_interval"), -1)
+    return Plan(nova={"DEFAULT": {"compute_driver": "fake.FakeDriver", **never}})
+
+
+@pytest.fixture
+def home(cloud, other):
+    operator = Operator(cloud, HOME)
+    for user in SERVERS:
+        operator.set_quota(user, -1)
+    yield operator
+    if len(servers := operator.all_servers()) < AT_ONCE:
+        for server in servers:
+            delete(operator, server["id"])
+        for image in operator.all_backups():
+            operator.ask(cloud.cluster.zones[HOME].url + image["self"], method="DELETE")
+        until("the deletes in the other zone", lambda: not other.all_backups())
+
+
+@pytest.fixture
+def other(cloud):
+    operator = Operator(cloud, OTHER)
+    for user in SERVERS:
+        operator.set_quota(user, -1)
+    yield operator
+    if len(operator.all_servers()) < AT_ONCE:
+        empty(operator)
+
+
+def empty(operator):
+    for server in operator.all_servers():
+        operator.ask(f"{operator.nova.url}/servers/{server['id']}", method="DELETE")
+    until("the deletes", lambda: not operator.ask(f"{operator.nova.url}/servers{ALL}&limit=1")["servers"])
+
+
+def watched(operator, line, kill_at=0):
+    """None if the command was killed; else it has succeeded, and these are its figures."""
+    command = python_command("tests.nova.watched", kill_at, *operator.server_command(line)[3:])
+    env = machine.variables() | operator.variables()
+    done = subprocess.run(command, env=env, cwd=ROOT, input="", capture_output=True, text=True)
+    assert done.returncode in (0, -signal.SIGKILL), done.stdout + done.stderr
+    return None if done.returncode else json.loads(done.stderr.splitlines()[-1])
+
+
+def quiet(operator):
+    """The servers, once Nova has finished with them."""
+    until("Nova", lambda: not any(one[TASK] or one["status"] == "BUILD" for one in operator.all_servers()))
+    return operator.all_servers()
+
+
+def backups_by_server(operator):
+    found = {}
+    for image in operator.all_backups():
+        found.setdefault(image["instance_uuid"], []).append(image)
+    return found
+
+
+def edit(user, image, **properties):
+    patch = [{"op": "add", "path": f"/{name}", "value": value} for name, value in properties.items()]
+    user.ask(f"{user.cloud.cluster.zones[user.zone].url}/v2/images/{image}", patch, "PATCH")
+
+
+def test_a_kill_at_each_point_and_a_repetition_give_one_backup_and_one_server(home, other, alice):
+    server = create(alice, "web")
+    settled(alice, server)
+    act(alice, server, {"os-stop": None})
+    settled(alice, server, "SHUTOFF")
+    home.zonegw_server("backup")
+    for point in count(1):
+        line = f"backup --type point-{point}"
+        has_ended = watched(home, line, point)
+        assert home.results(line)["web"] in ("backed up", "up to date")
+        quiet(home)
+        assert [one["status"] for one in home.all_backups() if one["backup_type"] == f"point-{point}"] == ["active"]
+        if has_ended:
+            break
+    assert point == 4, "createBackup has three points"
+
+    rotating = "backup --keep 1"
+    for point in (1, 2, 3):
+        newest = home.outcomes("backup --min-age 0")["web"]["backup"]
+        assert watched(home, rotating, point) is None
+        assert home.results(rotating) == {"web": "up to date"}
+        assert [one["id"] for one in home.all_backups() if one["backup_type"] == "scheduled"] == [newest]
+
+    other.wait_safe(1)
+    other.zonegw_server(f"{RESTORE} web")  # for the user's role
+    for point in count(1):
+        empty(other)
+        has_ended = watched(other, f"{RESTORE} web", point)
+        assert other.results(f"{RESTORE} web")["web"] in ("restored", "there already")
+        assert [(one["status"], one["tags"]) for one in quiet(other)] == [("SHUTOFF", [f"restored-from:{server}"])]
+        if has_ended:
+            break
+    assert point == 10, "the create, the stop and the removal of the tag"
+
+    empty(other)
+    env = machine.variables() | other.variables()
+    runs = [subprocess.Popen(other.server_command(f"{RESTORE} web"), env=env, cwd=ROOT) for _ in range(3)]
+    assert 0 in [run.wait() for run in runs]
+    assert len(quiet(other)) == 1, "after three runs at once"
+
+    empty(other)
+    assert watched(other, f"restore --from {HOME} --drill --expect FAKE {server}", 3) is None
+    drilled = other.outcomes(f"restore --from {HOME} --drill --expect FAKE {server}")
+    assert {name: one["result"] for name, one in drilled.items()} == {
+        "web": "passed",
+        f"zonegw-drill-{server}": "removed",
+    }
+    assert not other.all_servers()
+
+
+def test_failures_and_quotas_stop_no_other_server_and_rotate_no_good_backup_away(cloud, home, other, alice):
+    bob = User(cloud, HOME, "bob")
+    ids = {name: create(alice, name) for name in ("good", "no-snapshot")} | {name: create(bob, name) for name in "ab"}
+    ids["no-spawn"] = create(alice, "no-spawn", metadata={"fail": f"spawn on {OTHER}-host"})
+    quiet(home)
+    by_hand = alice.back_up("good", "by-hand")["id"]
+    assert home.results("backup --type daily --keep 1") == dict.fromkeys(ids, "backed up")
+    first = backups_by_server(home)
+    failing = {"metadata": {"fail": f"snapshot on {HOME}-host"}}
+    alice.ask(f"{alice.nova.url}/servers/{ids['no-snapshot']}/metadata", failing)
+
+    night = home.outcomes("backup --type daily --keep 1 --min-age 0", 1)
+    assert [name for name, one in night.items() if one["result"] != "backed up"] == ["no-snapshot"]
+    assert "not finished the image: RuntimeError" in night["no-snapshot"]["reason"]
+    second = backups_by_server(home)
+    assert second[ids["no-snapshot"]][0]["id"] == first[ids["no-snapshot"]][0]["id"]
+    assert {one["id"] for one in second[ids["good"]]} == {by_hand, night["good"]["backup"]}
+
+    until(
+        "the night in the other zone",
+        lambda: {one["id"] for one in other.all_backups()} == {one["id"] for one in home.all_backups()},
+    )
+    other.wait_safe(len(ids))
+    other.set_quota("bob", 1)
+    named = " ".join(ids.values())
+    planned = other.outcomes(f"{RESTORE} --dry-run {named}", 1)
+    assert sorted(planned[name]["reason"] for name in "ab") == ["", "missing: quota of instances in Nova"]
+    restored = other.outcomes(f"{RESTORE} --parallel 1 {named}", 1)
+    failed = {name: one["reason"] for name, one in restored.items() if one["result"] != "restored"}
+    assert "Nova could not build it" in failed.pop("no-spawn")
+    ((_, reason),) = failed.items()
+    assert "Quota exceeded" in reason
+
+    other.set_quota("bob", 2)
+    other.zonegw_server(f"{RESTORE} {named}", 1)
+    assert sorted((one["name"], one["status"]) for one in quiet(other)) == sorted(
+        (name, "ERROR" if name == "no-spawn" else "ACTIVE") for name in ids
+    )
+
+    # A drill records what is wrong with a backup, and not what is wrong with the zone.
+    drill = f"restore --from {HOME} --drill --timeout 20s"
+    drilled = other.outcomes(f"{drill} {ids['good']} {ids['a']}", 1)
+    assert "has not shown 'login:'" in drilled["good"]["reason"]
+    assert "could not be tried" in drilled["a"]["reason"]
+    assert (cloud.reported(ids["good"])["state"], cloud.reported(ids["a"])["drill"]) == ("drill_failed", None)
+    cloud.cut(OTHER, "reset")
+    assert "it has booted; the result is not recorded" in other.zonegw_server(f"{drill} --expect FAKE {ids['good']}", 1)
+    cloud.heal()
+    cloud.wait_state(OTHER, "online")
+
+    # The first night's backup is a kept copy now.
+    empty(other)
+    (kept,) = first[ids["a"]]
+    earlier = other.outcomes(f"{RESTORE} --at {kept['created_at']} {ids['a']}")
+    assert earlier["a"]["backup"] == other.all_servers()[0]["image"]["id"] == kept["id"]
+
+
+def test_a_server_that_is_deleted_during_the_run_is_named_and_never_restored(home, other, alice):
+    ids = {
+        name: create(alice, name, tags=["nightly"] * (name != "untagged")) for name in ("gone", "untagged", "a", "b")
+    }
+    quiet(home)
+    assert set(home.results("backup --tag nightly")) == {"gone", "a", "b"}
+    command = home.server_command("backup --tag nightly --min-age 0 --parallel 1 --json")
+    streams = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with subprocess.Popen(command, env=machine.variables() | home.variables(), cwd=ROOT, text=True, **streams) as run:
+        assert run.stderr.readline().startswith("1 of 3")  # Nova lists the oldest server last
+        run.send_signal(signal.SIGSTOP)
+        delete(alice, ids["gone"])
+        run.send_signal(signal.SIGCONT)
+        assert json.load(run.stdout)["counts"] == {"backed up": 2, "deleted": 1}
+    assert run.returncode == 0
+    until("the note of the delete", lambda: any("server_deleted" in one for one in other.all_backups()))
+    other.wait_safe(3)
+    assert other.results(f"{RESTORE} --dry-run --project demo")["gone"] == "left out"
+    assert other.results(f"{RESTORE} {ids['gone']}") == {"gone": "restored"}
+
+
+def test_an_edited_description_gains_no_rights_and_an_old_backup_gets_a_flavor_that_fits(cloud, home, other, alice):
+    ids = {name: create(alice, name) for name in ("flavor", "network", "mapped", "project", "old")}
+    quiet(home)
+    images = {name: one["backup"] for name, one in home.outcomes("backup flavor network mapped project").items()}
+    home.begin_backup(ids["old"], "by-admin")
+    quiet(home)
+    other.add_flavor("bobs", 128, "bob")
+    cloud.neutrons[OTHER].add_network(other.project("bob"), "secret", "10.9.0.0/24")
+    edit(alice, images["flavor"], server_0='{"flavor":["bobs",1,128,1]}')
+    edit(alice, images["network"], server_0='{"flavor":["tiny",1,64,1],"networks":[["secret",false,["10.9.0.1"]]]}')
+    edit(alice, images["mapped"], server_0='{"flavor":["tiny",1,64,1],"host":"x","user_data":"eA=="}')
+    edit(alice, images["project"], server_0='{"flavor":["tiny",1,64,1],"project":"shop"}', owner_id=home.project("bob"))
+    until("the edits", lambda: any(one.get("owner_id") == home.project("bob") for one in other.all_backups()))
+    other.wait_safe(len(ids))
+    # The operator is an administrator in the project too. Only an administrator may choose the host.
+    (role,) = other.keystone.ask("GET", "roles?name=admin")["roles"]
+    (user,) = other.keystone.ask("GET", "users?name=admin")["users"]
+    other.keystone.ask("PUT", f"projects/{other.project('alice')}/users/{user['id']}/roles/{role['id']}")
+    forced = other.outcomes(f"{RESTORE} --availability-zone nova:{OTHER}-host {ids['mapped']}", 1)
+    assert "403" in forced["mapped"]["reason"]
+
+    assert "name it with --admin-project" in other.zonegw_server(f"{RESTORE} {ids['old']}", 1)
+    restored = other.outcomes(f"{RESTORE} --admin-project {home.keystone.project_id} {' '.join(ids.values())}", 1)
+    assert restored["flavor"]["reason"].startswith("missing: flavor 'bobs'")
+    assert restored["network"]["reason"] == "missing: shared network 'secret'"
+    found = {one["name"]: one["tenant_id"] for one in quiet(other)}
+    assert found == dict.fromkeys(("mapped", "project", old := f"restored-{ids['old']}"), other.project("alice"))
+    assert (restored[old]["flavor"], "no backup describes it" in restored[old]["notes"][0]) == ("tiny", True)
+    assert "no administrator" in alice.zonegw_server("backup", 2)
+
+
+def test_500_servers_get_one_backup_and_come_back_once_despite_kills_at_linear_cost(cloud, home, other):
+    draw = random.Random(SEED)
+    for name, number in SERVERS.items():
+        user = User(cloud, HOME, name)
+        for batch in range(number // AT_ONCE):
+            asked = request(user, name=f"{name}-{batch}", min_count=AT_ONCE, max_count=AT_ONCE)
+            user.ask(f"{user.nova.url}/servers", {"server": asked})
+            until("the builds", lambda: not home.ask(f"{home.nova.url}/servers{ALL}&status=BUILD&limit=1")["servers"])
+    servers = {one["id"]: one["name"] for one in quiet(home) if one["status"] == "ACTIVE"}
+    assert len(servers) == sum(SERVERS.values())
+
+    def check_linear(what, few, many):
+        """`many` are four times as many servers. Square growth would give 16."""
+        print(f"{what}: {few} for some servers, {many} for four times as many")
+        assert [name for name in few if many[name] > 6 * few[name]] == []
+
+    def through_kills(operator, line):
+        kills = 0
+        while not watched(operator, line, draw.randint(1, len(servers) // 2)):
+            kills += 1
+        print(f"{line}: {kills} kills")
+        assert kills >= 5, "a run reaches a sixth of the servers at most"
+
+    check_linear("backup", *(watched(home, f"backup --per-host 8 --project {home.project(user)}") for user in SERVERS))
+    through_kills(home, "backup --type killed --per-host 8")
+    quiet(home)
+    second = [one for one in home.all_backups() if one["backup_type"] == "killed"]
+    assert Counter(one["instance_uuid"] for one in second) == Counter(servers.keys())
+    assert {one["status"] for one in second} == {"active"}
+    for server in servers:
+        actions = home.ask(f"{home.nova.url}/servers/{server}/os-instance-actions")["instanceActions"]
+        assert [one["action"] for one in actions].count("createBackup") == 2
+
+    until("all backups in the other zone", lambda: len(other.all_backups()) == 2 * len(servers))
+    other.wait_safe(len(servers))
+    some = list(servers)
+    check_linear("restore", *(watched(other, f"{RESTORE} {' '.join(part)}") for part in (some[:20], some[20:100])))
+    empty(other)
+    through_kills(other, RESTORE)
+    found = sorted((one["name"], one["status"], one["tags"]) for one in quiet(other))
+    assert found == sorted((name, "ACTIVE", [f"restored-from:{old}"]) for old, name in servers.items())

@@ -1,0 +1,49 @@
+"""Runs `zonegw`, and counts its requests and memory, or kills it at a request that changes something.
+
+    python -m tests.nova.watched POINT ARGUMENT...
+
+Each such request has three points: before it, while the service works on it, and after its answer. Point 0 never comes.
+"""
+
+import http.client
+import json
+import os
+import signal
+import sys
+import tracemalloc
+from collections import Counter
+from itertools import count
+
+import zonegw.servers.backing_up
+import zonegw.servers.restoring  # noqa: F401
+from zonegw.cli.main import main
+
+_kill_at, _writes, _requests = int(sys.argv[1]), count(), Counter()
+_request, _getresponse = http.client.HTTPConnection.putrequest, http.client.HTTPConnection.getresponse
+
+
+def _reach(point):
+    if point == _kill_at:
+        os.kill(os.getpid(), signal.SIGKILL)
+
+
+def putrequest(self, method, url, *more, **options):
+    _requests[method] += 1
+    self.point = -3 if method == "GET" or "/auth/tokens" in url else 3 * next(_writes)
+    _reach(self.point + 1)
+    return _request(self, method, url, *more, **options)
+
+
+def getresponse(self):
+    _reach(self.point + 2)
+    answer = _getresponse(self)
+    _reach(self.point + 3 or -1)
+    return answer
+
+
+http.client.HTTPConnection.putrequest, http.client.HTTPConnection.getresponse = putrequest, getresponse
+if not _kill_at:
+    tracemalloc.start()
+status = main(sys.argv[2:])
+print(json.dumps({"requests": _requests.total(), "bytes": tracemalloc.get_traced_memory()[1]}), file=sys.stderr)
+sys.exit(status)

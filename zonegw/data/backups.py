@@ -6,7 +6,7 @@ from itertools import groupby, islice
 from typing import Any
 
 from zonegw.access.identity import Identity
-from zonegw.blobs.ledger import trash
+from zonegw.blobs.ledger import owners, trash
 from zonegw.database import replicas
 from zonegw.database.catalogue import key_of
 from zonegw.database.store import Txn, uuid_text
@@ -56,13 +56,14 @@ class Backups:
             or not self._images.lists(who, image)
         ):
             return None
+        intact = [at for at in image["locations"] if not owners.is_damaged(read, at["key"])]
         outward, properties = self._images.projects.outward, self._images.readable(who, image)["properties"]
         return {
             "id": uuid, "server": server[0], "project": outward(server[1]), "owner": outward(image["owner"]),
             "created_us": image["created_at"], "status": image["status"],
             "size": image["size"] or 0, "virtual_size": image["virtual_size"] or 0,
             "min_disk": image["min_disk"], "min_ram": image["min_ram"],
-            "copies": sorted({at["zone"] for at in image["locations"] if at["zone"] and at["status"] == "active"}),
+            "copies": sorted({at["zone"] for at in intact if at["zone"] and at["status"] == "active"}),
             "kept": None if trashed is None else "last" if trash.is_last(trashed) else "delay",
             "properties": {
                 name: value[:_VALUE_CHARS_MAX] for name, value in properties.items()

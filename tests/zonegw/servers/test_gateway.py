@@ -6,7 +6,7 @@ import pytest
 from tests.harness.gateway import until
 from tests.zonegw.copies.test_last_copies import WEEK_S, site  # noqa: F401
 from tests.zonegw.copies.test_replication import BACKUPS, disk
-from zonegw.blobs.ledger import trash
+from zonegw.blobs.ledger import owners, trash
 from zonegw.data import backups
 from zonegw.servers.backups import Backup
 
@@ -51,3 +51,8 @@ async def test_a_zone_lists_and_lends_its_copies_without_the_registry_and_only_f
     assert ("day 0" in await site.ams.names(), site.trashed()) == (False, {monday["id"]: False})
     gateway = site.ams.gateway
     assert trash.readable(gateway.store.committed(), monday["id"], gateway.db.now_us() + 86_400_000_000) is None
+    with gateway.store.transaction() as txn:
+        (copy,) = gateway.blobs.ledger.trash.get(txn, monday["id"])["locations"]
+        owners.note_checked(txn, copy["key"], "", is_damaged=True)
+    await gateway.store.durable()
+    assert (await listed(site.ams, "fra"))[0].copies == []

@@ -4,10 +4,13 @@ The libraries release the interpreter's lock for each chunk, so the event loop n
 """
 
 import asyncio
+import itertools
 import os
 import threading
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
+from array import array
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from operator import eq, lt
 from typing import NamedTuple, TypeVar, TypeVarTuple
 
 import zstandard
@@ -26,8 +29,9 @@ _CHUNK_MIN_BYTES, _CHUNK_NORMAL_BYTES, CHUNK_MAX_BYTES = 4 << 10, 12 << 10, 64 <
 ZEROS = bytes(32)
 _EMPTY = bytes(CHUNK_MAX_BYTES)
 _BATCH_BYTES = 1 << 20
-# The digests need the other cores, and more threads would mostly wait for the interpreter's lock.
-_THREADS = ThreadPoolExecutor(max(1, min(4, (os.cpu_count() or 1) // 2)), "chunks")
+# A download expands two windows at once. The digests need the other cores, and more threads would mostly wait for the
+# interpreter's lock.
+_THREADS = ThreadPoolExecutor(max(2, min(4, (os.cpu_count() or 1) // 2)), "chunks")
 
 
 class Damaged(DataUnavailable):
@@ -131,3 +135,20 @@ def expand(digest: bytes, size: int, payload: bytes) -> bytes:
     if len(data) != size or blake3(data).digest() != digest:
         raise Damaged("a chunk has another digest than recorded")
     return data
+
+
+def expand_all(digests: Sequence[bytes], sizes: Sequence[int], payloads: Sequence[bytes]) -> list[bytes] | None:
+    """`expand` of many chunks, which gives up the interpreter's lock half as often. None if one is damaged, or this
+    build of the library can't do it."""
+    data, are_frames = list(payloads), list(map(lt, map(len, payloads), sizes))
+    if any(are_frames):
+        if "multi_decompress_to_buffer" not in zstandard.backend_features or max(sizes) > CHUNK_MAX_BYTES:
+            return None
+        frames, wanted = list(itertools.compress(data, are_frames)), array("Q", itertools.compress(sizes, are_frames))
+        try:
+            expanded = _tools.decompressor.multi_decompress_to_buffer(frames, wanted.tobytes())
+        except zstandard.ZstdError:
+            return None
+        for number, place in enumerate(itertools.compress(itertools.count(), are_frames)):
+            data[place] = expanded[number].tobytes()
+    return data if all(map(eq, map(blake3.digest, map(blake3, data)), digests)) else None

@@ -12,7 +12,7 @@ from typing import Protocol, TypeVar, cast
 from blake3 import blake3
 
 from zonegw.blobs.dedup import layout
-from zonegw.blobs.dedup.chunks import Damaged, expand, in_thread
+from zonegw.blobs.dedup.chunks import Damaged, expand, expand_all, in_thread
 from zonegw.blobs.dedup.layout import Index
 from zonegw.errors import DataUnavailable, NotFound
 from zonegw.stores.filesystem import batches
@@ -270,11 +270,13 @@ def _spans(index: Index, slots: list[int]) -> list[list[int]]:
 
 
 def _expanded(index: Index, span: list[int], stored: bytes) -> dict[int, bytes]:
-    found, offsets, start = {}, index.offsets, index.offsets[span[0]]
-    for slot in span:
-        try:
-            digest, size, _ = layout.ROW.unpack_from(index.rows, slot * layout.ROW.size)
-            found[slot] = expand(digest, size, stored[offsets[slot] - start : offsets[slot + 1] - start])
-        except Damaged:
-            continue
+    offsets, start = index.offsets, index.offsets[span[0]]
+    digests, sizes, _ = zip(*(layout.ROW.unpack_from(index.rows, slot * layout.ROW.size) for slot in span), strict=True)
+    payloads = [stored[offsets[slot] - start : offsets[slot + 1] - start] for slot in span]
+    if (intact := expand_all(digests, sizes, payloads)) is not None:
+        return dict(zip(span, intact, strict=True))
+    found = {}
+    for slot, *chunk in zip(span, digests, sizes, payloads, strict=True):
+        with suppress(Damaged):
+            found[slot] = expand(*chunk)
     return found

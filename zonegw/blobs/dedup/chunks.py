@@ -144,7 +144,8 @@ def expand_all(digests: Sequence[bytes], sizes: Sequence[int], payloads: Sequenc
     if any(are_frames):
         if "multi_decompress_to_buffer" not in zstandard.backend_features or max(sizes) > CHUNK_MAX_BYTES:
             return None
-        frames, wanted = list(itertools.compress(data, are_frames)), array("Q", itertools.compress(sizes, are_frames))
+        frames: list[bytes | bytearray | memoryview] = list(itertools.compress(data, are_frames))
+        wanted = array("Q", itertools.compress(sizes, are_frames))
         try:
             expanded = _tools.decompressor.multi_decompress_to_buffer(frames, wanted.tobytes())
         except zstandard.ZstdError:

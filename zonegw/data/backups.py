@@ -78,9 +78,8 @@ class Backups:
     async def lend(self, who: Identity, uuid: str) -> None:
         """Let its project boot a kept copy by its UUID for a day. The copy's delay stays as it is. Raises NotFound."""
         images = self._images
-        images.policy.require(_RULE, who)
         with images.store.transaction() as txn:
-            trashed = self._trash.get(txn, uuid) if is_uuid(uuid) else None
+            trashed = self._trash.get(txn, uuid) if is_uuid(uuid) and images.policy.allows(_RULE, who) else None
             if trashed is None or _server_of(trashed["image"]) is None or not images.lists(who, trashed["image"]):
                 raise NotFound(f"this zone keeps no deleted backup {uuid:.60}")
             trash.lend(txn, trashed, images.catalogue.now_us() + _LENT_US)

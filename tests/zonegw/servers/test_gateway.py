@@ -41,8 +41,9 @@ async def test_a_zone_lists_and_lends_its_copies_without_the_registry_and_only_f
     assert [(one.id, one.kept) for one in found] == [(monday["id"], "delay"), (tuesday["id"], None)]
     assert (found[0].copies, found[0].properties) == (["ams"], {"instance_uuid": "server", "server_name": "web"})
     lend = f"/zonegw/v1/backups/{monday['id']}/lend"
-    for method, path in (("GET", "/zonegw/v1/backups"), ("GET", "/zonegw/v1/zones/fra"), ("POST", lend)):
-        assert await site.ams.status(method, path) == 403
+    for path in ("/zonegw/v1/backups", "/zonegw/v1/zones/fra"):
+        assert await site.ams.status("GET", path) == 403
+    assert await site.ams.status("POST", lend) == 404
     assert await site.ams.status("GET", monday["self"]) == 404
     assert await site.ams.status("POST", f"/zonegw/v1/backups/{tuesday['id']}/lend", user="root") == 404
     assert await site.ams.status("POST", lend, user="root") == 204

@@ -42,7 +42,9 @@ class BackupRequests:
 
     async def upload(self, client: str, one: str, data: bytes) -> None:
         asked = {"uuid": one, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
-        upload = self._persist("PUT", f"/v2/images/{one}/file", one, _is_active, data=data, headers=OCTETS)
+        # As the `openstack` command sends it. Without it, a repetition may be taken for the rest of a file.
+        headers = {**OCTETS, "X-OpenStack-Image-Size": str(len(data))}
+        upload = self._persist("PUT", f"/v2/images/{one}/file", one, _is_active, data=data, headers=headers)
         await self._noted(client, "upload", asked, upload)
 
     async def delete(self, client: str, one: str, **options: Any) -> None:

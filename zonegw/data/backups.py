@@ -6,6 +6,7 @@ from itertools import groupby, islice
 from typing import Any
 
 from zonegw.access.identity import Identity
+from zonegw.access.ownership import require_owner
 from zonegw.blobs.ledger import owners, trash
 from zonegw.database import replicas
 from zonegw.database.catalogue import key_of
@@ -76,12 +77,14 @@ class Backups:
         return zone == self._images.zone or await self._reaches(zone)
 
     async def lend(self, who: Identity, uuid: str) -> None:
-        """Let its project boot a kept copy by its UUID for a day. The copy's delay stays as it is. Raises NotFound."""
+        """Let its project boot a kept copy by its UUID for a day. The copy's delay stays as it is. Raises NotFound,
+        Forbidden."""
         images = self._images
         with images.store.transaction() as txn:
             trashed = self._trash.get(txn, uuid) if is_uuid(uuid) and images.policy.allows(_RULE, who) else None
             if trashed is None or _server_of(trashed["image"]) is None or not images.lists(who, trashed["image"]):
                 raise NotFound(f"this zone keeps no deleted backup {uuid:.60}")
+            require_owner(_RULE, who, trashed["image"])
             trash.lend(txn, trashed, images.catalogue.now_us() + _LENT_US)
         await images.store.durable()
 

@@ -35,6 +35,7 @@ async def test_no_route_lets_a_tenant_change_the_image_of_another(zone: Zone, vi
     queued = await zone.create(tags=["old"], **FORMATS)
     active = await zone.create_active(b"data", tags=["old"])
     routes = [one for one in routes_of_images(zone) if one.split()[0] not in ("GET", "HEAD") and "/cache" not in one]
+    routes.remove("POST /zonegw/v1/backups/{image}/lend")  # only for deleted images: tests/zonegw/servers
     for image in (queued, active):
         assert await zone.status("POST", f"{image['self']}/members", json={"member": "other"}) == 200
         assert await zone.patch(image, {"op": "replace", "path": "/visibility", "value": visibility}) == 200

@@ -32,6 +32,7 @@ from raftreg.service.settings import (
     read,
     read_toml,
     require,
+    stable,
     to_table,
 )
 from raftreg.service.settings import ConfigError as ConfigError
@@ -402,6 +403,9 @@ class PeerConfig:
     """Clocks of the consensus."""
     observer: bool = False
     """Whether this peer is an observer."""
+    declared: bool = False
+    """Whether this voter makes its store by itself when `data_dir` is empty: it then founds the cluster with the
+    others in `raft.peers`, or catches up from them. Otherwise it refuses to start."""
     backup: BackupSchedule = field(default_factory=BackupSchedule)
     """Scheduled backups."""
     log: LogRules = field(default_factory=LogRules)
@@ -423,6 +427,7 @@ class PeerConfig:
              f"name {self.name!r} is not among raft.peers ({known}); the peer lists itself too"),
             (not (self.observer and self.raft_listen),
              f"raft.listen ({self.raft_listen!r}) is only for voters; remove it from this observer"),
+            (not (self.observer and self.declared), "declared is only for voters; remove it from this observer"),
             (self.observer or self.raft_listen != "",
              'raft.listen is missing; it must be "HOST:PORT", for example "0.0.0.0:9590"'),
             (self.api_tls or is_loopback(split_address(self.api_listen)[0]),
@@ -481,7 +486,7 @@ def load(path: Path) -> PeerConfig:
         document = aliases.settings(document).document
         if document.get("data_dir", "") == "":
             document["data_dir"] = "."
-        base = file.parent.resolve()
+        base = stable(file.parent)
         config = read(PeerConfig, DISK_KEYS.completed(Limits(), document, base), base)
     unset = (key for key in DISK_KEYS.names if key not in document.get("limits", {}))
     return replace(config, from_disk={key: getattr(config.limits, key) for key in unset})

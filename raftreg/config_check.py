@@ -20,7 +20,7 @@ from cryptography.x509.oid import NameOID
 
 from raftreg.credentials import certificates, lineage
 from raftreg.service.causes import cause_of
-from raftreg.service.settings import ConfigError, keys_of
+from raftreg.service.settings import ConfigError, base_of, keys_of
 
 
 def certificate_problems(tls: certificates.PemFiles, name: str, role: str, zone: str | None = None) -> list[str]:
@@ -110,7 +110,7 @@ def directory_problems(directories: dict[str, Path | None]) -> list[str]:
 def owner_problems(config: Any, file: Path) -> list[str]:
     """The user who runs the process, taken to be the owner of the directory of `file`, can read all that it names. A
     check by root would not notice that otherwise."""
-    user, problems = file.resolve().parent.stat().st_uid, []
+    user, problems = base_of(file).stat().st_uid, []
     for key, path in [("the configuration", file), *_paths(config, "")]:
         try:
             found = path.stat()

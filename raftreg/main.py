@@ -25,13 +25,17 @@ from raftreg.api.status import Status
 from raftreg.backup.schedule import BackupKeeper
 from raftreg.client.client import Client
 from raftreg.config import PeerConfig
+from raftreg.credentials.holder import Holder
 from raftreg.credentials.metrics import CertificateMetrics
+from raftreg.credentials.renewed import WithRenewal
+from raftreg.links.founding import Founding
 from raftreg.listeners import garbage
 from raftreg.listeners.answers import Answers
-from raftreg.listeners.connections import raise_open_files_limit
+from raftreg.listeners.connections import Connections, raise_open_files_limit
 from raftreg.listeners.event_loop import Loop
 from raftreg.listeners.metrics import ConnectionMetrics
 from raftreg.listeners.monitoring import serve_monitoring
+from raftreg.offline import declared
 from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.peer.archiver import Archiver, GuardedVoterChanges
 from raftreg.peer.census import Census, count_lost, count_servers, count_zones
@@ -47,11 +51,13 @@ from raftreg.peer.readiness import readiness
 from raftreg.peer.revocations import RevocationWatch
 from raftreg.peer.rule_pass import RulePass
 from raftreg.peer.state_checks import STATE_CHECKS
+from raftreg.peer.waiting import decision_of
 from raftreg.service import service_manager
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.service.settings import split_address
 from raftreg.state import machine, queries, replication
 from raftreg.storage.errors import StoreError
+from raftreg.storage.program import REGISTRY
 from raftreg.upgraded_store import UpgradedStore
 
 logger = logging.getLogger(__name__)
@@ -60,6 +66,8 @@ logger = logging.getLogger(__name__)
 def run(config: PeerConfig) -> int:
     """Serve until SIGTERM or SIGINT; returns the exit status. Raises StoreError when the store cannot be used."""
     raise_open_files_limit()
+    if config.declared:
+        config.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     with only_server(config.data_dir):
         return uvloop.run(_serve(config), loop_factory=Loop)
 
@@ -83,6 +91,8 @@ async def _serve(config: PeerConfig) -> int:
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # the files are about to be read
+    if config.declared and not await _has_declared_store(config, stop):
+        return 0
     async with running(config) as (peer, _):
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, _reload, peer)
         peer.on_removed(stop.set)
@@ -92,6 +102,19 @@ async def _serve(config: PeerConfig) -> int:
         service_manager.stopping()
         logger.info("stopping")
     return 0
+
+
+async def _has_declared_store(config: PeerConfig, stop: asyncio.Event) -> bool:
+    """False: `stop` was set first. A certificate that has ended meanwhile is renewed, as it is with a store."""
+    if (own := declared.lacking(config)) is None:
+        return True
+    holder, connections = Holder(WithRenewal(config.tls, config.data_dir)), Connections(config.limits)
+    founding = Founding(config.name, own, config.raft_peers, holder, connections, REGISTRY)
+    monitoring = split_address(config.monitoring_listen) if config.monitoring_listen else None
+    decision = await decision_of(founding, split_address(config.raft_listen), monitoring, stop)
+    if decision is not None:
+        declared.make_store(config, decision)
+    return decision is not None
 
 
 def _reload(peer: Peer) -> None:

@@ -16,6 +16,7 @@ from zonegw.errors import ConfigError
 from zonegw.gateway.listeners import READS, Address, Listeners, as_writers
 from zonegw.gateway.machine import Machine, open_store
 from zonegw.gateway.role import Role
+from zonegw.group import declared
 from zonegw.group.directory import PeerDirectory
 from zonegw.group.gateway import GroupGateway, Witness
 from zonegw.sync.uplink import Uplink
@@ -94,6 +95,8 @@ async def serve(config: Config | WitnessConfig, load: Load | None = None) -> Non
     for name in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(name, stop.set)
     loop.add_signal_handler(signal.SIGHUP, hung_up.set)
+    if isinstance(config, Config) and not await declared.prepare(config, stop):
+        return
     running = _made(config)
     async with running:
         print(logs.formatted(__name__, _announcement(running)), flush=True)
@@ -148,7 +151,7 @@ def process_name(config: Config | WitnessConfig) -> str:
     if isinstance(config, Config) and config.group is None:
         return config.gateway
     assert config.group is not None
-    return PeerDirectory(config.group.directory).read().name
+    return config.group.name or PeerDirectory(config.group.directory).read().name
 
 
 def _made(config: Config | WitnessConfig) -> Gateway | GroupGateway | Witness:

@@ -29,7 +29,7 @@ A [reload](guide/install.md#debian-package) suffices for policy and property pro
 """
 # The keys on the page, as patterns of their full names.
 _OF_PEERS = """
-    raft.listen api.listen monitoring.listen backup.* log.* timing.raft_m??_timeout_s
+    declared raft.listen api.listen monitoring.listen backup.* log.* timing.raft_m??_timeout_s
     limits.db_soft_limit_bytes limits.map_size_bytes limits.disk_reserve_bytes limits.history_keep_s
     limits.archive_after_s
     limits.snapshot_reader_max_s limits.connections_max
@@ -41,6 +41,7 @@ _OF_GATEWAYS = """
     import.methods import.web_download.allow* cache.* cors.allowed_origin deletion.* scrub.* inspection.*
     import.unpack import.convert_to import.inject* import.*_max_* import.work_directory notifications.*
     quotas.image_* quotas.projects quotas.keystone quotas.keystone_region
+    group.name group.authority group.*_peers
     group.directory group.*_listen group.copies* group.repair_bytes_per_s group.drain_max_s stores.*
     limits.store_soft_limit_bytes limits.store_map_size_bytes limits.disk_reserve_bytes limits.queue_depth_max
     limits.queue_retain_h limits.runway_h limits.image_max_bytes limits.data_*_max_bytes limits.connections_max

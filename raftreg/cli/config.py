@@ -10,9 +10,11 @@ from raftreg import config, config_check, stored_peer
 from raftreg.cli import keys
 from raftreg.cli.connection import DONE, Commands, add_command, add_noun, add_peer_config, config_path
 from raftreg.config import ConfigError, PeerConfig, split_address
+from raftreg.credentials.renewed import WithRenewal
 from raftreg.service import mistakes
 from raftreg.service.settings import in_toml
 from raftreg.storage.errors import StoreError
+from raftreg.storage.identity import has_store
 
 _EXAMPLES = """\
   raftreg config check /var/lib/raftreg/a
@@ -42,7 +44,9 @@ def _check(arguments: argparse.Namespace) -> int:
     others = [(f"raft.peers.{name}", address) for name, address in settings.raft_peers.items()]
     others += [(f"api.peers.{name}", url) for name, url in settings.api_peers.items()]
     problems = [
-        *config_check.certificate_problems(settings.tls, settings.name, "observer" if settings.observer else "peer"),
+        *config_check.certificate_problems(
+            WithRenewal(settings.tls, settings.data_dir), settings.name, "observer" if settings.observer else "peer"
+        ),
         *config_check.listen_problems(
             {key: split_address(address) for key, address in listeners.items() if address},
             running=stored_peer.in_use(settings.data_dir),
@@ -62,6 +66,8 @@ def _check(arguments: argparse.Namespace) -> int:
 
 
 def _store_problems(settings: PeerConfig) -> list[str]:
+    if settings.declared and not has_store(settings.data_dir):
+        return []
     try:
         with stored_peer.opened(settings):
             return []

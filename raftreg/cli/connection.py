@@ -20,7 +20,8 @@ from rich.table import Table
 from raftreg import config, stored_peer
 from raftreg.client.client import Client
 from raftreg.config import ConfigError, TlsFiles
-from raftreg.credentials.certificates import api_client_context
+from raftreg.credentials.certificates import PemFiles, api_client_context
+from raftreg.credentials.renewed import WithRenewal
 from raftreg.offline import init
 from raftreg.protocol import wire
 from raftreg.service import typed_values
@@ -163,7 +164,8 @@ def config_path(arguments: argparse.Namespace) -> Path:
 def client(arguments: argparse.Namespace) -> Client:
     """Return a client for --endpoint and --tls. The configuration has their defaults. Raises ConfigError."""
     endpoints: dict[str, str] | list[str] = list(arguments.endpoint)
-    files, learnt, also = tls_directory(arguments.tls), None, []
+    files: PemFiles | None = tls_directory(arguments.tls)
+    learnt, also = None, []
     needs_tls = any(url.startswith("https://") for url in endpoints)
     if not endpoints or (needs_tls and files is None):
         path = config_path(arguments)
@@ -171,7 +173,7 @@ def client(arguments: argparse.Namespace) -> Client:
         if not endpoints:
             endpoints, also = settings.api_peers, list(stored_peer.learnt_urls(settings).values())
             learnt = (path if path.is_dir() else path.parent) / LEARNT
-        files = files or init.operator_files(path) or settings.tls
+        files = files or init.operator_files(path) or WithRenewal(settings.tls, settings.data_dir)
         urls = endpoints.values() if isinstance(endpoints, dict) else endpoints
         needs_tls = any(url.startswith("https://") for url in urls)
     context = api_client_context(files) if needs_tls and files is not None else None

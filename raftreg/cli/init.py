@@ -36,6 +36,10 @@ def add(commands: Commands) -> None:
         "--level", type=int, choices=range(1, FEATURE_LEVEL + 1), default=FEATURE_LEVEL, metavar="LEVEL",
         help=f"the feature level, if earlier releases must take part; default: {FEATURE_LEVEL}, the newest",
     )  # fmt: skip
+    parser.add_argument(
+        "--declared", action="store_true",
+        help="create no stores: the peers found the cluster when all have started, and fill lost disks by themselves",
+    )  # fmt: skip
     parser.add_argument("--offline", action="store_true", help="don't check that the addresses are unused")
 
 
@@ -44,8 +48,10 @@ def _init(arguments: argparse.Namespace) -> int:
     peers = peers or [PlannedPeer(init.DEFAULT_PEER, init.DEFAULT_RAFT, init.DEFAULT_API)]
     gateways = init.parse_gateways(arguments.gateway)
     observers = [init.parse_observer(text) for text in arguments.observer]
-    plan = Plan(peers, gateways, arguments.client, observers, arguments.level)
+    plan = Plan(peers, gateways, arguments.client, observers, arguments.level, arguments.declared)
     init.check_plan(plan)
+    if plan.declared:
+        return _declare(arguments.directory, plan)
     if (existing := init.made_before(arguments.directory, plan)) is not None:
         print(f"cluster {existing} is in {arguments.directory} already; nothing was changed")
         return DONE
@@ -57,4 +63,20 @@ def _init(arguments: argparse.Namespace) -> int:
         print(f"  start {observer.name} with: raftreg serve --observer {arguments.directory / observer.name}")
     print(f"  then add each zone: raftreg gateway add NAME --zone ZONE --config {arguments.directory}")
     print(f"  don't copy {arguments.directory / 'ca.key'} to the peers: with it, anyone can join the cluster")
+    return DONE
+
+
+def _declare(directory: Path, plan: Plan) -> int:
+    if plan.observers or plan.level != FEATURE_LEVEL:
+        raise init.InitError(
+            "a declared cluster begins at the newest level and without observers: leave out --level, and use "
+            "`raftreg observer add` when it runs"
+        )
+    if init.made_before(directory, plan) is not None:
+        print(f"the files are in {directory} already; nothing was changed")
+        return DONE
+    init.initialise(directory, plan, offline=True)
+    print(f"created certificates and configurations in {directory}, for {', '.join(peer.name for peer in plan.peers)}")
+    print(f"  give each peer its directory, and start all of them with: raftreg serve {directory}/NAME")
+    print(f"  don't copy {directory / 'ca.key'} to the peers: with it, anyone can join the cluster")
     return DONE

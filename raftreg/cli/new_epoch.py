@@ -36,6 +36,8 @@ def check(arguments: argparse.Namespace, first: Configured, peers: list[PlannedP
     """Raise InitError for wrong options."""
     if arguments.id_floor is not None and arguments.id_floor < 1:
         raise InitError("--id-floor is an image number: 1 or more")
+    if peers and first.settings.declared:
+        raise InitError(f"{first.file} declares the voters: name only this peer, and leave out --peer")
     if peers:
         init.check_plan(init.Plan(peers))
         if first.settings.name not in {planned.name for planned in peers}:
@@ -68,9 +70,12 @@ def finish(
     others: Sequence[Configured] = (),
 ) -> None:
     """Write the configuration of the new epoch, create its other voters, and print the next steps."""
-    recovery.stand_alone(first, identity)
+    if not first.settings.declared:
+        recovery.stand_alone(first, identity)
     print(f"{identity.peer} begins epoch {identity.epoch} of cluster {identity.cluster_id}")
-    if len(peers) > 1:
+    if first.settings.declared:
+        print(f"  move the stores of all other peers away, then start {', '.join(first.settings.cluster_peers)}")
+    elif len(peers) > 1:
         _grow(arguments, first, identity, peers, others)
     else:
         print(f"  start it with: raftreg serve {first.file.parent}")

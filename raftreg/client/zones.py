@@ -39,6 +39,7 @@ class AppliedState(TypedDict):
     epoch: int
     revision: int
     staleness_s: float
+    cluster_id: NotRequired[str]
 
 
 class Lease(TypedDict):
@@ -242,4 +243,7 @@ def _state(answered: Mapping[str, str]) -> AppliedState | None:
         return None
     epoch, revision = int(answered[wire.HEADER_EPOCH]), int(answered[wire.HEADER_REVISION])
     # The header is rounded to milliseconds. The staleness may be too high, but not too low.
-    return {"epoch": epoch, "revision": revision, "staleness_s": float(staleness) + 0.0005}
+    state: AppliedState = {"epoch": epoch, "revision": revision, "staleness_s": float(staleness) + 0.0005}
+    if wire.HEADER_CLUSTER in answered:
+        state["cluster_id"] = answered[wire.HEADER_CLUSTER]
+    return state

@@ -24,11 +24,13 @@ from raftreg.config import ConfigError
 from raftreg.credentials import certificates, lineage, renewal
 from raftreg.credentials.certificates import Authority, PemFiles
 from raftreg.credentials.handshake import Checked
+from raftreg.credentials.renewed import WithRenewal
 from raftreg.credentials.revocations import Revocation
 from raftreg.errors import RegistryError
 from raftreg.service.backoff import Backoff
 from raftreg.service.causes import cause_of
 from raftreg.service.logs import STATE_CHANGE
+from raftreg.service.settings import stamp
 from raftreg.storage.durable import replace_file
 
 logger = logging.getLogger(__name__)
@@ -221,9 +223,10 @@ class Holder:
         if self._stamps_now() != self._stamps:  # an operator's new files count
             return
         try:
+            target = self._files.target() if isinstance(self._files, WithRenewal) else self._files.cert.resolve()
             if loaded.issuer is None:
-                renewal.try_out(pem, self._files)
-            _replace(self._files.cert.resolve(), pem)
+                renewal.try_out(pem, self._files, target.parent)
+            _replace(target, pem)
         except OSError as error:
             raise ValueError(f"its directory must be writable ({cause_of(error)})") from None
         self.reload()
@@ -258,7 +261,7 @@ class Holder:
             raise ValueError(f"it names {now}, not {before}; restart this process if that is intended")
 
     def _stamps_now(self) -> list[object]:
-        return [_stamp(file) for file in (self._files.ca, self._files.cert, self._files.key)]
+        return [stamp(file) for file in (self._files.ca, self._files.cert, self._files.key)]
 
     # -- status ---------------------------------------------------------------------------------------------------
 
@@ -284,17 +287,8 @@ def _replace(file: Path, pem: bytes) -> None:
     directory = os.open(file.parent, os.O_RDONLY)
     try:
         fcntl.flock(directory, fcntl.LOCK_EX)
-        mode = file.stat().st_mode
+        mode = file.stat().st_mode if file.exists() else 0o644
         replace_file(file, pem.decode())
         file.chmod(mode)
     finally:
         os.close(directory)
-
-
-def _stamp(file: Path) -> object:
-    """It changes with the content and the permissions of a file."""
-    try:
-        found = file.stat()
-    except OSError:
-        return None
-    return found.st_ino, found.st_size, found.st_ctime_ns

@@ -10,6 +10,7 @@ import datetime
 import ssl
 import tempfile
 from collections.abc import Iterable, Sequence
+from pathlib import Path
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
@@ -71,12 +72,14 @@ def check(pem: bytes, own: x509.Certificate, authorities: Sequence[x509.Certific
         raise ValueError("the renewed certificate ends no later: compare the clocks of this machine and the registry")
 
 
-def try_out(pem: bytes, files: PemFiles) -> None:
+def try_out(pem: bytes, files: PemFiles, directory: Path | None = None) -> None:
     """Raise ValueError unless a handshake with `pem` in the place of cert.pem succeeds: OpenSSL refuses encodings that
-    the parser of `check` accepts. Raises OSError if the directory is not writable."""
+    the parser of `check` accepts. Raises OSError if `directory`, by default that of cert.pem, is not writable."""
     dialling, listening = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     dialling.check_hostname, dialling.verify_mode, listening.verify_mode = False, ssl.CERT_NONE, ssl.CERT_REQUIRED
-    with tempfile.NamedTemporaryFile(dir=files.cert.resolve().parent, prefix=".trial-", buffering=0) as file:
+    with tempfile.NamedTemporaryFile(
+        dir=directory or files.cert.resolve().parent, prefix=".trial-", buffering=0
+    ) as file:
         file.write(pem)
         try:
             listening.load_verify_locations(files.ca)

@@ -22,6 +22,7 @@ from dataclasses import dataclass
 
 from raftreg.config import Limits, Timing, split_address
 from raftreg.links.addresses import Addresses
+from raftreg.links.founding import QUESTION, reply
 from raftreg.links.frames import (
     HELLO_BYTES_MAX,
     OBSERVER,
@@ -38,6 +39,7 @@ from raftreg.links.patience import timeout_s
 from raftreg.links.pulse import PULSE, Pulse
 from raftreg.listeners.connections import Connections, Listener
 from raftreg.raft.clock import now
+from raftreg.raft.founding import Standing
 from raftreg.raft.membership import Membership
 from raftreg.raft.messages import NUMBER_MAX, Message, encode_frame
 from raftreg.raft.node import RaftNode
@@ -75,7 +77,7 @@ class _Peer:
 
 
 class PeerLinks:
-    """All links of one voter. `wake` is called when a tick is due."""
+    """All links of one voter. `wake` is called when a tick is due, `standing(name)` when an empty voter asks."""
 
     def __init__(
         self,
@@ -92,8 +94,9 @@ class PeerLinks:
         timing: Timing,
         wake: Callable[[], None],
         pulse: Pulse | None = None,
+        standing: Callable[[str], Standing] | None = None,
     ) -> None:
-        self._pulse, self._stalled_s = pulse, 0.0
+        self._pulse, self._stalled_s, self._standing = pulse, 0.0, standing
         self._raft, self._network, self._levels = raft, network, levels
         self._addresses, self._listen, self._program = addresses, listen, raft.store.program
         self._client_ssl, self._server_ssl, self._connections = client_ssl, server_ssl, connections
@@ -336,7 +339,10 @@ class PeerLinks:
 
     def _on_inbound(self, link: FrameProtocol, message: Message) -> None:
         if link.peer is None:
-            (self._accept_pulse if message.get("type") == PULSE else self._on_hello)(link, message)
+            if message.get("type") == QUESTION and self._standing and (name := link.certified_name()):
+                reply(link, self._standing(name))
+            else:
+                (self._accept_pulse if message.get("type") == PULSE else self._on_hello)(link, message)
             return
         peer = self._peers.get(link.peer)
         if peer is None or peer.inbound is not link:

@@ -61,18 +61,20 @@ class PlannedObserver:
 
 @dataclass(frozen=True)
 class Plan:
-    """What `initialise` creates. `gateways` maps names to zones. `level` is the cluster's first feature level."""
+    """What `initialise` creates. `gateways` maps names to zones. `level` is the cluster's first feature level.
+    Peers that are `declared` get no stores, and the ID is only that of their authority."""
 
     peers: Sequence[PlannedPeer]
     gateways: dict[str, str] = field(default_factory=dict)
     clients: Sequence[str] = ()
     observers: Sequence[PlannedObserver] = ()
     level: int = field(default=1, repr=False)
+    declared: bool = field(default=False, repr=False)
 
     @property
     def hash(self) -> str:
         """Without the level, whose default in `raftreg init` rises with releases."""
-        return hashlib.sha256(repr(self).encode()).hexdigest()[:16]
+        return hashlib.sha256((repr(self) + " declared" * self.declared).encode()).hexdigest()[:16]
 
 
 @dataclass(frozen=True)
@@ -156,6 +158,8 @@ def initialise(directory: Path, plan: Plan, *, offline: bool = False) -> str:
         move_into_place(part, directory / part.name, FILE_NAME)
     sync_directory(directory)
     complete.rmdir()
+    if plan.declared:
+        return (directory / _RECORD).read_text(encoding="ascii").split()[1]
     return read_identity(directory / plan.peers[0].name).cluster_id
 
 
@@ -173,11 +177,12 @@ def made_before(directory: Path, plan: Plan) -> str | None:
     with contextlib.suppress(config.ConfigError, StoreError, OSError):
         found = [config.load(directory / name) for name in listeners]
         authority = certificates.load_authority(directory)
-        if all((one.raft_peers, one.api_listen) == (voters, listeners.get(one.name)) for one in found) and all(
+        wanted = [(voters, address, plan.declared) for address in listeners.values()]
+        if [(one.raft_peers, one.api_listen, one.declared) for one in found] == wanted and all(
             certificates.was_issued(authority, subject, directory / place / "tls" / "cert.pem")
             for place, subject in _subjects(plan.gateways, plan.clients).items()
         ):
-            return read_identity(found[0].data_dir).cluster_id
+            return "" if plan.declared else read_identity(found[0].data_dir).cluster_id
     return None
 
 
@@ -261,7 +266,9 @@ def _make(directory: Path, plan: Plan, cluster_id: str) -> None:
     certificates.save_authority(authority, directory)
     (directory / _RECORD).write_text(f"{plan.hash} {cluster_id}\n", encoding="ascii")
     for peer in plan.peers:
-        settings = make_directory(directory / peer.name, peer, plan.peers, authority)
+        settings = make_directory(directory / peer.name, peer, plan.peers, authority, declared=plan.declared)
+        if plan.declared:
+            continue
         initialise_store(
             settings.data_dir,
             cluster_id=cluster_id,
@@ -324,7 +331,7 @@ def mark_revoked(directory: Path, role: str, name: str) -> None:
 
 
 def make_directory(
-    directory: Path, peer: PlannedPeer, peers: Sequence[PlannedPeer], authority: Authority
+    directory: Path, peer: PlannedPeer, peers: Sequence[PlannedPeer], authority: Authority, *, declared: bool = False
 ) -> PeerConfig:
     """Make a peer's directory with certificate and configuration, without a store."""
     directory.mkdir(mode=0o700, exist_ok=True)
@@ -339,6 +346,7 @@ def make_directory(
         api_tls=True,
         api_peers={other.name: f"https://{other.api}" for other in peers},
         tls=tls,
+        declared=declared,
     )
     (directory / FILE_NAME).write_text(config.render(settings, directory), encoding="utf-8")
     return settings

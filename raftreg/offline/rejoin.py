@@ -16,6 +16,7 @@ from raftreg import errors, stored_peer
 from raftreg.client.client import Client
 from raftreg.config import PeerConfig
 from raftreg.credentials import certificates
+from raftreg.credentials.renewed import WithRenewal
 from raftreg.offline.init import InitError
 from raftreg.storage.directories import move_aside
 from raftreg.storage.errors import StoreError
@@ -90,7 +91,8 @@ def _ask_others(settings: PeerConfig) -> dict[str, Status | errors.RegistryError
             "later, put their addresses into raft.peers and api.peers; if there are none, `raftreg restore` starts it "
             "from a backup"
         )
-    return asyncio.run(_ask(others, certificates.api_client_context(settings.tls) if settings.api_tls else None))
+    files = WithRenewal(settings.tls, settings.data_dir)
+    return asyncio.run(_ask(others, certificates.api_client_context(files) if settings.api_tls else None))
 
 
 async def _ask(urls: list[str], tls: ssl.SSLContext | None) -> dict[str, Status | errors.RegistryError]:

@@ -19,6 +19,7 @@ from raftreg.offline import init as cluster_init
 from raftreg.offline.init import InitError, Plan, PlannedPeer
 from raftreg.raft.journal import Journal
 from raftreg.raft.membership import Members, present_identity
+from raftreg.service.settings import stable
 from raftreg.storage.directories import filled, is_vacant
 from raftreg.storage.durable import replace_file
 from raftreg.storage.identity import DATA, Identity, initialise, store_path
@@ -337,7 +338,7 @@ def _make_store(change: Change, settings: PeerConfig) -> None:
     )
 
 
-def change_store(owner: Store, names: Iterable[str]) -> None:
+def change_store(owner: Store, names: Iterable[str], first_disks: tuple[str, ...] = ()) -> None:
     """Bring the store of a stopped peer to the next generation, in one transaction."""
     identity, names = present_identity(owner), tuple(sorted(names))
     members = Members(owner, Journal(owner)).effect
@@ -349,6 +350,7 @@ def change_store(owner: Store, names: Iterable[str]) -> None:
             peers=names,
             membership_generation=identity.membership_generation + 1,
             previous_peers=identity.peers,
+            first_disks=first_disks,
         )
     )
     # The new voters are other machines than earlier ones of their names.
@@ -373,4 +375,4 @@ def rewrite(configured: Configured, peers: Sequence[PlannedPeer]) -> None:
         raft_peers={peer.name: peer.raft for peer in peers},
         api_peers={peer.name: f"{scheme}://{peer.api}" for peer in peers},
     )
-    replace_file(file, config.render(changed, file.parent.resolve()))
+    replace_file(file, config.render(changed, stable(file.parent)))

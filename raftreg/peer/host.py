@@ -28,6 +28,7 @@ from raftreg.peer.stuck import why_recovery_waits
 from raftreg.peer.ticks import TickLoop
 from raftreg.raft.clock import now
 from raftreg.raft.digests import StateChecks
+from raftreg.raft.founding import Standing, standing_of
 from raftreg.raft.messages import Busy
 from raftreg.raft.node import Apply, RaftNode
 from raftreg.raft.observer_node import ObserverNode
@@ -136,7 +137,7 @@ class Host(ABC):
         return PeerLinks(
             self.raft, network, self.addresses, listen, client_ssl=client_ssl, server_ssl=self.holder.server_context(),
             connections=self.connections, levels=levels, limits=self.limits, timing=self.timing, wake=self._ticks.wake,
-            pulse=self._pulse,
+            pulse=self._pulse, standing=self._standing,
         )  # fmt: skip
 
     def _scrubber(self, checks: StateChecks | None) -> Scrubber | None:
@@ -180,6 +181,10 @@ class Host(ABC):
     @abstractmethod
     def _growth_refusal(self) -> str | None:
         """Why this peer has no room for more."""
+
+    def _standing(self, asker: str) -> Standing:
+        """What a declared voter on an empty disk is told."""
+        return standing_of(self.raft, asker)
 
     def _batch_grows(self) -> bool:
         """Whether a tick should wait a moment for more requests."""

@@ -10,6 +10,7 @@ from typing import Any
 
 from raftreg.config import PeerConfig
 from raftreg.credentials.holder import Holder
+from raftreg.credentials.renewed import WithRenewal
 from raftreg.links.frames import FeatureLevels
 from raftreg.listeners.connections import Connections
 from raftreg.peer.host import Endpoint, Host, Runtime, StateMachine
@@ -59,7 +60,7 @@ class Peer(Host):
         checks: StateChecks | None = None,
         admit: Callable[[View, Sequence[Command]], None] = lambda _view, _commands: None,
     ) -> None:
-        limits, holder = config.limits, Holder(config.tls)
+        limits, holder = config.limits, Holder(WithRenewal(config.tls, config.data_dir))
         self.config = config
         self._tick_listeners: list[Callable[[float], None]] = []
         self._apply_listeners: list[Callable[[], None]] = []

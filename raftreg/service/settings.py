@@ -67,6 +67,29 @@ def parsed_text(parse: Callable[[str], Any]) -> Parsed:
     return Parsed(parse_text)
 
 
+def stable(directory: Path) -> Path:
+    """The absolute form of a directory in which paths begin. Links stay, since they may be turned to newer files."""
+    absolute = directory.absolute()
+    return absolute.resolve() if ".." in absolute.parts else absolute
+
+
+def base_of(file: Path) -> Path:
+    """The directory of a file, or of the file that it is a link to. Kubernetes mounts each file as a link into
+    `..data`, whose target it replaces: there the link counts."""
+    while file.is_symlink() and file.exists() and file.readlink().parts[0] != "..data":
+        file = file.parent / file.readlink()
+    return stable(file.parent)
+
+
+def stamp(file: Path) -> object:
+    """It changes with the content and the permissions of a file."""
+    try:
+        found = file.stat()
+    except OSError:
+        return None
+    return found.st_ino, found.st_size, found.st_ctime_ns
+
+
 def path_of(value: Any, key: str, base: Path) -> Path:
     """The path that a value means, relative to `base`. Raises ValueError."""
     if not isinstance(value, str) or not value or "\x00" in value:

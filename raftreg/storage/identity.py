@@ -35,7 +35,8 @@ class Identity:
 
     `peers` are the voters with which the generation began, without observers. `previous_peers`: see
     `raftreg.raft.voter_set`. A peer that `joined` later isn't among `peers`; `incarnation`: see
-    `raftreg.raft.membership`. `initial_level` is the feature level with which a new cluster begins.
+    `raftreg.raft.membership`. `initial_level` is the feature level with which a new cluster begins. `first_disks`: see
+    `raftreg.raft.founding`.
     """
 
     format: int
@@ -50,6 +51,7 @@ class Identity:
     joined: bool = False
     incarnation: int = 1
     initial_level: int = 1
+    first_disks: tuple[str, ...] = ()
 
 
 def initialise(
@@ -77,7 +79,7 @@ def initialise(
         epoch,
         peer,
         tuple(sorted(peers)),
-        secrets.token_hex(8),
+        "",
         membership_generation,
         observer,
         tuple(sorted(previous_peers)),
@@ -85,6 +87,13 @@ def initialise(
         incarnation,
         initial_level,
     )
+    return initialise_as(data_dir, identity, recovering=recovering)
+
+
+def initialise_as(data_dir: Path, like: Identity, *, recovering: bool = False) -> Identity:
+    """The same for an identity, which gets a new `store_id`."""
+    identity = dataclasses.replace(like, store_id=secrets.token_hex(8))
+    peer, observer, joined = identity.peer, identity.observer, identity.joined
     if observer and peer in identity.peers:
         raise StoreError(f"{peer!r} is one of the cluster's voters; an observer needs a name of its own")
     if not observer and not joined and peer not in identity.peers:
@@ -166,5 +175,5 @@ def identity_from_row(row: bytes, path: Path) -> Identity:
         )
     # A later release may add fields in the same format, and this release may be started on its store again.
     known = {field.name: fields[field.name] for field in dataclasses.fields(Identity) if field.name in fields}
-    lists = {name: tuple(fields.get(name, ())) for name in ("peers", "previous_peers")}
+    lists = {name: tuple(fields.get(name, ())) for name in ("peers", "previous_peers", "first_disks")}
     return Identity(**{**known, **lists})

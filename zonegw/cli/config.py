@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from raftreg import config_check
+from raftreg.credentials.certificates import load_authority
+from raftreg.credentials.renewed import WithRenewal
 from raftreg.service import mistakes
 from raftreg.service.causes import cause_of
 from raftreg.service.printing import printable
@@ -77,6 +79,11 @@ def require_valid(file: Path, chosen: Config | WitnessConfig | None = None) -> N
     if chosen.group is not None:
         listeners |= {"group.raft_listen": chosen.group.raft_listen, "group.api_listen": chosen.group.api_listen}
         directories["group.directory"] = chosen.group.directory
+        if chosen.group.authority is not None:
+            try:
+                load_authority(chosen.group.authority)
+            except ConfigError as error:
+                problems.append(f"group.authority: {error}")
     # A witness has no socket that shows whether it runs.
     running = isinstance(chosen, WitnessConfig) or _is_running(chosen.data_dir)
     problems += config_check.listen_problems(listeners, running=running)
@@ -89,7 +96,8 @@ def require_valid(file: Path, chosen: Config | WitnessConfig | None = None) -> N
 def _gateway_problems(chosen: Config) -> list[str]:
     problems, keystone = [], chosen.auth.keystone
     if chosen.tls is not None:
-        problems += config_check.certificate_problems(chosen.tls, chosen.gateway, "gateway", chosen.zone)
+        files = WithRenewal(chosen.tls, chosen.data_dir)
+        problems += config_check.certificate_problems(files, chosen.gateway, "gateway", chosen.zone)
     if chosen.notifications is not None:
         from zonegw.notifications import broker
 

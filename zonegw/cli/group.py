@@ -2,6 +2,7 @@
 
 import argparse
 import sys
+from pathlib import Path
 from typing import Any
 
 from raftreg.service.printing import PlainTable
@@ -10,6 +11,7 @@ from zonegw.errors import ConfigError
 
 _GROUP_EXAMPLES = """\
   zonegw group init a --raft 10.0.0.1:9390 --api 10.0.0.1:9391 --config zonegw.toml
+  zonegw group authority /etc/raftreg/groups/ams
 """
 _PEER_EXAMPLES = """\
   zonegw peer list --config zonegw.toml
@@ -28,6 +30,11 @@ def add(commands: Commands) -> None:
     verbs = add_noun(commands, "group", "the gateways of this zone as one group", _GROUP_EXAMPLES)
     init = add_verb(verbs, "init", "make this stopped gateway the first peer of a group, with all that it has", _init)
     _add_addresses(init, needs_api=True)
+    authority = add_verb(
+        verbs, "authority", "create the certificate authority for the declared gateways of one zone", _authority,
+        description="Give both files to all gateways of the zone, as group.authority. A repetition changes nothing.",
+    )  # fmt: skip
+    authority.add_argument("directory", metavar="DIR", type=Path)
 
     verbs = add_noun(commands, "peer", "the gateways and witnesses of this zone's group", _PEER_EXAMPLES)
     add_verb(verbs, "list", "show the peers, their roles, and how far they lag", _list)
@@ -65,6 +72,14 @@ def _init(arguments: argparse.Namespace) -> int:
     offline.found(configured(arguments), arguments.name, arguments.raft, arguments.api)
     said = f"{arguments.name} is a group of one. Start it with `zonegw serve`, then add others with `zonegw peer add`."
     return show(arguments, {"name": arguments.name}, said)
+
+
+def _authority(arguments: argparse.Namespace) -> int:
+    from zonegw.group.directory import create_authority
+
+    is_new = create_authority(arguments.directory)
+    said = "created ca.pem and ca.key in {}" if is_new else "{} has an authority already; nothing was changed"
+    return show(arguments, {"changed": is_new}, said.format(arguments.directory))
 
 
 def _ask(arguments: argparse.Namespace, method: str, path: str, **body: Any) -> Any:

@@ -24,6 +24,7 @@ from raftreg.service.settings import (
     OptionalFile,
     Parsed,
     Text,
+    base_of,
     in_toml,
     is_loopback,
     path_of,
@@ -42,6 +43,7 @@ from zonegw.config.cache import CacheRules
 from zonegw.config.cors import CorsRules
 from zonegw.config.deletion import DeletionRules
 from zonegw.config.group import Address, GroupRules
+from zonegw.config.group import Name as Name
 from zonegw.config.imports import ImportRules, Network
 from zonegw.config.inspection import InspectionRules
 from zonegw.config.keystone import KeystoneAuth
@@ -52,13 +54,6 @@ from zonegw.config.scrub import ScrubRules
 from zonegw.config.stores import RbdConfig, Stores
 from zonegw.config.tenants import query_bytes
 
-Name = Annotated[
-    str,
-    Meta(
-        pattern=r"\A[A-Za-z0-9][A-Za-z0-9._-]{0,62}\Z",
-        description="1 to 63 letters, digits, '-', '_' or '.', the first a letter or digit",
-    ),
-]
 # The registry accepts no longer project IDs.
 Project = Annotated[str, Meta(min_length=1, max_length=255, description="a project ID of 1 to 255 characters")]
 _FIND_ID = "`openstack project show NAME -f value -c id` prints it"
@@ -349,13 +344,13 @@ def load_witness(path: Path) -> WitnessConfig:
     used = ("data_dir", "group", "monitoring", "limits", "log")
     raw = {key: value for key, value in read_toml(path).items() if key in used}
     with in_toml(path):
-        base = path.resolve().parent
+        base = base_of(path)
         return read(WitnessConfig, DISK_KEYS.completed(Limits(), aliases.settings(raw).document, base), base)
 
 
 def load(path: Path) -> Config:
     """Read and check a configuration file; relative paths in it are relative to its directory. Raises ConfigError."""
-    raw, base = read_toml(path), path.resolve().parent
+    raw, base = read_toml(path), base_of(path)
     with in_toml(path):
         config = parse(raw, base)
         _warn_of_unused_policy(config.policy, base)

@@ -14,10 +14,27 @@ from typing import Annotated
 from msgspec import Meta
 
 from raftreg.config import MIB, Timing
-from raftreg.service.settings import Amount, AmountOrZero, Count, File, parsed_text, require, split_address
+from raftreg.config import Address as PeerAddress
+from raftreg.service.settings import (
+    Amount,
+    AmountOrZero,
+    Count,
+    File,
+    OptionalFile,
+    parsed_text,
+    require,
+    split_address,
+)
 
 Address = Annotated[
     tuple[str, int], parsed_text(split_address), Meta(description='"HOST:PORT", for example "127.0.0.1:9292"')
+]
+Name = Annotated[
+    str,
+    Meta(
+        pattern=r"\A[A-Za-z0-9][A-Za-z0-9._-]{0,62}\Z",
+        description="1 to 63 letters, digits, '-', '_' or '.', the first a letter or digit",
+    ),
 ]
 
 
@@ -41,6 +58,15 @@ class GroupRules:
     """Address at which the other peers connect for the log."""
     api_listen: Address | None = None
     """Address at which the other gateways forward writes and exchange image data. A witness has none."""
+    name: Name = ""
+    """Name of this gateway in `raft_peers`. With it and the next three keys, the gateway is declared: on an empty
+    `data_dir` it founds the group with the others, or catches up from them, and writes `directory` itself."""
+    authority: OptionalFile = None
+    """Directory with `ca.pem` and `ca.key` of the group, from `zonegw group authority`."""
+    raft_peers: dict[str, PeerAddress] = field(default_factory=dict)
+    """Where the others reach the `raft_listen` of each declared gateway, by name, this one included."""
+    api_peers: dict[str, PeerAddress] = field(default_factory=dict)
+    """The same for `api_listen`."""
     copies: Count = 2
     """Gateways that keep the data of an image in a filesystem store; all of them, if there are fewer."""
     copies_min: Count | None = None
@@ -61,8 +87,22 @@ class GroupRules:
     timing: GroupTiming = field(default_factory=GroupTiming)
     """Clocks of the consensus."""
 
+    @property
+    def members(self) -> dict[str, tuple[str, str]]:
+        """The Raft address and the API's URL of each declared gateway."""
+        return {name: (raft, f"https://{self.api_peers[name]}") for name, raft in sorted(self.raft_peers.items())}
+
     def __post_init__(self) -> None:
+        declared = (self.name, self.authority, self.raft_peers, self.api_peers)
+        addresses = [*self.raft_peers.values(), *self.api_peers.values()]
         require(
+            (not any(declared) or (all(declared) and self.api_listen is not None),
+             "a declared gateway needs all of group.name, authority, raft_peers, api_peers and api_listen"),
+            (not all(declared) or self.name in self.raft_peers,
+             f"group.name {self.name!r} is not among group.raft_peers ({', '.join(self.raft_peers)})"),
+            (self.raft_peers.keys() == self.api_peers.keys(),
+             "group.raft_peers and group.api_peers must have the same names"),
+            (len(set(addresses)) == len(addresses), "group.raft_peers and group.api_peers have an address twice"),
             (self.copies_min is None or self.copies_min <= self.copies,
              f"group.copies_min must be at most group.copies ({self.copies}), not {self.copies_min}"),
             (self.raft_listen != self.api_listen or self.raft_listen[1] == 0,

@@ -1,11 +1,19 @@
 """TLS on the Images API, with a certificate of the site's own authority."""
 
+import logging
 import ssl
 from pathlib import Path
 from typing import Any
 
 from raftreg.service.causes import cause_of
 from raftreg.service.mistakes import ConfigError
+from raftreg.service.settings import stamp
+
+logger = logging.getLogger(__name__)
+
+
+def _stamps(*files: Path | None) -> list[object]:
+    return [stamp(file) for file in files if file is not None]
 
 
 def server_context(cert: Path, key: Path | None) -> ssl.SSLContext:
@@ -24,7 +32,7 @@ def server_context(cert: Path, key: Path | None) -> ssl.SSLContext:
 
 
 class Renewable(ssl.SSLContext):
-    """For the event loop: makes each connection with the context of the last `load`. Open connections keep theirs."""
+    """For the event loop: makes each connection with the latest usable files. Open connections keep theirs."""
 
     def __new__(cls, _cert: Path, _key: Path | None) -> "Renewable":
         return super().__new__(cls, ssl.PROTOCOL_TLS_SERVER)
@@ -34,7 +42,14 @@ class Renewable(ssl.SSLContext):
 
     def load(self, cert: Path, key: Path | None) -> None:
         """Raises ConfigError, and then keeps the earlier certificate."""
-        self._current = server_context(cert, key)
+        stamps = _stamps(cert, key)
+        self._current, self._files, self._stamps = server_context(cert, key), (cert, key), stamps
 
     def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
+        if (stamps := _stamps(*self._files)) != self._stamps:
+            self._stamps = stamps
+            try:
+                self.load(*self._files)
+            except ConfigError as error:
+                logger.warning("the earlier certificate stays in use: %s", error)
         return self._current.wrap_bio(*arguments, **options)

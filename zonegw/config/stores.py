@@ -36,6 +36,7 @@ from raftreg.service.settings import (
     File,
     Parsed,
     Text,
+    base_of,
     parsed_text,
     read,
     read_toml,
@@ -231,7 +232,7 @@ def _stores(tables: Any, key: str, base: Path) -> tuple[StoreConfig, ...]:
 
 def stores_in(file: Path) -> tuple[StoreConfig, ...]:
     """The entries of a configuration, whose other settings may be missing. Raises ConfigError."""
-    return _stores(read_toml(file).get("stores", []), "stores", file.resolve().parent)
+    return _stores(read_toml(file).get("stores", []), "stores", base_of(file))
 
 
 def _store(table: Mapping[str, Any], key: str, base: Path) -> StoreConfig:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 
 from raftreg.credentials.holder import Holder
+from raftreg.credentials.renewed import WithRenewal
 from raftreg.listeners.metrics import AtScrape
 from zonegw.blobs.cache.fetch import Siblings
 from zonegw.blobs.remote.client import InterzoneClient
@@ -66,7 +67,7 @@ class Machine:
         self.zone_rows = rows
         self.metrics = GatewayMetrics()
         self.reports = Reports(config.notifications, config.projects, now_us) if config.notifications else None
-        self.holder = Holder(config.tls) if config.tls else None
+        self.holder = Holder(WithRenewal(config.tls, config.data_dir)) if config.tls else None
 
         keystone, seen = config.auth.keystone, seen or SeenTokens(store, limits.tokens_max)
         self.keystone_tokens = KeystoneTokens(keystone, seen, limits, now_us=now_us, clock=clock) if keystone else None

@@ -12,11 +12,10 @@ from aiohttp import web
 
 from raftreg import errors as engine_errors
 from raftreg.credentials import certificates
-from raftreg.credentials.certificates import Subject
 from raftreg.credentials.invitations import Invitations
 from raftreg.offline.joining import Token
 from zonegw.errors import BadRequest, Conflict, NotFound, NotLeader
-from zonegw.group.directory import AUTHORITY_KEY, PeerRecord
+from zonegw.group.directory import PeerRecord, files_of
 from zonegw.group.repair import Repair
 from zonegw.group.replica import Replica, translated
 from zonegw.group.roles import Roles
@@ -72,12 +71,7 @@ class GroupHandlers:
     def _invite(self, name: str, incarnation: int, *, is_witness: bool) -> str:
         replica = self._replica
         authority = certificates.load_authority(replica.directory.path)
-        made = certificates.make(authority, Subject(name, "peer", incarnation=incarnation))
-        files = {
-            "ca.pem": certificates.certificate_pem(authority.certificate),
-            "cert.pem": made.pem, "key.pem": certificates.key_pem(made.key),
-            **({} if is_witness else {AUTHORITY_KEY: certificates.key_pem(authority.key)}),
-        }  # fmt: skip
+        files = files_of(authority, name, incarnation, is_witness=is_witness)
         raft = {peer: member.raft for peer, member in replica.raft.members.effect.members.items()}
         identity = replica.store.identity
         record = msgspec.structs.replace(

@@ -5,6 +5,7 @@ ca.pem, cert.pem, key.pem     certificates of the group's own authority, which o
 ca.key                        so that any gateway can add a peer, also while the zone is cut off; a witness has none
 """
 
+import secrets
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,6 +13,8 @@ from pathlib import Path
 import msgspec
 
 from raftreg.config import TlsFiles
+from raftreg.credentials import certificates
+from raftreg.credentials.certificates import Authority, Subject
 from raftreg.storage.directories import filled, is_vacant
 from raftreg.storage.durable import replace_file
 from raftreg.storage.identity import Identity, initialise
@@ -34,6 +37,11 @@ class PeerRecord(msgspec.Struct, frozen=True):
     epoch: int = 1
     incarnation: int = 1
     is_witness: bool = False
+
+    @staticmethod
+    def scope_of(zone: str, gateway: str) -> str:
+        """What declared gateways compare."""
+        return f"gateway {gateway} of zone {zone}"
 
     def make_store(self, directory: Path, *, recovering: bool = False) -> Identity:
         """Create an empty store of this peer. Raises StoreError if there is one."""
@@ -77,8 +85,34 @@ class PeerDirectory:
                 (unfinished / name).touch(0o600)
                 (unfinished / name).write_bytes(content)
 
+    def replace(self, record: PeerRecord, files: Mapping[str, bytes]) -> None:
+        """The same in place of the files of an earlier peer."""
+        for name in (*files, _RECORD):
+            (self.path / name).unlink(missing_ok=True)
+        self.create(record, files)
+
     def rewrite(self, record: PeerRecord) -> None:
         replace_file(self.path / _RECORD, msgspec.json.encode(record).decode())
+
+
+def create_authority(directory: Path) -> bool:
+    """Write the authority of declared gateways; False: it is there already. Raises ConfigError."""
+    if not is_vacant(directory, "ca.pem"):
+        certificates.load_authority(directory)
+        return False
+    with filled(directory, "ca.pem") as unfinished:
+        certificates.save_authority(certificates.create_authority(secrets.token_hex(8)), unfinished)
+    return True
+
+
+def files_of(authority: Authority, name: str, incarnation: int = 1, *, is_witness: bool = False) -> dict[str, bytes]:
+    """The certificates and keys of a new peer, by the names of their files."""
+    made = certificates.make(authority, Subject(name, "peer", incarnation=incarnation))
+    return {
+        "ca.pem": certificates.certificate_pem(authority.certificate),
+        "cert.pem": made.pem, "key.pem": certificates.key_pem(made.key),
+        **({} if is_witness else {AUTHORITY_KEY: certificates.key_pem(authority.key)}),
+    }  # fmt: skip
 
 
 def replica_directory(data_dir: Path) -> Path:

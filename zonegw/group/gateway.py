@@ -57,6 +57,8 @@ class GroupGateway:
         if record.is_witness:
             raise ConfigError(f"{record.name} was added as a witness: start it with `zonegw serve --witness`")
         check_names(record, config)
+        if rules.name not in ("", record.name):
+            raise ConfigError(f"group.name is {rules.name!r}, but {rules.directory} is of {record.name}: correct one")
         self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.connections = Connections(limits)
         self._background = Background(limits)

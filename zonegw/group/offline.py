@@ -16,7 +16,6 @@ from urllib.parse import urlsplit
 import msgspec
 
 from raftreg.credentials import certificates
-from raftreg.credentials.certificates import Subject
 from raftreg.credentials.invitations import HEADER_CLAIM, claim_of
 from raftreg.offline.init import InitError, answering
 from raftreg.offline.joining import Token
@@ -40,12 +39,12 @@ from zonegw.errors import ConfigError
 from zonegw.gateway.machine import GROUP_ROW, open_store
 from zonegw.group import state
 from zonegw.group.control import JOINS_PATH, Invitation
-from zonegw.group.directory import AUTHORITY_KEY, PeerDirectory, PeerRecord, replica_directory
+from zonegw.group.directory import PeerDirectory, PeerRecord, files_of, replica_directory
 from zonegw.group.replica import PROGRAM, engine_limits
 
 _FOUNDING_ROW = b"group.founding"
 # A log begins at index 1. The founder's begins later, so that a new peer gets the first rows as a snapshot.
-_FOUNDED_AT = 3
+FOUNDED_AT = 3
 # Rows between two commits, which bounds the memory for changed pages.
 _COMMIT_ROWS = 50_000
 _FETCH_MAX_S = 10.0
@@ -76,7 +75,7 @@ def _opened(config: Config | WitnessConfig, rules: GroupRules, directory: Path) 
     )
 
 
-def _mark(store: LocalStore, *keys: bytes) -> None:
+def mark(store: LocalStore, *keys: bytes) -> None:
     with store.transaction() as txn:
         for key in keys:
             txn.put_row("meta", key, True)
@@ -92,8 +91,18 @@ def check_names(record: PeerRecord, config: Config) -> None:
         )
 
 
+def is_single(store: LocalStore) -> bool:
+    """Whether it has the database of a single gateway."""
+    return store.read().get("meta", b"session") is not None or bool(store.read().count("queue"))
+
+
+def is_founding(store: LocalStore) -> bool:
+    """Whether `found_alone` was interrupted."""
+    return store.read().get("meta", _FOUNDING_ROW) is not None
+
+
 def check_unfinished(store: LocalStore) -> None:
-    if store.read().get("meta", _FOUNDING_ROW) is not None:
+    if is_founding(store):
         raise ConfigError("`zonegw group init` was interrupted: run it again")
 
 
@@ -111,60 +120,58 @@ def found(config: Config, name: str, raft: str, api: str) -> None:
         raise ConfigError(str(error)) from None
     with _stopped(config) as (store, rules, directory):
         target = replica_directory(config.data_dir)
-        is_begun = store.read().get("meta", _FOUNDING_ROW) is not None
-        if not is_begun and (directory.exists or has_store(target)):
+        if not is_founding(store) and (directory.exists or has_store(target)):
             raise ConfigError(
                 f"this gateway has been in a group before ({directory.path}, {target}). If its disk was lost, run "
                 "`zonegw rejoin`. If no peer of that group is left, move both directories away"
             )
-        _mark(store, GROUP_ROW, _FOUNDING_ROW)
+        mark(store, GROUP_ROW, _FOUNDING_ROW)
         if not directory.exists:
             _create_directory(directory, config, name, raft)
-        if not has_store(target):
-            with store.transaction() as txn:
-                is_copy = not store_identity.unchanged(txn, store.directory)
-                store_identity.forget(txn, is_copy=is_copy)
-            store.commit()
-            with new_store(target) as unfinished:
-                directory.read().make_store(unfinished)
-                with _opened(config, rules, unfinished) as replica:
-                    _fill(replica, store.read(), Member(raft, f"https://{api}"))
-        _remove_zone_rows(store)
+        found_alone(config, rules, store, Member(raft, f"https://{api}"))
+
+
+def found_alone(config: Config, rules: GroupRules, store: LocalStore, founder: Member) -> None:
+    """Move the database of a single gateway, which has its `group.directory`, into the store of its group."""
+    mark(store, GROUP_ROW, _FOUNDING_ROW)
+    if not has_store(target := replica_directory(config.data_dir)):
+        with store.transaction() as txn:
+            is_copy = not store_identity.unchanged(txn, store.directory)
+            store_identity.forget(txn, is_copy=is_copy)
+        store.commit()
+        with new_store(target) as unfinished:
+            name = PeerDirectory(rules.directory).read().make_store(unfinished).peer
+            fill(config, rules, unfinished, store.read(), {name: founder})
+    _remove_zone_rows(store)
 
 
 def _create_directory(directory: PeerDirectory, config: Config, name: str, raft: str) -> None:
     record = PeerRecord(name, config.zone, config.gateway, secrets.token_hex(8), [name], {name: raft})
-    authority = certificates.create_authority(record.group_id)
-    made = certificates.make(authority, Subject(name, "peer"))
-    files = {
-        "ca.pem": certificates.certificate_pem(authority.certificate),
-        AUTHORITY_KEY: certificates.key_pem(authority.key),
-        "cert.pem": made.pem, "key.pem": certificates.key_pem(made.key),
-    }  # fmt: skip
-    directory.create(record, files)
+    directory.create(record, files_of(certificates.create_authority(record.group_id), name))
 
 
-def _fill(replica: PeerStore, rows: Txn, founder: Member) -> None:
-    head = state.Head(applied=_FOUNDED_AT, counts=[0] * len(TABLES))
-    head.digest = 0
-    for place, table in enumerate(TABLES):
-        for key, value in rows.scan(table):
-            if not _is_of_machine(table, key):
-                coded = state.CODES[table] + key
-                row = state.sealed(coded, value)
-                replica.view().put(coded, row)
-                head.digest += state.checksum(row)
-                head.counts[place] += 1
-                if head.counts[place] % _COMMIT_ROWS == 0:
-                    replica.commit()
-    state.write_head(replica.view(), head)
-    for index in (_FOUNDED_AT - 1, _FOUNDED_AT):
-        replica.put_log(index, 1, regular_entry(b""))
-    name = replica.identity.peer
-    replica.put_commit_index(_FOUNDED_AT)
-    replica.put_hard_state(1, name)
-    replica.put_members(membership.encode(Membership(_FOUNDED_AT, {name: founder}), replica.identity))
-    replica.commit()
+def fill(config: Config, rules: GroupRules, directory: Path, rows: Txn | None, members: dict[str, Member]) -> None:
+    """Give an empty store the first state of its group."""
+    with _opened(config, rules, directory) as replica:
+        head = state.Head(applied=FOUNDED_AT, counts=[0] * len(TABLES))
+        head.digest = 0
+        for place, table in enumerate(TABLES):
+            for key, value in rows.scan(table) if rows is not None else ():
+                if not _is_of_machine(table, key):
+                    coded = state.CODES[table] + key
+                    row = state.sealed(coded, value)
+                    replica.view().put(coded, row)
+                    head.digest += state.checksum(row)
+                    head.counts[place] += 1
+                    if head.counts[place] % _COMMIT_ROWS == 0:
+                        replica.commit()
+        state.write_head(replica.view(), head)
+        for index in (FOUNDED_AT - 1, FOUNDED_AT):
+            replica.put_log(index, 1, regular_entry(b""))
+        replica.put_commit_index(FOUNDED_AT)
+        replica.put_hard_state(1, replica.identity.peer)
+        replica.put_members(membership.encode(Membership(FOUNDED_AT, members), replica.identity))
+        replica.commit()
 
 
 def _remove_zone_rows(store: LocalStore) -> None:
@@ -186,7 +193,7 @@ def _remove_zone_rows(store: LocalStore) -> None:
 def join(config: Config | WitnessConfig, token_text: str) -> PeerRecord:
     """Make the directory and the empty store of a peer that `zonegw peer add` has invited."""
     with _stopped(config) as (store, _, directory):
-        if store.read().get("meta", b"session") is not None or store.read().count("queue"):
+        if is_single(store):
             raise ConfigError(
                 f"{config.data_dir} is that of a single gateway, whose writes would be lost. Let it send its queue, "
                 "then give this peer an empty data_dir"
@@ -203,7 +210,7 @@ def join(config: Config | WitnessConfig, token_text: str) -> PeerRecord:
         is_repeated = directory.exists and directory.tls.cert.read_bytes() == invitation.files["cert.pem"]
         if not is_repeated and has_store(target):
             raise ConfigError(f"{target} is of an earlier peer: move it away, and {directory.path} too")
-        _mark(store, GROUP_ROW)
+        mark(store, GROUP_ROW)
         if not is_repeated:
             directory.create(record, invitation.files)
         if not has_store(target):
@@ -238,7 +245,7 @@ def rejoin(config: Config | WitnessConfig) -> PeerRecord:
         check_unfinished(store)
         if has_store(target):
             raise ConfigError(f"{target} has a store. If that is damaged, move it away and run this again")
-        _mark(store, GROUP_ROW)
+        mark(store, GROUP_ROW)
         record.make_store(target, recovering=True)
         return record
 
@@ -272,7 +279,7 @@ def _store_of(config: Config, directory: PeerDirectory) -> Path:
 def _survivor(replica: PeerStore) -> Survivor:
     last, name = replica.last_log_entry(), replica.identity.peer
     members = Members(replica, Journal(replica)).effect.members
-    if last is None or state.applied_index(replica.view()) < _FOUNDED_AT or name not in members:
+    if last is None or state.applied_index(replica.view()) < FOUNDED_AT or name not in members:
         raise ConfigError(f"{name} has not received the zone's database yet: choose another gateway")
     others = {other: member.raft for other, member in members.items() if other != name}
     return Survivor(name, last.term, last.log_index, others, len(_doubtful(replica)))

@@ -12,6 +12,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from raftreg import errors as engine_errors
 from raftreg.config import MIB, Timing
 from raftreg.config import Limits as EngineLimits
@@ -22,6 +24,7 @@ from raftreg.listeners.connections import Connections
 from raftreg.peer.host import Endpoint, Host, Runtime, StateMachine
 from raftreg.peer.voter_changes import VoterChanges
 from raftreg.raft.clock import now
+from raftreg.raft.founding import Standing
 from raftreg.raft.snapshots import Fatal
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.service.process_end import end_process
@@ -106,6 +109,7 @@ class Replica(Host):
         self._promoting: asyncio.Task[None] | None = None
         self._impatient: dict[asyncio.Future[None], None] = {}
         self._alone_since: float | None = None
+        self._declared, self._newcomers = rules.members, set[str]()
 
         host, port = rules.raft_listen
         self._listen = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
@@ -287,10 +291,16 @@ class Replica(Host):
             self.leadership.leave_soon(successor)
         learners = () if self.record.is_witness or not self.raft.is_leader else self.raft.members.effect.learners
         ready = [name for name in sorted(learners) if self.raft.status.is_linked(name) and self.works(name)]
-        if ready and (self._promoting is None or self._promoting.done()):
+        if (ready or self._newcomers) and (self._promoting is None or self._promoting.done()):
             self._promoting = asyncio.get_running_loop().create_task(self._promote(ready))
         for listener in self._period_listeners:
             listener()
+
+    def _standing(self, asker: str) -> Standing:
+        if self.raft.is_leader and asker in self._declared and asker not in self.raft.members.effect.members:
+            self._newcomers.add(asker)
+        scope = PeerRecord.scope_of(self.record.zone, self.record.gateway)
+        return msgspec.structs.replace(super()._standing(asker), scope=scope)
 
     def _growth_refusal(self) -> str | None:
         if self.store.free_disk_bytes() >= self.limits.disk_reserve_bytes:
@@ -317,7 +327,13 @@ class Replica(Host):
         return super()._why_removed()
 
     async def _promote(self, learners: list[str]) -> None:
-        """A learner becomes a voter as soon as it has caught up."""
+        """A declared gateway that asks becomes a learner, and a learner a voter as soon as it has caught up."""
+        while self._newcomers:
+            name = self._newcomers.pop()
+            try:
+                await self.changes.add(name, *self._declared[name])
+            except engine_errors.RegistryError as error:
+                logger.warning("%s is not added yet: %s", name, error.message)
         for name in learners:
             with suppress(engine_errors.RegistryError):
                 await self.changes.promote(name)

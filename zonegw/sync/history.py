@@ -2,7 +2,8 @@
 
 If the disks of all its peers were put back to an older state without a new epoch, it lacks acknowledged writes, and
 gives their revisions to other changes. This zone then exchanges nothing with it until a new epoch begins, not even
-after the registry has as many changes as before.
+after the registry has as many changes as before. The same holds for a cluster with another ID, which declared peers
+found when all of their disks are empty.
 """
 
 from __future__ import annotations
@@ -23,11 +24,13 @@ _ADVICE = (
     "the disks of its peers were put back to an older state, or it began anew: stop all peers and run `raftreg recover "
     "--from-survivor DIR` for the newest; then the zones send again what is missing"
 )
-_KEY = b"history_lost"
+_KEY, _CLUSTER_KEY = b"history_lost", b"history_cluster"
 
 
 class Link(Protocol):
     """What the history needs of the uplink."""
+
+    cluster_id: str | None
 
     async def confirmed_position(self) -> Position: ...
 
@@ -43,6 +46,8 @@ class History:
         self._lost: Position | None = None if lost is None else (lost[0], lost[1])
         self._seen = self.position(), clock()
         self._doubted: Position | None = None
+        self._cluster: tuple[int, str] | None = store.read().row("meta", _CLUSTER_KEY)
+        self._stranger: str | None = None
 
     def position(self) -> Position | None:
         """Up to where this zone has seen the registry's changes."""
@@ -51,6 +56,8 @@ class History:
     def compare(self, position: Position, age_s: float) -> None:
         """At `position` the registry has everything that was written up to `age_s` ago, by the clocks of its leader. If
         those stood still, it may have been deposed: so this raises a doubt only."""
+        if self._is_stranger(position[0]):
+            return
         seen, at = self._seen
         if self._lost is not None:
             if position[0] != self._lost[0]:
@@ -61,10 +68,24 @@ class History:
             else:
                 self._seen = self.position(), self._clock()
 
+    def _is_stranger(self, epoch: int) -> bool:
+        """Whether the cluster that has answered is another one than before. In a later epoch it may be."""
+        known, found = self._cluster, self._link.cluster_id
+        if found is not None and (known is None or epoch > known[0]):
+            self._cluster = known = epoch, found
+            self._store.when_ready(lambda: self._save(_CLUSTER_KEY, known))
+        self._stranger = None
+        if known is not None and found not in (None, known[1]):
+            self._stranger = (
+                f"the registry is cluster {found}, and this zone belongs to {known[1]}: its peers began anew on empty "
+                "disks. Stop them, and bring their disks back or restore a backup (`raftreg restore`)"
+            )
+        return self._stranger is not None
+
     async def settle(self) -> None:
         """End a doubt by a question that a majority of the voters confirms. Raises RegistryAway if the registry lacks
         changes that this zone has seen."""
-        if (doubted := self._doubted) is not None and self._lost is None:
+        if (doubted := self._doubted) is not None and self._lost is None and self._stranger is None:
             if _is_older(await self._link.confirmed_position(), doubted):
                 self.lose()
             self._doubted = None
@@ -79,14 +100,20 @@ class History:
     @property
     def is_doubtful(self) -> bool:
         """Whether the registry's answers may be about another history."""
-        return (self._lost or self._doubted) is not None
+        return (self._stranger or self._lost or self._doubted) is not None
 
     def check(self) -> None:
         """Raises RegistryAway if the registry lacks changes that this zone has seen, or may lack some."""
+        self.check_cluster()
         if self._lost is not None:
             raise RegistryAway(f"the registry lacks changes up to {self._lost} that this zone has seen: {_ADVICE}")
         if self._doubted is not None:
             raise RegistryAway(f"the registry may lack changes up to {self._doubted} that this zone has seen")
+
+    def check_cluster(self) -> None:
+        """Raises RegistryAway if the registry is another cluster."""
+        if self._stranger is not None:
+            raise RegistryAway(self._stranger)
 
     @staticmethod
     def check_leader(seen: Position | None, position: Position | None) -> None:
@@ -102,14 +129,14 @@ class History:
 
     def _record(self, lost: Position | None) -> None:
         self._lost, self._doubted, self._seen = lost, None, (self.position(), self._clock())
-        self._store.when_ready(lambda: self._save(lost))
+        self._store.when_ready(lambda: self._save(_KEY, lost))
 
-    def _save(self, lost: Position | None) -> None:
+    def _save(self, key: bytes, row: tuple[int, int | str] | None) -> None:
         with self._store.transaction() as txn:
-            if lost is None:
-                txn.delete("meta", _KEY)
+            if row is None:
+                txn.delete("meta", key)
             else:
-                txn.put_row("meta", _KEY, lost)
+                txn.put_row("meta", key, row)
 
 
 def _is_older(position: Position, seen: Position) -> bool:

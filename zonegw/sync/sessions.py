@@ -98,7 +98,9 @@ class Sessions:
         """Do the handshake; returns the last sequence that the registry applied. Raises SessionLost."""
         await self._store.durable()
         seen = self._history.position()
-        self._history.check_leader(seen, await self._link.position())
+        position = await self._link.position()
+        self._history.check_cluster()
+        self._history.check_leader(seen, position)
         await self._history.settle()
         answer = await self._handshake({
             "gateway": self._config.gateway, "zone": self._config.zone, "session": session.uuid,

@@ -133,6 +133,8 @@ class Uplink:
         self._slack_s, self._pause_s = 0, 0.0
         # The feature level in force; 0 until the first heartbeat.
         self.level = 0
+        # That of the latest position.
+        self.cluster_id: str | None = None
         self._unanswered_since: float | None = None
         self.last_error: str | None = None if was_up else "the registry was not reached yet"
         self._on_link_change: list[Callable[[bool], None]] = []
@@ -283,7 +285,7 @@ class Uplink:
         state = lease["state"]
         if state is None:
             return None
-        position = state["epoch"], state["revision"]
+        position, self.cluster_id = (state["epoch"], state["revision"]), state.get("cluster_id")
         for listener in self._on_position:
             listener(position, age_now() - asked + state["staleness_s"])
         return position

@@ -1,0 +1,48 @@
+"""Where a renewed certificate is kept if the configured one is read-only."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import stat
+from dataclasses import dataclass
+from pathlib import Path
+
+from raftreg.credentials.certificates import PemFiles
+
+
+@dataclass(frozen=True)
+class WithRenewal:
+    """The configured files, with the renewal in `data_dir` in place of cert.pem once there is one.
+
+    A renewal is named after the content that it renews, so an operator's new certificate counts at once.
+    """
+
+    configured: PemFiles
+    data_dir: Path
+
+    @property
+    def ca(self) -> Path:
+        return self.configured.ca
+
+    @property
+    def key(self) -> Path:
+        return self.configured.key
+
+    @property
+    def cert(self) -> Path:
+        try:
+            renewed = self._renewed()
+        except OSError:  # its reader reports that
+            return self.configured.cert
+        return renewed if os.path.exists(renewed) else self.configured.cert
+
+    def _renewed(self) -> Path:
+        return self.data_dir / f"renewed-{hashlib.sha256(self.configured.cert.read_bytes()).hexdigest()[:16]}.pem"
+
+    def target(self) -> Path:
+        """The file that the next renewal replaces or creates. Raises OSError."""
+        cert = self.cert.resolve()
+        # For root too, a mode without the write bit means read-only.
+        is_writable = os.access(cert.parent, os.W_OK) and cert.parent.stat().st_mode & stat.S_IWUSR
+        return cert if is_writable else self._renewed()

@@ -1,0 +1,134 @@
+"""The questions of a declared voter on an empty disk (`raftreg.raft.founding`), at the Raft port."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+import msgspec
+
+from raftreg.credentials.holder import Holder
+from raftreg.links.frames import HELLO_BYTES_MAX, FrameProtocol, HelloAck
+from raftreg.listeners.connections import Connections
+from raftreg.raft.founding import Answer, Empty, Found, Join, Standing, decide, may_found
+from raftreg.raft.messages import Message
+from raftreg.service.causes import cause_of
+from raftreg.service.settings import split_address
+from raftreg.storage.durable import replace_file, sync_directory
+from raftreg.storage.identity import store_path
+from raftreg.storage.program import Program
+
+logger = logging.getLogger(__name__)
+
+QUESTION = "founding"
+_DISK_ID = "empty-disk"
+_ASK_MAX_S = 5.0  # with a TLS handshake, at a busy peer
+_PAUSE_S = 0.25
+
+
+def disk_id(data_dir: Path) -> str:
+    """The ID of an empty disk. It is made once, where the store will be: that may be a disk of its own."""
+    file = store_path(data_dir) / _DISK_ID
+    if not file.exists():
+        file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        replace_file(file, secrets.token_hex(16))
+    return file.read_text(encoding="ascii", errors="replace")
+
+
+def forget_disk_id(data_dir: Path) -> None:
+    """Call it before a store is used: if that is deleted later, the disk must not pass for one that never voted."""
+    file = store_path(data_dir) / _DISK_ID
+    if file.exists():
+        file.unlink()
+        sync_directory(file.parent)
+
+
+def reply(link: FrameProtocol, answer: Empty | Standing) -> None:
+    """Answer a question, and end its connection."""
+    link.finish(msgspec.to_builtins(answer, builtin_types=(bytes,)))
+
+
+class Founding:
+    """A voter until it has a store. `peers` are the Raft addresses of all voters by name, `waits_for` is a sentence."""
+
+    def __init__(
+        self,
+        name: str,
+        own: Empty,
+        peers: Mapping[str, str],
+        holder: Holder,
+        connections: Connections,
+        program: Program,
+    ) -> None:
+        self._name, self._own, self.holder, self.connections, self._program = name, own, holder, connections, program
+        self._others = {other: address for other, address in sorted(peers.items()) if other != name}
+        self._told_a_founder = False
+        self._accepted: set[FrameProtocol] = set()
+        self.waits_for = "it asks the other peers"
+
+    async def run(self, listen: tuple[str, int], on_listening: Callable[[], None] = lambda: None) -> Found | Join:
+        """Ask and answer until there is a decision. Nothing is answered after that. Raises OSError."""
+        listener = await self.connections.listen(self._accept, *listen, self.holder.server_context())
+        try:
+            on_listening()
+            while True:
+                self._told_a_founder = False
+                answers = await asyncio.gather(*(self._ask(*other) for other in self._others.items()))
+                decision = decide(self._name, self._own, dict(zip(self._others, answers, strict=True)), self._program)
+                if isinstance(decision, str):
+                    self._wait_for(decision)
+                elif isinstance(decision, Found) or not self._told_a_founder:
+                    return decision
+                await asyncio.sleep(_PAUSE_S)
+        finally:
+            listener.close()
+            for link in list(self._accepted):
+                self.connections.cut(link, "shutdown")
+
+    def _wait_for(self, reason: str) -> None:
+        if reason != self.waits_for:
+            logger.warning("%s has no store yet: %s", self._name, reason)
+        self.waits_for = reason
+
+    def _accept(self) -> FrameProtocol:
+        link = FrameProtocol(HELLO_BYTES_MAX, self._on_frame)
+        self._accepted.add(link)
+        asyncio.get_running_loop().call_later(_ASK_MAX_S, self._end, link)
+        return link
+
+    def _end(self, link: FrameProtocol) -> None:
+        self._accepted.discard(link)
+        self.connections.cut(link, "no_hello")
+
+    def _on_frame(self, link: FrameProtocol, message: Message) -> None:
+        if message.get("type") == QUESTION and link.certified_name() is not None:
+            self._told_a_founder |= bool(message.get("may_found"))
+            reply(link, self._own)
+        else:
+            link.finish(HelloAck(type="hello_ack", error=f"{self._name} has no store yet; its log says why"))
+
+    async def _ask(self, name: str, address: str) -> Answer:
+        loop = asyncio.get_running_loop()
+        received: list[Message] = []
+        link = FrameProtocol(HELLO_BYTES_MAX, lambda _link, message: received.append(message), name)
+        try:
+            async with asyncio.timeout(_ASK_MAX_S):
+                await loop.create_connection(lambda: link, *split_address(address), ssl=self.holder.client_context())
+                if link.certified_name() != name:
+                    return f"the certificate at {address} is not that of {name}"
+                link.send({"type": QUESTION, "may_found": may_found(self._name, self._own)}, HELLO_BYTES_MAX)
+                await asyncio.shield(link.closed)
+        except (OSError, TimeoutError) as error:
+            return f"{address}: {cause_of(error)}"
+        finally:
+            link.abort()
+        if not received:
+            return f"{address}: {link.ending()}"
+        try:
+            answer: Empty | Standing = msgspec.convert(received[0], Empty | Standing)
+        except msgspec.ValidationError:
+            return f"{address} runs an earlier release: upgrade it, or use `{self._program.name} rejoin`"
+        return answer

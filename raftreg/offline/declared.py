@@ -1,0 +1,49 @@
+"""The store of a declared peer, which `raftreg serve` makes by itself (`raftreg.raft.founding`)."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+
+from raftreg import stored_peer
+from raftreg.config import PeerConfig
+from raftreg.links.founding import disk_id, forget_disk_id
+from raftreg.offline.voter_change import change_store
+from raftreg.raft.founding import Empty, Found, Join
+from raftreg.raft.membership import decode
+from raftreg.service.logs import STATE_CHANGE
+from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.storage.identity import has_store, initialise_as, read_identity
+
+logger = logging.getLogger(__name__)
+
+
+def lacking(config: PeerConfig) -> Empty | None:
+    """What this peer tells the others while it lacks its store; None: it can start. Raises StoreError."""
+    has_data = has_store(config.data_dir)
+    if has_data and not _must_grow(config):
+        forget_disk_id(config.data_dir)
+        return None
+    return Empty(disk_id(config.data_dir), config.cluster_peers, config.raft_peers[config.name], has_data)
+
+
+def _must_grow(config: PeerConfig) -> bool:
+    """Whether the store is that of a single voter, as after a restore, and more are declared."""
+    if len(config.raft_peers) == 1 or read_identity(config.data_dir).peers != (config.name,):
+        return False
+    with stored_peer.opened(config) as store:
+        return decode(store.members(), store.identity) is None and not store.recovering()
+
+
+def make_store(config: PeerConfig, decision: Found | Join) -> None:
+    """Raises StoreError."""
+    if isinstance(decision, Join):
+        initialise_as(config.data_dir, decision.identity, recovering=decision.recovering)
+    elif has_store(config.data_dir):
+        with stored_peer.writable(config) as store:
+            change_store(store, config.cluster_peers, decision.identity.first_disks)
+    else:
+        initialise_as(config.data_dir, replace(decision.identity, initial_level=FEATURE_LEVEL))
+    forget_disk_id(config.data_dir)
+    did = "founded" if isinstance(decision, Found) else "rejoined" if decision.recovering else "joined"
+    logger.info("%s has %s cluster %s", config.name, did, read_identity(config.data_dir).cluster_id, extra=STATE_CHANGE)

@@ -1,0 +1,33 @@
+"""The process of a declared voter while it waits for its store: it answers probes, and stops when it is told to."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack
+
+from raftreg.links.founding import Founding
+from raftreg.listeners.monitoring import probe_routes, serve_monitoring
+from raftreg.raft.founding import Found, Join
+from raftreg.service import service_manager
+
+
+async def decision_of(
+    founding: Founding, listen: tuple[str, int], monitoring: tuple[str, int] | None, stop: asyncio.Event
+) -> Found | Join | None:
+    """None: `stop` was set first. Raises OSError if an address is in use."""
+
+    async def has_store() -> str:
+        return founding.waits_for
+
+    async with AsyncExitStack() as ending:
+        ending.callback(founding.connections.close)
+        if monitoring is not None:
+            runner = await serve_monitoring(probe_routes({"store": has_store}), monitoring, founding.connections)
+            ending.push_async_callback(runner.cleanup)
+        deciding = asyncio.create_task(founding.run(listen, lambda: service_manager.ready("waits for the other peers")))
+        tasks = [deciding, asyncio.create_task(stop.wait()), asyncio.create_task(founding.holder.run())]
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        return None if deciding.cancelled() else deciding.result()

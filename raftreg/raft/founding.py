@@ -1,0 +1,153 @@
+"""What a declared voter does on an empty disk: found a cluster, take its place in one, or recover.
+
+An empty disk can't tell a new cluster from one in which it has forgotten its votes. So it gets a random **disk ID**,
+neither votes nor links, and asks the other voters of its list. Each answers that it is `Empty` too, or with the
+`Standing` of its store.
+
+- One voter is the **founder**: the one that brings data, or else the first by name. When all others have answered that
+  they are empty, it makes the first store, which records their disk IDs.
+- Every other voter copies the identity of a store that it is told of. It votes at once only if its disk ID is recorded
+  and no voter remembers its name. The ID is deleted before the store is used, so that disk has promised nothing. Any
+  other disk recovers (`raftreg.raft.recovery`).
+
+No second cluster forms while a store of the first exists, since the founder needs every voter's answer. A voter that
+has told a founder that it is empty drops the answers that are on their way (`raftreg.links.founding`): they may be from
+an earlier founder, whose disk is lost.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+
+import msgspec
+
+from raftreg.raft.membership import Member, Membership, decode, encode
+from raftreg.raft.node import RaftNode
+from raftreg.storage.identity import FORMAT, Identity
+from raftreg.storage.program import Program
+
+
+class Empty(msgspec.Struct, frozen=True, tag="empty"):
+    """A voter without a store of the cluster. `names` is its list, and `address` its own in it. It `has_data` with
+    which the cluster must begin. `scope` is what all voters must agree on beside the list."""
+
+    disk: str
+    names: tuple[str, ...]
+    address: str
+    has_data: bool = False
+    scope: str = ""
+
+
+class Standing(msgspec.Struct, frozen=True, tag="standing"):
+    """A running peer, as the asking voter is told. `members` is the encoded set in effect."""
+
+    identity: Identity
+    members: bytes
+    commit: int
+    remembers_asker: bool
+    scope: str = ""
+
+    @property
+    def membership(self) -> Membership:
+        return decode(self.members, self.identity) or Membership(0, {})
+
+
+Answer = Empty | Standing | str
+"""A string says why there is no answer."""
+
+
+@dataclass(frozen=True)
+class Found:
+    """Make the first store."""
+
+    identity: Identity
+
+
+@dataclass(frozen=True)
+class Join:
+    """Make an empty store. `identity` is this voter's but for `store_id`."""
+
+    identity: Identity
+    membership: Membership
+    recovering: bool
+
+
+def standing_of(raft: RaftNode, asker: str) -> Standing:
+    """The answer of a running peer."""
+    members = encode(raft.members.effect, raft.store.identity)
+    return Standing(raft.store.identity, members, raft.commit_index, raft.positions.remembered(asker) is not None)
+
+
+def may_found(name: str, own: Empty) -> bool:
+    """Whether this voter is the founder, unless another one brings data."""
+    return own.has_data or name == own.names[0]
+
+
+def decide(name: str, own: Empty, answers: Mapping[str, Answer], program: Program) -> Found | Join | str:
+    """The next step after one round of questions to all other voters, or a sentence that says why this voter waits."""
+    known = {other: answer for other, answer in answers.items() if not isinstance(answer, str)}
+    empty = {other: answer for other, answer in {**known, name: own}.items() if isinstance(answer, Empty)}
+    stores = {other: answer for other, answer in known.items() if isinstance(answer, Standing)}
+    silent = {other: answer for other, answer in answers.items() if isinstance(answer, str)}
+    with_data = sorted(other for other, answer in empty.items() if answer.has_data)
+    for other, answer in known.items():
+        if answer.scope != own.scope:
+            return f"{other} is configured as {answer.scope}, and {name} as {own.scope}: correct one of them"
+    if len(with_data) + bool(stores) > 1:
+        return (
+            f"{with_data[0]} has data with which it would found the {program.whole}, but these have data too: "
+            f"{', '.join([*with_data[1:], *sorted(stores)])}. Stop those whose data shall not count, and empty their "
+            "data_dir"
+        )
+    if stores:
+        return _joining(name, own, stores, silent, program)
+    for other, answer in empty.items():
+        if answer.names != own.names:
+            return f"{other} lists {', '.join(answer.names)}, and {name} {', '.join(own.names)}: correct one of them"
+    if silent:
+        return f"a new {program.whole} needs all of its peers, and {_unanswered(silent)}"
+    founder = (with_data or own.names)[0]
+    if founder != name:
+        return f"all peers are empty, and {founder} founds the {program.whole}"
+    disks = tuple(sorted(answer.disk for answer in empty.values()))
+    return Found(Identity(FORMAT, secrets.token_hex(8), 1, name, own.names, store_id="", first_disks=disks))
+
+
+def _joining(
+    name: str, own: Empty, stores: Mapping[str, Standing], silent: Mapping[str, str], program: Program
+) -> Join | str:
+    if len({one.identity.cluster_id for one in stores.values()}) > 1:
+        found = ", ".join(f"{other} of {one.identity.cluster_id}" for other, one in sorted(stores.items()))
+        return f"peers of several {program.whole}s answer ({found}): correct the list of peers"
+    newest = max(stores.values(), key=lambda one: (one.identity.epoch, one.identity.membership_generation, one.commit))
+    membership = newest.membership
+    member = membership.members.get(name)
+    if member is None:
+        return (
+            f"{name} is not a peer of the running {program.whole}, which has {', '.join(sorted(membership.members))}: "
+            f"`{program.name} peer add` adds it, and so does a gateway that leads and has it in its list"
+        )
+    if member.raft not in ("", own.address):
+        return f"the {program.whole} has {name} at {member.raft}, not at {own.address}: see `{program.name} peer move`"
+    joined = member.incarnation > 1 or name not in newest.identity.peers
+    identity = replace(newest.identity, peer=name, observer=False, joined=joined, incarnation=member.incarnation)
+    if not member.votes:
+        return _as_learner(Join(identity, membership, recovering=False), member, stores, silent)
+    is_first = all(own.disk in one.identity.first_disks and not one.remembers_asker for one in stores.values())
+    return Join(identity, membership, recovering=joined or not is_first)
+
+
+def _as_learner(join: Join, member: Member, stores: Mapping[str, Standing], silent: Mapping[str, str]) -> Join | str:
+    """A learner has promised nothing, but any voter may know that it is one no longer."""
+    name = join.identity.peer
+    for voter in sorted(join.membership.voters):
+        if voter not in stores or stores[voter].membership.members.get(name) != member:
+            why = silent.get(voter, "it runs without that change, or is missing from the list of peers")
+            return f"{name} is being added, and all voters must know of that; {voter} does not yet: {why}"
+    return join
+
+
+def _unanswered(silent: Mapping[str, str]) -> str:
+    return "; ".join(f"{other} does not answer ({why})" for other, why in sorted(silent.items()))

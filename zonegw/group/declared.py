@@ -1,0 +1,98 @@
+"""The directory and store of a declared gateway, which `zonegw serve` makes by itself (`raftreg.raft.founding`).
+
+Every gateway has the key of the group's authority, so it issues its own certificate.
+"""
+
+import asyncio
+import logging
+import shutil
+from contextlib import closing
+from dataclasses import replace
+
+from raftreg.credentials import certificates
+from raftreg.credentials.certificates import Authority, Subject
+from raftreg.credentials.holder import Holder
+from raftreg.links.founding import Founding, disk_id, forget_disk_id
+from raftreg.listeners.connections import Connections
+from raftreg.peer.waiting import decision_of
+from raftreg.raft.founding import Empty, Found, Join
+from raftreg.raft.membership import Member, Membership
+from raftreg.service.logs import STATE_CHANGE
+from raftreg.storage.identity import has_store, initialise_as, new_store
+from zonegw.config.gateway import Config
+from zonegw.config.group import GroupRules
+from zonegw.database.local_store import LocalStore
+from zonegw.errors import ConfigError
+from zonegw.gateway.machine import GROUP_ROW, open_store
+from zonegw.group import offline
+from zonegw.group.directory import PeerDirectory, PeerRecord, files_of, replica_directory
+from zonegw.group.replica import PROGRAM
+
+logger = logging.getLogger(__name__)
+
+
+async def prepare(config: Config, stop: asyncio.Event) -> bool:
+    """Return True when this gateway can start; False: `stop` was set first. Raises ConfigError."""
+    if (rules := config.group) is None or rules.authority is None:
+        return True
+    target = replica_directory(config.data_dir)
+    with closing(open_store(config)) as store:
+        if offline.is_founding(store):
+            offline.found_alone(config, rules, store, _own(rules))
+        elif not has_store(target):
+            authority = certificates.load_authority(rules.authority)
+            if (decision := await _decided(config, rules, authority, offline.is_single(store), stop)) is None:
+                return False
+            _make(config, rules, store, authority, decision)
+        forget_disk_id(target)
+    return True
+
+
+async def _decided(
+    config: Config, rules: GroupRules, authority: Authority, has_data: bool, stop: asyncio.Event
+) -> Found | Join | None:
+    files = config.data_dir / "founding"
+    shutil.rmtree(files, ignore_errors=True)
+    try:
+        holder = Holder(certificates.issue(authority, Subject(rules.name, "peer"), files))
+    except ValueError as error:
+        raise ConfigError(f"group.{error}") from None
+    try:
+        scope = PeerRecord.scope_of(config.zone, config.gateway)
+        disk = disk_id(replica_directory(config.data_dir))
+        own = Empty(disk, tuple(rules.members), rules.raft_peers[rules.name], has_data, scope)
+        founding = Founding(rules.name, own, rules.raft_peers, holder, Connections(config.limits), PROGRAM)
+        return await decision_of(founding, rules.raft_listen, config.monitoring_listen, stop)
+    finally:
+        shutil.rmtree(files, ignore_errors=True)
+
+
+def _own(rules: GroupRules) -> Member:
+    return Member(*rules.members[rules.name])
+
+
+def _make(config: Config, rules: GroupRules, store: LocalStore, authority: Authority, decision: Found | Join) -> None:
+    """The store comes last: until then, the next start asks again."""
+    name, is_single = rules.name, offline.is_single(store)
+    if isinstance(decision, Found):
+        members = {one: Member(*at) for one, at in rules.members.items() if one == name or not is_single}
+        identity = replace(decision.identity, peers=tuple(members))
+        decision = Join(identity, Membership(offline.FOUNDED_AT, members), recovering=False)
+    identity, members = decision.identity, dict(decision.membership.members)
+    raft = {**rules.raft_peers, **{one: member.raft for one, member in members.items() if member.raft}}
+    record = PeerRecord(
+        name, config.zone, config.gateway, identity.cluster_id, list(identity.peers), raft, identity.epoch,
+        identity.incarnation,
+    )  # fmt: skip
+    PeerDirectory(rules.directory).replace(record, files_of(authority, name, identity.incarnation))
+    if is_single:
+        offline.found_alone(config, rules, store, _own(rules))
+    else:
+        offline.mark(store, GROUP_ROW)
+        # The first voters all begin with the same log, which has their addresses.
+        is_first = not (decision.recovering or identity.joined) and decision.membership.index == offline.FOUNDED_AT
+        with new_store(replica_directory(config.data_dir)) as unfinished:
+            initialise_as(unfinished, identity, recovering=members[name].votes and not is_first)
+            if is_first:
+                offline.fill(config, rules, unfinished, None, members)
+    logger.info("%s has a store of group %s", name, identity.cluster_id, extra=STATE_CHANGE)

@@ -18,6 +18,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from rich.table import Table
 
 from chaos.simulation.ablations import RULES
+from chaos.simulation.declared import FAULTS as DECLARED_FAULTS
 from chaos.simulation.faults import FAULTS
 from chaos.simulation.group.faults import FAULTS as GROUP_FAULTS
 from chaos.simulation.runs import Job, Totals, run_all
@@ -37,8 +38,9 @@ BOTH = (3, 5)
 def main(arguments: list[str]) -> int:
     options = _options(arguments)
     peers = BOTH if options.peers is None else (options.peers,)
+    kind = options.groups, options.declared
     jobs = [
-        Job(seed, peers[seed % len(peers)], options.observers, tuple(options.faults), options.without, options.groups)
+        Job(seed, peers[seed % len(peers)], options.observers, tuple(options.faults), options.without, *kind)
         for seed in range(options.base, options.base + options.seeds)
     ]
     DIRECTORY.mkdir(parents=True, exist_ok=True)
@@ -60,7 +62,9 @@ def _options(arguments: list[str]) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     if options.groups and (options.peers, options.observers) != (None, None):
         parser.error("--peers and --observers are for the registry: the seed draws the peers of a zone group")
-    kinds = GROUP_FAULTS if options.groups else FAULTS
+    if options.declared and (options.groups or options.observers is not None):
+        parser.error("--declared is for the voters of the registry alone")
+    kinds = GROUP_FAULTS if options.groups else DECLARED_FAULTS if options.declared else FAULTS
     if unknown := sorted(set(options.faults) - set(kinds)):
         parser.error(f"no such faults: {', '.join(unknown)}; there are {', '.join(sorted(kinds))}")
     return options
@@ -73,6 +77,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--seeds", type=_count, default=50, help="how many schedules (default %(default)s)")
     parser.add_argument("--base", type=int, default=0, help="the first seed (default %(default)s)")
     parser.add_argument("--groups", action="store_true", help="schedules of a zone's group of gateways")
+    parser.add_argument("--declared", action="store_true", help="voters that begin on empty disks, from a list")
     parser.add_argument("--peers", type=int, choices=BOTH, help="voters; default: by seed, one after the other")
     parser.add_argument("--observers", type=int, help="how many observers beside them; default: drawn by the seed")
     parser.add_argument("--faults", nargs="*", default=[], metavar="KIND", help="only these")
@@ -133,6 +138,7 @@ def _print_failure(job: Job, outcome: Outcome) -> None:
 def _command(job: Job) -> str:
     parts = [f"make sim SEEDS=1 BASE={job.seed} " + ("GROUPS=1" if job.groups else f"PEERS={job.voters}")]
     more = [] if job.observers is None else [f"--observers {job.observers}"]
+    more += ["--declared"] if job.declared else []
     more += ["--faults " + " ".join(job.kinds)] if job.kinds else []
     more += [f"--without {job.without}"] if job.without else []
     return parts[0] + (f' ARGS="{" ".join(more)}"' if more else "")

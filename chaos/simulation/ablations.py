@@ -8,17 +8,20 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 from collections.abc import Callable
 from typing import Any
 
 from chaos.simulation import checker, rpc
 from chaos.simulation.patches import Patches, replaced
+from raftreg.links import founding
 from raftreg.offline import recovery, voter_change
 from raftreg.offline.recovery import begin_epoch_entry
 from raftreg.peer import leadership
 from raftreg.peer.reads import Reads
 from raftreg.peer.registry_time import RegistryTime
 from raftreg.raft import clock, engine
+from raftreg.raft.founding import Join, decide
 from raftreg.raft.journal import Journal
 from raftreg.raft.pace import Pace
 from raftreg.raft.read_rounds import ReadRounds
@@ -86,6 +89,16 @@ def _leaders_begin_at_once() -> Patches:
     return [(Roles, "_may_lead", is_elected), (state, "_take", on_any_base)]
 
 
+def _votes_at_once(*arguments: Any) -> Any:
+    decision = decide(*arguments)
+    return dataclasses.replace(decision, recovering=False) if isinstance(decision, Join) else decision
+
+
+def _ignores_silence(name: str, own: Any, answers: dict[str, Any], program: Any) -> Any:
+    heard = {other: answer for other, answer in answers.items() if not isinstance(answer, str)}
+    return decide(name, own, heard if 2 * len(heard) >= len(answers) else answers, program)
+
+
 RULES: dict[str, Callable[[], Patches]] = {
     "votes-are-durable": lambda: [(Store, "put_hard_state", lambda *_: None)],
     "restart-resumes": lambda: [(engine.Core, "resume", lambda *_: None)],
@@ -110,6 +123,10 @@ RULES: dict[str, Callable[[], Patches]] = {
     "stores-appear-complete": lambda: [(recovery, "new_store", contextlib.nullcontext)],
     "stuck-voters-name-the-way-out": lambda: [(leadership, "why_no_leader", lambda _raft: "none is elected yet")],
     "timeouts-grow-with-commits": lambda: [(Pace, "extra_s", property(lambda _pace: 0.0))],
+    # With --declared.
+    "later-disks-recover": lambda: [(founding, "decide", _votes_at_once)],
+    "founders-hear-all": lambda: [(founding, "decide", _ignores_silence)],
+    "founders-void-earlier-answers": lambda: [(founding, "may_found", lambda *_: False)],
     # With --groups.
     "groups-acknowledge-commits": lambda: [(ReplicatedStore, "durable", _durable_at_once)],
     "group-reads-catch-up": lambda: [(Replica, "caught_up", _no_barrier)],

@@ -16,7 +16,8 @@ from dataclasses import dataclass, field
 from multiprocessing.synchronize import Event
 from pathlib import Path
 
-from chaos.simulation import ablations
+from chaos.simulation import ablations, declared
+from chaos.simulation.declared import DeclaredSchedule
 from chaos.simulation.group.schedule import GroupSchedule
 from chaos.simulation.network import Connections
 from chaos.simulation.patches import replaced
@@ -36,7 +37,8 @@ GARBAGE_MAX = 100_000
 
 @dataclass(frozen=True)
 class Job:
-    """One seed with its parameters. With `groups` the schedule is of a zone group, and the seed draws its peers."""
+    """One seed with its parameters. With `groups` the schedule is of a zone group, and the seed draws its peers.
+    Voters that are `declared` begin on empty disks."""
 
     seed: int
     voters: int
@@ -44,6 +46,7 @@ class Job:
     kinds: tuple[str, ...] = ()
     without: str | None = None
     groups: bool = False
+    declared: bool = False
 
 
 @dataclass
@@ -85,7 +88,7 @@ class Bench:
         self._tls: TlsFiles = certificates.issue(authority, Subject("simulated", "peer"), self.directory / "tls")
         holder = Holder(self._tls)
         self._patches = contextlib.ExitStack()
-        shared = [(module, "Holder", lambda _tls: holder) for module in (peer, replica)]
+        shared = [(module, "Holder", lambda _tls: holder) for module in (peer, replica, declared)]
         self._patches.enter_context(
             replaced([*shared, (peer, "Connections", Connections), (durable, "_sync", lambda _path: None)])
         )
@@ -105,6 +108,8 @@ class Bench:
     def _schedule(self, job: Job, place: Path) -> Schedule | GroupSchedule:
         if job.groups:
             return GroupSchedule(place, job.seed, self._templates, self._tls, kinds=job.kinds)
+        if job.declared:
+            return DeclaredSchedule(place, job.seed, job.voters, self._templates, self._tls, kinds=job.kinds)
         return Schedule(
             place, job.seed, job.voters, self._templates, self._tls, observers=job.observers, kinds=job.kinds
         )

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import NoReturn, TypeVar
+from typing import ClassVar, NoReturn, TypeVar
 
 from chaos.simulation.checker import Violation
 from chaos.simulation.clients import PATIENT_S, ApiClient, Caller
@@ -119,6 +119,9 @@ class Outcome:
 class Schedule:
     """Runs one seed."""
 
+    machine: ClassVar[type[RegistryProcess]] = RegistryProcess
+    possible_faults: ClassVar[tuple[str, ...]] = tuple(kind for kind in FAULTS if kind != VOTER_CHANGE)
+
     def __init__(
         self,
         directory: Path,
@@ -132,7 +135,7 @@ class Schedule:
     ) -> None:
         self.world = World(directory, seed, templates, tls)
         self.random = self.world.random
-        self.mix = Mix.drawn(self.random, kinds or tuple(kind for kind in FAULTS if kind != VOTER_CHANGE))
+        self.mix = Mix.drawn(self.random, kinds or self.possible_faults)
         if not kinds and seed % 2:
             self.mix = replace(self.mix, kinds=(*self.mix.kinds, *[VOTER_CHANGE] * VOTER_CHANGE_SHARE))
         changes_voters = VOTER_CHANGE in self.mix.kinds
@@ -142,7 +145,7 @@ class Schedule:
         watching = self.mix.observers if observers is None else observers
         names = tuple(f"O{number}" for number in range(1, watching + 1))
         spares = tuple("ABCDEFG"[voters : voters + SPARES]) if changes_voters else ()
-        self.world.add_peers(tuple("ABCDEFG"[:voters]), names, self.mix.shape, spares)
+        self.world.add_peers(tuple("ABCDEFG"[:voters]), names, self.mix.shape, spares, self.machine)
         self.operator = Operator(self.world)
         hot: list[str] = []
         self.clients = [ApiClient(self.world, f"client-{number}", hot) for number in range(1, CLIENTS + 1)]
@@ -165,12 +168,12 @@ class Schedule:
 
     def run(self, steps: int = STEPS) -> Outcome:
         """Run the whole schedule. A violation ends it and is part of the outcome."""
-        outcome, checker = self.outcome, self.world.checker
+        outcome = self.outcome
         try:
             self._begin()
             while self.world.steps < steps or self._has_more_to_do():
                 self.step()
-            outcome.under_faults = checker.acknowledged
+            outcome.under_faults = self.world.checker.acknowledged
             self._heal()
             self._work_in_peace()
             self._converge()
@@ -180,6 +183,7 @@ class Schedule:
         except Violation as violation:
             outcome.violation = str(violation)
             outcome.trace = self.world.trace_lines()
+        checker = self.world.checker
         outcome.events = self.world.events_hash()
         outcome.steps, outcome.acknowledged, outcome.reads = self.world.steps, checker.acknowledged, checker.reads
         return outcome
@@ -240,7 +244,7 @@ class Schedule:
         kinds = self.mix.kinds
         if self.world.steps > STEPS // 2 and len(self.outcome.faults) < KINDS_MIN:
             # The drawn kinds are impossible.
-            kinds = tuple(kind for kind in FAULTS if kind not in self.outcome.faults and kind != VOTER_CHANGE)
+            kinds = tuple(kind for kind in self.possible_faults if kind not in self.outcome.faults)
         kind = self.random.choice(kinds)
         if FAULTS[kind](self):
             self.outcome.faults[kind] += 1
@@ -445,6 +449,7 @@ class Schedule:
         ends = {(raft.applied, raft.journal.last_index) for raft in rafts}
         return (
             len(rafts) > 0
+            and all(peer.peer is not None for peer in self.world.peers if peer.alive)
             and len(ends) == 1
             and len({index for end in ends for index in end}) == 1
             and sum(raft.is_leader for raft in rafts) == 1
@@ -487,7 +492,7 @@ class Schedule:
         def name_the_way_out() -> bool:
             if self.world.leaders():
                 raise Violation("a leader was elected although most voters have lost their disks")
-            return all(voter.alive and WAY_OUT in " ".join(voter.errors()) for voter in voters)
+            return all(voter.peer and WAY_OUT in " ".join(voter.errors()) for voter in voters)
 
         self._until(name_the_way_out, f"name `{WAY_OUT}`")
 

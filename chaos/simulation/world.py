@@ -61,12 +61,16 @@ class World:
     def close(self) -> None:
         """End every process and restore the engine's clock."""
         for process in self.processes.values():
-            if isinstance(process, RegistryProcess):
-                if process.peer is not None:
-                    process.crash()
+            if isinstance(process, RegistryProcess) and process.peer is not None:
+                process.crash()
             elif process.alive:
                 process.end()
         self._patches.close()
+
+    def forget_cluster(self) -> None:
+        """No store is left, so the next cluster has a history of its own."""
+        self.checker = Checker()
+        self.leading.clear()
 
     # -- clocks ---------------------------------------------------------------------------------------------------
 
@@ -107,11 +111,12 @@ class World:
     # -- who is there ---------------------------------------------------------------------------------------------
 
     def add_peers(
-        self, voters: tuple[str, ...], observers: tuple[str, ...], shape: Shape, spares: tuple[str, ...] = ()
-    ) -> None:
+        self, voters: tuple[str, ...], observers: tuple[str, ...], shape: Shape, spares: tuple[str, ...] = (),
+        kind: type[RegistryProcess] = RegistryProcess,
+    ) -> None:  # fmt: skip
         """`spares` are machines without a peer."""
         for name in (*voters, *observers, *spares):
-            process = RegistryProcess(self, name, voters, self.tls, shape, observer=name in observers)
+            process = kind(self, name, voters, self.tls, shape, observer=name in observers)
             self.processes[name] = process
             if name in spares:
                 process.retired = True
@@ -139,7 +144,7 @@ class World:
         return {peer.name for peer in self._machines() if abs(peer.wall_ahead_us) >= DAY_US}
 
     def up(self) -> list[RegistryProcess]:
-        return [peer for peer in self.peers if peer.alive]
+        return [peer for peer in self.peers if peer.peer is not None]
 
     def leaders(self) -> list[RegistryProcess]:
         return [peer for peer in self.up() if peer.running.raft.is_leader]

@@ -36,6 +36,9 @@ MISSED_BY = {
     "stores-appear-complete": (0, 3),
     "epochs-have-numbers-of-their-own": (0, 3),
     "ages-count-suspensions": (3, 3),
+    "later-disks-recover": (0, 3),
+    "founders-hear-all": (0, 3),
+    "founders-void-earlier-answers": (0, 3),
 }
 # Rules that matter only under faults which few seeds draw together.
 RESTORES = ("--faults", "restored", "crash", "lost-request")
@@ -43,6 +46,7 @@ ONLY_UNDER = {
     "stores-appear-complete": RESTORES,
     "epochs-have-numbers-of-their-own": RESTORES,
     "ages-count-suspensions": ("--faults", "suspension", "partition", "lost-request"),
+    **dict.fromkeys(("later-disks-recover", "founders-hear-all", "founders-void-earlier-answers"), ("--declared",)),
 }
 
 

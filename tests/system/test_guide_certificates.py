@@ -40,3 +40,13 @@ def test_the_page_issues_renews_revokes_and_extends(tmp_path: Path) -> None:
         guide.run("certificates.md", "Extend the authority")
         guide.until("grep 'the new certificate' /var/log/raftreg*")
         assert "operator" in guide.sh("raftreg certificate list")
+
+
+def test_the_certificates_of_declared_members_are_made_once(tmp_path: Path) -> None:
+    with Guide(tmp_path) as guide:
+        guide.run("declared.md")
+        listing = "cat keys/ca.key keys/a/tls/key.pem keys/gateways/ams-1/{tls/key.pem,group/ca.key}"
+        before = guide.sh(listing)
+        guide.run("declared.md")
+        assert guide.sh(listing) == before
+        assert guide.sh("grep -h ^declared keys/*/raftreg.toml; find keys -name data.mdb") == "declared = true\n" * 3

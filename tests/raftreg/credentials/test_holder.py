@@ -24,6 +24,7 @@ from raftreg.credentials import certificates, lineage, renewal
 from raftreg.credentials import holder as holder_module
 from raftreg.credentials.certificates import Authority, Subject
 from raftreg.credentials.holder import Holder, Loaded
+from raftreg.credentials.renewed import WithRenewal
 from raftreg.credentials.revocations import Revocation
 from tests.harness.gateway import until
 from tests.raftreg.credentials.test_certificates import greet, issue
@@ -107,6 +108,28 @@ async def test_a_voter_whose_certificate_has_ended_renews_it_with_its_present_ad
     async with running(voter, None, "127.0.0.1"):
         await until(lambda: files.cert.read_bytes() != before, "the renewal")
     assert (await greet(listening, ordinary))[1] == VOTER
+
+
+@pytest.mark.parametrize("subject", [VOTER, GATEWAY], ids=str)
+async def test_the_renewal_of_a_read_only_certificate_is_in_data_dir_until_the_operator_brings_another(
+    authority: Authority, tmp_path: Path, subject: Subject
+) -> None:
+    files, data_dir = aged(authority, tmp_path, subject, 10), tmp_path / "data"
+    data_dir.mkdir()
+    before, ask = files.cert.read_bytes(), asking(issue(authority, tmp_path, Subject("b", "peer")), files)
+    files.cert.parent.chmod(0o500)
+    holder = Holder(WithRenewal(files, data_dir))
+    first_end = holder.ends()[0]
+    await holder.renew(ask)
+    assert Holder(WithRenewal(files, data_dir)).ends()[0] == holder.ends()[0] > first_end
+    assert (files.cert.read_bytes(), len(list(data_dir.iterdir()))) == (before, 1)
+
+    files.cert.parent.chmod(0o700)
+    newer = aged(authority, tmp_path / "newer", subject, 20)
+    newer.cert.replace(files.cert)
+    newer.key.replace(files.key)
+    holder.reload()
+    assert holder.ends() == Holder(files).ends()
 
 
 def forged(voter: TlsFiles, directory: Path, subject: Subject, origin: x509.Certificate | None) -> TlsFiles:

@@ -27,7 +27,9 @@ async def test_it_serves_clients_and_commands_and_takes_a_renewed_certificate(tm
 
         by_openssl(tmp_path, "intermediate")
         edit(file, "127.0.0.1:0", zone.url.removeprefix("https://"))
-        assert "certificate" in await asyncio.to_thread(said, zonegw, "status", "--config", file, status=1)
+        assert "fra-1" in await asyncio.to_thread(
+            said, zonegw, "status", "--config", file
+        )  # it trusts the new one only
         await main._reload(zone.gateway, lambda: zone.gateway.config)
         (tmp_path / "authority.key").replace(tmp_path / "server.key")
         with pytest.raises(ConfigError, match="matching key"):

@@ -57,3 +57,14 @@ async def test_a_zone_lists_and_lends_its_copies_without_the_registry_and_only_f
         owners.note_checked(txn, copy["key"], "", is_damaged=True)
     await gateway.store.durable()
     assert (await listed(site.ams, "fra"))[0].copies == []
+
+
+async def test_a_policy_that_lets_everybody_operate_lets_nobody_lend_the_backup_of_another(site):  # noqa: F811
+    await site.client.set_rule("backups", BACKUPS | {"keep_s": WEEK_S})
+    await site.restart("ams", more='[policy]\noperate_zone = ""\n')
+    monday = await site.rotate(0, visibility="community")
+    await site.server("safe")
+    await site.rotate(1)
+    await until(lambda: site.trashed() == {monday["id"]: False}, "the delay of the first backup")
+    lend = f"/zonegw/v1/backups/{monday['id']}/lend"
+    assert [await site.ams.status("POST", lend, user=user) for user in ("bob", "alice")] == [403, 204]

@@ -151,7 +151,8 @@ def process_name(config: Config | WitnessConfig) -> str:
     if isinstance(config, Config) and config.group is None:
         return config.gateway
     assert config.group is not None
-    return config.group.name or PeerDirectory(config.group.directory).read().name
+    is_declared = isinstance(config, Config) and config.group.name
+    return config.group.name if is_declared else PeerDirectory(config.group.directory).read().name
 
 
 def _made(config: Config | WitnessConfig) -> Gateway | GroupGateway | Witness:

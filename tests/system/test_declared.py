@@ -182,6 +182,8 @@ def test_a_cloud_forms_in_any_order_and_each_lost_disk_recovers(site):
     assert all("this peer votes again" in site.log(name) for name in ("b", "y"))
     assert (site.cluster_of(*PEERS), site.cluster_of(*GATEWAYS)) == clusters
     assert (site.ask("x", path), site.images()) == ((200, b"data"), 1)
+    assert clusters[0] in site.raftreg("observer", "add", site.keys, f"near=127.0.0.1:{free_ports(1)[0]}")
+    assert {file.stat().st_mode & 0o077 for file in (site.volume("x") / "group").iterdir()} == {0}
 
 
 def test_two_empty_disks_of_three_neither_found_a_cluster_nor_elect_and_the_survivor_can_go_on(site):

@@ -16,7 +16,7 @@ from raftreg.config import TlsFiles
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Authority, Subject
 from raftreg.storage.directories import filled, is_vacant
-from raftreg.storage.durable import replace_file
+from raftreg.storage.durable import replace_file, sync_directory
 from raftreg.storage.identity import Identity, initialise
 from zonegw.errors import ConfigError
 
@@ -86,10 +86,12 @@ class PeerDirectory:
                 (unfinished / name).write_bytes(content)
 
     def replace(self, record: PeerRecord, files: Mapping[str, bytes]) -> None:
-        """The same in place of the files of an earlier peer."""
-        for name in (*files, _RECORD):
-            (self.path / name).unlink(missing_ok=True)
-        self.create(record, files)
+        """Write the files one by one over those of an earlier peer: the authority among them may be the only copy."""
+        self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        sync_directory(self.path.parent)
+        for name, content in files.items():
+            replace_file(self.path / name, content.decode())
+        self.rewrite(record)
 
     def rewrite(self, record: PeerRecord) -> None:
         replace_file(self.path / _RECORD, msgspec.json.encode(record).decode())

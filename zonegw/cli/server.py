@@ -192,8 +192,8 @@ def _restore(arguments: argparse.Namespace) -> int:
     else:
         work("servers", Restore(builder).jobs(plan.items))
     status = _report(arguments, cloud, outcomes, outcomes, remarks)
-    if all(one.result == LEFT_OUT for one in plan.outcomes):
-        raise RuntimeError("there is no server to start: all are left out")
+    if all(one.result in (LEFT_OUT, SKIPPED) for one in plan.outcomes):
+        raise RuntimeError("there is no server to start: all are left out or skipped")
     return status
 
 

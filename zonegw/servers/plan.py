@@ -13,11 +13,11 @@ from raftreg.service.typed_values import listed
 from zonegw.errors import ConfigError
 from zonegw.servers import backups
 from zonegw.servers.backups import Backup, Series
-from zonegw.servers.cloud import GATEWAY, Cloud, Document
+from zonegw.servers.cloud import GATEWAY, Cloud
 from zonegw.servers.description import RESTORED_FROM, UNFINISHED, Description
 from zonegw.servers.matching import Map, Match, Matcher
 from zonegw.servers.offers import Offers
-from zonegw.servers.work import FAILED, Outcome, ServerError
+from zonegw.servers.work import FAILED, SKIPPED, Outcome, ServerError
 
 READY, EXISTS, LEFT_OUT = "ready", "there already", "left out"
 
@@ -37,6 +37,16 @@ class Wanted:
     is_drill: bool = False
 
 
+@dataclass(frozen=True)
+class Existing:
+    """A server in this zone's Nova. `is_unfinished`: a restore has begun it."""
+
+    id: str
+    status: str
+    image: str | None
+    is_unfinished: bool
+
+
 @dataclass
 class Item:
     """A server that has a backup to start from. Its outcome is READY if nothing is missing. `earlier` is the server
@@ -47,15 +57,19 @@ class Item:
     description: Description | None
     outcome: Outcome
     match: Match = field(default_factory=Match)
-    earlier: Document | None = None
+    earlier: Existing | None = None
 
 
 def choose(series: Series, wanted: Wanted, can_read: Callable[[str], bool], outcome: Outcome) -> Item | None:
     """The backup to start from; without one, `outcome` has the reason. `can_read(zone)`: its copies can be read."""
     until_s = float("inf") if wanted.at_s is None else wanted.at_s
     candidates = [one for one in series.backups if int(one.created_s) <= until_s]
-    if why := _why_left_out(series, wanted, candidates):
-        outcome.end(LEFT_OUT, why)
+    if why := _why_left_out(series, wanted):
+        outcome.end(FAILED if wanted.servers else LEFT_OUT, why)
+        return None
+    if not candidates:
+        oldest = _moment(series.backups[-1].created_s)
+        outcome.end(FAILED if wanted.servers else SKIPPED, f"it has no backup from before --at; its first is of {oldest}")
         return None
     if claimed := next((one.project for one in candidates if one.project != series.project), None):
         outcome.end(
@@ -81,11 +95,9 @@ def choose(series: Series, wanted: Wanted, can_read: Callable[[str], bool], outc
     return Item(series, backup, description, outcome)
 
 
-def _why_left_out(series: Series, wanted: Wanted, candidates: Sequence[Backup]) -> str | None:
+def _why_left_out(series: Series, wanted: Wanted) -> str | None:
     if not series.has_nova_id():
         return "this is not the ID of a server of Nova"
-    if not candidates:
-        return "it has no backup from before --at"
     if wanted.servers and (series.server in wanted.servers or wanted.at_s is not None):
         return None
     deleted_s = next(filter(None, (one.server_deleted_s() for one in series.backups)), None)
@@ -94,6 +106,27 @@ def _why_left_out(series: Series, wanted: Wanted, candidates: Sequence[Backup]) 
     if wanted.at_s is None and all(one.kept == "delay" for one in series.backups):
         return "all its backups were deleted; name its ID to restore it from a kept copy"
     return None
+
+
+def settle(item: Item, found: Sequence[Existing], wanted: Wanted) -> bool:
+    """Whether the servers that are `found` for the item leave nothing to build. Its outcome is then ended."""
+    item.earlier = next((one for one in found if one.is_unfinished), None)
+    server = item.earlier or min(found, key=lambda one: one.status == "ERROR", default=None)
+    if server is None or (server.is_unfinished and server.status == "ERROR"):
+        return False
+    outcome = item.outcome
+    if server.status == "ERROR":
+        outcome.end(FAILED, f"its server {server.id} is in ERROR: repair it, or delete it and repeat the command")
+    elif wanted.at_s is not None and server.image != item.backup.id:
+        moment = _moment(item.backup.created_s)
+        outcome.end(FAILED, f"its server {server.id} is not from the backup of {moment}: to go back, delete it first")
+    elif server.is_unfinished:
+        return False
+    else:
+        outcome.end(EXISTS, "" if server.status in ("ACTIVE", "SHUTOFF") else f"it is {server.status}")
+    outcome.new_server, outcome.backup, outcome.age_s = server.id, None, None
+    outcome.notes.clear()
+    return True
 
 
 def _fit_for_nova(name: str) -> str:
@@ -156,7 +189,7 @@ class Plan:
     def _named(self, among: list[Series], typed: str) -> Series:
         found = [one for one in among if one.server == typed] or [one for one in among if one.name() == typed]
         if len(found) > 1:  # such as a deleted server, and its successor
-            found = [one for one in found if not _why_left_out(one, self._wanted, one.backups)] or found
+            found = [one for one in found if not _why_left_out(one, self._wanted)] or found
         if len(found) > 1:
             which = listed([f"{one.server!r:.40} of {self._cloud.name_of(one.project)}" for one in found[:10]])
             raise ConfigError(f"{typed!r:.80} may be {which}: give an ID, or --project")
@@ -179,30 +212,25 @@ class Plan:
                 self._match(project, items)
         except ServerError as error:
             for item in items:
-                if item.outcome.result != EXISTS:
-                    item.outcome.end(FAILED, str(error))
+                item.outcome.end(FAILED, str(error))
         self.items += [item for item in items if item.outcome.result == READY]
 
     def _not_there(self, project: str, items: list[Item]) -> list[Item]:
         """A server is there if one of its project has its tag or ID, or its name and one of its backups as image."""
-        known: dict[object, list[Document]] = {}
+        known: dict[object, list[Existing]] = {}
         for server in self._cloud.servers(tenant_id=project) if items else ():
-            brief = {name: server[name] for name in ("id", "status")} | {"is_unfinished": UNFINISHED in server["tags"]}
-            for key in (*server["tags"], (server["name"], (server["image"] or {}).get("id"))):
+            image = (server["image"] or {}).get("id")
+            brief = Existing(server["id"], server["status"], image, UNFINISHED in server["tags"])
+            for key in (*server["tags"], (server["name"], image)):
                 known.setdefault(key, []).append(brief)
             if self._wanted.zone == self._cloud.zone:
                 known.setdefault(RESTORED_FROM + server["id"], []).append(brief)
+        to_build = []
         for item in items:
             keys = [RESTORED_FROM + item.series.server, *((item.outcome.name, one.id) for one in item.series.backups)]
-            found = [server for key in keys for server in known.get(key, ())]
-            item.earlier = next((one for one in found if one["is_unfinished"]), None)
-            if found and item.earlier is None:
-                item.outcome.new_server, item.outcome.backup, item.outcome.age_s = found[0]["id"], None, None
-                item.outcome.notes.clear()
-                item.outcome.end(
-                    EXISTS, "" if found[0]["status"] in ("ACTIVE", "SHUTOFF") else f"it is {found[0]['status']}"
-                )
-        return [item for item in items if item.outcome.result != EXISTS]
+            if not settle(item, [server for key in keys for server in known.get(key, ())], self._wanted):
+                to_build.append(item)
+        return to_build
 
     def _match(self, project: str, items: list[Item]) -> None:
         wanted = self._wanted
@@ -215,7 +243,7 @@ class Plan:
             if description is None:
                 item.match = match = matcher.undescribed(item.backup, wanted.flavor, wanted.network)
             else:
-                server = item.earlier["id"] if item.earlier else item.series.server
+                server = item.earlier.id if item.earlier else item.series.server
                 item.match = match = matcher.described(item.backup, description, server)
                 outcome.notes += losses(description)
             outcome.notes += match.notes
@@ -225,7 +253,7 @@ class Plan:
                 continue
             outcome.notes += [f"a restore would miss: {one}" for one in match.missing]
             outcome.end(READY)
-            if item.earlier is None or item.earlier["status"] == "ERROR":
+            if item.earlier is None or item.earlier.status == "ERROR":
                 needs = {"instances": 1, "cores": match.flavor["vcpus"], "ram": match.flavor["ram"]}
                 if short := [name for name in room if room[name] < needs[name]]:
                     outcome.reason = f"missing: quota of {listed(short)} in Nova"

@@ -9,7 +9,7 @@ from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S, address, backup, 
 from zonegw.errors import ConfigError
 from zonegw.servers.backups import by_server
 from zonegw.servers.matching import Map, Matcher, Offer, read_map
-from zonegw.servers.plan import Wanted, choose, losses
+from zonegw.servers.plan import Existing, Item, Wanted, choose, losses, settle
 from zonegw.servers.work import Outcome
 
 
@@ -49,6 +49,34 @@ def test_a_deleted_server_comes_back_only_by_its_id_or_from_before_its_delete():
     for inherited_or_edited in (described("another", MONDAY_S), f"{ID} soon", f"{ID} 0001-01-01T00:00:00Z"):
         last.properties["server_deleted"] = inherited_or_edited
         assert chosen(backup(), last).backup == "day 0"
+
+
+def test_a_server_that_was_asked_for_and_does_not_come_back_is_never_just_left_out():
+    too_early = {"at_s": MONDAY_S - 1}
+    assert chosen(backup(), **too_early).result == "skipped"
+    assert chosen(backup(), servers=[ID], **too_early).result == "failed"
+    assert chosen(backup(kept="delay"), servers=["web-frontend-01"]).result == "failed"
+
+
+@pytest.mark.parametrize(
+    ("found", "at_s", "result"),
+    [
+        ([], None, None),
+        ([("ACTIVE", "day 1", False)], None, "there already"),
+        ([("ERROR", "day 0", False)], None, "failed"),
+        ([("ERROR", "day 0", False), ("SHUTOFF", "day 0", False)], None, "there already"),
+        ([("ACTIVE", "day 0", False)], MONDAY_S, "there already"),
+        ([("ACTIVE", "day 1", False)], MONDAY_S, "failed"),
+        ([("BUILD", "day 1", True)], MONDAY_S, "failed"),
+        ([("BUILD", "day 0", True)], MONDAY_S, None),
+        ([("ERROR", "day 1", True)], MONDAY_S, None),
+    ],
+)
+def test_an_existing_server_counts_only_if_it_works_and_is_of_the_time_that_was_asked_for(found, at_s, result):
+    (series,) = by_server([backup()], [])
+    item = Item(series, backup(), None, Outcome(ID, "", "", result=None))
+    is_settled = settle(item, [Existing("new", *one) for one in found], Wanted("fra", at_s=at_s))
+    assert (is_settled, item.outcome.result) == (result is not None, result)
 
 
 def test_a_newer_snapshot_gives_the_data_and_the_last_described_backup_the_rest():

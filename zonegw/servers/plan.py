@@ -86,9 +86,10 @@ def choose(series: Series, wanted: Wanted, can_read: Callable[[str], bool], outc
         return None
     if backup is not candidates[0]:
         outcome.notes.append(f"its newer backup of {_moment(candidates[0].created_s)} can't be read here")
-    # A tenant's own snapshot may be newer than the last nightly backup.
-    older = candidates[candidates.index(backup) :]
-    source, description = next(((one, found) for one in older if (found := one.description())), (backup, None))
+    # A tenant's own snapshot has no description. The last one before it serves, or else the first one after it.
+    place = series.backups.index(backup)
+    nearest = [*series.backups[place:], *reversed(series.backups[:place])]
+    source, description = next(((one, found) for one in nearest if (found := one.description())), (backup, None))
     if source is not backup:
         outcome.notes.append(f"its description is that of its backup of {_moment(source.created_s)}")
     outcome.backup, outcome.name = backup.id, _fit_for_nova(source.name() or "") or f"restored-{series.server}"

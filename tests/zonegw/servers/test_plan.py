@@ -85,6 +85,12 @@ def test_a_newer_snapshot_gives_the_data_and_the_last_described_backup_the_rest(
     assert chosen(backup(properties={})).name == f"restored-{ID}"
 
 
+def test_a_backup_from_before_the_first_description_gets_that_one():
+    backups = backup(0, properties={}), backup(1, server(name="first")), backup(2)
+    outcome = chosen(*backups, at_s=MONDAY_S)
+    assert (outcome.backup, outcome.name, "its description is that of" in outcome.notes[0]) == ("day 0", "first", True)
+
+
 def test_only_an_administrators_image_can_be_the_backup_of_another_projects_server():
     forged, by_admin = backup(2, owner="mallory"), backup(1, owner="admin")
     found = {

@@ -128,7 +128,7 @@ def test_a_burnt_zones_servers_come_back_with_one_command_and_are_protected_agai
     printed = other.zonegw_server(restore)
     print(printed)
     assert f"note: {ODD_NAME} ({ids[ODD_NAME]}): its volume {volume} is lost" in printed
-    assert printed.endswith("servers: 1 left out, 3 restored\n")
+    assert printed.endswith(f"servers in {OTHER}: 1 left out, 3 restored\n")
     servers = {one["name"]: one for one in other.all_servers()}
     found = {name: (one["tenant_id"], one["flavor"]["original_name"], one["status"]) for name, one in servers.items()}
     assert found == {

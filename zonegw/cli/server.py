@@ -39,8 +39,8 @@ _EXAMPLES = """\
 def add(commands: Commands) -> None:
     verbs = add_noun(commands, "server", "back up this zone's servers, or bring back those of another", _EXAMPLES)
     add = _verb(verbs, "backup", "back up the servers, and delete their oldest backups; it can be repeated", _backup)
-    add("--tag", action="append", default=[], help="only servers with this tag; may be repeated")
-    text = "only servers with this metadata; may be repeated"
+    add("--tag", action="append", default=[], help="only servers with this tag; if repeated, with all")
+    text = "only servers with this metadata; if repeated, with all"
     add("--metadata", action="append", default=[], type=_pair, metavar="KEY=VALUE", help=text)
     add("--availability-zone", metavar="NAME", help="only servers in it, if Nova serves several zones")
     text = "backups of different types rotate apart; default: scheduled"
@@ -49,7 +49,7 @@ def add(commands: Commands) -> None:
     text = "a server whose last backup of this type is younger gets none; default: 12h"
     add("--min-age", default="12h", type=_duration, metavar="AGE", help=text)
     add("--per-host", default=2, type=_count, metavar="N", help="backups at once on one host; default: 2")
-    add("--timeout", default="6h", type=_duration, metavar="TIME", help="for one server; default: 6h")
+    add("--timeout", default="6h", type=_timeout, metavar="TIME", help="for one server; default: 6h")
 
     add = _verb(verbs, "restore", "start a lost zone's servers here from their backups; it can be repeated", _restore)
     add("--from", dest="zone", required=True, metavar="ZONE", help="the zone in which the backups were made")
@@ -68,7 +68,7 @@ def add(commands: Commands) -> None:
     add("--count", type=_count, metavar="N", help=text)
     text = "with --drill: the console of a guest that has booted matches it; '' trusts Nova's ACTIVE; default: login:"
     add("--expect", type=_pattern, metavar="REGEX", help=text)
-    add("--timeout", type=_duration, metavar="TIME", help="for one server; default: 2h, in a drill 30m")
+    add("--timeout", type=_timeout, metavar="TIME", help="for one server; default: 2h, in a drill 30m")
 
 
 def _verb(verbs: Commands, name: str, text: str, run: Callable[[argparse.Namespace], int]) -> Callable[..., object]:
@@ -112,6 +112,12 @@ def _duration(text: str) -> int:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 
+def _timeout(text: str) -> int:
+    if not (seconds := _duration(text)):
+        raise argparse.ArgumentTypeError("0 would wait for no server: give a time like 30m or 1d")
+    return seconds
+
+
 def _time(text: str) -> float:
     with suppress(ValueError, OverflowError):
         time = datetime.fromisoformat(re.sub(r" ?(UTC|Z)$", "Z", typed_files.plain(text).strip().upper()))
@@ -146,13 +152,16 @@ def _backup(arguments: argparse.Namespace) -> int:
     run = BackupRun(cloud, wanted)
     outcomes = _work("backups", run.jobs(), arguments.parallel, arguments.per_host)
     is_empty = not outcomes
+    idle = {cloud.name_of(one) for one in wanted.projects} - {one.project for one in outcomes}
+    remarks = [f"project {name} has no server that the options choose" for name in sorted(idle)]
     try:
         noted = worked_off(run.deleted_servers(outcomes), arguments.parallel, arguments.parallel)
         outcomes = list({id(one): one for one in (*outcomes, *noted)}.values())
     finally:
-        status = _report(arguments, cloud, outcomes, [one for one in outcomes if one.result not in (DONE, RECENT)])
+        rows = [one for one in outcomes if one.result not in (DONE, RECENT)]
+        status = _report(arguments, cloud, outcomes, rows, remarks)
     if is_empty:
-        raise RuntimeError("nothing was backed up: Nova has no server that the options choose")
+        raise RuntimeError(f"nothing was backed up: {cloud.zone} has no server that the options choose")
     return status
 
 
@@ -170,12 +179,19 @@ def _restore(arguments: argparse.Namespace) -> int:
         zone=arguments.zone, servers=arguments.servers, projects=list(map(cloud.project_named, arguments.project)),
         at_s=arguments.at, names=names, flavor=arguments.flavor, network=arguments.network,
         admin_projects=list(map(cloud.project_named, arguments.admin_project)), is_drill=arguments.drill,
+        availability_zone=arguments.availability_zone,
     )  # fmt: skip
-    plan, remarks = Plan(cloud, wanted), []
+    plan = Plan(cloud, wanted)
+    remarks = plan.remarks
     if not (arguments.drill or arguments.force) and plan.is_alive(wanted.zone):
-        remarks.append(f"{wanted.zone} is alive, so its servers would run twice: try --drill, or insist with --force")
+        if wanted.zone == cloud.zone:
+            remarks.append(f"this login is for {cloud.zone} itself: log in to another zone, or insist with --force")
+        else:
+            remarks.append(
+                f"{wanted.zone} is alive, so its servers would run twice: try --drill, or insist with --force"
+            )
         if not arguments.dry_run:
-            raise RuntimeError(f"nothing was restored: {remarks[0]}")
+            raise RuntimeError(f"nothing was restored: {remarks[-1]}")
     builder = Builder(cloud, arguments.timeout or (1800 if arguments.drill else 7200), arguments.availability_zone)
     work = partial(_work, parallel=arguments.parallel, per_host=arguments.parallel)
     outcomes = plan.outcomes
@@ -189,6 +205,8 @@ def _restore(arguments: argparse.Namespace) -> int:
         count = arguments.count or len(arguments.servers) or _DRILLED
         work("drills", drill.jobs(plan.items, count))
         outcomes = removed + [one for one in outcomes if one.result != READY]
+        if len(plan.items) > count:
+            remarks.append(f"the drill has tried {count} of {len(plan.items)} servers; --count takes more")
     else:
         work("servers", Restore(builder).jobs(plan.items))
     status = _report(arguments, cloud, outcomes, outcomes, remarks)
@@ -205,11 +223,14 @@ def _work(what: str, jobs: Sequence[Job], parallel: int, per_host: int) -> list[
     columns = (what, BarColumn(), MofNCompleteColumn(), "{task.fields[failed]} failed", TimeElapsedColumn())
     with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as bar:
         task, failed = bar.add_task(what, total=len(jobs), failed=0), 0
-        for number, outcome in enumerate(worked_off(jobs, parallel, per_host), 1):
-            failed += outcome.result == FAILED
-            bar.update(task, advance=1, failed=failed)
-            if not console.is_terminal:
-                print(f"{number} of {len(jobs)}: {_title(outcome)}: {outcome.result}", file=sys.stderr, flush=True)
+        try:
+            for number, outcome in enumerate(worked_off(jobs, parallel, per_host), 1):
+                failed += outcome.result == FAILED
+                bar.update(task, advance=1, failed=failed)
+                if not console.is_terminal:
+                    print(f"{number} of {len(jobs)}: {_title(outcome)}: {outcome.result}", file=sys.stderr, flush=True)
+        except KeyboardInterrupt:
+            raise RuntimeError("interrupted: Nova goes on with what was begun; repeat the command to finish") from None
     return [job.outcome for job in jobs]
 
 
@@ -239,8 +260,9 @@ def _report(
         lines += [f"note: {_title(one)}: {note}" for note in one.notes]
         lines += [f"{one.result}: {_title(one)}: {one.reason}"] * bool(one.reason)
     summary = ", ".join(f"{number} {result}" for result, number in sorted(counts.items())) or "none"
-    lines += [*remarks, f"{'dry run, nothing was changed; ' if is_dry else ''}servers: {summary}"]
-    document = {"servers": list(map(asdict, outcomes)), "counts": counts, "remarks": remarks, "dry_run": is_dry}
+    lines += [*remarks, f"{'dry run, nothing was changed; ' if is_dry else ''}servers in {cloud.zone}: {summary}"]
+    servers = list(map(asdict, outcomes))
+    document = {"zone": cloud.zone, "servers": servers, "counts": counts, "remarks": remarks, "dry_run": is_dry}
     show(arguments, document, *[table] * bool(rows), *map(printable, lines))
     return 1 if counts[FAILED] else EXIT_SKIPPED if counts[SKIPPED] else 0
 

@@ -56,8 +56,8 @@ class Refused(ServerError):
 
 
 class Cloud:
-    """Logs in, and checks the user and the gateway: raises ConfigError. Methods raise ServerError, and may be called
-    from any thread. `role` is that of a project's members."""
+    """Logs in, and checks the user, the gateway and the role: raises ConfigError. Methods raise ServerError, and may be
+    called from any thread. `role` is that of a project's members."""
 
     def __init__(self, session: Session, chosen: CloudRegion, role: str) -> None:
         self._session, self._role = session, role
@@ -86,6 +86,10 @@ class Cloud:
         self.user, self.project = str(access.user_id), access.project_id
         self.zone = self._own_zone(access.username)
         self.projects: dict[str, Document] = {one["id"]: one for one in self._all_projects()}
+        roles = {one["name"].lower(): one["id"] for one in self.ask(KEYSTONE, "GET", "roles")["roles"]}
+        if role.lower() not in roles:
+            raise ConfigError(f"Keystone has no role {role!r:.80}: name that of a project's members with --role")
+        self._role_id = roles[role.lower()]
 
     def _own_zone(self, user: str | None) -> str:
         if (overview := self.find(GATEWAY, "zonegw/v1/overview")) is None:
@@ -233,9 +237,7 @@ class Cloud:
         return answer.headers["X-Subject-Token"], {role["name"].lower() for role in answer.json()["token"]["roles"]}
 
     def _join(self, project: str) -> None:
-        if not (roles := self.ask(KEYSTONE, "GET", "roles", name=self._role)["roles"]):
-            raise ServerError(f"Keystone has no role {self._role!r}: name that of a project's members with --role")
-        self.ask(KEYSTONE, "PUT", f"projects/{project}/users/{self.user}/roles/{roles[0]['id']}")
+        self.ask(KEYSTONE, "PUT", f"projects/{project}/users/{self.user}/roles/{self._role_id}")
         self.joined.append(project)
 
     def _trust(self, project: str) -> str:
@@ -243,7 +245,7 @@ class Cloud:
         if project not in self._trusts:
             trust = {
                 "trustor_user_id": self.user, "trustee_user_id": self.user, "project_id": project,
-                "impersonation": False, "roles": [{"name": self._role}],
+                "impersonation": False, "roles": [{"id": self._role_id}],
                 "expires_at": f"{datetime.fromtimestamp(self.now_s() + _TRUST_S, UTC):%Y-%m-%dT%H:%M:%S.%fZ}",
             }  # fmt: skip
             self._trusts[project] = self.ask(KEYSTONE, "POST", "OS-TRUST/trusts", {"trust": trust})["trust"]["id"]

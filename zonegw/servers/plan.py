@@ -1,9 +1,10 @@
 """The plan of a restore: for each server of the lost zone, the backup to start from, and all that is missing."""
 
+import difflib
 import unicodedata
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime
 from functools import cache
 from itertools import groupby
@@ -13,7 +14,7 @@ from raftreg.service.typed_values import listed
 from zonegw.errors import ConfigError
 from zonegw.servers import backups
 from zonegw.servers.backups import Backup, Series
-from zonegw.servers.cloud import GATEWAY, Cloud
+from zonegw.servers.cloud import GATEWAY, NOVA, Cloud
 from zonegw.servers.description import RESTORED_FROM, UNFINISHED, Description
 from zonegw.servers.matching import Map, Match, Matcher
 from zonegw.servers.offers import Offers
@@ -34,6 +35,7 @@ class Wanted:
     flavor: str | None = None
     network: str | None = None
     admin_projects: Sequence[str] = ()
+    availability_zone: str | None = None
     is_drill: bool = False
 
 
@@ -69,7 +71,9 @@ def choose(series: Series, wanted: Wanted, can_read: Callable[[str], bool], outc
         return None
     if not candidates:
         oldest = _moment(series.backups[-1].created_s)
-        outcome.end(FAILED if wanted.servers else SKIPPED, f"it has no backup from before --at; its first is of {oldest}")
+        outcome.end(
+            FAILED if wanted.servers else SKIPPED, f"it has no backup from before --at; its first is of {oldest}"
+        )
         return None
     if claimed := next((one.project for one in candidates if one.project != series.project), None):
         outcome.end(
@@ -155,10 +159,29 @@ def losses(description: Description) -> Iterable[str]:
         yield f"its description lacks {listed(description.left_out)}"
 
 
+def without_effect(wanted: Wanted, found: Sequence[Series]) -> Iterable[str]:
+    """Remarks on the options and the names of the map that apply to none of the zone's servers."""
+    names: dict[str, set[str]] = {table: set() for table in asdict(wanted.names)}
+    are_described = True
+    for series in found:
+        descriptions = list(filter(None, (one.description() for one in series.backups)))
+        are_described &= bool(descriptions)
+        for one in descriptions:
+            names["flavors"].add(one.flavor.name)
+            names["networks"].update(network.name for network in one.networks)
+            names["security_groups"].update(one.groups)
+    for table, mapped in asdict(wanted.names).items():
+        for name in sorted(mapped.keys() - names[table]):
+            hint = "".join(f"; did you mean {one!r}?" for one in difflib.get_close_matches(name, names[table], 1))
+            yield f"{name!r} in [{table}] of the map has no effect: no backup from {wanted.zone} has that name{hint}"
+    if are_described and (wanted.flavor or wanted.network):
+        yield "--flavor and --network have no effect, since all servers have descriptions: use --map"
+
+
 class Plan:
     """Reads the backups and the zone, and changes nothing. Raises ConfigError and ServerError.
 
-    `outcomes` has all chosen servers, `items` those that can be started.
+    `outcomes` has all chosen servers, `items` those that can be started. `remarks` are about the options.
     """
 
     def __init__(self, cloud: Cloud, wanted: Wanted) -> None:
@@ -166,8 +189,22 @@ class Plan:
         self.is_alive = cache(self._is_alive)
         self.outcomes: list[Outcome] = []
         self.items: list[Item] = []
-        for project, series in groupby(self._chosen(), lambda one: one.project):
+        if wanted.is_drill and wanted.zone == cloud.zone:
+            raise ConfigError(
+                f"a drill in {cloud.zone} itself would try no copy: log in to the zone that has the copies"
+            )
+        if wanted.availability_zone:
+            self._check_availability_zone(wanted.availability_zone)
+        found = backups.by_server(backups.listed(cloud, wanted.zone), [cloud.project, *wanted.admin_projects])
+        self.remarks = list(without_effect(wanted, found))
+        for project, series in groupby(self._chosen(found), lambda one: one.project):
             self._plan_project(project, list(series))
+
+    def _check_availability_zone(self, typed: str) -> None:
+        zones = self._cloud.ask(NOVA, "GET", "os-availability-zone")["availabilityZoneInfo"]
+        names = sorted(one["zoneName"] for one in zones if one["zoneState"]["available"])
+        if typed.partition(":")[0] not in names:  # Nova also takes ZONE:HOST
+            raise ConfigError(f"Nova has no availability zone {typed!r:.80}: it has {listed(names) or 'none'}")
 
     def _is_alive(self, zone: str) -> bool:
         return bool(self._cloud.ask(GATEWAY, "GET", f"zonegw/v1/zones/{quote(zone, safe='')}")["alive"])
@@ -176,9 +213,8 @@ class Plan:
         """A drill must show what is left without the zone, so its own copies never count."""
         return zone == self._cloud.zone or (zone != self._wanted.zone and self.is_alive(zone))
 
-    def _chosen(self) -> list[Series]:
+    def _chosen(self, found: list[Series]) -> list[Series]:
         cloud, wanted = self._cloud, self._wanted
-        found = backups.by_server(backups.listed(cloud, wanted.zone), [cloud.project, *wanted.admin_projects])
         if not found:
             raise ConfigError(f"{cloud.zone} knows no backup from a zone {wanted.zone!r:.80}: see `raftreg zone list`")
         found = [one for one in found if not wanted.projects or one.project in wanted.projects]

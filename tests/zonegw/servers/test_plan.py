@@ -9,7 +9,7 @@ from tests.zonegw.servers.examples import DAY_S, ID, MONDAY_S, address, backup, 
 from zonegw.errors import ConfigError
 from zonegw.servers.backups import by_server
 from zonegw.servers.matching import Map, Matcher, Offer, read_map
-from zonegw.servers.plan import Existing, Item, Wanted, choose, losses, settle
+from zonegw.servers.plan import Existing, Item, Wanted, choose, losses, settle, without_effect
 from zonegw.servers.work import Outcome
 
 
@@ -153,6 +153,17 @@ def test_the_map_replaces_and_leaves_out():
     assert (match.flavor["name"], match.groups) == ("large", ["id of web"])
     assert "its flavor had 1 vCPU, 2048 MiB" in match.notes[0]
     assert matched(matcher(Map(networks={"private": ""}))).networks == []
+
+
+def test_names_and_options_that_apply_to_no_server_are_remarked():
+    def remarks(*backups, **wanted):
+        return list(without_effect(Wanted("fra", **wanted), by_server(backups, [])))
+
+    assert remarks(backup(), names=Map({"m1.small": "a"}, {"private": ""}, {"www": "b"})) == []
+    mistyped = remarks(backup(), names=Map({"m1.smal": "a"}, {"privat": ""}, {"ww": "b"}))
+    assert [one.partition("did you mean ")[2] for one in mistyped] == ["'m1.small'?", "'private'?", "'www'?"]
+    assert "use --map" in remarks(backup(), network="provider")[0]
+    assert remarks(backup(), backup(server="old", properties={}), network="provider") == []
 
 
 def test_a_backup_without_a_description_gets_the_smallest_plain_flavor_that_fits():

@@ -82,7 +82,8 @@ def test_progress_is_a_bar_on_a_terminal_and_lines_in_a_log(monkeypatch, capsys,
 def test_names_stay_text_in_the_report_and_results_decide_the_exit_status(capsys, result, status):
     name = '"a"\nfailed: [red]語[/x]\x1b[2J:smile:\\'
     outcomes = [Outcome(name, name, name, result, name, [name], flavor=name, networks=[name])]
-    assert command._report(argparse.Namespace(json=False), SimpleNamespace(joined=[]), outcomes, outcomes) == status
+    cloud = SimpleNamespace(joined=[], zone="fra")
+    assert command._report(argparse.Namespace(json=False), cloud, outcomes, outcomes) == status
     printed = capsys.readouterr().out
     assert "\\\\" not in printed
     assert printed.count('"a"�failed: [red]語[/x]�[2J:smile:\\') == printed.count("語") >= 11
@@ -91,7 +92,7 @@ def test_names_stay_text_in_the_report_and_results_decide_the_exit_status(capsys
 @pytest.mark.parametrize(
     "line",
     ["backup --keep 0", "backup --type a,b", "backup --metadata a", "restore", "restore --from a --at 2026-01-31",
-     "restore --from a --expect ("],
+     "restore --from a --expect (", "backup --timeout 0", "restore --from a --timeout 0s"],
 )  # fmt: skip
 def test_wrong_options_are_refused(line):
     with pytest.raises(SystemExit, match="2"):

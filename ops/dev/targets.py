@@ -48,7 +48,9 @@ TARGETS = {
     "down": Target("ops.dev.cluster", ("down",), many_files=False),
     "test": Target("ops.dev.test", environments=WITH_CLIENTS),
     "test-all": Target(
-        "ops.dev.test", ("--slow-too",), environments=(*WITH_CLIENTS, setup.CONTRACT, setup.OPENSTACK, setup.GLANCE)
+        "ops.dev.test",
+        ("--slow-too",),
+        environments=(*WITH_CLIENTS, setup.CONTRACT, setup.OPENSTACK, setup.GLANCE, setup.ANSIBLE),
     ),
     "check": Target("ops.dev.check", many_files=False),
     "sim": Target("chaos.simulation"),

@@ -19,6 +19,7 @@ from ops.package.release import BuildError, Skipped, run
 PYTHON = "/usr/bin/python3"
 ENVIRONMENT = "usr/lib/raftreg"
 DEPLOY = ROOT / "ops" / "deploy"
+COLLECTION = "ansible_collections/raftreg/cloud"
 _SOURCES = Path(__file__).parent / "debian"
 _SCRIPTS = ("postinst", "prerm", "postrm")
 _LAUNCHER = """\
@@ -79,7 +80,15 @@ def _add_files(root: Path, date: str) -> None:
             _write(share / name, text.encode())
     shutil.copytree(DEPLOY / "systemd", root / "lib/systemd/system")
     shutil.copytree(DEPLOY, share / "raftreg", ignore=shutil.ignore_patterns("systemd", "__pycache__"))
+    add_collection(share / "ansible/collections")
+    (share / "raftreg/ansible").symlink_to(f"../ansible/collections/{COLLECTION}")
     add_documents(documents)
+
+
+def add_collection(collections: Path) -> Path:
+    """Install ops/ansible into a directory in which Ansible looks for collections, and return its place."""
+    shutil.copytree(ROOT / "ops" / "ansible", collections / COLLECTION, ignore=shutil.ignore_patterns("__pycache__"))
+    return collections / COLLECTION
 
 
 def add_documents(documents: Path) -> None:

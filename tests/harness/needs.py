@@ -42,12 +42,14 @@ PROGRAMS = {
     "openstack": (),
     "glance": (),
     "schemathesis": (),
+    "ansible": (),
 }
 # Files whose folders have programs that are started by their paths.
 FILES = {
     "openstack": setup.OPENSTACK.stamp,
     "glance": setup.GLANCE.stamp,
     "schemathesis": setup.CONTRACT.stamp,
+    "ansible": setup.ANSIBLE.stamp,
     "rabbitmq": Path(deps.rabbitmq_server() or deps.RABBITMQ_DIR / "rabbitmq-server"),
 }
 # A link of such a name to an empty file hides the library from a child.

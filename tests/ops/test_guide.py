@@ -30,7 +30,8 @@ def runs() -> list[list[str]]:
     ]
 
 
-@pytest.mark.parametrize("page", ALL_PAGES)
+# That page needs machines with systemd and SSH: `make soak ARGS=ansible` types its commands.
+@pytest.mark.parametrize("page", [page for page in ALL_PAGES if page != "ansible.md"])
 def test_a_test_runs_every_sh_block_of_a_page(page: str, runs: list[list[str]]) -> None:
     chosen = [set(headings) for name, *headings in runs if name == page]
     left_out = [

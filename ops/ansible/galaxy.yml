@@ -1,0 +1,9 @@
+---
+namespace: raftreg
+name: cloud
+version: 0.3.0
+description: Sets up and upgrades an image registry for OpenStack, and the gateways of its zones
+readme: README.md
+authors: [The raftreg authors]
+license: [Apache-2.0]
+tags: [cloud, infrastructure, openstack]

@@ -1,0 +1,12 @@
+---
+- name: Look at the machine
+  ansible.builtin.script: inspect.sh
+  register: inspected
+  changed_when: false
+  check_mode: false
+
+- name: Check the inventory, the package and the keys
+  raftreg.cloud.plan:
+    upgrade: "{{ is_upgrade | default(false) }}"
+  register: cloud
+  run_once: true  # noqa: run-once[task]

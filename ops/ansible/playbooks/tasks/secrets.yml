@@ -1,0 +1,59 @@
+---
+- name: Make the directories of the secrets
+  ansible.builtin.file: {path: "{{ item }}", state: directory, mode: "0700"}
+  loop: "{{ [cloud.secrets] + cloud.zones.values() | map(attribute='secrets') | list }}"
+
+- name: Make the authority of the registry, and the certificates of the peers
+  ansible.builtin.command:
+    argv: "{{ ['raftreg', 'init', cloud.secrets ~ '/registry', '--declared'] + cloud.peer_options }}"
+  register: made
+  changed_when: "'nothing was changed' not in made.stdout"
+
+- name: Make the certificates of the zones
+  ansible.builtin.command:
+    argv: "{{ ['raftreg', 'certificate', 'add', cloud.secrets ~ '/registry'] + cloud.gateway_options }}"
+  register: made
+  changed_when: "'certificate and key are in' in made.stdout"
+  when: cloud.zones | length > 0
+
+- name: Make the authorities of the groups
+  ansible.builtin.command:
+    argv: [zonegw, group, authority, "{{ item }}/group"]
+    creates: "{{ item }}/group/ca.pem"
+  loop: "{{ cloud.zones.values() | selectattr('is_group') | map(attribute='secrets') | list }}"
+
+- name: Make the passwords of the gateways in Keystone
+  ansible.builtin.copy:
+    content: "{{ lookup('ansible.builtin.password', '/dev/null', chars=['ascii_letters', 'digits'], length=40) }}"
+    dest: "{{ item }}/keystone-password"
+    force: false
+    mode: "0600"
+  loop: "{{ cloud.zones.values() | selectattr('login', 'defined') | map(attribute='secrets') | list }}"
+  no_log: true
+
+- name: Make certificates for the zones that were given none
+  vars:
+    lacking: "{{ cloud.zones.values() | selectattr('tls_names', 'defined') | list }}"
+    request: [openssl, req, -x509, -newkey, ec, -pkeyopt, "ec_paramgen_curve:P-256", -nodes, -days, "3650"]
+  when: lacking | length > 0
+  block:
+    - name: Make the authority of the Images API
+      vars:
+        options:
+          [-subj, /CN=raftreg images, -addext, "keyUsage=critical,keyCertSign", -keyout, images-ca.key, -out, images-ca.pem]
+      ansible.builtin.command:
+        argv: "{{ request + options }}"
+        chdir: "{{ cloud.secrets }}"
+        creates: images-ca.pem
+
+    - name: Make the certificates of the Images API
+      vars:
+        options:
+          [-subj, /CN=images, -addext, "subjectAltName={{ item.tls_names }}", -addext, "basicConstraints=CA:FALSE",
+           -CA, images-ca.pem, -CAkey, images-ca.key, -keyout, "{{ item.tls_pem }}", -out, "{{ item.tls_pem }}"]
+      ansible.builtin.command:
+        argv: "{{ request + options }}"
+        chdir: "{{ cloud.secrets }}"
+        creates: "{{ item.tls_pem }}"
+      loop: "{{ lacking }}"
+      loop_control: {label: "{{ item.tls_names }}"}

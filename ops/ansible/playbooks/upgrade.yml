@@ -1,0 +1,61 @@
+---
+- name: Require machines
+  ansible.builtin.import_playbook: require_machines.yml
+
+# It needs only the two lists of machines, and reads all else from their files: they may have been set up by hand.
+- name: Check the cloud
+  hosts: raftreg_peers:raftreg_gateways
+  gather_facts: false
+  any_errors_fatal: true
+  vars_files: [vars/names.yml]
+  tasks:
+    - name: Find the outdated machines
+      ansible.builtin.import_tasks: tasks/plan.yml
+      vars: {is_upgrade: true}
+
+    - name: Wait until all machines are healthy
+      raftreg.cloud.service:
+        state: healthy
+        wait_s: "{{ cloud.wait_s }}"
+      register: health
+
+    - name: Back up the registry
+      vars:
+        voters: "{{ health.units | select('match', 'raftreg@') | map('replace', 'raftreg@', '') | list }}"
+        file: /var/backups/raftreg/before-{{ cloud.version }}.backup
+      ansible.builtin.command:
+        argv: [raftreg, backup, create, "{{ file }}", --config, "/var/lib/raftreg/{{ voters[0] }}"]
+        creates: "{{ file }}"
+      when: inventory_hostname in cloud.outdated and voters | length > 0
+
+    - name: Put the peers first, and the leaders of groups last
+      ansible.builtin.add_host:
+        name: "{{ item.host }}"
+        groups: raftreg_upgrade_order
+      loop: "{{ turns | sort(attribute='turn') }}"
+      vars:
+        machines: "{{ ansible_play_hosts | map('extract', hostvars, ['health', 'turn']) }}"
+        turns: "{{ dict(ansible_play_hosts | zip(machines)) | dict2items('host', 'turn') }}"
+      changed_when: false
+
+- name: Upgrade one machine after the other
+  hosts: raftreg_upgrade_order
+  gather_facts: false
+  serial: 1
+  vars_files: [vars/names.yml]
+  tasks:
+    - name: Upgrade this machine
+      when: inventory_hostname in cloud.outdated
+      block:
+        - name: Wait until the others can do without this machine
+          raftreg.cloud.service:
+            state: healthy
+            wait_s: "{{ cloud.wait_s }}"
+
+        - name: Install the package, which restarts the services
+          ansible.builtin.import_tasks: tasks/package.yml
+
+        - name: Wait until this machine is healthy
+          raftreg.cloud.service:
+            state: healthy
+            wait_s: "{{ cloud.wait_s }}"

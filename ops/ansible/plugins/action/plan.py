@@ -1,0 +1,493 @@
+"""The action `plan`: checks the inventory against the machines and the keys, and returns what each machine is to have.
+
+It changes nothing, and returns no secret. A machine takes part in the run if it has the result of inspect.sh in its
+variable `inspected`; with --limit, the others have none.
+"""
+
+from __future__ import annotations
+
+import difflib
+import hashlib
+import ipaddress
+import json
+import re
+import subprocess
+import tomllib
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+from ansible.errors import AnsibleError
+from ansible.plugins.action import ActionBase
+from cryptography import x509
+
+Table = dict[str, Any]
+
+PEERS = "raftreg_peers"
+GATEWAYS = "raftreg_gateways"
+# The variables without `raftreg_`, with their types: of the whole cloud, of a zone, and of a machine.
+OF_CLOUD: Table = {"package": str, "secrets": str, "rules": dict, "wait_s": int}
+OF_ZONE: Table = dict.fromkeys((
+    "zone_address", "public_address", "tls_pem", "tls_ca", "keystone_url", "keystone_ca", "region", "admin_user",
+    "admin_password", "admin_project",
+), str) | {"server_backups": dict}  # fmt: skip
+OF_MACHINE: Table = {
+    "address": str, "zone": str, "peer_settings": dict, "gateway_settings": dict, "gateway_files": dict,
+}  # fmt: skip
+VARIABLES = OF_CLOUD | OF_ZONE | OF_MACHINE
+# Enough for an election and a restart on a busy machine, but not to fill a large disk again.
+WAIT_S = 300
+# HAProxy has the ports that clients and other zones know. The gateway listens behind it.
+IMAGES = 9292
+INTERZONE = 9293
+OWN_IMAGES = 9392
+OWN_INTERZONE = 9393
+# The shipped haproxy.cfg has so many servers.
+PROXIED_MAX = 3
+_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,59}[A-Za-z0-9])?")
+_HEADER = "# Written by raftreg.cloud.deploy. Change the inventory, not this file.\n"
+_TLS = {"ca": "tls/ca.pem", "cert": "tls/cert.pem", "key": "tls/key.pem"}
+_KINDS = {str: "a string; put it in quotes", dict: "a mapping, such as {name: value}", int: "a whole number"}
+
+
+class Refused(Exception):
+    """The message says what is wrong, and what to do."""
+
+
+class ActionModule(ActionBase):  # type: ignore[misc]
+    _requires_connection = False
+
+    def run(self, tmp: None = None, task_vars: Any = None) -> Table:
+        try:
+            if lacking := {PEERS, GATEWAYS} - set(task_vars["groups"]):
+                raise Refused(f"The inventory has no group {min(lacking)}. Add it, even if it is empty.")
+            groups = {group: list(task_vars["groups"][group]) for group in (PEERS, GATEWAYS)}
+            hosts = {host: task_vars["hostvars"][host] for members in groups.values() for host in members}
+            is_upgrade = self._task.args["upgrade"] in (True, "True")
+            given = {host: self._variables(host, found, is_upgrade) for host, found in hosts.items()}
+            seen = {
+                host: _sections(found["inspected"]["stdout"]) for host, found in hosts.items() if "inspected" in found
+            }
+            plan = _Plan(groups, given, seen, Path(task_vars["inventory_dir"] or "."))
+            return plan.of_package() if is_upgrade else plan.of_cloud()
+        except (Refused, OSError) as error:
+            return {"failed": True, "msg": f"{error} Nothing was changed."}
+
+    def _variables(self, host: str, found: Mapping[str, Any], is_upgrade: bool) -> Table:
+        """The variables of this collection, without their prefix. An upgrade needs no password."""
+        given = {"address": str(found.get("ansible_host", host))}
+        for full in [name for name in found if name.startswith("raftreg_")]:
+            if (name := full.removeprefix("raftreg_")) not in VARIABLES:
+                near = difflib.get_close_matches(name, VARIABLES, 1, 0)[0]
+                raise Refused(f"{host}: there is no variable {full}. Did you mean raftreg_{near}?")
+            if is_upgrade and name not in ("package", "wait_s"):
+                continue
+            try:
+                # Before ansible-core 2.19, hostvars leaves an expression with an undefined variable as it is.
+                value = _plain(self._templar.template(found[full]))
+            except AnsibleError:  # Its message has the value.
+                raise Refused(
+                    f"{host}: {full} has an expression that can't be evaluated, as with an undefined variable or a "
+                    "missing file. If its braces are text, write !unsafe before the value."
+                ) from None
+            if VARIABLES[name] is int and str(value).isdecimal():
+                value = int(value)
+            if value == "":
+                raise Refused(f"{host}: {full} is empty. If it is read from the environment, set the variable there.")
+            if value is not None and type(value) is not VARIABLES[name]:
+                raise Refused(f"{host}: {full} must be {_KINDS[VARIABLES[name]]}.")
+            given |= {} if value is None else {name: value}
+        return given
+
+
+class _Plan:
+    """`given` has the variables of all machines, and `seen` the state of those that take part."""
+
+    def __init__(self, groups: dict[str, list[str]], given: Table, seen: Table, directory: Path) -> None:
+        self._peers, self._gateways = sorted(groups[PEERS]), groups[GATEWAYS]
+        self._given, self._seen, self._directory = given, seen, directory
+        self._cloud = self._shared(OF_CLOUD, list(given), "the whole cloud", may_lack=True)
+        self._secrets = self._path(self._cloud.get("secrets", "raftreg-secrets"))
+
+    def of_package(self) -> Table:
+        named = self._cloud.get("package")
+        files = [self._file(named, "package")] if named else sorted(map(str, self._directory.glob("raftreg_*.deb")))
+        if len(files) != 1:
+            raise Refused(f"{self._directory} has {len(files)} files raftreg_*.deb. Leave one, or set raftreg_package.")
+        asking = ["dpkg-deb", "--show", "--showformat=${Package} ${Version}", files[0]]
+        name, _, version = subprocess.run(asking, capture_output=True, text=True, check=False).stdout.partition(" ")
+        if name != "raftreg":
+            raise Refused(f"{files[0]} is not the Debian package of raftreg. `make package` builds that.")
+        outdated = [host for host, state in self._seen.items() if state["version"] != version]
+        return {
+            "package": files[0],
+            "version": version,
+            "outdated": outdated,
+            "wait_s": self._cloud.get("wait_s", WAIT_S),
+        }
+
+    def of_cloud(self) -> Table:
+        if len(self._peers) % 2 == 0:
+            raise Refused(f"The group {PEERS} has {len(self._peers)} machines. Give it three or five.")
+        for group in (self._peers, self._gateways):
+            if len({self._address(host) for host in group}) != len(group):
+                raise Refused(f"Two of {', '.join(group)} have the same address. List each machine under one name.")
+        by_zone: dict[str, list[str]] = {}
+        for host in self._gateways:
+            if "zone" not in self._given[host]:
+                raise Refused(f"{host} is in {GATEWAYS}, and needs the variable raftreg_zone.")
+            by_zone.setdefault(_checked(self._given[host]["zone"], f"{host}: raftreg_zone"), []).append(host)
+        if alike := [zone for zone in by_zone if [other.lower() for other in by_zone].count(zone.lower()) > 1]:
+            raise Refused(f"The zones {' and '.join(alike)} differ only in their capitals. Spell each zone in one way.")
+        self._check_authority(self._secrets / "registry", r".*/tls/ca\.pem", list(self._given))
+        self._check_peers()
+        for host in self._seen:
+            self._check_machine(host)
+        package = self.of_package()
+        if other := [host for host in package["outdated"] if self._seen[host]["version"]]:
+            raise Refused(
+                f"{other[0]} has release {self._seen[other[0]]['version']}, and {package['package']} is "
+                f"{package['version']}. Run raftreg.cloud.upgrade first, or name the package that the machines have."
+            )
+        zones = {zone: self._zone(zone, hosts) for zone, hosts in by_zone.items() if self._seen.keys() & set(hosts)}
+        stores = [f"/var/lib/raftreg/{_name(host)}/store/data.mdb" in self._seen.get(host, ()) for host in self._peers]
+        is_empty = self._seen.keys() >= set(self._peers) and not any(stores)
+        rules = self._cloud.get("rules", {})
+        return package | {
+            "secrets": str(self._secrets),
+            "registry_is_lost": is_empty and (self._secrets / "founded").exists(),
+            "peer_options": [f"--peer={_name(h)}={self._at(h, 9590)},{self._at(h, 9591)}" for h in self._peers],
+            "gateway_options": [f"--gateway={zone}-1={zone}" for zone in zones],
+            "rules": {name: _options(rule, f"raftreg_rules.{name}") for name, rule in rules.items()},
+            "peers": {host: self._peer(host) for host in self._peers if host in self._seen},
+            "zones": zones,
+            "gateways": {
+                host: self._gateway(host, name, zone, by_zone[name])
+                for name, zone in zones.items() for host in by_zone[name] if host in self._seen
+            },
+        }  # fmt: skip
+
+    # What must hold before anything is changed.
+
+    def _check_authority(self, directory: Path, pattern: str, hosts: list[str]) -> None:
+        """The machines have certificates of the authority in `directory`, or none. A new one is made only if all of
+        them were seen to have none."""
+        is_there = all((directory / name).exists() for name in ("ca.pem", "ca.key"))
+        for host in hosts:
+            if host not in self._seen and not is_there:
+                raise Refused(
+                    f"{directory} has no authority yet. To make one, run without --limit: {host} is left out."
+                )
+            for file in filter(re.compile(pattern).fullmatch, self._seen.get(host, ())):
+                if not is_there:
+                    raise Refused(
+                        f"{host} has {file}, but {directory} lacks ca.pem or ca.key of that authority. Restore "
+                        f"{self._secrets} from its backup, or set raftreg_secrets to where it is. A cloud that was set "
+                        "up by hand can only be upgraded."
+                    )
+                if _public_key(self._seen[host][file], file) != _public_key(
+                    (directory / "ca.pem").read_text(), "ca.pem"
+                ):
+                    raise Refused(
+                        f"{host} belongs to another cloud: its {file} is not the authority in {directory}. Correct the "
+                        "inventory or raftreg_secrets, or wipe that machine."
+                    )
+
+    def _check_peers(self) -> None:
+        for file in self._secrets.glob("registry/*/raftreg.toml"):
+            if (made := tomllib.loads(file.read_text())["raft"]["peers"]) != self._listed(self._peers, 9590):
+                raise Refused(f"The playbook can't change the peers. List those of the first run: {made}.")
+
+    def _check_machine(self, host: str) -> None:
+        state = self._seen[host]
+        files = [f"/var/lib/raftreg/{_name(host)}/raftreg.toml"] if host in self._peers else []
+        for file in files + (["/etc/zonegw/zonegw.toml"] if host in self._gateways else []):
+            if file in state and f"{file}.ansible" not in state:
+                raise Refused(f"{host}: {file} was written by hand, and would be lost. Use only raftreg.cloud.upgrade.")
+        if host not in self._gateways:
+            return
+        if state["proxies"]:
+            raise Refused(
+                f"{host}: /etc/haproxy/haproxy.cfg serves something else, and would be lost. Use another machine."
+            )
+        before = tomllib.loads(state["gateway"])
+        if before.get("zone", self._given[host]["zone"]) != self._given[host]["zone"]:
+            raise Refused(f"{host} is a gateway of the zone {before['zone']}. Correct its raftreg_zone, or wipe it.")
+        if before.get("group", {}).get("name", _name(host)) != _name(host):
+            raise Refused(f"{host} is called {before['group']['name']} in its group. Use that name in the inventory.")
+
+    # What the machines are to have.
+
+    def _peer(self, host: str) -> Table:
+        fixed = {
+            "name": _name(host), "data_dir": ".", "declared": True, "tls": _TLS,
+            "raft": {"listen": self._at(host, 9590), "peers": self._listed(self._peers, 9590)},
+            "api": {
+                "listen": self._at(host, 9591),
+                "peers": {name: f"https://{at}" for name, at in self._listed(self._peers, 9591).items()},
+            },
+        }  # fmt: skip
+        values = self._settings(host, "peer_settings", {"monitoring": {"listen": "127.0.0.1:9592"}}, fixed)
+        return {"name": _name(host), "toml": _toml(values)}
+
+    def _zone(self, name: str, hosts: list[str]) -> Table:
+        given, secrets = self._shared(OF_ZONE, hosts, f"the zone {name}"), self._secrets / "zones" / name
+        inside = _host(given.get("zone_address", self._address(hosts[0])), "raftreg_zone_address")
+        public = _host(given.get("public_address", inside), "raftreg_public_address")
+        registry = self._secrets / "registry"
+        copies = {f"tls/{file}": f"{registry}/gateways/{name}-1/tls/{file}" for file in ("cert.pem", "key.pem")}
+        copies["tls/ca.pem"] = f"{registry}/ca.pem"
+        has_group = any("/etc/zonegw/group-authority/ca.pem" in self._seen.get(host, ()) for host in hosts)
+        zone: Table = {
+            "first": next(host for host in hosts if host in self._seen), "secrets": str(secrets), "copies": copies,
+            "is_group": len(hosts) > 1 or has_group or (secrets / "group").exists(),
+            "advertise": f"https://{_bracketed(inside)}:{INTERZONE}",
+        }  # fmt: skip
+        if zone["is_group"]:
+            self._check_authority(secrets / "group", r".*/group-authority/ca\.pem", hosts)
+            copies |= {f"group-authority/{file}": f"{secrets}/group/{file}" for file in ("ca.pem", "ca.key")}
+        zone["trusted"] = [self._file(given[key], key) for key in ("tls_ca", "keystone_ca") if key in given]
+        if "tls_pem" in given:
+            zone["tls_pem"] = self._file(given["tls_pem"], "tls_pem")
+        else:
+            names = sorted({inside, public, *map(self._address, hosts)})
+            zone["tls_names"] = ",".join(f"{'IP' if _is_address(one) else 'DNS'}:{one}" for one in names)
+            # Other names need another certificate.
+            zone["tls_pem"] = f"{secrets}/images-{hashlib.sha256(zone['tls_names'].encode()).hexdigest()[:8]}.pem"
+            zone["trusted"].append(str(self._secrets / "images-ca.pem"))
+        if "keystone_url" not in given:
+            if "server_backups" in given:
+                raise Refused(f"{hosts[0]}: raftreg_server_backups needs raftreg_keystone_url.")
+            return zone
+        url = urlsplit(given["keystone_url"])
+        if url.scheme not in ("http", "https") or "@" in url.netloc:
+            raise Refused(f"{hosts[0]}: raftreg_keystone_url must be like https://HOST:5000/v3.")
+        if "admin_password" not in given:
+            raise Refused(f"{hosts[0]}: set raftreg_admin_password to the password of Keystone's administrator.")
+        zone["user"] = f"zonegw-{name}"
+        zone["login"] = {
+            "url": given["keystone_url"].rstrip("/").removesuffix("/v3") + "/v3", "region": given.get("region", name),
+            "user": given.get("admin_user", "admin"), "project": given.get("admin_project", "admin"),
+        }  # fmt: skip
+        zone["endpoints"] = {
+            interface: f"https://{_bracketed(at)}:{IMAGES}"
+            for interface, at in (("internal", inside), ("public", public))
+        }
+        copies["keystone-password"] = f"{secrets}/keystone-password"
+        if "keystone_ca" in given:
+            copies["keystone-ca.pem"] = self._file(given["keystone_ca"], "keystone_ca")
+            zone["login"]["ca_file"] = "/etc/zonegw/keystone-ca.pem"
+        return zone
+
+    def _gateway(self, host: str, name: str, zone: Table, hosts: list[str]) -> Table:
+        given = self._given[host]
+        files = [_checked(file, f"{host}: raftreg_gateway_files") for file in given.get("gateway_files", {})]
+        for file in files:
+            if not isinstance(given["gateway_files"][file], str):
+                raise Refused(f"{host}: raftreg_gateway_files.{file} must be {_KINDS[str]}.")
+            if file.startswith("zonegw.toml") or file in zone["copies"]:
+                raise Refused(f"{host}: the playbook writes {file} itself. Take it out of raftreg_gateway_files.")
+        values = self._gateway_settings(host, name, zone, hosts)
+        # Mistakes in these tables are for `zonegw config check`.
+        stores = [store for store in values.get("stores", ()) if isinstance(store, dict)]
+        imports = values["import"] if isinstance(values.get("import"), dict) else {}
+        directories = [store.get("directory") for store in stores] + [imports.get("work_directory")]
+        needed = {"librbd1": any(store.get("type") == "rbd" for store in stores), "qemu-utils": "convert_to" in imports}
+        # Each HAProxy has the gateway on its own machine, and the next ones.
+        proxied = (hosts * 2)[hosts.index(host) :][: min(len(hosts), PROXIED_MAX)]
+        everywhere = "::" if ":" in self._address(host) else ""
+        haproxy = {"IMAGES_BIND": f"{everywhere}:{IMAGES}", "INTERZONE_BIND": f"{everywhere}:{INTERZONE}"}
+        for number, other in enumerate(proxied, 1):
+            haproxy[f"IMAGES_{number}"] = self._at(other, OWN_IMAGES)
+            haproxy[f"INTERZONE_{number}"] = self._at(other, OWN_INTERZONE)
+        gateway: Table = {
+            "zone": name, "host": _bracketed(self._address(host)), "toml": _toml(values), "files": files,
+            "directories": [str(Path("/etc/zonegw", one)) for one in directories if isinstance(one, str)],
+            "packages": ["haproxy", *(package for package, is_needed in needed.items() if is_needed)],
+            "haproxy": haproxy | {"IMAGES_PEM": "/etc/haproxy/images.pem"},
+            "read_at_start": [f"/etc/zonegw/{file}" for file in (*files, "keystone-ca.pem")],
+        }  # fmt: skip
+        if "server_backups" in given and host == hosts[0]:
+            # systemd takes backslashes out twice: from the file's value, and from the words of the command.
+            words = [
+                re.sub(r"""[\s\\"']""", r"\\\g<0>", word)
+                for word in _options(given["server_backups"], "raftreg_server_backups")
+            ]
+            gateway["backup_options"] = '"' + re.sub(r'[\\"$`]', r"\\\g<0>", " ".join(words)) + '"'
+        return gateway
+
+    def _gateway_settings(self, host: str, name: str, zone: Table, hosts: list[str]) -> Table:
+        defaults: Table = {
+            "images": {"stale_reads": True, "trusted_proxies": sorted(map(self._address, hosts))},
+            "registry": {"endpoints": [f"https://{self._at(peer, 9591)}" for peer in self._peers]},
+            "interzone": {"advertise": zone["advertise"]}, "monitoring": {"listen": "127.0.0.1:9294"},
+            "auth": {"methods": ["tokens"], "tokens_file": "tokens.json"},
+        }  # fmt: skip
+        fixed: Table = {
+            "zone": name, "gateway": f"{name}-1", "data_dir": "/var/lib/zonegw", "tls": _TLS,
+            "images": {"listen": self._at(host, OWN_IMAGES), "tls_cert": None},
+            "interzone": {"listen": self._at(host, OWN_INTERZONE)},
+        }  # fmt: skip
+        if login := zone.get("login"):
+            account = {"url": login["url"], "user": zone["user"], "project": "service", "ca_file": login.get("ca_file")}
+            defaults["auth"]["methods"].append("keystone")
+            fixed["auth"] = {"keystone": account | {"password_file": "keystone-password"}}
+        if zone["is_group"]:
+            fixed["group"] = {
+                "name": _name(host), "authority": "group-authority", "directory": "/var/lib/zonegw/group",
+                "raft_listen": self._at(host, 9390), "raft_peers": self._listed(hosts, 9390),
+                "api_listen": self._at(host, 9391), "api_peers": self._listed(hosts, 9391),
+            }  # fmt: skip
+        values = self._settings(host, "gateway_settings", defaults, fixed)
+        # The same settings may serve zones with and without a group.
+        return {key: value for key, value in values.items() if key != "group" or zone["is_group"]}
+
+    def _settings(self, host: str, variable: str, defaults: Table, fixed: Table) -> Table:
+        """The user's settings replace `defaults`, and must not touch `fixed`, in which None keeps a key unset."""
+        values, taken = dict(_leaves(defaults)), dict(_leaves(fixed))
+        for key, value in _leaves(self._given[host].get(variable, {})):
+            named = f"{host}: raftreg_{variable}.{'.'.join(key)}"
+            if any(key[: len(other)] == other[: len(key)] for other in taken):
+                raise Refused(f"{named} is set by the playbook, from other variables. Take it out.")
+            if value is None or any(key != other and key[: len(other)] == other[: len(key)] for other in values):
+                raise Refused(f"{named} has no value, or is given twice, or as the wrong kind.")
+            values[key] = value
+        document: Table = {}
+        for (*tables, last), value in (values | taken).items():
+            table = document
+            for name in tables:
+                table = table.setdefault(name, {})
+            table |= {} if value is None else {last: value}
+        return document
+
+    # Variables.
+
+    def _shared(self, names: Table, hosts: list[str], whole: str, *, may_lack: bool = False) -> Table:
+        """The variables that these machines have in common. With `may_lack`, it suffices if some have one."""
+        shared = {name: self._given[host][name] for host in hosts for name in names if name in self._given[host]}
+        for name, value in shared.items():
+            if other := [host for host in hosts if self._given[host].get(name, value if may_lack else None) != value]:
+                raise Refused(
+                    f"raftreg_{name} must be the same in {whole}, but differs at {other[0]}. Set it for a group."
+                )
+        return shared
+
+    def _path(self, text: str) -> Path:
+        return (self._directory / Path(text).expanduser()).absolute()
+
+    def _file(self, text: str, variable: str) -> str:
+        if not self._path(text).is_file():
+            raise Refused(f"raftreg_{variable}: the control machine has no file {self._path(text)}.")
+        return str(self._path(text))
+
+    def _address(self, host: str) -> str:
+        if not _is_address(address := str(self._given[host]["address"])):
+            raise Refused(
+                f"{host}: {address!r} is no IP address. Set raftreg_address to the one that the others reach."
+            )
+        return address
+
+    def _at(self, host: str, port: int) -> str:
+        return f"{_bracketed(self._address(host))}:{port}"
+
+    def _listed(self, hosts: list[str], port: int) -> dict[str, str]:
+        return {_name(host): self._at(host, port) for host in sorted(hosts)}
+
+
+def _plain(value: Any) -> Any:
+    """The value in Python's own types. Ansible has others for strings from YAML and from its vault."""
+    if isinstance(value, Mapping):
+        return {str(key): _plain(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_plain(item) for item in value]
+    kind = next((kind for kind in (bool, int, float) if isinstance(value, kind)), None)
+    return None if value is None else kind(value) if kind else "".join(str(value))
+
+
+def _sections(output: str) -> dict[str, str]:
+    _, *parts = re.split(r"(?m)^==> (.*)\n", output.replace("\r", "") + "\n")
+    # A terminal may add lines after the last section, which is therefore empty.
+    return {name: text.strip() for name, text in zip(parts[::2], parts[1::2], strict=True)}
+
+
+def _public_key(pem: str, file: str) -> object:
+    """It stays when an authority is extended."""
+    try:
+        return x509.load_pem_x509_certificate(pem.encode()).public_key().public_numbers()  # type: ignore[union-attr]
+    except ValueError:
+        raise Refused(f"{file} is damaged: it is no certificate. Restore it.") from None
+
+
+def _is_address(text: str) -> bool:
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return True
+
+
+def _bracketed(host: str) -> str:
+    return f"[{host}]" if ":" in host else host
+
+
+def _host(text: str, variable: str) -> str:
+    if not (_is_address(text) or re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9.-]*", text)):
+        raise Refused(f"{variable} is {text!r}. Give a host name or an IP address, without https:// and port.")
+    return text
+
+
+def _checked(name: str, where: str) -> str:
+    if not _NAME.fullmatch(name):
+        raise Refused(f"{where}: {name!r} must have up to 61 letters, digits, dots, dashes and underscores.")
+    return name
+
+
+def _name(host: str) -> str:
+    """A machine's name as a peer. TLS would not take an address for a name."""
+    return _checked(re.sub("[.:]", "-", host) if _is_address(host) else host, "the inventory")
+
+
+def _options(table: Any, where: str) -> list[str]:
+    """{to: [ams, fra], exact: true, property: {a: b}} as the options of a command."""
+    if not isinstance(table, dict):
+        raise Refused(f"{where} must be {_KINDS[dict]}, with the options of the command.")
+    options = []
+    for key, given in table.items():
+        values = given if isinstance(given, list) else [given]
+        if isinstance(given, dict):
+            values = [f"{name}={value}" if type(value) in (str, int) else None for name, value in given.items()]
+        flag = f"--{key.replace('_', '-')}"
+        if (flag, given) in (("--exact", True), ("--exact", False)):
+            options += [flag] * given
+        elif values and all(type(value) in (str, int) for value in values):
+            options += [f"{flag}={value}" for value in values]
+        else:
+            raise Refused(f"{where}.{key} needs strings or whole numbers. Put values such as no or 1.10 in quotes.")
+    return options
+
+
+def _leaves(table: Table, above: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
+    for key, value in table.items():
+        if isinstance(value, dict):
+            yield from _leaves(value, (*above, key))
+        else:
+            yield (*above, key), value
+
+
+def _toml(document: Table) -> str:
+    return _HEADER + "".join(
+        f"{'.'.join(map(_key, key))} = {_value(value)}\n" for key, value in sorted(_leaves(document))
+    )
+
+
+def _key(name: str) -> str:
+    return name if re.fullmatch(r"[A-Za-z0-9_-]+", name) else _value(name)
+
+
+def _value(value: Any) -> str:
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{_key(key)} = {_value(item)}" for key, item in value.items() if item is not None) + "}"
+    if isinstance(value, list):
+        return f"[{', '.join(map(_value, value))}]"
+    return json.dumps(value, ensure_ascii=False).replace("\x7f", r"\u007f")

@@ -1,0 +1,243 @@
+"""The module `service`: checks, restarts and waits for the peers and gateways of a machine."""
+
+from __future__ import annotations
+
+import hashlib
+import http.client
+import json
+import os
+import re
+import shutil
+import ssl
+import subprocess
+import time
+import tomllib
+import urllib.error
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from ansible.module_utils.basic import AnsibleModule
+
+DOCUMENTATION = """
+module: service
+short_description: Check, restart and wait for the peers and gateways of a machine
+description:
+  - The next configuration of a service lies beside the one in use, with the ending C(.ansible).
+  - A peer is healthy if all voters are ready. A gateway is healthy if it is ready and reaches the registry and
+    Keystone, all of its group vote, and no copy of image data is missing.
+options:
+  name:
+    description: The unit. By default all units of the package that are enabled or run.
+    type: str
+  state:
+    description:
+      - C(checked) checks the next configuration. A stopped service gets it, a running one returns C(needs_restart).
+      - C(restarted) waits until the others can do without the service, restarts it with the next configuration, and
+        waits until it is healthy.
+      - C(healthy) only waits. It returns the C(units), and the machine's C(turn) in an upgrade.
+    type: str
+    required: true
+    choices: [checked, restarted, healthy]
+  read_at_start:
+    description: Further files whose change needs a restart.
+    type: list
+    elements: str
+    default: []
+  wait_s:
+    description: The longest wait for health, in seconds.
+    type: int
+    default: 0
+"""
+
+UNITS = ("raftreg@*", "raftreg-observer@*", "zonegw", "zonegw-witness")
+# Longer than an election, for which a check may wait.
+ASK_S = 10.0
+
+
+class Unhealthy(Exception):
+    """The message has the reason."""
+
+
+class Service:
+    """One unit of the package. Methods raise Unhealthy."""
+
+    def __init__(self, unit: str) -> None:
+        self.unit, self.is_peer = unit, "@" in unit
+        directory = Path("/var/lib/raftreg", unit.partition("@")[2]) if self.is_peer else Path("/etc/zonegw")
+        self._file = directory / ("raftreg.toml" if self.is_peer else "zonegw.toml")
+        self._next = self._file.with_suffix(".toml.ansible")
+        self.status: dict[str, Any] = {}
+        """Of a gateway, as it was last seen."""
+
+    # The configuration.
+
+    def is_outdated(self, read_at_start: list[str]) -> bool:
+        if not self._file.exists() or self._file.read_bytes() != self._next.read_bytes():
+            return True
+        files = [file for file in (self._next, *map(Path, read_at_start)) if file.exists()]
+        return any(file.stat().st_mtime_ns > self._file.stat().st_mtime_ns for file in files)
+
+    def check(self) -> None:
+        command = ("raftreg", "config", "check") if self.is_peer else ("zonegw", "config", "check", "--config")
+        try:
+            _run(*command, str(self._next))
+        except Unhealthy as problems:
+            # The command takes a member that waits for the others for a stopped one.
+            if not (self.process and all("already in use" in line for line in str(problems).splitlines())):
+                raise
+
+    def take_next(self) -> None:
+        unfinished, owner = self._file.with_name(f".{self._file.name}.new"), self._next.stat()
+        shutil.copy(self._next, unfinished)
+        os.chown(unfinished, owner.st_uid, owner.st_gid)
+        unfinished.replace(self._file)
+        _run("systemctl", "daemon-reload")
+
+    def restart(self, wait_s: int) -> None:
+        _wait(self._require_spare, wait_s)
+        self.take_next()
+        # It stays outdated until it is healthy, so the next run does not go on to another machine.
+        os.utime(self._file, (0, 0))
+        _run("systemctl", "restart", self.unit)
+        _wait(self.require_health, wait_s)
+        os.utime(self._file)
+
+    # Health.
+
+    @property
+    def process(self) -> int:
+        return int(_run("systemctl", "show", "--value", "--property=MainPID", self.unit))
+
+    def require_health(self) -> None:
+        self._require_ready()
+        if re.search(r"/usr/lib/raftreg/.* \(deleted\)", Path(f"/proc/{self.process}/maps").read_text()):
+            raise Unhealthy("it runs a release that is no longer installed; restart it")
+        self._require_others()
+        if self.status.get("state") == "degraded":
+            raise Unhealthy(f"it does not reach the registry: {self.status['errors']}")
+        if error := self.status.get("errors", {}).get("keystone"):
+            raise Unhealthy(error)
+
+    def _require_spare(self) -> None:
+        try:
+            self._require_ready()
+        except Unhealthy:
+            return  # It serves no client, and the restart may be the cure.
+        self._require_others()
+
+    def _require_ready(self) -> None:
+        if not self.process:
+            raise Unhealthy("it does not run")
+        # While a member waits for the others, only this port is open.
+        if monitoring := self._settings().get("monitoring", {}).get("listen"):
+            self._get(f"http://{monitoring}/readyz")
+        elif self.unit != "zonegw-witness":
+            self._get(f"{self._own_url()}/readyz")
+
+    def _require_others(self) -> None:
+        if self.is_peer:
+            for voter in json.loads(self._get(f"{self._own_url()}/registry/v1/voters"))["voters"].values():
+                self._get(f"{voter['api']}/readyz")
+        elif self.unit == "zonegw":
+            self.status = json.loads(self._get(f"{self._own_url()}/zonegw/v1/status"))
+            if (group := self.status.get("group")) is None:
+                return
+            for name, peer in group["peers"].items():
+                if not (peer["connected"] and peer["votes"]) or peer["recovering"]:
+                    raise Unhealthy(f"{name} of its group is away, or does not vote yet")
+            if (missing := self.status["copies_missing"]) != 0:
+                raise Unhealthy(f"{missing or 'an unknown number of'} copies of image data are missing in its group")
+
+    def _settings(self) -> dict[str, Any]:
+        content = self._file.read_bytes()
+        return tomllib.loads(content.decode("utf-16" if content[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig"))
+
+    def _own_url(self) -> str:
+        table = self._settings()["api" if self.is_peer else "images"]
+        return f"{'https' if self.is_peer or 'tls_cert' in table else 'http'}://{table['listen']}"
+
+    def _get(self, url: str) -> bytes:
+        # A certificate need not name the address that its owner listens on, and nothing secret is sent.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        if self.is_peer:
+            files = {name: self._file.parent / path for name, path in self._settings()["tls"].items()}
+            renewed = self._file.with_name(f"renewed-{hashlib.sha256(files['cert'].read_bytes()).hexdigest()[:16]}.pem")
+            context.load_cert_chain(renewed if renewed.exists() else files["cert"], files["key"])
+        opener = urllib.request.build_opener(
+            urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
+        )
+        try:
+            with opener.open(url, timeout=ASK_S) as answer:
+                return bytes(answer.read())
+        except urllib.error.HTTPError as error:
+            lines = [line for line in error.read().decode(errors="replace").splitlines() if not line.startswith("[+]")]
+            raise Unhealthy(f"{url} returns {error.code}: {'; '.join(lines)}") from None
+        except (OSError, http.client.HTTPException) as error:
+            raise Unhealthy(f"{url} does not answer: {getattr(error, 'reason', error)}") from None
+
+
+def _run(*command: str) -> str:
+    done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
+    if done.returncode != 0:
+        raise Unhealthy(done.stderr.strip())
+    return done.stdout
+
+
+def _wait(require: Callable[[], None], wait_s: int) -> None:
+    end = time.monotonic() + wait_s
+    while True:
+        try:
+            return require()
+        except (Unhealthy, FileNotFoundError, ProcessLookupError) as reason:  # The process may end at any time.
+            if time.monotonic() > end:
+                raise Unhealthy(f"not healthy after {wait_s} s (raftreg_wait_s): {reason}") from None
+        time.sleep(1)
+
+
+def _units() -> list[str]:
+    patterns = [f"{unit}.service" for unit in UNITS]
+    running = _run("systemctl", "list-units", "--plain", "--no-legend", "--state=active", *patterns).splitlines()
+    enabled = [link.name for one in patterns for link in Path("/etc/systemd/system/multi-user.target.wants").glob(one)]
+    return sorted({line.split()[0].removesuffix(".service") for line in (*running, *enabled)})
+
+
+def main() -> None:
+    module = AnsibleModule(
+        {
+            "name": {"type": "str"}, "wait_s": {"type": "int", "default": 0},
+            "state": {"type": "str", "required": True, "choices": ["checked", "restarted", "healthy"]},
+            "read_at_start": {"type": "list", "elements": "str", "default": []},
+        },
+        supports_check_mode=True,
+    )  # fmt: skip
+    given, result = module.params, {"changed": False, "needs_restart": False}
+    services = [Service(unit) for unit in ([given["name"]] if given["name"] else _units())]
+    if not services:
+        module.fail_json(msg="No peer or gateway is enabled or runs on this machine.")
+    for service in services:
+        try:
+            if given["state"] == "healthy":
+                _wait(service.require_health, given["wait_s"])
+            elif given["state"] == "restarted":
+                result["changed"] = True
+                if not module.check_mode:
+                    service.restart(given["wait_s"])
+            elif service.is_outdated(given["read_at_start"]):
+                service.check()
+                result["needs_restart" if service.process else "changed"] = True
+                if result["changed"] and not module.check_mode:
+                    service.take_next()
+        except (Unhealthy, OSError, tomllib.TOMLDecodeError) as reason:
+            module.fail_json(msg=f"{service.unit}: {reason}. See `journalctl -u {service.unit}` on this machine.")
+        for name, error in service.status.get("errors", {}).items():
+            module.warn(f"zone {service.status['zone']}, {name}: {error}")
+    leads = any(service.status.get("group", {}).get("leads", False) for service in services)
+    turn = 2 * (not any(service.is_peer for service in services)) + leads
+    module.exit_json(**result, units=[service.unit for service in services], turn=turn)
+
+
+if __name__ == "__main__":
+    main()

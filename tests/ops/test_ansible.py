@@ -1,0 +1,281 @@
+"""ops/ansible passes ansible-lint, and the programs accept what it renders. `make soak ARGS=ansible` runs it."""
+
+import copy
+import importlib.metadata
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import yaml
+
+import raftreg.config
+import zonegw.config.gateway
+from chaos.checkout import ROOT
+from ops.dev import keystone, setup
+from ops.dev.guide_pages import blocks_of
+from ops.package import deb
+from raftreg.cli import main as raftreg_main
+from raftreg.credentials import certificates
+
+SOURCE = ROOT / "ops" / "ansible"
+EXAMPLE = yaml.safe_load((SOURCE / "inventory.yml").read_text())
+AWKWARD = """pa$HOME "w' {{ o }} \\r #%d: é\U0001f511"""
+FRESH = "==> version\n==> gateway\n==> proxies\n==> end\n"
+# The steps of deploy.yml on the control machine. In place of the others, each machine's files are printed.
+RENDER = """
+- hosts: raftreg_peers:raftreg_gateways
+  gather_facts: false
+  any_errors_fatal: true
+  vars_files: [vars/names.yml]
+  tasks:
+    - {raftreg.cloud.plan: {upgrade: false}, register: cloud, run_once: true}
+    - {import_tasks: tasks/secrets.yml, delegate_to: localhost, run_once: true, vars: {ansible_become: false}}
+    - when: inventory_hostname == (cloud.gateways | first)
+      delegate_to: localhost
+      vars: {ansible_become: false}
+      no_log: true
+      copy:
+        dest: "{{ inventory_dir }}/rendered.json"
+        content: >-
+          {{ dict(cloud, haproxy=lookup('template', 'haproxy.cfg.j2'), clouds=lookup('template', 'clouds.yaml.j2'))
+             | to_json }}
+"""
+RENDERS = pytest.mark.needs("ansible", "dpkg-deb", "haproxy", "openssl")
+
+
+class Unsafe(str):
+    """Text that Ansible must not take for a template."""
+
+
+class Dumper(yaml.SafeDumper):
+    pass
+
+
+Dumper.add_representer(Unsafe, lambda dumper, text: dumper.represent_scalar("!unsafe", text, style='"'))
+
+
+def ansible(directory, program, *arguments, cwd=None):
+    programs = [str(setup.ANSIBLE.path / "bin"), str(Path(sys.executable).parent), os.environ["PATH"]]
+    env = os.environ | {
+        "PATH": os.pathsep.join(programs), "HOME": str(directory), "ANSIBLE_COLLECTIONS_PATH": str(directory),
+        "LC_ALL": "C.UTF-8", "OS_PASSWORD": AWKWARD,
+    }  # fmt: skip
+    return subprocess.run(
+        [setup.ANSIBLE.command(program), *arguments], cwd=cwd or directory, env=env, stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, encoding="utf-8", check=False,
+    )  # fmt: skip
+
+
+def played(directory, inventory):
+    """Run RENDER for an inventory of fresh machines, unless it gives them another `inspected`."""
+    playbook = deb.add_collection(directory) / "playbooks" / "render.yml"
+    playbook.write_text(RENDER)
+    (directory / "package/DEBIAN").mkdir(parents=True)
+    (directory / "package/DEBIAN").chmod(0o755)
+    control = "Package: raftreg\nVersion: 2\nArchitecture: all\nMaintainer: none\nDescription: empty\n"
+    (directory / "package/DEBIAN/control").write_text(control)
+    subprocess.run(["dpkg-deb", "--build", directory / "package", directory], check=True, capture_output=True)
+    inventory = copy.deepcopy(inventory)
+    inventory.setdefault("all", {"vars": {}})["vars"].setdefault("inspected", {"stdout": FRESH})
+    (directory / "inventory.yml").write_text(yaml.dump(inventory, Dumper=Dumper, sort_keys=False))
+    done = ansible(directory, "ansible-playbook", "-vvv", "--diff", "-i", "inventory.yml", playbook)
+    secrets = [AWKWARD[:7], *(file.read_text() for file in directory.rglob("keystone-password"))]
+    assert [secret for secret in secrets if secret in done.stdout] == []
+    return done
+
+
+def rendered(directory, inventory):
+    """The plan, and the configurations of the peers and of the gateways as the programs read them."""
+    done = played(directory, inventory)
+    assert done.returncode == 0, done.stdout[-3000:]
+    cloud, peers, gateways = json.loads((directory / "rendered.json").read_text()), {}, {}
+    for host, peer in cloud["peers"].items():
+        shutil.copytree(Path(cloud["secrets"], "registry", peer["name"], "tls"), directory / "peers" / host / "tls")
+        (directory / "peers" / host / "raftreg.toml").write_text(peer["toml"], encoding="utf-8")
+        peers[host] = raftreg.config.load(directory / "peers" / host)
+    for host, gateway in cloud["gateways"].items():
+        etc = directory / "gateways" / host
+        for name, source in cloud["zones"][gateway["zone"]]["copies"].items():
+            (etc / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(source, etc / name)
+        for name in ("tokens.json", *gateway["files"]):
+            (etc / name).write_text('{"tokens": []}')
+        (etc / "zonegw.toml").write_text(gateway["toml"], encoding="utf-8")
+        gateways[host] = zonegw.config.gateway.load(etc / "zonegw.toml")
+    pem = shutil.copy(next(iter(cloud["zones"].values()))["tls_pem"], directory)
+    (directory / "haproxy.cfg").write_text(cloud["haproxy"].replace("/etc/haproxy/images.pem", pem))
+    subprocess.run(["haproxy", "-c", "-f", directory / "haproxy.cfg"], env=os.environ | {"KEEP_USER": "1"}, check=True)
+    return cloud, peers, gateways
+
+
+def of_guide(heading):
+    blocks = [block for block in blocks_of("ansible.md") if block.language == "yaml" and heading in block.headings]
+    return blocks[-1].text
+
+
+def test_the_guide_shows_the_example_and_the_collection_has_the_version_of_the_package():
+    assert yaml.safe_load(of_guide("Three commands")) == EXAMPLE
+    assert yaml.safe_load((SOURCE / "galaxy.yml").read_text())["version"] == importlib.metadata.version("raftreg")
+
+
+@pytest.mark.needs("ansible")
+def test_ansible_lint_accepts_the_collection(tmp_path):
+    collection = deb.add_collection(tmp_path)
+    done = ansible(tmp_path, "ansible-lint", "--offline", "--strict", "--nocolor", cwd=collection)
+    assert done.returncode == 0, done.stdout
+    assert "'production'" in done.stdout
+
+
+@RENDERS
+def test_the_programs_accept_the_example_with_awkward_names_and_passwords(tmp_path):
+    inventory = copy.deepcopy(EXAMPLE)
+    inventory["all"]["vars"]["raftreg_secrets"] = "my 'secrets'"
+    inventory["all"]["vars"]["raftreg_rules"]["gold"] = {"tag": [Unsafe(AWKWARD[2:]), "-x"], "to": "no", "exact": True}
+    inventory["raftreg_peers"]["hosts"] = {
+        "a.example": {"ansible_host": "fd00::1"},
+        "10.0.0.2": None,
+        "true": {"raftreg_address": "10.0.0.3"},
+    }
+    inventory["raftreg_gateways"]["hosts"] |= {
+        "ams_4": {"ansible_host": "10.0.1.4", "raftreg_zone": "ams"},
+        "oslo": {"ansible_host": "fd00::2", "raftreg_zone": "no", "raftreg_public_address": "images.no.example"},
+    }
+    shared = inventory["raftreg_gateways"]["vars"]
+    shared["raftreg_gateway_files"] = {"s3-secret": Unsafe(AWKWARD)}
+    shared["raftreg_gateway_settings"] |= {
+        "import": {"inject": {"a.b c": Unsafe(AWKWARD[2:] + "\n")}},
+        "group": {"copies": 3},
+    }
+    s3 = {"name": "s3", "type": "s3", "endpoint": "https://s3.example", "bucket": "images", "access_key": "007"}
+    shared["raftreg_gateway_settings"]["stores"].append(s3 | {"secret_key_file": "s3-secret"})
+
+    cloud, peers, gateways = rendered(tmp_path, inventory)
+
+    assert [peer.name for peer in peers.values()] == ["10-0-0-2", "a.example", "true"]
+    assert all(peer.declared and peer.raft_peers["a.example"] == "[fd00::1]:9590" for peer in peers.values())
+    assert [host for host, gateway in gateways.items() if gateway.group] == ["ams1", "ams2", "ams3", "ams_4"]
+    assert gateways["ams_4"].group.copies == 3
+    assert (gateways["oslo"].zone, gateways["oslo"].advertise) == ("no", "https://[fd00::2]:9293")
+    assert gateways["fra1"].auth.keystone.url == "https://keystone.fra.example:5000/v3"
+    assert gateways["fra1"].imports.inject == {"a.b c": AWKWARD[2:] + "\n"}
+    assert gateways["fra1"].stores[1].access_key == "007"
+    assert cloud["zones"]["no"]["endpoints"]["public"] == "https://images.no.example:9292"
+    proxied = [cloud["gateways"]["ams_4"]["haproxy"][f"IMAGES_{number}"] for number in (1, 2, 3)]
+    assert proxied == ["10.0.1.4:9392", "10.0.1.1:9392", "10.0.1.2:9392"]
+    assert (deb.DEPLOY / "haproxy.cfg").read_text().strip() in cloud["haproxy"]
+    assert yaml.safe_load(cloud["clouds"])["clouds"]["backup"]["auth"]["password"] == AWKWARD
+    assert [host for host, gateway in cloud["gateways"].items() if "backup_options" in gateway] == [
+        "ams1",
+        "fra1",
+        "oslo",
+    ]
+    rule = raftreg_main.parser().parse_args(["rule", "set", *cloud["rules"]["gold"], "--", "gold"])
+    assert (rule.tags, rule.to_zones, rule.exact) == ([AWKWARD[2:], "-x"], ["no"], True)
+
+
+@RENDERS
+@pytest.mark.release
+def test_the_programs_accept_the_inventory_for_kolla(tmp_path):
+    (tmp_path / "passwords.yml").write_text("keystone_admin_password: of-kolla\n")
+    text = of_guide("Beside Kolla-Ansible").replace("/etc/kolla", str(tmp_path))
+    cloud, peers, gateways = rendered(tmp_path, yaml.safe_load(text))
+    assert peers.keys() == gateways.keys() == {"control1", "control2", "control3"}
+    assert (
+        cloud["zones"]["ams"]["endpoints"]["internal"]
+        == yaml.safe_load(blocks_of("ansible.md")[-2].text)["glance_internal_endpoint"]
+    )
+    assert yaml.safe_load(cloud["clouds"])["clouds"]["backup"]["auth"]["password"] == "of-kolla"
+
+
+@pytest.mark.needs("ansible")
+@pytest.mark.release
+@pytest.mark.parametrize("playbook", ["deploy", "upgrade"])
+def test_an_inventory_that_ansible_cannot_read_is_no_success(tmp_path, playbook):
+    deb.add_collection(tmp_path)
+    (tmp_path / "inventory.yml").write_text((SOURCE / "inventory.yml").read_text().replace("    b:", "\tb:"))
+    done = ansible(tmp_path, "ansible-playbook", "-i", "inventory.yml", f"raftreg.cloud.{playbook}")
+    assert (done.returncode, "has no machines" in done.stdout) == (2, True), done.stdout
+
+
+@pytest.mark.needs("ansible", "openstack")
+@pytest.mark.release
+def test_the_endpoint_of_a_glance_is_left_alone_and_a_refused_password_is_not_shown(tmp_path):
+    deb.add_collection(tmp_path)
+
+    def registered(url, region, password=keystone.PASSWORD):
+        login = {"url": server.auth_url, "region": region, "user": keystone.USER, "project": keystone.PROJECT}
+        given = {"login": login, "admin_password": Unsafe(password), "endpoints": {"public": url}}
+        play = {"hosts": "localhost", "gather_facts": False, "tasks": [{"raftreg.cloud.keystone": given}]}
+        (tmp_path / "play.yml").write_text(yaml.dump([play], Dumper=Dumper))
+        return ansible(tmp_path, "ansible-playbook", "-vvv", "play.yml").stdout
+
+    with keystone.keystone(tmp_path) as server:
+        server.offer("image", "glance", public="http://glance:9292", internal="http://glance:9292", region="old")
+        assert "endpoint http://glance:9292 already" in registered("https://first:9292", "old")
+        assert "changed=1" in registered("https://first:9292", "new one")
+        assert "changed=1" in registered("https://second:9292", "new one")
+        refused = registered("https://third:9292", "new one", AWKWARD)
+        rows = [row for row in server.ask("GET", "endpoints?interface=public")["endpoints"] if ":9292" in row["url"]]
+    assert {row["region"]: row["url"] for row in rows} == {
+        "old": "http://glance:9292",
+        "new one": "https://second:9292",
+    }
+    assert ("refuses the login" in refused, AWKWARD[:7] in refused) == (True, False)
+
+
+def refusal(directory, of_fra1):
+    inventory = copy.deepcopy(EXAMPLE)
+    inventory["raftreg_gateways"]["hosts"]["fra1"] |= of_fra1
+    before = set(directory.glob("raftreg-secrets/**/*"))
+    done = played(directory, inventory)
+    assert done.returncode == 2, done.stdout[-3000:]
+    assert "Nothing was changed" in done.stdout
+    assert set(directory.glob("raftreg-secrets/**/*")) == before
+    return done.stdout
+
+
+def machine(*sections):
+    return {"inspected": {"stdout": FRESH + "".join(f"==> {section}\n" for section in sections)}}
+
+
+@RENDERS
+@pytest.mark.parametrize("has_keys", [False, pytest.param(True, marks=pytest.mark.release)])
+def test_a_machine_of_an_unknown_authority_stops_the_run(tmp_path, has_keys):
+    for directory in (tmp_path / "other", *[tmp_path / "raftreg-secrets/registry"] * has_keys):
+        directory.mkdir(parents=True)
+        certificates.save_authority(certificates.create_authority("one name"), directory)
+    output = refusal(tmp_path, machine(f"/etc/zonegw/tls/ca.pem\n{(tmp_path / 'other/ca.pem').read_text()}"))
+    assert ("belongs to another cloud" if has_keys else "from its backup") in output
+
+
+@RENDERS
+@pytest.mark.release
+@pytest.mark.parametrize(
+    ("of_fra1", "message"),
+    [
+        ({"raftreg_zome": "fra"}, "Did you mean raftreg_zone?"),
+        ({"raftreg_zone": False}, "must be a string; put it in quotes"),
+        ({"raftreg_zone": "AMS"}, "differ only in their capitals"),
+        ({"raftreg_zone": "../fra"}, "letters, digits"),
+        ({"raftreg_zone": "ams", "raftreg_region": "other"}, "must be the same in the zone ams"),
+        ({"raftreg_admin_password": AWKWARD}, "write !unsafe"),
+        ({"raftreg_admin_password": ""}, "is empty"),
+        ({"ansible_host": "fra1.example"}, "is no IP address"),
+        ({"ansible_host": "10.0.1.1"}, "have the same address"),
+        ({"raftreg_zone_address": "https://images:9292"}, "without https:// and port"),
+        ({"raftreg_tls_pem": "none.pem"}, "has no file"),
+        ({"raftreg_gateway_settings": {"images": {"listen": "0.0.0.0:1"}}}, "is set by the playbook"),
+        ({"raftreg_gateway_settings": {"cache": None}}, "has no value"),
+        ({"raftreg_server_backups": {"tag": False}}, "in quotes"),
+        (machine("version\n1"), "Run raftreg.cloud.upgrade first"),
+        (machine("/etc/zonegw/zonegw.toml"), "was written by hand"),
+        (machine('gateway\nzone = "ams"'), "is a gateway of the zone ams"),
+        (machine("proxies\nfrontend keystone"), "serves something else"),
+    ],
+)
+def test_a_mistake_is_named_before_anything_is_changed(tmp_path, of_fra1, message):
+    assert message in refusal(tmp_path, of_fra1)

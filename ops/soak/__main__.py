@@ -16,6 +16,7 @@ from chaos.checkout import RUN_DIR
 from ops.measure import retired, runner
 from ops.soak.outcome import Outcome
 from ops.soak.runs import (
+    ansible,
     feed,
     first_hour,
     fuzz,
@@ -51,6 +52,7 @@ RUNS: dict[str, Callable[..., Awaitable[Outcome]]] = {
     "rejoin": rejoin.run,
     "feed": feed.run,
     "first-hour": first_hour.run,
+    "ansible": ansible.run,
     "scale": scale.run,
     "millions": millions.run,
     "gateway-lists": gateway_lists.run,
@@ -76,7 +78,7 @@ LONG_RUN_MAX_S = {
     "feed": 600.0, "fuzz": 7200.0, "gateway-lists": 1800.0, "zones": 600.0, "hostile": 600.0, "offline": 3600.0,
     "queue": 3600.0, "rejoin": 1800.0, "scale": 2400.0, "streams": 2400.0, "uplink": 900.0, "uplink-traffic": 600.0,
     "first-hour": 3600.0, "upgrade": 1200.0, "takeover": 900.0, "takeover-memory": 3600.0, "millions": 21_600.0,
-    "upgrade-zones": 1200.0,
+    "upgrade-zones": 1200.0, "ansible": 5400.0,
 }  # fmt: skip
 
 
@@ -87,7 +89,12 @@ def main() -> int:
     parser.add_argument("--any-speed", action="store_true", help="ignore missed targets of time, for a busy machine")
     parser.add_argument("--previous", metavar="COMMIT|WHEEL", help="for upgrade: the release to begin with")
     parser.add_argument("--directory", type=Path, help="for millions: where it works, and resumes; needs 50 GB")
+    parser.add_argument(
+        "--part", action="append", choices=ansible.PARTS, help="for ansible: only this; may be repeated"
+    )
     options = parser.parse_args()
+    if options.part:
+        RUNS["ansible"] = functools.partial(ansible.run, parts=options.part)
     if options.directory:
         RUNS["millions"] = functools.partial(millions.run, directory=options.directory.resolve())
     if options.previous:

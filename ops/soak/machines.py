@@ -8,6 +8,7 @@ runs with the network of this machine.
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import os
 import platform
 import re
@@ -15,6 +16,7 @@ import shlex
 import shutil
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from chaos.checkout import RUN_DIR
@@ -68,6 +70,8 @@ class Machines:
         self._directory, self._files = directory, files
         self._ending = contextlib.ExitStack()
         self._init: dict[str, int] = {}
+        self._running: dict[str, contextlib.ExitStack] = {}
+        self._networks: dict[str, str] = {}
         self._prefix = f"soak-{os.getpid()}"
         self._switch = self._namespace("switch")
         run("ip", "-n", self._switch, "link", "add", "switch", "up", "type", "bridge")
@@ -105,14 +109,32 @@ class Machines:
         if not wait_until(lambda: self.sh(address, probe).endswith("it holds\n"), BOOT_MAX_S, 0.5):
             raise ProcessError(f"on {address}, `{command}` has not succeeded within {BOOT_MAX_S:.0f} s")
 
-    def connect(self, address: str) -> str:
-        """Make a network namespace with this address, and return its name."""
+    def path(self, address: str, file: str) -> Path:
+        """A machine's file, as this machine reaches it."""
+        if address not in self._init:
+            self._boot(address)
+        return Path(f"/proc/{self._init[address]}/root{file}")
+
+    def wipe(self, address: str) -> None:
+        """Stop a machine. When it is used again, it is a fresh one."""
+        del self._init[address]
+        self._running.pop(address).close()
+
+    def thread(self, address: str) -> ThreadPoolExecutor:
+        """A thread of this process that has this address on the private network, as do the programs that it starts."""
+        return ThreadPoolExecutor(1, initializer=_enter, initargs=(self._connect(address),))
+
+    def _connect(self, address: str) -> str:
+        """The name of the network namespace that has this address."""
+        if address in self._networks:
+            return self._networks[address]
         name, port = self._namespace(address), f"port-{address.removeprefix('10.0.')}"
         run("ip", "-n", self._switch, "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", name)
         run("ip", "-n", self._switch, "link", "set", port, "master", "switch", "up")
         run("ip", "-n", name, "address", "add", f"{address}/16", "dev", "eth0")
         for link in ("lo", "eth0"):
             run("ip", "-n", name, "link", "set", link, "up")
+        self._networks[address] = name
         return name
 
     def _namespace(self, suffix: str) -> str:
@@ -122,8 +144,9 @@ class Machines:
         return name
 
     def _boot(self, address: str) -> None:
-        name, network = f"{self._prefix}-{address.replace('.', '-')}", self.connect(address)
-        groups = self._ending.enter_context(_control_groups(name))
+        name, network = f"{self._prefix}-{address.replace('.', '-')}", self._connect(address)
+        running = self._running[address] = self._ending.enter_context(contextlib.ExitStack())
+        groups = running.enter_context(_control_groups(name))
         nspawn = (
             "systemd-nspawn", "--boot", "--quiet", "--console=passive", "--register=no", "--keep-unit",
             f"--machine={name}", f"--directory={BASE}", "--volatile=overlay", "--resolv-conf=copy-host",
@@ -134,7 +157,7 @@ class Machines:
         script = f"{joining}exec {shlex.join(nspawn)}"
         process = Process(name, ["sh", "-ec", script], log=self._directory / f"{address}.log")
         process.start()
-        self._ending.callback(process.stop, grace_s=BOOT_MAX_S)
+        running.callback(process.stop, grace_s=BOOT_MAX_S)
 
         def boots() -> bool:
             assert process.identity is not None
@@ -146,6 +169,12 @@ class Machines:
         if not (wait_until(boots, BOOT_MAX_S, 0.1) and process.running):
             raise ProcessError(process.ending())
         self.sh(address, "systemctl is-system-running --wait")
+
+
+def _enter(network: str) -> None:
+    with Path("/run/netns", network).open("rb") as namespace:
+        if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0) != 0:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), network)
 
 
 def _children(pid: int) -> list[int]:

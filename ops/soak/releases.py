@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -64,6 +65,22 @@ def earlier(directory: Path, wanted: str | None) -> Release:
     """
     if wanted and wanted.endswith(".whl"):
         return Release(Path(wanted).name, release.install(Path(wanted).resolve(), setup.LOCKS, directory / "env"))
+    name, source, wheel = _built(directory, wanted)
+    return Release(name, release.install(wheel, source / setup.LOCKS.relative_to(ROOT), directory / "env"))
+
+
+def earlier_package(directory: Path, wanted: str | None) -> tuple[Path, Path]:
+    """Build the Debian package of a commit with that commit's own code; returns it and the source tree. Raises Skipped
+    and BuildError."""
+    _, source, wheel = _built(directory, wanted)
+    # The package takes its version from the first metadata on the path.
+    code = "import pathlib, sys; sys.path[:0] = '.', sys.argv[1]; from ops.package import deb\n"
+    code += "print(deb.build(*map(pathlib.Path, sys.argv[1:])))"
+    return Path(run(sys.executable, "-I", "-c", code, wheel, directory, cwd=source).strip()), source
+
+
+def _built(directory: Path, wanted: str | None) -> tuple[str, Path, Path]:
+    """The name, the source tree and the wheel of a commit."""
     name, source = wanted or _newest_tag() or PREVIOUS, directory / "source"
     source.mkdir(parents=True)
     try:
@@ -72,8 +89,7 @@ def earlier(directory: Path, wanted: str | None) -> Release:
         reason = f"the history of this checkout lacks {name}; fetch it, or give a wheel with --previous"
         raise (BuildError if wanted else Skipped)(reason) from None
     run("tar", "-xf", directory / "source.tar", "-C", source)
-    wheel = release.build_wheel(source, directory)
-    return Release(name, release.install(wheel, source / setup.LOCKS.relative_to(ROOT), directory / "env"))
+    return name, source, release.build_wheel(source, directory)
 
 
 def _newest_tag() -> str | None:

@@ -9,13 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
-import os
 import re
 import shutil
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from chaos.checkout import ROOT, RUN_DIR
@@ -32,13 +29,13 @@ FIRST, SPARE, AMS, FRA = "10.0.0.1", "10.0.0.4", "10.0.1.1", "10.0.2.1"
 KEYSTONES = {"ams": "10.0.1.2", "fra": "10.0.2.2"}
 BACKUP_SERVER = "10.0.0.8"
 # The words that a reader replaces with something from the output.
-_CARRIED = {"TOKEN": r"--join (\S+)", "ORIGIN": r"--after (\S+)", "DEMO_ID": r"(?m)^([0-9a-f]{32})$"}
+_CARRIED = {"TOKEN": r"(?:--join|zonegw join) (\S+)", "ORIGIN": r"--after (\S+)", "DEMO_ID": r"(?m)^([0-9a-f]{32})$"}
 # A reader types these some seconds after the command before: a leader is elected by then, and a change has spread.
 _PATIENT = re.compile(r"raftreg (status|level|verify|image list)|zonegw status|openstack .* image save")
 _INSTALL = "apt install -y ./raftreg_*.deb"
 
 
-class _Reader:
+class Reader:
     """Types the commands of the guide's pages. `repeated` has those that succeeded only when they were typed again."""
 
     def __init__(self, site: Machines, values: dict[str, str], keystones: dict[str, keystone.Keystone]) -> None:
@@ -46,15 +43,15 @@ class _Reader:
         self._output, self._machines = "", [FIRST]
         self.repeated: list[str] = []
 
-    def follow(self, page: str) -> int:
-        """Returns the number of commands, counted once for each machine."""
+    def follow(self, page: str, *headings: str) -> int:
+        """Type all blocks, or those below `headings`. Returns the number of commands, counted once for each machine."""
         typed = 0
         for block in blocks_of(page):
-            if block.language == "sh":
+            if block.language == "sh" and (not headings or set(headings) & set(block.headings)):
                 self._machines = block.machines or self._machines
                 for machine in self._machines:
                     for command in commands_of(block.text):
-                        self._type(machine, command)
+                        self._type(self._values.get(machine, machine), command)
                         typed += 1
         return typed
 
@@ -88,17 +85,15 @@ def _run() -> Outcome:
     setup.prepare(setup.OPENSTACK)
     outcome = Outcome("first-hour", {"transcript": str((DIRECTORY / "transcript").relative_to(ROOT))})
     with contextlib.closing(Machines(DIRECTORY, [package])) as site, contextlib.ExitStack() as ending:
-        login = f"OS_USERNAME={keystone.USER} OS_PASSWORD={keystone.PASSWORD} OS_PROJECT_NAME={keystone.PROJECT}"
-        login += " OS_USER_DOMAIN_ID=default OS_PROJECT_DOMAIN_ID=default"
         values, keystones = {"PASSWORD": "pa55word"}, {}
         for zone, address in KEYSTONES.items():
-            server = keystones[address] = ending.enter_context(_keystone(site.connect(address), zone))
+            server = keystones[address] = ending.enter_context(keystone_at(site, address, DIRECTORY / zone, zone))
             values[f"https://keystone.{zone}.example:5000/v3"] = server.auth_url
-            site.sh(FIRST, f"echo export OS_AUTH_URL={server.auth_url} OS_REGION_NAME={zone} {login} >{zone}-openrc")
-        reader = _Reader(site, values, keystones)
+            site.sh(FIRST, f"echo {openrc(server, zone)} >{zone}-openrc")
+        reader = Reader(site, values, keystones)
         try:
             began, commands = time.monotonic(), reader.follow("first-cluster.md")
-            failed = _failed_starts(site)
+            failed = failed_starts(site)
             outcome.figures |= {
                 "machines": len(site.started), "commands": commands, "repeated": len(reader.repeated),
                 "failed_starts": len(failed), "guide_s": round(time.monotonic() - began),
@@ -110,9 +105,9 @@ def _run() -> Outcome:
             outcome.figures |= {"later_commands": later, "all_repeated": reader.repeated}
             for check in (_group_with_witness, _observer, _scheduled_backup):
                 check(site)
-            outcome.require(_failed_starts(site) == failed, f"services have failed later: {_failed_starts(site)}")
+            outcome.require(failed_starts(site) == failed, f"services have failed later: {failed_starts(site)}")
             _restarts(site)
-            outcome.require(_failed_starts(site) != failed, "starts that failed on purpose were not counted")
+            outcome.require(failed_starts(site) != failed, "starts that failed on purpose were not counted")
             _upgrade_and_purge(site)
         except ProcessError as error:
             outcome.problems.append(str(error))
@@ -122,20 +117,20 @@ def _run() -> Outcome:
 
 
 @contextlib.contextmanager
-def _keystone(network: str, zone: str) -> Iterator[keystone.Keystone]:
-    """Run the zone's Keystone in this network namespace. A namespace is entered by one thread."""
-
-    def start() -> keystone.Keystone:
-        with Path("/run/netns", network).open("rb") as namespace:
-            if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0) != 0:
-                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), network)
-        return ending.enter_context(keystone.keystone(DIRECTORY / zone, region=zone, host=KEYSTONES[zone]))
-
-    with contextlib.ExitStack() as ending, ThreadPoolExecutor(1) as thread:
-        yield thread.submit(start).result()
+def keystone_at(site: Machines, address: str, directory: Path, region: str) -> Iterator[keystone.Keystone]:
+    """Run a Keystone at an address of the machines' network."""
+    with contextlib.ExitStack() as ending, site.thread(address) as thread:
+        yield thread.submit(ending.enter_context, keystone.keystone(directory, region=region, host=address)).result()
 
 
-def _failed_starts(site: Machines) -> list[str]:
+def openrc(server: keystone.Keystone, region: str) -> str:
+    """The command that sets the variables of its administrator."""
+    login = f"OS_USERNAME={keystone.USER} OS_PASSWORD={keystone.PASSWORD} OS_PROJECT_NAME={keystone.PROJECT}"
+    domains = "OS_USER_DOMAIN_ID=default OS_PROJECT_DOMAIN_ID=default"
+    return f"export OS_AUTH_URL={server.auth_url} OS_REGION_NAME={region} {login} {domains}"
+
+
+def failed_starts(site: Machines) -> list[str]:
     logs = (site.sh(machine, "journalctl --no-pager --output=cat _PID=1") for machine in site.started)
     return [line for log in logs for line in log.splitlines() if "Failed with result" in line]
 

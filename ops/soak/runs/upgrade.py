@@ -54,7 +54,7 @@ async def _slowly(data: bytes) -> AsyncIterator[bytes]:
     yield data[len(data) // 2 :]
 
 
-class _Kept:
+class Kept:
     """Images that stay: what was acknowledged, and the requests that failed."""
 
     def __init__(self, api: ImagesApi, registry: Client) -> None:
@@ -100,7 +100,7 @@ class _Kept:
 class _Operator:
     """The steps of docs/guide/upgrade.md. After each one the load goes on for a while."""
 
-    def __init__(self, cluster: InstalledCluster, new: Release, load: ImageLives, kept: _Kept) -> None:
+    def __init__(self, cluster: InstalledCluster, new: Release, load: ImageLives, kept: Kept) -> None:
         self._kept = kept
         self._cluster, self._group, self._new, self._load = cluster, cluster.groups[ZONE], new, load
         self.restarts = 0
@@ -176,7 +176,7 @@ async def run(count: int = REQUESTS_PER_S, previous: str | None = None) -> Outco
         async with started(cluster), ImagesApi(cluster.zones[ZONE]) as api, cluster.client() as registry:
             outcome = Outcome("upgrade", {"from": old.name, "to": new.name})
             outcome.figures["balancer"] = cluster.groups[ZONE].balancer.kind
-            load, kept = ImageLives(api, count), _Kept(api, registry)
+            load, kept = ImageLives(api, count), Kept(api, registry)
             await _under_load(_Operator(cluster, new, load, kept), load, kept, count, outcome)
             lost, status = await kept.lost(), await peers.status_of(api)
             outcome.figures |= {"kept_images": len(kept.uploaded) + len(kept.created), "lost": len(lost)}
@@ -187,7 +187,7 @@ async def run(count: int = REQUESTS_PER_S, previous: str | None = None) -> Outco
     return outcome
 
 
-async def _under_load(operator: _Operator, load: ImageLives, kept: _Kept, per_s: int, outcome: Outcome) -> None:
+async def _under_load(operator: _Operator, load: ImageLives, kept: Kept, per_s: int, outcome: Outcome) -> None:
     began = time.monotonic()
     streams = ((per_s, load.ask), (per_s / _KEPT_EVERY, kept.upload), (per_s / _KEPT_EVERY, kept.create))
     async with meanwhile(*(pace(Pace(rate, chance=random.Random(1)), ask) for rate, ask in streams)):

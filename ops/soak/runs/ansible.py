@@ -1,0 +1,410 @@
+"""`ansible`: the playbooks of ops/ansible with Debian's ansible-core, on fresh machines (`ops.soak.machines`; as root).
+
+All parts but `upgrade` share a cloud, which the three commands of ansible.md set up; only the Keystones are given. To
+save machines, the gateways of *ams* are also the peers. The playbooks run with -vvv and --diff, and neither their
+output nor a journal may have a secret.
+
+| part | shows |
+|---|---|
+| deploy | `openstack` uploads in one zone and downloads in the other; a second run changes nothing; the timer runs |
+| guards | lost keys, another cloud's keys and a wrong setting stop a run; so does a gateway that fails at its restart |
+| wipe | the first peer, a gateway of the group and the single one come back; then the registry does, from a backup |
+| grow | a line adds a gateway to a group, and one to a single gateway; under load, the restarts fail no request |
+| upgrade | under load, of a cloud made by the previous release's guide; it stops at an unhealthy machine |
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import random
+import re
+import shlex
+import shutil
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+from chaos.checkout import ROOT, RUN_DIR
+from chaos.cluster.cluster import Zone
+from chaos.cluster.processes import ProcessError
+from chaos.workloads.images_api import Answer, ImagesApi
+from ops.dev import keystone, setup
+from ops.dev.guide_pages import blocks_of, commands_of
+from ops.measure.driver import Pace, meanwhile, pace
+from ops.package import deb, release
+from ops.soak import machines, releases
+from ops.soak.machines import Machines
+from ops.soak.outcome import Outcome
+from ops.soak.runs.first_hour import Reader, failed_starts, keystone_at, openrc
+from ops.soak.runs.upgrade import Kept
+from raftreg.client.client import Client
+from raftreg.config import TlsFiles
+from raftreg.credentials.certificates import api_client_context
+
+DIRECTORY = RUN_DIR / "soak" / "ansible"
+PARTS = ("deploy", "guards", "wipe", "grow", "upgrade")
+CONTROL, LOAD = "10.0.0.9", "10.0.0.10"
+AMS, FRA = ("10.0.1.1", "10.0.1.2", "10.0.1.3"), "10.0.2.1"
+PEERS_BY_HAND = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
+ADDED = {"ams4": "10.0.1.4", "fra2": "10.0.2.2"}
+KEYSTONES = {"ams": "10.0.1.9", "fra": "10.0.2.9"}
+# Light, since Ansible takes most of two cores.
+UPLOADS_PER_S = 3.0
+# Every character that YAML, Jinja, a shell or systemd would take for its own.
+AWKWARD = """pa$HOME "w' {{ o }} \\r #%d: é"""
+_SECRETS = "/root/raftreg-secrets"
+
+
+class _Control:
+    """The control machine. Methods raise ProcessError."""
+
+    def __init__(self, site: Machines, package: Path, outcome: Outcome) -> None:
+        self.site, self.outcome, self._output = site, outcome, ""
+        shutil.copy(package, site.path(CONTROL, "/root"))
+        self.sh("ANSIBLE_VERBOSITY=3 ANSIBLE_DIFF_ALWAYS=1 ANSIBLE_NOCOLOR=1")
+
+    def sh(self, command: str, status: int | None = 0) -> str:
+        output = self.site.sh(CONTROL, command, status=status)
+        self._output += output
+        return output
+
+    def edit(self, old: str, new: str) -> None:
+        inventory = self.site.path(CONTROL, "/root/inventory.yml")
+        if old not in (text := inventory.read_text(encoding="utf-8")):
+            raise ProcessError(f"the inventory lacks {old!r}")
+        inventory.write_text(text.replace(old, new), encoding="utf-8")
+
+    def play(self, name: str, options: str = "", *, fails_with: str = "") -> int:
+        """Run a playbook, and return the number of its changes."""
+        output = self.sh(f"ansible-playbook -i inventory.yml raftreg.cloud.{name} {options}", 2 if fails_with else 0)
+        if fails_with not in output.rpartition("\nTASK [")[2]:
+            raise ProcessError(f"{name} did not fail with {fails_with!r}: {output[-1000:]}")
+        return sum(map(int, re.findall(r" changed=(\d+) ", output.rpartition("PLAY RECAP")[2])))
+
+    def processes(self, *addresses: str) -> list[str]:
+        """What changes when a peer or gateway on one of these machines restarts."""
+        return [self.site.sh(one, "systemctl show -P InvocationID 'raftreg@*' zonegw") for one in addresses]
+
+    def require_secrecy(self, *more: str) -> None:
+        directory = self.site.path(CONTROL, _SECRETS)
+        keys = [re.search(r"PRIVATE KEY-+\n.*\n(.{20})", file.read_text()) for file in directory.rglob("*.[kp]e[ym]")]
+        passwords = [file.read_text() for file in directory.rglob("keystone-password")]
+        secrets = [*more, *passwords, *(key[1] for key in keys if key)]
+        logs = self._output + "".join(self.site.sh(one, "journalctl --no-pager --all") for one in self.site.started)
+        self.outcome.figures |= {"secrets_sought": len(secrets), "logs_mb": round(len(logs) / 1e6, 1)}
+        self.outcome.require(not (found := [one for one in secrets if one in logs]), f"the logs have secrets: {found}")
+
+
+class _Api(ImagesApi):
+    """Accepts any certificate; `openstack` is the client that checks it."""
+
+    async def ask(self, method: str, path: str, **options: Any) -> Answer:
+        return await super().ask(method, path, ssl=False, **options)
+
+
+async def run(parts: Sequence[str] = PARTS) -> Outcome:
+    try:
+        machines.check_possible()
+    except release.Skipped as reason:
+        return Outcome("ansible", skipped=str(reason))
+    return await asyncio.to_thread(_run, parts)
+
+
+def _run(parts: Sequence[str]) -> Outcome:
+    shutil.rmtree(DIRECTORY, ignore_errors=True)
+    package = deb.build(release.build_wheel(ROOT, DIRECTORY), DIRECTORY)
+    setup.prepare(setup.OPENSTACK, setup.CLIENTS)
+    outcome = Outcome("ansible", {"transcript": str((DIRECTORY / "transcript").relative_to(ROOT))})
+    if set(parts) - {"upgrade"}:
+        with _fresh_machines(package, outcome) as control, _declared_cloud(control) as cloud:
+            for name in PARTS[:-1]:
+                if name in parts:
+                    _timed(outcome, name, getattr(cloud, name))
+            control.require_secrecy(keystone.PASSWORD, AWKWARD[:7])
+    if "upgrade" in parts:
+        old, source = releases.earlier_package(DIRECTORY / "previous", None)
+        with (
+            _fresh_machines(package, outcome) as control,
+            keystone_at(control.site, "10.0.3.9", DIRECTORY / "central", "central") as server,
+        ):
+            _timed(outcome, "by_hand", lambda: _by_hand(control.site, old, source / "docs" / "guide", server))
+            _timed(outcome, "upgrade", lambda: _upgrade(control, server))
+    return outcome
+
+
+def _timed(outcome: Outcome, name: str, part: Callable[[], object]) -> None:
+    began = time.monotonic()
+    part()
+    outcome.figures[f"{name}_s"] = round(time.monotonic() - began)
+
+
+@contextlib.contextmanager
+def _fresh_machines(package: Path, outcome: Outcome) -> Iterator[_Control]:
+    with contextlib.closing(Machines(DIRECTORY, [])) as site:
+        try:
+            yield _Control(site, package, outcome)
+        except ProcessError as error:
+            outcome.problems.append(str(error))
+        for machine in site.started:
+            site.sh(machine, "journalctl --no-pager -u 'raftreg*' -u 'zonegw*' -u haproxy", status=None)
+
+
+def _boot(site: Machines, *addresses: str) -> None:
+    """The playbook's apt can't leave the private network, so it finds its downloads in the cache."""
+    for address in addresses:
+        site.sh(address, "apt-get install -yqq --download-only --no-install-recommends python3 haproxy")
+
+
+@contextlib.contextmanager
+def _load(
+    control: _Control, name: str, url: str, server: keystone.Keystone, peers: Sequence[str], tls: Path
+) -> Iterator[list[str]]:
+    """Upload images in a zone and create some at the registry, without retries. At the end all that were acknowledged
+    must be there. Yields a list that then has the failed requests."""
+    ending, failures = threading.Event(), list[str]()
+    context = api_client_context(TlsFiles(tls / "ca.pem", tls / "cert.pem", tls / "key.pem"))
+
+    async def work() -> None:
+        token, _ = server.log_in(keystone.USER, keystone.PASSWORD, keystone.PROJECT)
+        async with (
+            _Api(Zone(url, token), 60.0) as api,
+            Client([f"https://{at}:9591" for at in peers], ssl=context) as registry,
+        ):
+            kept = Kept(api, registry)
+            async with meanwhile(
+                *(pace(Pace(UPLOADS_PER_S, chance=random.Random(1)), ask) for ask in (kept.upload, kept.create))
+            ):
+                await asyncio.to_thread(ending.wait)
+            lost, count = await kept.lost(), len(kept.uploaded) + len(kept.created)
+        failures.extend(kept.failures)
+        control.outcome.figures[name] = {"images": count, "lost": len(lost), "failed": len(failures)}
+        control.outcome.require(
+            bool(kept.uploaded) and not lost, f"{name}: of {count} images these are lost: {lost[:3]}"
+        )
+
+    with control.site.thread(LOAD) as thread:
+        running = thread.submit(asyncio.run, work())
+        try:
+            yield failures
+        finally:
+            ending.set()
+        running.result()
+
+
+@contextlib.contextmanager
+def _declared_cloud(control: _Control) -> Iterator[_Cloud]:
+    with contextlib.ExitStack() as ending:
+        servers = {
+            zone: ending.enter_context(keystone_at(control.site, address, DIRECTORY / zone, zone))
+            for zone, address in KEYSTONES.items()
+        }
+        _boot(control.site, *AMS, FRA)
+        cloud = _Cloud(control, servers)
+        _timed(control.outcome, "three_commands", cloud.set_up)
+        yield cloud
+
+
+class _Cloud:
+    """The cloud of ansible.md. Methods raise ProcessError."""
+
+    def __init__(self, control: _Control, keystones: dict[str, keystone.Keystone]) -> None:
+        self._control, self._site, self._keystones = control, control.site, keystones
+        self._require = control.outcome.require
+        self._image = DIRECTORY / "first.raw"
+
+    def set_up(self) -> None:
+        control = self._control
+        (block,) = [one for one in blocks_of("ansible.md") if one.language == "sh" and "Three commands" in one.headings]
+        install, copy, deploy = commands_of(block.text)
+        self._site.sh(CONTROL, f"OS_PASSWORD={keystone.PASSWORD}")
+        control.sh(install)
+        control.sh(copy)
+        # As a reader does: the own addresses. The rest tries the passing of text.
+        control.edit("10.0.0.", "10.0.1.")
+        for peer, gateway in zip("abc", ("ams1", "ams2", "ams3"), strict=True):
+            control.edit(f"    {peer}: ", f"    {gateway}: ")
+        urls = {zone: server.auth_url for zone, server in self._keystones.items()}
+        control.edit("https://keystone.{{ raftreg_zone }}.example:5000/v3", f'"{{{{ {urls}[raftreg_zone] }}}}"')
+        secret = f"raftreg_gateway_files: {{s3-secret: !unsafe {json.dumps(AWKWARD)}}}"
+        control.edit("{keep: 7}", f"{{keep: 7, tag: !unsafe {json.dumps(AWKWARD[2:])}}}\n    {secret}")
+        control.sh(deploy)
+        self._image.write_bytes(random.Random(1).randbytes(10 << 20))
+        self._openstack("ams", "image", "create", "--file", self._image, "--property", "image_type=backup", "first")
+
+    def _openstack(self, zone: str, *arguments: object) -> str:
+        """Run the unmodified client, which finds the zone in the catalogue and checks its certificate."""
+        command = [
+            setup.CLIENTS.command("openstack"),
+            "--os-cacert",
+            self._site.path(CONTROL, f"{_SECRETS}/images-ca.pem"),
+        ]
+        script = f"{openrc(self._keystones[zone], zone)}; {shlex.join(map(str, [*command, *arguments]))}"
+        with self._site.thread(LOAD) as thread:
+            try:
+                return thread.submit(release.run, "env", "-i", "sh", "-c", script).result()
+            except release.BuildError as error:
+                raise ProcessError(str(error)) from None
+
+    def _download(self, zone: str) -> None:
+        self._openstack(zone, "image", "save", "--file", DIRECTORY / "copy.raw", "first")
+        self._require((DIRECTORY / "copy.raw").read_bytes() == self._image.read_bytes(), f"{zone} returns other data")
+
+    def deploy(self) -> None:
+        control, site = self._control, self._site
+        self._download("fra")
+        site.until(CONTROL, f"raftreg rule list --config {_SECRETS}/registry --json | grep '\"missing\":0'")
+        site.sh(FRA, "find /srv/images -type f -size +1M | grep .")
+        before = control.processes(*AMS, FRA)
+        changed = control.outcome.figures["second_run_changed"] = control.play("deploy")
+        self._require(changed == 0 and control.processes(*AMS, FRA) == before, f"the second run has {changed} changes")
+        self._require(control.play("upgrade") == 0, "an upgrade to the same release has changes")
+        self._require(not (failed := failed_starts(site)), f"services have failed: {failed}")
+        self._timer()
+
+    def _timer(self) -> None:
+        """There is no Nova. The command must get as far as to ask Keystone for it."""
+        site, unit = self._site, "zonegw-server-backup"
+        timers = [site.sh(one, f"systemctl is-active {unit}.timer", status=None).strip() for one in (*AMS, FRA)]
+        self._require(timers == ["active", "inactive", "inactive", "active"], f"the timers are {timers}")
+        soon = r"[Timer]\nOnActiveSec=1\nAccuracySec=1\nRandomizedDelaySec=0\n"
+        site.sh(
+            FRA,
+            f"cd /run/systemd/system; mkdir {unit}.timer.d {unit}.service.d; printf '{soon}' >{unit}.timer.d/a.conf",
+        )
+        noting = r"[Service]\nExecStartPre=+touch -- $OPTIONS\nWorkingDirectory=/run/systemd/system\n"
+        site.sh(FRA, f"printf '{noting}' >{unit}.service.d/a.conf")
+        site.sh(FRA, f"systemctl daemon-reload; systemctl restart {unit}.timer")
+        site.until(FRA, f"journalctl -u {unit} | grep 'no endpoint of type compute'")
+        listing = "import openstack; print(*(image.name for image in openstack.connect('backup').image.images()))"
+        login = "OS_CLIENT_CONFIG_FILE=/etc/raftreg/clouds.yaml"
+        site.sh(FRA, f'env {login} /{deb.ENVIRONMENT}/bin/python -c "{listing}" | grep first')
+        options = {file.name for file in site.path(FRA, "/run/systemd/system").glob("--*")}
+        self._require(options == {"--keep=7", f"--tag={AWKWARD[2:]}"}, f"the backups got the options {options}")
+
+    def guards(self) -> None:
+        control, site = self._control, self._site
+        before = control.processes(*AMS, FRA)
+        lost = control.play("deploy", "-e raftreg_secrets=lost", fails_with="lacks ca.pem or ca.key")
+        lost += control.play("deploy", "-e raftreg_secrets=lost --limit fra1", fails_with="without --limit")
+        control.sh(f"[ ! -e lost ] && raftreg init other/registry --declared --peer a={AMS[0]}:9590,{AMS[0]}:9591")
+        other = control.play("deploy", "-e raftreg_secrets=other", fails_with="belongs to another cloud")
+        self._require(lost == other == 0, "a run without the right keys has changes")
+
+        def with_settings(settings: dict[str, Any], reason: str) -> None:
+            given = shlex.quote(json.dumps({"raftreg_gateway_settings": settings}))
+            control.play("deploy", f"--limit ams2,ams3 -e {given}", fails_with=reason)
+
+        with_settings({"cach": {"size": 1}}, "cach")
+        self._require(control.processes(*AMS, FRA) == before, "a run that was refused has restarted a service")
+        # While a gateway runs, `zonegw config check` takes a port in use for its own.
+        stores = [{"name": "images", "type": "filesystem", "directory": "/srv/images", "deduplicate": True}]
+        with_settings({"stores": stores, "monitoring": {"listen": "127.0.0.1:9592"}}, "journalctl -u zonegw")
+        after = control.processes(*AMS, FRA)
+        self._require([*map(str.__eq__, before, after)] == [True, False, True, True], "it went on after a failure")
+        self._download("ams")
+        control.play("deploy", "--limit ams2,ams3")
+        site.sh(AMS[1], "systemctl is-active zonegw")
+
+    def wipe(self) -> None:
+        control, site = self._control, self._site
+        for machine in (AMS[0], FRA):
+            site.wipe(machine)
+            _boot(site, machine)
+        before = control.processes(*AMS[1:])
+        control.play("deploy")
+        self._require(control.processes(*AMS[1:]) == before, "a wiped machine has caused restarts of others")
+        control.sh(f"raftreg verify --config {_SECRETS}/registry")
+        self._download("ams")
+        self._download("fra")
+
+        site.sh(AMS[1], "raftreg backup create /root/registry.backup --config /var/lib/raftreg/ams2")
+        for machine in AMS:
+            site.sh(machine, "systemctl stop 'raftreg@*'; rm -r /var/lib/raftreg/*")
+        control.play("deploy", "--limit raftreg_peers", fails_with="No peer has data")
+        site.sh(AMS[1], "raftreg restore /root/registry.backup /var/lib/raftreg/ams2 --yes")
+        control.play("deploy")
+        control.sh(f"raftreg image list --name first --config {_SECRETS}/registry --json | grep '\"first\"'")
+
+    def grow(self) -> None:
+        control, site = self._control, self._site
+        _boot(site, *ADDED.values())
+        for name, address in ADDED.items():
+            line = f"    {name}: {{ansible_host: {address}, raftreg_zone: {name[:3]}}}\n"
+            control.edit("  vars:\n    raftreg_keystone_url", f"{line}  vars:\n    raftreg_keystone_url")
+        control.edit("every_s: 3600", "every_s: 7200")
+        before = control.processes(*AMS)
+        tls = site.path(CONTROL, f"{_SECRETS}/registry/clients/operator/tls")
+        with _load(control, "restarts", f"https://{AMS[0]}:9292", self._keystones["ams"], AMS, tls) as failures:
+            control.play("deploy")
+        self._require(not failures, f"requests failed during the restarts: {failures[:3]}")
+        kept = set("".join(before).split()) & set("".join(control.processes(*AMS)).split())
+        self._require(not kept, "a service with a changed configuration was not restarted")
+        voters = [json.loads(site.sh(one, "zonegw status --json"))["group"]["voters"] for one in ADDED.values()]
+        self._require(voters == [4, 2], f"the groups have {voters} voters")
+        self._download("fra")
+
+
+def _by_hand(site: Machines, package: Path, pages: Path, server: keystone.Keystone) -> None:
+    """Follow the first cluster of the previous release, and make *ams* a group. Its further machines are the peers'."""
+    values = {"PASSWORD": "pa55word", "https://keystone.example:5000/v3": server.auth_url}
+    reader = Reader(site, values, {})
+    for machine in (*PEERS_BY_HAND, AMS[0], FRA):
+        shutil.copy(package, site.path(machine, "/root"))
+    site.sh("10.0.0.1", openrc(server, "central"))
+    reader.follow(str(pages / "first-cluster.md"))
+    values |= {"10.0.1.10": "10.0.0.1", AMS[1]: "10.0.0.2", AMS[2]: "10.0.0.3"}
+    config = site.path(AMS[0], "/etc/zonegw/zonegw.toml")
+    text = config.read_text().replace("127.0.0.1:9292", "0.0.0.0:9292").replace("127.0.0.0/8", "10.0.0.1/32")
+    text = text.replace(f'"{AMS[0]}:9293', '"0.0.0.0:9293').replace(f"{AMS[0]}:9293", "10.0.0.1:9293")
+    config.write_text(
+        f'{text}[group]\ndirectory = "group"\nraft_listen = "0.0.0.0:9390"\napi_listen = "0.0.0.0:9391"\n'
+    )
+    site.sh(AMS[0], "systemctl disable --now haproxy")
+    site.sh("10.0.0.1", "apt install -y haproxy")
+    site.sh("10.0.0.1", "cp images.pem /etc/haproxy/")
+    reader.follow(str(pages / "groups.md"), "Make a group of one")
+    site.sh(AMS[0], "for PEER in 10.0.0.2 10.0.0.3; do scp keystone-password $PEER:/etc/zonegw/; done")
+    reader.follow(str(pages / "haproxy.md"), "In front of a group")
+    reader.follow(str(pages / "groups.md"), "Add the others")
+
+
+def _upgrade(control: _Control, server: keystone.Keystone) -> None:
+    site, require, peers = control.site, control.outcome.require, PEERS_BY_HAND
+
+    def upgraded() -> list[str]:
+        return [one for one in (*peers, AMS[0], FRA) if site.sh(one, "raftreg --version") != previous]
+
+    previous = site.sh(FRA, "raftreg --version")
+    groups = {"raftreg_peers": peers, "raftreg_gateways": (*peers[1:], AMS[0], FRA)}
+    lists = json.dumps({name: {"hosts": dict.fromkeys(hosts)} for name, hosts in groups.items()})
+    site.path(CONTROL, "/root/inventory.yml").write_text(lists)
+    (block,) = [one for one in blocks_of("ansible.md") if one.language == "sh" and "Upgrade" in one.headings]
+    install, upgrade = commands_of(block.text)
+    control.sh(install)
+
+    site.sh(FRA, "systemctl stop zonegw")
+    control.play("upgrade", "-e raftreg_wait_s=20", fails_with="it does not run")
+    require(not upgraded(), "the upgrade began although a machine was down")
+    site.sh(FRA, "systemctl start zonegw")
+
+    tls = site.path(peers[0], "/etc/raftreg/clients/operator/tls")
+    with (
+        _load(control, "upgrade_of_group", f"https://{peers[0]}:9292", server, peers, tls) as failures,
+        _load(control, "upgrade_of_single", f"https://{FRA}:9292", server, peers, tls),
+    ):
+        # A peer that runs, but won't start again.
+        addition = "/run/systemd/system/raftreg@b.service.d"
+        site.sh(peers[1], rf"mkdir {addition}; printf '[Service]\nExecStartPre=false\n' >{addition}/a.conf")
+        control.play("upgrade", "-e raftreg_wait_s=30", fails_with="raftreg@b: not healthy")
+        require(upgraded() == [*peers[:2]], f"after the failure of the second machine, {upgraded()} are upgraded")
+        site.sh(peers[1], f"rm -r {addition}; systemctl daemon-reload; systemctl restart raftreg@b")
+        control.sh(upgrade)
+    require(not failures, f"requests failed during the upgrade of the group: {failures[:3]}")
+    require(len(upgraded()) == len(peers) + 2, f"only {upgraded()} are upgraded")
+    site.sh(peers[0], "raftreg backup verify /var/backups/raftreg/before-*.backup && raftreg level raise")
+    changed = control.play("deploy", "-e raftreg_zone=ams", fails_with="set up by hand")
+    require(changed == 0, "the other playbook has changed a cloud that was set up by hand")

@@ -25,7 +25,13 @@ TOXIPROXY = BIN_DIR / "toxiproxy-server"
 # The last one in the classifiers of pyproject.toml.
 NEWEST_PYTHON = "3.14"
 # Programs from conda-forge, and their packages. One call installs all, because reading the channel takes longest.
-CONDA_PACKAGES = {"weed": "seaweedfs>=4.18,<5", f"python{NEWEST_PYTHON}": f"python={NEWEST_PYTHON}"}
+CONDA_PACKAGES = {
+    "weed": "seaweedfs>=4.18,<5",
+    f"python{NEWEST_PYTHON}": f"python={NEWEST_PYTHON}",
+    "helm": "kubernetes-helm>=4.2,<5",
+    "kube-apiserver": "kubernetes-server=1.34",  # with kube-controller-manager and kubectl
+    "etcd": "etcd",
+}
 RABBITMQ_DIR = setup.RUN_DIR / "rabbitmq"
 RABBITMQ_SCRIPT = "usr/lib/rabbitmq/lib/rabbitmq_server-*/sbin/rabbitmq-server"
 ERLANG_PARTS = ("eldap", "inets", "mnesia", "os-mon", "parsetools", "ssl", "syntax-tools", "tools", "xmerl")
@@ -310,8 +316,8 @@ def wrk() -> str:
 def tools() -> str:
     """Small programs that tests call: those of the guide's commands, and those that check and try the packages."""
     packages = {
-        "curl": "curl", "debootstrap": "debootstrap", "git": "git", "groff": "groff-base", "jq": "jq",
-        "mount": "mount", "openssl": "openssl", "systemd-analyze": "systemd",
+        "curl": "curl", "debootstrap": "debootstrap", "git": "git", "groff": "groff-base", "ip": "iproute2",
+        "jq": "jq", "mount": "mount", "openssl": "openssl", "systemd-analyze": "systemd",
     }  # fmt: skip
     if missing := [package for name, package in packages.items() if program(name) is None]:
         _install_package(*missing, or_else=" ".join(missing))
@@ -351,7 +357,7 @@ def conda_programs() -> str:
     if all(map(program, CONDA_PACKAGES)):
         return "are installed"
     if (micromamba := shutil.which("micromamba")) is None:
-        raise Skipped(f"there is no micromamba in PATH; install it, or {' and '.join(CONDA_PACKAGES)}")
+        raise Skipped(f"there is no micromamba in PATH; install it, or all of {', '.join(CONDA_PACKAGES)}")
     shutil.rmtree(CONDA_DIR, ignore_errors=True)
     command = [micromamba, "create", "--yes", "--prefix", str(CONDA_DIR), "--override-channels", "-c", "conda-forge"]
     _run([*command, *CONDA_PACKAGES.values()], environment.for_pip(os.environ), INSTALL_TIMEOUT_S)
@@ -365,7 +371,7 @@ DEPENDENCIES = (
     Dependency("HAProxy", "tests of several gateways behind ops/deploy/haproxy.cfg", haproxy),
     Dependency("Prometheus", "tests of alerts and dashboards", prometheus),
     Dependency("nginx and Tinyproxy", "tests of imports from the web, and of HTTP proxies", web_servers),
-    Dependency(f"SeaweedFS and Python {NEWEST_PYTHON}", "tests of S3, and with the newest Python", conda_programs),
+    Dependency(f"SeaweedFS, Kubernetes, Python {NEWEST_PYTHON}", "tests of S3, Helm and that Python", conda_programs),
     Dependency("Ceph", "tests of the RBD store, of clones, and of S3", ceph),
     Dependency("qemu-img, e2fsprogs and restic", "tests of conversions, and the benchmark of backups", disk_tools),
     Dependency("curl, jq and other tools", "tests of the guide and of the packages", tools),

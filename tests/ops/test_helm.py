@@ -1,0 +1,169 @@
+"""What the Helm chart renders, and which values it refuses. tests/system/test_chart.py runs it."""
+
+import json
+import os
+import subprocess
+import tomllib
+
+import pytest
+import yaml
+
+from chaos.checkout import ROOT
+from raftreg import config as peer_config
+from tests.harness import private_ca
+from tests.harness.kubernetes import CHART, example, helm
+from tests.harness.prometheus import RULES_FILE
+from zonegw.config import gateway as gateway_config
+
+pytestmark = pytest.mark.needs("helm")
+
+HUB, AMS, FRA, PRODUCTION, OPERATIONS = (
+    example(f"{name}.yaml") for name in ("hub", "ams", "fra", "production", "operations")
+)
+
+
+def rendered(directory, *values, chart=CHART):
+    """The objects of the release `r`, by KIND/NAME."""
+    text = helm(directory, "template", "r", chart, "--namespace", "n", values=values)
+    return {f"{one['kind']}/{one['metadata']['name']}": one for one in yaml.safe_load_all(text)}
+
+
+def pod_of(objects, name):
+    return objects[f"StatefulSet/{name}"]["spec"]["template"]
+
+
+@pytest.mark.parametrize("values", [[], [HUB], [AMS, FRA], [HUB, AMS, PRODUCTION, OPERATIONS]], ids=len)
+def test_lint_passes(tmp_path, values):
+    assert "0 chart(s) failed" in helm(tmp_path, "lint", "--strict", CHART, values=values)
+
+
+def test_the_packaged_chart_has_the_version_of_the_programs_and_their_rules(tmp_path):
+    version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+    helm(tmp_path, "package", CHART, "--destination", tmp_path)
+    objects = rendered(tmp_path, HUB, OPERATIONS, chart=tmp_path / f"raftreg-{version}.tgz")
+    assert pod_of(objects, "r-registry")["spec"]["containers"][0]["image"] == f"containers.example/raftreg:{version}"
+    assert objects["PrometheusRule/r-rules"]["spec"] == yaml.safe_load(RULES_FILE.read_text())
+    assert objects["ScrapeConfig/r-registry"]["spec"]["staticConfigs"] == [
+        {
+            "labels": {"job": "raftreg"},
+            "targets": [f"r-registry-{n}.r-registry.n.svc.cluster.local:9592" for n in "012"],
+        }
+    ]
+
+
+def test_the_pods_have_the_users_of_the_image(tmp_path):
+    objects, image = rendered(tmp_path, HUB, AMS), (ROOT / "ops/deploy/container/Containerfile").read_text()
+    for name, user in (("r-registry", "raftreg"), ("r-gateway", "zonegw")):
+        number = pod_of(objects, name)["spec"]["securityContext"]["runAsUser"]
+        assert f"--uid {number} --user-group --home-dir /var/lib/{user} " in image
+
+
+def test_the_programs_accept_the_files_of_the_guide_with_ipv6(tmp_path):
+    limits = {"settings": {"limits": {"disk_reserve_bytes": 2**33}}}
+    objects = rendered(tmp_path, HUB, AMS, PRODUCTION, {"ipv6": True, "registry": limits, "zone": limits})
+    files = objects["ConfigMap/r-registry"]["data"] | objects["ConfigMap/r-gateway"]["data"]
+    for name, text in files.items():
+        (tmp_path / name).write_text(text.replace('"/etc/zonegw/', '"'))
+    for volume in pod_of(objects, "r-gateway")["spec"]["containers"][0]["volumeMounts"]:
+        (tmp_path / volume["mountPath"].removeprefix("/etc/zonegw").lstrip("/")).mkdir(parents=True, exist_ok=True)
+    private_ca.certified(tmp_path)
+    (tmp_path / "server.pem").rename(tmp_path / "secrets/images-tls/tls.crt")
+    (tmp_path / "server.key").rename(tmp_path / "secrets/images-tls/tls.key")
+    for name in ("secrets/keystone/password", "secrets/ceph/keyring", "tls/ca.pem", "tls/cert.pem", "tls/key.pem"):
+        (tmp_path / name).write_text("secret")
+    peer = peer_config.load(tmp_path / "r-registry-2.toml")
+    gateway = gateway_config.load(tmp_path / "r-gateway-1.toml")
+    assert (peer.name, peer.api_listen, peer.limits.disk_reserve_bytes) == ("r-registry-2", "[::]:9591", 2**33)
+    assert (gateway.group.name, gateway.listen, gateway.limits.disk_reserve_bytes) == (
+        "r-gateway-1",
+        ("::", 9292),
+        2**33,
+    )
+
+
+def test_settings_and_files_arrive_as_they_were_written(tmp_path):
+    texts = [
+        'a"b\\c',
+        "x\n[tls]\ny = 1",
+        "{{ .Values }}",
+        "$(HOME) $$",
+        "é 😀 \u2028 \x7f \x01\t",
+        "<no value>",
+        "007",
+        "",
+    ]
+    numbers = [0, -1, 10**6, 2**43, 0.5, 1e-9, True]
+    settings = {"policy": {text: text for text in texts}, "a.b": numbers, "rows": [{"in": {"deep": [{}]}}], "empty": {}}
+    file = "  first\n---\nkind: Secret\n\n\t{{ x }} é\n\n"
+    values = {"zone": {"settings": settings | {"images": {"stale_reads": None}}, "files": {"1.0": file}}}
+    data = rendered(tmp_path, AMS, values)["ConfigMap/r-gateway"]["data"]
+    found = tomllib.loads(data["r-gateway-0.toml"])
+    # As JSON, since 1 == 1.0.
+    assert json.dumps({key: found[key] for key in settings}, sort_keys=True) == json.dumps(settings, sort_keys=True)
+    assert (found["images"], data["1.0"]) == ({"listen": "0.0.0.0:9292"}, file)
+
+
+def test_only_the_pods_whose_files_have_changed_restart(tmp_path):
+    before = rendered(tmp_path, HUB, AMS)
+    for change, restarted in (
+        ({"zone": {"files": {"policy.yaml": "{}"}}}, ["r-gateway"]),
+        ({"registry": {"settings": {"log": {"level": "debug"}}}}, ["r-registry"]),
+        ({"monitoring": {"scrape": True}, "zone": {"imagesService": {"annotations": {"a": "b"}}}}, []),
+    ):
+        after = rendered(tmp_path, HUB, AMS, change)
+        assert [
+            name for name in ("r-gateway", "r-registry") if pod_of(before, name) != pod_of(after, name)
+        ] == restarted
+
+
+def test_a_gateway_has_time_for_its_transfers_and_only_a_group_has_a_budget(tmp_path):
+    slow = {"zone": {"settings": {"group": {"drain_max_s": 600}}}}
+    group, single = rendered(tmp_path, AMS, slow), rendered(tmp_path, AMS, FRA, slow)
+    assert pod_of(group, "r-gateway")["spec"]["terminationGracePeriodSeconds"] > 600 + 60
+    assert group.keys() - single.keys() == {"PodDisruptionBudget/r-gateway"}
+    assert "group" not in tomllib.loads(single["ConfigMap/r-gateway"]["data"]["r-gateway-0.toml"])
+
+
+def test_the_job_passes_its_options_on_and_counts_skipped_servers_as_a_success(tmp_path):
+    options = ["--tag", "two words; $(HOME) `id` *"]
+    job = rendered(tmp_path, HUB, {"serverBackup": {"enabled": True, "options": options}})["CronJob/r-server-backup"]
+    (container,) = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
+    assert container["args"] == ["--tag", "two words; $$(HOME) `id` *"], "Kubernetes makes $ of $$"
+    (tmp_path / "zonegw").write_text('#!/bin/sh\nprintf "%s\\n" "$@"\nexit $STATUS\n')
+    (tmp_path / "zonegw").chmod(0o755)
+    for status, expected in ((0, 0), (1, 1), (2, 2), (5, 0)):
+        env = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "STATUS": str(status)}
+        done = subprocess.run([*container["command"], *options], env=env, capture_output=True, text=True, check=False)
+        assert (done.returncode, done.stdout.splitlines()) == (expected, ["server", "backup", *options])
+
+
+REFUSED = {
+    "{registry: {enabled: false}, zone: {enabled: false}}": "this release would be empty",
+    "image: {repository: ''}": "image.repository is missing",
+    "image: {repository: 'raftreg:0.3.0'}": "/image/repository",
+    "zone: {replicas: 3}": "'replicas' not allowed",
+    "zone: {gateways: 2}": "/zone/gateways",
+    "zone: {name: no}": "/zone/name",
+    "zone: {advertise: ''}": "zone.advertise is missing",
+    "zone: {advertise: '192.0.2.21:9293'}": "/zone/advertise",
+    "zone: {storage: {size: 200m}}": "/zone/storage/size",
+    "zone: {files: {r-gateway-0.toml: ''}}": "r-gateway-0.toml",
+    "{registry: {enabled: false}, zone: {registryEndpoints: []}}": "zone.registryEndpoints is missing",
+    "zone: {settings: {auth: null}}": "/zone/settings/auth",
+    "zone: {secrets: {tokens: [other]}}": "add `tokens: [tokens.json]` to zone.secrets",
+    "zone: {settings: {images: {listen: ':80'}}}": "zone.settings.images.listen is set by the chart",
+    "zone: {settings: {inspection: {off: [vmdk]}}}": 'put a key like "off" into quotes',
+    "registry: {settings: {data_dir: /tmp}}": "registry.settings.data_dir is set by the chart",
+    "registry: {peers: 5}": "registry.peerServices has 3 entries",
+    "registry: {service: {nodePort: 30000}}": "move it to registry.peerServices",
+}
+
+
+@pytest.mark.parametrize("values", REFUSED)
+def test_wrong_values_are_refused_by_name(tmp_path, values):
+    assert REFUSED[values] in helm(tmp_path, "template", "r", CHART, values=[HUB, AMS, values], fails=True)
+
+
+@pytest.mark.parametrize("name", ["1st", "a.b", "x" * 39])
+def test_a_name_that_kubernetes_would_refuse_later_is_refused_at_once(tmp_path, name):
+    assert "the release can't be named" in helm(tmp_path, "template", name, CHART, values=[HUB], fails=True)

@@ -39,6 +39,10 @@ _WIPE_RATE, _KILL_RATE, _LINK_RATE, _MEND_RATE = 0.005, 0.01, 0.02, 0.1
 class DeclaredProcess(RegistryProcess):
     """It is alive without a `peer` until it has a store."""
 
+    @property
+    def serves(self) -> bool:
+        return self.peer is not None
+
     def make_disk(self) -> None:
         self.directory.mkdir(parents=True)
 

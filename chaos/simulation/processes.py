@@ -92,6 +92,11 @@ class Process:
         """Its Raft node, if it runs one."""
         return None
 
+    @property
+    def serves(self) -> bool:
+        """Whether it answers calls."""
+        return self.alive
+
     def begin(self) -> None:
         """Start with a new event loop."""
         self.loop = self._new_loop()

@@ -69,7 +69,7 @@ class Call:
 
     def move(self) -> None:
         """Deliver the request to the peer, or the answer to the client."""
-        if self.server.peer is None or self.server.loop is not self._life:
+        if not self.server.serves or self.server.loop is not self._life:
             self.lose()
         elif not self._arrived:
             self._arrived = True

@@ -57,6 +57,9 @@ def nova(directory: str, address: str, log_prefix: str) -> str:
     mains = {name: importlib.import_module(f"nova.cmd.{name}").main for name in (*SERVICES, "manage")}
     for module in ("nova.api.openstack.wsgi_app", "nova.compute.api", "nova.conductor.manager"):
         importlib.import_module(module)
+    # oslo.db adds an option when its first engine starts, which ends a service if another thread reads them just then.
+    database_options = importlib.import_module("oslo_db.options").database_opts
+    importlib.import_module("oslo_config.cfg").CONF.register_opts(database_options, "database")
     gc.freeze()
     gc.enable()
     options = ["--config-file", f"{directory}/nova.conf"]

@@ -29,7 +29,8 @@ CONDA_PACKAGES = {
     "weed": "seaweedfs>=4.18,<5",
     f"python{NEWEST_PYTHON}": f"python={NEWEST_PYTHON}",
     "helm": "kubernetes-helm>=4.2,<5",
-    "kube-apiserver": "kubernetes-server=1.34",  # with kube-controller-manager and kubectl
+    "kube-apiserver": "kubernetes-server=1.34",  # with kube-controller-manager
+    "kubectl": "kubernetes-client=1.34",
     "etcd": "etcd",
 }
 RABBITMQ_DIR = setup.RUN_DIR / "rabbitmq"
@@ -317,7 +318,8 @@ def tools() -> str:
     """Small programs that tests call: those of the guide's commands, and those that check and try the packages."""
     packages = {
         "curl": "curl", "debootstrap": "debootstrap", "git": "git", "groff": "groff-base", "ip": "iproute2",
-        "jq": "jq", "mount": "mount", "openssl": "openssl", "systemd-analyze": "systemd",
+        "jq": "jq", "mount": "mount", "openssl": "openssl", "pgrep": "procps", "systemd-analyze": "systemd",
+        "systemd-nspawn": "systemd-container",
     }  # fmt: skip
     if missing := [package for name, package in packages.items() if program(name) is None]:
         _install_package(*missing, or_else=" ".join(missing))

@@ -13,6 +13,7 @@ from raftreg.config import ConfigError, PeerConfig, split_address
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.service import mistakes
 from raftreg.service.settings import in_toml
+from raftreg.storage.empty_disk import has_begun_to_wait
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import has_store
 
@@ -49,7 +50,7 @@ def _check(arguments: argparse.Namespace) -> int:
         ),
         *config_check.listen_problems(
             {key: split_address(address) for key, address in listeners.items() if address},
-            running=stored_peer.in_use(settings.data_dir),
+            running=stored_peer.in_use(settings.data_dir) or has_begun_to_wait(settings.data_dir),
         ),
         *config_check.host_problems(others),
         *config_check.directory_problems(

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import secrets
 from collections.abc import Callable, Mapping
-from pathlib import Path
 
 import msgspec
 
@@ -17,33 +15,13 @@ from raftreg.raft.founding import Answer, Empty, Found, Join, Standing, decide, 
 from raftreg.raft.messages import Message
 from raftreg.service.causes import cause_of
 from raftreg.service.settings import split_address
-from raftreg.storage.durable import replace_file, sync_directory
-from raftreg.storage.identity import store_path
 from raftreg.storage.program import Program
 
 logger = logging.getLogger(__name__)
 
 QUESTION = "founding"
-_DISK_ID = "empty-disk"
 _ASK_MAX_S = 5.0  # with a TLS handshake, at a busy peer
 _PAUSE_S = 0.25
-
-
-def disk_id(data_dir: Path) -> str:
-    """The ID of an empty disk. It is made once, where the store will be: that may be a disk of its own."""
-    file = store_path(data_dir) / _DISK_ID
-    if not file.exists():
-        file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        replace_file(file, secrets.token_hex(16))
-    return file.read_text(encoding="ascii", errors="replace")
-
-
-def forget_disk_id(data_dir: Path) -> None:
-    """Call it before a store is used: if that is deleted later, the disk must not pass for one that never voted."""
-    file = store_path(data_dir) / _DISK_ID
-    if file.exists():
-        file.unlink()
-        sync_directory(file.parent)
 
 
 def reply(link: FrameProtocol, answer: Empty | Standing) -> None:

@@ -7,12 +7,12 @@ from dataclasses import replace
 
 from raftreg import stored_peer
 from raftreg.config import PeerConfig
-from raftreg.links.founding import disk_id, forget_disk_id
 from raftreg.offline.voter_change import change_store
 from raftreg.raft.founding import Empty, Found, Join
 from raftreg.raft.membership import decode
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.state.tables import FEATURE_LEVEL
+from raftreg.storage.empty_disk import disk_id, forget_disk_id
 from raftreg.storage.identity import has_store, initialise_as, read_identity
 
 logger = logging.getLogger(__name__)

@@ -161,6 +161,8 @@ def test_a_cloud_forms_in_any_order_and_each_lost_disk_recovers(site):
     site.start("z", "c", "x", "a")
     site.waits("a", "needs all of its peers, and b does not answer")
     site.waits("x", "y does not answer")
+    assert "is valid" in site.raftreg("config", "check", site.file("a"))
+    site.zonegw("config", "check", "--config", site.file("x"))
     site.processes["z"].stop()
     assert site.processes["z"].exit_status == 0
     assert not any(has_store(site.store(name)) for name in site.processes)

@@ -15,6 +15,7 @@ from raftreg.service.causes import cause_of
 from raftreg.service.printing import printable
 from raftreg.service.settings import in_toml
 from raftreg.service.typed_values import size_in_words
+from raftreg.storage.empty_disk import has_begun_to_wait
 from zonegw.cli import keys
 from zonegw.cli.connection import Commands, add_noun, add_verb, add_witness, config_file, configured_peer, show
 from zonegw.config.gateway import Config, WitnessConfig, load
@@ -22,6 +23,7 @@ from zonegw.config.images_tls import server_context
 from zonegw.config.quotas import MIB, NAMES, SIZE, STAGE, UNBOUNDED
 from zonegw.config.stores import FilesystemConfig, S3Config, SwiftConfig
 from zonegw.errors import ConfigError
+from zonegw.group.directory import replica_directory
 from zonegw.identity.static_tokens import read_tokens
 from zonegw.operators.socket import address_of
 
@@ -142,5 +144,5 @@ def _is_running(data_dir: Path) -> bool:
         with socket.socket(socket.AF_UNIX) as probe, address_of(data_dir) as address:
             probe.connect(address)
     except OSError:
-        return False
+        return has_begun_to_wait(replica_directory(data_dir))
     return True

@@ -12,12 +12,13 @@ from dataclasses import replace
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Authority, Subject
 from raftreg.credentials.holder import Holder
-from raftreg.links.founding import Founding, disk_id, forget_disk_id
+from raftreg.links.founding import Founding
 from raftreg.listeners.connections import Connections
 from raftreg.peer.waiting import decision_of
 from raftreg.raft.founding import Empty, Found, Join
 from raftreg.raft.membership import Member, Membership
 from raftreg.service.logs import STATE_CHANGE
+from raftreg.storage.empty_disk import disk_id, forget_disk_id
 from raftreg.storage.identity import has_store, initialise_as, new_store
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules

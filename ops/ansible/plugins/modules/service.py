@@ -81,12 +81,7 @@ class Service:
 
     def check(self) -> None:
         command = ("raftreg", "config", "check") if self.is_peer else ("zonegw", "config", "check", "--config")
-        try:
-            _run(*command, str(self._next))
-        except Unhealthy as problems:
-            # The command takes a member that waits for the others for a stopped one.
-            if not (self.process and all("already in use" in line for line in str(problems).splitlines())):
-                raise
+        _run(*command, str(self._next))
 
     def take_next(self) -> None:
         unfinished, owner = self._file.with_name(f".{self._file.name}.new"), self._next.stat()

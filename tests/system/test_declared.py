@@ -160,7 +160,8 @@ def test_a_cloud_forms_in_any_order_and_each_lost_disk_recovers(site):
     assert "is valid" in site.raftreg("config", "check", site.file("a"))
     site.start("z", "c", "x", "a")
     site.waits("a", "needs all of its peers, and b does not answer")
-    site.waits("x", "y does not answer")
+    for name in ("x", "z"):
+        site.waits(name, "y does not answer")
     assert "is valid" in site.raftreg("config", "check", site.file("a"))
     site.zonegw("config", "check", "--config", site.file("x"))
     site.processes["z"].stop()

@@ -68,7 +68,7 @@ class Founding:
 
     def _wait_for(self, reason: str) -> None:
         if reason != self.waits_for:
-            logger.warning("%s has no store yet: %s", self._name, reason)
+            logger.warning("%s waits: %s", self._name, reason)
         self.waits_for = reason
 
     def _accept(self) -> FrameProtocol:
@@ -86,7 +86,7 @@ class Founding:
             self._told_a_founder |= bool(message.get("may_found"))
             reply(link, self._own)
         else:
-            link.finish(HelloAck(type="hello_ack", error=f"{self._name} has no store yet; its log says why"))
+            link.finish(HelloAck(type="hello_ack", error=f"{self._name} runs, but waits; its log says for what"))
 
     async def _ask(self, name: str, address: str) -> Answer:
         loop = asyncio.get_running_loop()

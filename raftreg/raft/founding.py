@@ -96,16 +96,12 @@ def decide(name: str, own: Empty, answers: Mapping[str, Answer], program: Progra
         if answer.scope != own.scope:
             return f"{other} is configured as {answer.scope}, and {name} as {own.scope}: correct one of them"
     if len(with_data) + bool(stores) > 1:
-        return (
-            f"{with_data[0]} has data with which it would found the {program.whole}, but these have data too: "
-            f"{', '.join([*with_data[1:], *sorted(stores)])}. Stop those whose data shall not count, and empty their "
-            "data_dir"
-        )
+        return _rivals(with_data, sorted(stores), program)
     if stores:
         return _joining(name, own, stores, silent, program)
     for other, answer in empty.items():
         if answer.names != own.names:
-            return f"{other} lists {', '.join(answer.names)}, and {name} {', '.join(own.names)}: correct one of them"
+            return f"{other} lists [{', '.join(answer.names)}], but {name} [{', '.join(own.names)}]: correct one list"
     if silent:
         return f"a new {program.whole} needs all of its peers, and {_unanswered(silent)}"
     founder = (with_data or own.names)[0]
@@ -113,6 +109,20 @@ def decide(name: str, own: Empty, answers: Mapping[str, Answer], program: Progra
         return f"all peers are empty, and {founder} founds the {program.whole}"
     disks = tuple(sorted(answer.disk for answer in empty.values()))
     return Found(Identity(FORMAT, secrets.token_hex(8), 1, name, own.names, store_id="", first_disks=disks))
+
+
+def _rivals(with_data: list[str], running: list[str], program: Program) -> str:
+    first, others = with_data[0], ", ".join([*with_data[1:], *running])
+    advice = "Stop all of them but the one whose data shall count, and move their data away"
+    if running:
+        advice = (
+            f"They run as a {program.whole}. For {first} to join them, stop it and move its data away. Only if "
+            f"{first} was restored or recovered to replace them, do that with theirs"
+        )
+    return (
+        f"{first} has data with which it would found the {program.whole}, but these have data too: {others}. {advice}. "
+        "Of a peer that is the folder `store` in data_dir, of a gateway all of data_dir"
+    )
 
 
 def _joining(

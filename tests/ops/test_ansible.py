@@ -20,6 +20,7 @@ from ops.dev.guide_pages import blocks_of
 from ops.package import deb
 from raftreg.cli import main as raftreg_main
 from raftreg.credentials import certificates
+from tests.harness import private_ca
 
 SOURCE = ROOT / "ops" / "ansible"
 EXAMPLE = yaml.safe_load((SOURCE / "inventory.yml").read_text())
@@ -271,6 +272,10 @@ def test_a_machine_of_an_unknown_authority_stops_the_run(tmp_path, has_keys):
         ({"raftreg_gateway_settings": {"images": {"listen": "0.0.0.0:1"}}}, "is set by the playbook"),
         ({"raftreg_gateway_settings": {"cache": None}}, "has no value"),
         ({"raftreg_server_backups": {"tag": False}}, "in quotes"),
+        ({"raftreg_server_backups": {"kep": 7}}, "has no option --kep"),
+        ({"raftreg_server_backups": {"keep": 0}}, "is not a number from 1"),
+        ({"raftreg_gateway_settings": {"log.format": "json"}}, "nest the parts"),
+        ({"raftreg_tls_pem": "inventory.yml"}, "has no key"),
         (machine("version\n1"), "Run raftreg.cloud.upgrade first"),
         (machine("/etc/zonegw/zonegw.toml"), "was written by hand"),
         (machine('gateway\nzone = "ams"'), "is a gateway of the zone ams"),
@@ -279,3 +284,24 @@ def test_a_machine_of_an_unknown_authority_stops_the_run(tmp_path, has_keys):
 )
 def test_a_mistake_is_named_before_anything_is_changed(tmp_path, of_fra1, message):
     assert message in refusal(tmp_path, of_fra1)
+
+
+@RENDERS
+@pytest.mark.release
+@pytest.mark.parametrize(
+    ("file", "message"),
+    [("machines", "The zone fra is at 10.0.2.2, and the inventory"), ("images-1.pem", "lacks images-ca.pem")],
+)
+def test_what_an_earlier_run_has_made_is_not_replaced(tmp_path, file, message):
+    (zone := tmp_path / "raftreg-secrets/zones/fra").mkdir(parents=True)
+    (zone / file).write_text("10.0.2.2\n")
+    assert message in refusal(tmp_path, {})
+
+
+@RENDERS
+@pytest.mark.release
+def test_a_certificate_must_have_the_addresses_of_its_zone(tmp_path):
+    private_ca.certified(tmp_path)
+    (tmp_path / "fra.pem").write_text((tmp_path / "server.pem").read_text() + (tmp_path / "server.key").read_text())
+    given = {"raftreg_zone_address": "127.0.0.1", "raftreg_public_address": "fra.example"}
+    assert "a certificate for fra.example" in refusal(tmp_path, given | {"raftreg_tls_pem": "fra.pem"})

@@ -156,6 +156,8 @@ REFUSED = {
     "registry: {settings: {data_dir: /tmp}}": "registry.settings.data_dir is set by the chart",
     "registry: {peers: 5}": "registry.peerServices has 3 entries",
     "registry: {service: {nodePort: 30000}}": "move it to registry.peerServices",
+    "registry: {service: {type: ClusterIP}}": "give it `type: LoadBalancer`",
+    "registry: {service: {type: ClusterIP}, peerServices: [{nodePort: 30000}, {}, {}]}": "give it `type: NodePort`",
 }
 
 

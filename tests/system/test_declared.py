@@ -189,6 +189,14 @@ def test_a_cloud_forms_in_any_order_and_each_lost_disk_recovers(site):
     assert {file.stat().st_mode & 0o077 for file in (site.volume("x") / "group").iterdir()} == {0}
 
 
+def test_a_gateway_does_not_take_the_authority_of_the_cluster_for_that_of_its_group(site):
+    site.file("x").write_text(site.file("x").read_text().replace(str(site.keys / "group"), str(site.keys)))
+    site.zonegw("config", "check", "--config", site.file("x"), status=2)
+    site.start("x")
+    assert wait_until(lambda: not site.processes["x"].running, WAIT_S)
+    assert "whose key no gateway may get" in site.log("x")
+
+
 def test_two_empty_disks_of_three_neither_found_a_cluster_nor_elect_and_the_survivor_can_go_on(site):
     site.declare("x", ())
     site.start(*PEERS, "x")

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from raftreg import config_check
-from raftreg.credentials.certificates import load_authority
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.service import mistakes
 from raftreg.service.causes import cause_of
@@ -23,7 +22,7 @@ from zonegw.config.images_tls import server_context
 from zonegw.config.quotas import MIB, NAMES, SIZE, STAGE, UNBOUNDED
 from zonegw.config.stores import FilesystemConfig, S3Config, SwiftConfig
 from zonegw.errors import ConfigError
-from zonegw.group.directory import replica_directory
+from zonegw.group.directory import declared_authority, replica_directory
 from zonegw.identity.static_tokens import read_tokens
 from zonegw.operators.socket import address_of
 
@@ -83,9 +82,9 @@ def require_valid(file: Path, chosen: Config | WitnessConfig | None = None) -> N
         directories["group.directory"] = chosen.group.directory
         if chosen.group.authority is not None:
             try:
-                load_authority(chosen.group.authority)
+                declared_authority(chosen.group.authority, chosen.tls if isinstance(chosen, Config) else None)
             except ConfigError as error:
-                problems.append(f"group.authority: {error}")
+                problems += error.problems
     # A witness has no socket that shows whether it runs.
     running = isinstance(chosen, WitnessConfig) or _is_running(chosen.data_dir)
     problems += config_check.listen_problems(listeners, running=running)

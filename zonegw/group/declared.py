@@ -26,7 +26,7 @@ from zonegw.database.local_store import LocalStore
 from zonegw.errors import ConfigError
 from zonegw.gateway.machine import GROUP_ROW, open_store
 from zonegw.group import offline
-from zonegw.group.directory import PeerDirectory, PeerRecord, files_of, replica_directory
+from zonegw.group.directory import PeerDirectory, PeerRecord, declared_authority, files_of, replica_directory
 from zonegw.group.replica import PROGRAM
 
 logger = logging.getLogger(__name__)
@@ -41,7 +41,7 @@ async def prepare(config: Config, stop: asyncio.Event) -> bool:
         if offline.is_founding(store):
             offline.found_alone(config, rules, store, _own(rules))
         elif not has_store(target):
-            authority = certificates.load_authority(rules.authority)
+            authority = declared_authority(rules.authority, config.tls)
             if (decision := await _decided(config, rules, authority, offline.is_single(store), stop)) is None:
                 return False
             _make(config, rules, store, authority, decision)

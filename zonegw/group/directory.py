@@ -7,10 +7,12 @@ ca.key                        so that any gateway can add a peer, also while the
 
 import secrets
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
+from cryptography import x509
 
 from raftreg.config import TlsFiles
 from raftreg.credentials import certificates
@@ -105,6 +107,23 @@ def create_authority(directory: Path) -> bool:
     with filled(directory, "ca.pem") as unfinished:
         certificates.save_authority(certificates.create_authority(secrets.token_hex(8)), unfinished)
     return True
+
+
+def declared_authority(directory: Path, tls: TlsFiles | None) -> Authority:
+    """Read group.authority of a gateway that has the certificates `tls`. Raises ConfigError."""
+    try:
+        authority = certificates.load_authority(directory)
+    except ConfigError as error:
+        raise ConfigError(f"group.authority: {error}") from None
+    trusted = []
+    with suppress(OSError, ValueError):  # the reader of [tls] reports these
+        trusted = x509.load_pem_x509_certificates(tls.ca.read_bytes()) if tls else []
+    if any(one.public_key() == authority.key.public_key() for one in trusted):
+        raise ConfigError(
+            f"group.authority: {directory} has the authority of the whole cluster, whose key no gateway may get: "
+            "give the group one from `zonegw group authority NEW-DIR`"
+        )
+    return authority
 
 
 def files_of(authority: Authority, name: str, incarnation: int = 1, *, is_witness: bool = False) -> dict[str, bytes]:

@@ -116,11 +116,21 @@
         state: healthy
         wait_s: "{{ cloud.wait_s }}"
 
-    - name: Ask each HAProxy
+    - name: Note the machines of the zone
+      ansible.builtin.copy:
+        content: "{{ zone.machines | join(' ') }}\n"
+        dest: "{{ zone.secrets }}/machines"
+        mode: "0600"
+      when: inventory_hostname == zone.first
+      delegate_to: localhost
+      vars: {ansible_become: false}
+
+    - name: Ask HAProxy at this machine's address, and at raftreg_zone_address
       ansible.builtin.uri:
-        url: https://{{ gateway.host }}:9292/healthcheck
-        validate_certs: false  # It is this machine, whose address need not be in the certificate.
+        url: https://{{ item }}:9292/healthcheck
+        validate_certs: false  # The machine need not trust the certificate, whose names the plan has checked.
         use_proxy: false
+      loop: "{{ [gateway.host, zone.host] | unique }}"
       register: answer
       until: answer is succeeded
       retries: 10

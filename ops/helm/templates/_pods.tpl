@@ -94,6 +94,12 @@ secret:
 
 {{/* A Service for one port. It also takes `name`, `service`, `portName`, `port`, and `pod` if it is for only one. */}}
 {{- define "raftreg.service" -}}
+{{- if and .service.loadBalancerIP (ne .service.type "LoadBalancer") }}
+{{- fail (printf "the Service %s has a loadBalancerIP: give it `type: LoadBalancer`" .name) }}
+{{- end }}
+{{- if and .service.nodePort (eq .service.type "ClusterIP") }}
+{{- fail (printf "the Service %s has a nodePort: give it `type: NodePort`" .name) }}
+{{- end -}}
 ---
 apiVersion: v1
 kind: Service

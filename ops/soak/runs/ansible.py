@@ -63,13 +63,13 @@ class _Control:
     """The control machine. Methods raise ProcessError."""
 
     def __init__(self, site: Machines, package: Path, outcome: Outcome) -> None:
-        self.site, self.outcome, self._output = site, outcome, ""
+        self.site, self.outcome, self.output = site, outcome, ""
         shutil.copy(package, site.path(CONTROL, "/root"))
         self.sh("ANSIBLE_VERBOSITY=3 ANSIBLE_DIFF_ALWAYS=1 ANSIBLE_NOCOLOR=1")
 
     def sh(self, command: str, status: int | None = 0) -> str:
         output = self.site.sh(CONTROL, command, status=status)
-        self._output += output
+        self.output += output
         return output
 
     def edit(self, old: str, new: str) -> None:
@@ -94,7 +94,7 @@ class _Control:
         keys = [re.search(r"PRIVATE KEY-+\n.*\n(.{20})", file.read_text()) for file in directory.rglob("*.[kp]e[ym]")]
         passwords = [file.read_text() for file in directory.rglob("keystone-password")]
         secrets = [*more, *passwords, *(key[1] for key in keys if key)]
-        logs = self._output + "".join(self.site.sh(one, "journalctl --no-pager --all") for one in self.site.started)
+        logs = self.output + "".join(self.site.sh(one, "journalctl --no-pager --all") for one in self.site.started)
         self.outcome.figures |= {"secrets_sought": len(secrets), "logs_mb": round(len(logs) / 1e6, 1)}
         self.outcome.require(not (found := [one for one in secrets if one in logs]), f"the logs have secrets: {found}")
 
@@ -316,6 +316,7 @@ class _Cloud:
             _boot(site, machine)
         before = control.processes(*AMS[1:])
         control.play("deploy")
+        self._require("zone fra began anew" in control.output, "nothing warns that the single gateway has lost data")
         self._require(control.processes(*AMS[1:]) == before, "a wiped machine has caused restarts of others")
         control.sh(f"raftreg verify --config {_SECRETS}/registry")
         self._download("ams")
@@ -346,6 +347,9 @@ class _Cloud:
         voters = [json.loads(site.sh(one, "zonegw status --json"))["group"]["voters"] for one in ADDED.values()]
         self._require(voters == [4, 2], f"the groups have {voters} voters")
         self._download("fra")
+        control.sh(f"grep -x '{FRA} {ADDED['fra2']}' {_SECRETS}/zones/fra/machines")
+        control.edit("    fra2: ", "    # fra2: ")
+        control.play("deploy", "--limit fra1", fails_with="zonegw peer remove fra2")
 
 
 def _by_hand(site: Machines, package: Path, pages: Path, server: keystone.Keystone) -> None:

@@ -67,9 +67,9 @@ def test_a_learner_begins_only_when_every_voter_knows_it_as_one():
     ("name", "own", "answers", "reason"),
     [
         ("a", None, {"b": empty("b"), "c": "refused"}, "c does not answer (refused)"),
-        ("a", None, {"b": empty("b", names=("a", "b")), "c": empty("c")}, "b lists a, b"),
+        ("a", None, {"b": empty("b", names=("a", "b")), "c": empty("c")}, "b lists [a, b], but a [a, b, c]"),
         ("a", None, {"b": running(), "c": running(cluster_id="two")}, "b of one, c of two"),
-        ("a", None, {"b": empty("b", has_data=True), "c": running()}, "have data too: c"),
+        ("a", None, {"b": empty("b", has_data=True), "c": running()}, "too: c. They run as a registry. For b to"),
         ("a", empty("a", has_data=True), {"b": empty("b", has_data=True), "c": empty("c")}, "have data too: b"),
         ("d", None, {"a": running()}, "d is not a peer"),
         ("d", empty("d", address="e:1"), {"a": running(LEARNER)}, "has d at d:1, not at e:1"),

@@ -7,6 +7,7 @@ variable `inspected`; with --limit, the others have none.
 from __future__ import annotations
 
 import difflib
+import functools
 import hashlib
 import ipaddress
 import json
@@ -159,7 +160,7 @@ class _Plan:
             "registry_is_lost": is_empty and (self._secrets / "founded").exists(),
             "peer_options": [f"--peer={_name(h)}={self._at(h, 9590)},{self._at(h, 9591)}" for h in self._peers],
             "gateway_options": [f"--gateway={zone}-1={zone}" for zone in zones],
-            "rules": {name: _options(rule, f"raftreg_rules.{name}") for name, rule in rules.items()},
+            "rules": {name: _options(one, f"raftreg_rules.{name}", "raftreg rule set") for name, one in rules.items()},
             "peers": {host: self._peer(host) for host in self._peers if host in self._seen},
             "zones": zones,
             "gateways": {
@@ -217,6 +218,23 @@ class _Plan:
         if before.get("group", {}).get("name", _name(host)) != _name(host):
             raise Refused(f"{host} is called {before['group']['name']} in its group. Use that name in the inventory.")
 
+    def _check_machines_of(self, zone: str, hosts: list[str], record: Path) -> None:
+        before = record.read_text().split() if record.exists() else []
+        if before and not set(before) & set(map(self._address, hosts)):
+            raise Refused(
+                f"The zone {zone} is at {', '.join(before)}, and the inventory has none of these. An empty machine "
+                f"would take its place, without its data. Correct the address. If the zone has moved, or those "
+                f"machines are off for good, delete {record}."
+            )
+
+    def _check_images_authority(self) -> None:
+        lacking = [name for name in ("images-ca.pem", "images-ca.key") if not (self._secrets / name).exists()]
+        if lacking and any(self._secrets.glob("zones/*/images-*.pem")):
+            raise Refused(
+                f"{self._secrets} lacks {lacking[0]}. Restore it from its backup. For a new authority, which all "
+                "clients must then trust, delete images-ca.* and zones/*/images-*.pem there."
+            )
+
     # What the machines are to have.
 
     def _peer(self, host: str) -> Table:
@@ -235,6 +253,7 @@ class _Plan:
         given, secrets = self._shared(OF_ZONE, hosts, f"the zone {name}"), self._secrets / "zones" / name
         inside = _host(given.get("zone_address", self._address(hosts[0])), "raftreg_zone_address")
         public = _host(given.get("public_address", inside), "raftreg_public_address")
+        self._check_machines_of(name, hosts, secrets / "machines")
         registry = self._secrets / "registry"
         copies = {f"tls/{file}": f"{registry}/gateways/{name}-1/tls/{file}" for file in ("cert.pem", "key.pem")}
         copies["tls/ca.pem"] = f"{registry}/ca.pem"
@@ -242,7 +261,8 @@ class _Plan:
         zone: Table = {
             "first": next(host for host in hosts if host in self._seen), "secrets": str(secrets), "copies": copies,
             "is_group": len(hosts) > 1 or has_group or (secrets / "group").exists(),
-            "advertise": f"https://{_bracketed(inside)}:{INTERZONE}",
+            "host": _bracketed(inside), "advertise": f"https://{_bracketed(inside)}:{INTERZONE}",
+            "machines": sorted(map(self._address, hosts)),
         }  # fmt: skip
         if zone["is_group"]:
             self._check_authority(secrets / "group", r".*/group-authority/ca\.pem", hosts)
@@ -250,7 +270,9 @@ class _Plan:
         zone["trusted"] = [self._file(given[key], key) for key in ("tls_ca", "keystone_ca") if key in given]
         if "tls_pem" in given:
             zone["tls_pem"] = self._file(given["tls_pem"], "tls_pem")
+            _check_certificate(zone["tls_pem"], [inside, public])
         else:
+            self._check_images_authority()
             names = sorted({inside, public, *map(self._address, hosts)})
             zone["tls_names"] = ",".join(f"{'IP' if _is_address(one) else 'DNS'}:{one}" for one in names)
             # Other names need another certificate.
@@ -312,7 +334,7 @@ class _Plan:
             # systemd takes backslashes out twice: from the file's value, and from the words of the command.
             words = [
                 re.sub(r"""[\s\\"']""", r"\\\g<0>", word)
-                for word in _options(given["server_backups"], "raftreg_server_backups")
+                for word in _options(given["server_backups"], "raftreg_server_backups", "zonegw server backup")
             ]
             gateway["backup_options"] = '"' + re.sub(r'[\\"$`]', r"\\\g<0>", " ".join(words)) + '"'
         return gateway
@@ -348,6 +370,8 @@ class _Plan:
         values, taken = dict(_leaves(defaults)), dict(_leaves(fixed))
         for key, value in _leaves(self._given[host].get(variable, {})):
             named = f"{host}: raftreg_{variable}.{'.'.join(key)}"
+            if "." in key[0]:
+                raise Refused(f"{named}: nest the parts of a key, as in {{log: {{format: json}}}}.")
             if any(key[: len(other)] == other[: len(key)] for other in taken):
                 raise Refused(f"{named} is set by the playbook, from other variables. Take it out.")
             if value is None or any(key != other and key[: len(other)] == other[: len(key)] for other in values):
@@ -419,6 +443,18 @@ def _public_key(pem: str, file: str) -> object:
         raise Refused(f"{file} is damaged: it is no certificate. Restore it.") from None
 
 
+def _check_certificate(file: str, names: list[str]) -> None:
+    if b"PRIVATE KEY-" not in Path(file).read_bytes():
+        raise Refused(f"raftreg_tls_pem: {file} has no key. Append it to the certificate and its chain.")
+    for name in names:
+        asking = ["openssl", "x509", "-noout", "-in", file, "-checkip" if _is_address(name) else "-checkhost", name]
+        if "does match" not in subprocess.run(asking, capture_output=True, text=True, check=False).stdout:
+            raise Refused(
+                f"raftreg_tls_pem: {file} does not begin with a certificate for {name}, so clients would refuse it. "
+                "Correct it, or raftreg_zone_address and raftreg_public_address."
+            )
+
+
 def _is_address(text: str) -> bool:
     try:
         ipaddress.ip_address(text)
@@ -448,7 +484,7 @@ def _name(host: str) -> str:
     return _checked(re.sub("[.:]", "-", host) if _is_address(host) else host, "the inventory")
 
 
-def _options(table: Any, where: str) -> list[str]:
+def _options(table: Any, where: str, command: str) -> list[str]:
     """{to: [ams, fra], exact: true, property: {a: b}} as the options of a command."""
     if not isinstance(table, dict):
         raise Refused(f"{where} must be {_KINDS[dict]}, with the options of the command.")
@@ -464,7 +500,19 @@ def _options(table: Any, where: str) -> list[str]:
             options += [f"{flag}={value}" for value in values]
         else:
             raise Refused(f"{where}.{key} needs strings or whole numbers. Put values such as no or 1.10 in quotes.")
+    if mistake := _mistake_in(command, *options):
+        raise Refused(f"{where}: {mistake}.")
     return options
+
+
+@functools.cache
+def _mistake_in(command: str, *options: str) -> str:
+    """The command checks the values before it prints its help, which has the names."""
+    done = subprocess.run([*command.split(), *options, "--help"], capture_output=True, text=True, check=False)
+    if done.returncode != 0:
+        return done.stderr.strip().rpartition("\n")[2]
+    unknown = {option.partition("=")[0] for option in options} - set(re.findall(r"--[\w-]+", done.stdout))
+    return f"`{command}` has no option {min(unknown)}" if unknown else ""
 
 
 def _leaves(table: Table, above: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:

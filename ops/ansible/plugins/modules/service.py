@@ -54,6 +54,8 @@ options:
 UNITS = ("raftreg@*", "raftreg-observer@*", "zonegw", "zonegw-witness")
 # Longer than an election, for which a check may wait.
 ASK_S = 10.0
+# So long, a zone that has lost its disk causes a warning.
+NEWS_S = 24 * 3600
 
 
 class Unhealthy(Exception):
@@ -114,6 +116,16 @@ class Service:
             raise Unhealthy(f"it does not reach the registry: {self.status['errors']}")
         if error := self.status.get("errors", {}).get("keystone"):
             raise Unhealthy(error)
+
+    def require_listed_group(self) -> None:
+        """A gateway whose line was deleted still counts for the majority."""
+        listed = self._settings().get("group", {}).get("raft_peers")
+        for name, peer in self.status.get("group", {}).get("peers", {}).items():
+            if listed and name not in listed and peer["api"]:  # a witness has none
+                raise Unhealthy(
+                    f"{name} is in its group, but not in the inventory: list it again, or stop it and run "
+                    f"`zonegw peer remove {name}`"
+                )
 
     def _require_spare(self) -> None:
         try:
@@ -216,6 +228,7 @@ def main() -> None:
         try:
             if given["state"] == "healthy":
                 _wait(service.require_health, given["wait_s"])
+                service.require_listed_group()
             elif given["state"] == "restarted":
                 result["changed"] = True
                 if not module.check_mode:
@@ -229,6 +242,11 @@ def main() -> None:
             module.fail_json(msg=f"{service.unit}: {reason}. See `journalctl -u {service.unit}` on this machine.")
         for name, error in service.status.get("errors", {}).items():
             module.warn(f"zone {service.status['zone']}, {name}: {error}")
+        if (began := service.status.get("began_empty")) and time.time() - began["at_us"] / 1e6 < NEWS_S:
+            module.warn(
+                f"zone {service.status['zone']} began anew on an empty disk. Its queued writes are lost, and so are "
+                "the data of the images that `raftreg image lost` lists."
+            )
     leads = any(service.status.get("group", {}).get("leads", False) for service in services)
     turn = 2 * (not any(service.is_peer for service in services)) + leads
     module.exit_json(**result, units=[service.unit for service in services], turn=turn)

@@ -157,7 +157,7 @@ REFUSED = {
     "registry: {peers: 5}": "registry.peerServices has 3 entries",
     "registry: {service: {nodePort: 30000}}": "move it to registry.peerServices",
     "registry: {service: {type: ClusterIP}}": "give it `type: LoadBalancer`",
-    "registry: {service: {type: ClusterIP}, peerServices: [{nodePort: 30000}, {}, {}]}": "give it `type: NodePort`",
+    "registry: {peers: 1, service: {type: ClusterIP}, peerServices: [{nodePort: 30000}]}": "give it `type: NodePort`",
 }
 
 

@@ -109,7 +109,7 @@ def create_authority(directory: Path) -> bool:
     return True
 
 
-def declared_authority(directory: Path, tls: TlsFiles | None) -> Authority:
+def declared_authority(directory: Path, tls: certificates.PemFiles | None) -> Authority:
     """Read group.authority of a gateway that has the certificates `tls`. Raises ConfigError."""
     try:
         authority = certificates.load_authority(directory)

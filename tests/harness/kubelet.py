@@ -35,6 +35,7 @@ import urllib.request
 from pathlib import Path
 
 from chaos.checkout import ROOT
+from chaos.cluster import families
 from chaos.cluster.processes import Process, wait_until
 from tests.harness import network
 from tests.harness.kubernetes import START_MAX_S
@@ -86,7 +87,7 @@ class Pod:
         self.path = f"/api/v1/namespaces/{self.namespace}/pods/{self.name}"
         self.answers = {kind: [] for kind in self.container if kind.endswith("Probe")}
         self.is_ready, self.is_deleted, self.was_killed, self.process = False, False, False, None
-        self._number, self._projected, self._probed = number, {}, {}
+        self._number, self._projected, self._probed, self._pid = number, {}, {}, None
         self.network = Process("network", ["unshare", "--net", "sleep", "infinity"], log=self.directory / "log")
 
     def update_volumes(self, objects):
@@ -152,13 +153,15 @@ class Pod:
             "/usr/bin/env", "-i", *(f"{name}={value}" for name, value in variables.items()),
         ]  # fmt: skip
         command = [expanded(word, variables) for word in self.container["command"] + self.container.get("args", [])]
-        container = ["unshare", "--mount", "--pid", "--kill-child", "sh", "-ec", self._script(root, mounts), "sh"]
+        pause = ["sh", "-c", '"$@"; exit', "pause"] if self.spec.get("shareProcessNamespace") else []
+        script = ["sh", "-ec", self._script(root, mounts), "sh"]
+        container = ["unshare", "--mount", "--pid", "--kill-child", *pause, *script]
         self.process = Process(self.name, [*enter, *container, *as_user, *command], log=self.directory / "log")
         self.process.start()
-        self._children = Path(f"/proc/{self.process.identity.pid}/task/{self.process.identity.pid}/children")
         wait_until(lambda: (self.directory / "started").exists() or not self.process.running, START_MAX_S)
-        with contextlib.suppress(FileNotFoundError):
-            target = f"--target={self._children.read_text().strip()}"
+        with contextlib.suppress(IndexError):  # it has ended
+            self._pid = families.family([self.process.identity.pid])[2 if pause else 1]
+            target = f"--target={self._pid}"
             self._exec = [shutil.which("nsenter"), target, "--net", "--mount", "--pid", "chroot", str(root), *as_user]
             path = shlex.quote(os.environ["PATH"])
             (self._kubelet.directory / "exec" / self.name).write_text(f'PATH={path} {shlex.join(self._exec)} "$@"\n')
@@ -235,10 +238,10 @@ class Pod:
         self._kubelet.kubernetes.ask("PATCH", f"{self.path}/status", change, allowed=(404, 409, 422))
 
     def _stop(self):
-        """The command is process 1 of its namespace, and so ignores a signal for which it has no handler."""
-        if self.process.running:
-            with contextlib.suppress(FileNotFoundError, ProcessLookupError, ValueError):
-                os.kill(int(self._children.read_text()), signal.SIGTERM)
+        """As process 1 of its namespace, a command ignores a signal for which it has no handler."""
+        if self._pid and self.process.running:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self._pid, signal.SIGTERM)
         end = time.monotonic() + self.spec["terminationGracePeriodSeconds"]
         while self.process.running and time.monotonic() < end and not self._kubelet.is_stopping:
             time.sleep(0.05)

@@ -4,6 +4,7 @@ import json
 import os
 import shlex
 import shutil
+import signal
 import socket
 import ssl
 import urllib.error
@@ -14,7 +15,7 @@ import yaml
 
 from chaos.checkout import ROOT
 from chaos.cluster.processes import run_module, wait_until
-from tests.harness import private_ca
+from tests.harness import network, private_ca
 from tests.harness.guide import Guide
 from tests.harness.kubelet import Kubelet
 from tests.harness.kubernetes import CHART, Kubernetes, example
@@ -254,9 +255,14 @@ def test_the_guide_from_the_installation_to_a_restore(guide, kubernetes, node):
     for image, _ in (first, second, third, fourth):
         guide.until(f"raftreg image show {image} --config cluster")
     serves(FRA, token, upload(AMS, new_token))
+    # After a restore, clients also try the addresses that the peers have for each other.
+    network.forgive([f"{name}.hub-registry.hub.svc.cluster.local" for name in PEERS])
 
-    serving = [pod for pod in node.pods if "livenessProbe" in pod.answers]
-    assert [pod.name for pod in serving if pod.was_killed or pod.process.exit_status] == []
+    # SIGTERM also ends the pods that only sleep, and those that it meets during their start.
+    assert [pod.directory.name for pod in node.pods if pod.was_killed] == []
+    assert {pod.process.exit_status for pod in node.pods} == {None, 0, 128 + signal.SIGTERM}
+    serving = [pod for pod in node.pods if any(status for status, _ in pod.answers.get("livenessProbe", ()))]
+    assert [pod.directory.name for pod in serving if pod.process.exit_status] == []
     assert {status for pod in serving for status, _ in pod.answers["livenessProbe"]} == {0, 200}
 
 

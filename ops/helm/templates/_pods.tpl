@@ -48,6 +48,8 @@ metadata:
 {{- define "raftreg.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
+# As process 1, a program would ignore a SIGTERM during its start, run on, and be killed while it serves.
+shareProcessNamespace: true
 securityContext:
   runAsNonRoot: true
   runAsUser: {{ .user }}
@@ -179,7 +181,7 @@ spec:
         {{- merge $checksum .values.podAnnotations | toYaml | nindent 8 }}
     spec:
       {{- include "raftreg.pod" . | nindent 6 }}
-      terminationGracePeriodSeconds: {{ ternary 1 .stopSeconds .values.maintenance }}
+      terminationGracePeriodSeconds: {{ .stopSeconds }}
       {{- if .root.Values.spreadOverNodes }}
       affinity:
         podAntiAffinity:

@@ -4,8 +4,11 @@ At its timeout a test gets an exception, fails, and stops its servers. If it goe
 ends, and a new process runs the remaining tests.
 """
 
+import contextlib
 import faulthandler
 import os
+import signal
+import subprocess
 
 import pytest
 from xdist.scheduler import LoadScopeScheduling
@@ -65,6 +68,13 @@ def _without_skip(report, config):
         if not reason.startswith(NOTHING_MISSING if {"slow", "exhaustive"} & set(report.keywords) else NO_LINUX):
             report.outcome, report.longrepr = "failed", f"skipped in spite of --no-skips: {reason}"
     return report
+
+
+def pytest_handlecrashitem(report):
+    """A process can end without a word: by `end_process`, by SIGKILL, or in a native thread that blocks signals."""
+    with contextlib.suppress(subprocess.TimeoutExpired):
+        status = report.node.gateway._io.popen.wait(GRACE_MAX_S)
+        report.longrepr += f": {signal.strsignal(-status) if status < 0 else f'exit status {status}'}"
 
 
 def pytest_xdist_make_scheduler(config, log):

@@ -39,6 +39,8 @@ class Image:
         self._opened.enter_context(self._pool.users)
         getattr(lib, opener)(self._pool.handle, self._name.encode(), byref(self._handle), self._snapshot)
         self._opened.callback(lib.rbd_close, self._handle)
+        # The callback that ends the opening uses the image once more, and would crash the process after a quick close.
+        self._opened.callback(self._pool.wait_for_callbacks)
         lib.rbd_get_id(self._handle, found := create_string_buffer(128), len(found))
         self._id = found.value
         if self._snapshot:

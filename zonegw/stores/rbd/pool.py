@@ -86,6 +86,16 @@ class Pool:
         if not self.has_object("rbd_trash"):
             library().rados_write(self.handle, b"rbd_trash", b"", 0, 0)
 
+    def wait_for_callbacks(self) -> None:
+        """Until those that librados has begun have returned. It runs them one by one. This makes no request."""
+        lib = library()
+        lib.rados_aio_create_completion2(None, None, byref(done := c_void_p()))
+        try:
+            lib.rados_aio_flush_async(self.handle, done)
+            lib.rados_aio_wait_for_complete(done)
+        finally:
+            lib.rados_aio_release(done)
+
     def has_object(self, name: str) -> bool:
         with ignoring(errno.ENOENT):
             library().rados_stat(self.handle, name.encode(), None, None)

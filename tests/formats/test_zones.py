@@ -6,11 +6,13 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from chaos.checkout import ROOT
 from tests.formats import zones
 from tests.formats.freeze import unpack
+from tests.formats.site import site, source_of
 from tests.formats.test_sites import downloads, each, founder
 from tests.formats.zones import BORROWED, DAYS, KEEP_S, back_up, disk, replicated
-from tests.harness.gateway import running, until
+from tests.harness.gateway import FORMATS, OCTETS, running, until
 from tests.harness.group import group
 from tests.harness.registry import registry
 from tests.zonegw.blobs.test_dedup import command, quick_and_small, size_of, swept  # noqa: F401
@@ -79,3 +81,27 @@ async def test_the_next_backup_builds_on_the_stored_ones_in_both_zones_and_borro
         role = fra.gateway(await fra.leader()).roles.current
         await until(lambda: not role.store.read().count("garbage"), "the collector")
         assert (tmp_path / "fra/glance" / borrowed["id"]).read_bytes() == BORROWED
+
+
+@pytest.mark.needs("git")
+@pytest.mark.release
+async def test_a_gateway_goes_back_and_forth_and_each_release_serves_and_rotates_the_others_backups(archive, tmp_path):
+    commit = archive.parent.name
+    old = source_of(commit, tmp_path / "source") or pytest.skip(f"the history of this checkout lacks {commit}")
+    lines = [hashlib.shake_128(b"%d" % day).hexdigest(100_000) for day in range(12)]
+    async with site(tmp_path / "site", old) as mixed:
+        config, store = mixed.directory / "fra/zonegw.toml", zones.DEDUPLICATING.replace("images", "data/data")
+        config.write_text(config.read_text().replace("delay_h = 24", "delay_h = 0") + store)
+        backups = {}
+        for turn, source in enumerate((ROOT, old, ROOT, old)):
+            mixed.stop("fra")
+            mixed.source = source
+            await mixed.start("fra")
+            for day in (2 * turn, 2 * turn + 1):
+                image = await mixed.ask("fra", "POST", "/v2/images", json={"instance_uuid": "server", **FORMATS})
+                backups[image["self"]] = data = "".join(lines[day : day + 4])
+                await mixed.ask("fra", "PUT", image["file"], OCTETS, data=data.encode())
+            await mixed.ask("fra", "DELETE", oldest := next(iter(backups)))
+            del backups[oldest]
+            await mixed.until("fra", lambda now: (now["dedup_images"], now["dedup_sweeps_due"]) == (len(backups), 0))
+            assert {path: await mixed.ask("fra", "GET", f"{path}/file") for path in backups} == backups

@@ -49,6 +49,7 @@ def small_and_repeatable(monkeypatch):
     monkeypatch.setattr(chunks, "_THREADS", Inline())
     monkeypatch.setattr(hashing, "_IN_LOOP_MAX_BYTES", 1 << 30)
     monkeypatch.setattr(layout, "new_pack", lambda key: bytes.fromhex(key) + rng.randbytes(8))
+    monkeypatch.setattr(writer, "mint_key", lambda: rng.randbytes(16).hex())
     monkeypatch.setattr(writer, "PACK_BYTES", 50_000)
     monkeypatch.setattr(writer, "CHECKPOINT_BYTES", 40_000)
     monkeypatch.setattr(writer, "_BATCH_MAX_BYTES", 60_000)
@@ -141,6 +142,13 @@ async def read(pack_store, key, start=0, end=None):
     if manifest is None:
         raise DataUnavailable("no manifest")
     return b"".join([piece async for piece in manifest.read(start, manifest.size if end is None else end, 50_000)])
+
+
+def with_flips(data, offsets):
+    changed = bytearray(data)
+    for at in offsets:
+        changed[at] ^= 1
+    return bytes(changed)
 
 
 class World:
@@ -264,13 +272,13 @@ class World:
         return sweep.problem
 
     def damage(self):
-        """A bit flips in some copies of a pack, mostly in a chunk."""
+        """Bits flip in some copies of a pack, mostly in chunks."""
         if names := sorted({name for disk in self.disks for name in disk.objects if name.endswith(".pack")}):
-            name, part, self.is_damaged = self.rng.choice(names), self.rng.choice([self.rng.random()] * 4 + [1]), True
+            name, self.is_damaged = self.rng.choice(names), True
+            parts = self.rng.choice([[self.rng.random() for _ in range(self.rng.randint(1, 4))]] * 4 + [[1]])
             for disk in self.rng.sample(self.disks, self.rng.randint(1, len(self.disks))):
                 if data := disk.objects.get(name):
-                    at = int(part * (len(data) - 60))
-                    disk.objects[name] = data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]
+                    disk.objects[name] = with_flips(data, [int(part * (len(data) - 60)) for part in parts])
 
     def repair(self):
         if self.repairing is None or self.repairing.done():
@@ -366,10 +374,11 @@ class World:
             assert await self._sweep(self.term, is_full) is None
 
     async def check(self):
-        """Also without any one of three disks."""
+        """Also without any one of three disks, and with the indexes that a gateway remembers."""
         disks = self.rng.sample(self.disks, min(2, len(self.disks)))
         for key, data in self.images.items():
             assert await read(self.pack_store(disks), key) == data
+            assert await read(self.rng.choice(self.gateways), key) == data
         assert not owners.damaged(self.database.read())
 
 
@@ -458,6 +467,42 @@ async def test_a_backup_that_ends_while_its_servers_last_one_is_removed_keeps_it
         await world.check()
 
 
+@pytest.mark.parametrize("seed", range(6))
+async def test_a_pack_that_is_healed_in_part_does_not_pass_for_whole(tmp_path, store, monkeypatch, seed):
+    monkeypatch.setattr(writer, "PACK_BYTES", 1 << 20)
+    world, data = World(random.Random(seed), store, tmp_path), random.Random(0).randbytes(200_000)
+    await world._upload(data, "a")
+    await world.settle()
+    (first,) = world.images
+    (name,) = {name for disk in world.disks for name in disk.objects if name.endswith(".pack")}
+    for disk in world.disks:
+        if name in disk.objects:
+            disk.objects[name] = with_flips(disk.objects[name], [0, 150_000])
+    world.gateways[0].suspect(layout.id_of(name))
+
+    async def back_up(data):
+        await world._repair(world.term)
+        await world._upload(data, "a")
+        assert await read(world.pack_store(), list(world.images)[-1]) == data
+        await world.settle()
+        await world._repair(world.term)
+
+    await back_up(data[:100_000])
+    for gateway in 2 * world.gateways:
+        manifest, gaps = await Manifest.open(gateway, first), []
+        left = b"".join([piece async for piece in manifest.ranges([(0, len(data))], 50_000, gaps)])
+        ((start, end, _),) = gaps
+        assert 100_000 < start <= 150_000 < end < len(data)
+        assert left == data[:start] + bytes(end - start) + data[end:]
+
+    await back_up(data)
+    await world.check()
+    await world.settle()
+    copies = await world.pack_store().copies(layout.id_of(name))
+    assert len({copy.place.objects[copy.name] for copy in copies}) == 1
+    await world.check()
+
+
 async def stored(directory, data):
     disk = Disk(random.Random(SEED))
     await writer.write(PackStore.at(disk), directory, layout.Description(KEY, "fra", "s"), [], pieces(data))
@@ -503,7 +548,7 @@ async def test_no_change_of_an_object_gives_wrong_bytes_or_passes_a_check(tmp_pa
         disk.objects = good | {name: rng.choice([flipped, flipped, flipped, blob[:at], blob + b"\0", good[other]])}
         with suppress(DataUnavailable):
             assert await read(PackStore.at(disk), KEY) == data
-        assert not await PackStore.at(disk).is_intact(layout.id_of(name))
+        assert await PackStore.at(disk).verified_index(layout.id_of(name)) is None
 
 
 @pytest.mark.parametrize(("zone", "name", "is_freed"), [("fra", "s", True), ("ams", "s", False), ("fra", "t", False)])
@@ -533,3 +578,17 @@ def test_cuts_do_not_depend_on_how_the_data_arrive():
     whole = cuts(data := mixed(), len(data))
     assert [cuts(data, size) for size in (999, 4096, 65_537)] == [whole] * 3
     assert cuts(data[whole[0] :], 5000) == whole[1:]
+
+
+def test_chunks_that_are_cut_short_or_changed_are_damage_and_no_other_error():
+    rng = random.Random(SEED)
+    for _ in range(500):
+        data = [rng.randbytes(rng.randint(1, 500)).hex().encode() for _ in range(rng.randint(1, 3))]
+        payloads = [
+            rng.choice([one, b"", one[: rng.randrange(len(one))], one[1:], with_flips(one, [rng.randrange(len(one))])])
+            for one in map(chunks.compress, data)
+        ]
+        digests, sizes = [blake3(one).digest() for one in data], list(map(len, data))
+        assert chunks.expand_all(digests, sizes, payloads) in (None, data)
+        with suppress(chunks.Damaged):
+            assert list(map(chunks.expand, digests, sizes, payloads)) == data

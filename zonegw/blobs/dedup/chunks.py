@@ -145,6 +145,8 @@ def expand_all(digests: Sequence[bytes], sizes: Sequence[int], payloads: Sequenc
         if "multi_decompress_to_buffer" not in zstandard.backend_features or max(sizes) > CHUNK_MAX_BYTES:
             return None
         frames: list[bytes | bytearray | memoryview] = list(itertools.compress(data, are_frames))
+        if not all(frames):  # the pack is shorter than its remembered index says; the library would raise ValueError
+            return None
         wanted = array("Q", itertools.compress(sizes, are_frames))
         try:
             expanded = _tools.decompressor.multi_decompress_to_buffer(frames, wanted.tobytes())

@@ -212,18 +212,25 @@ class Known:
 
     async def settle(self, parts: list[Part], source: Callable[[], Source]) -> list[Part]:
         """The `parts` of the source, after relatives have become parents, and without chunks that are damaged."""
-        while await self._adopt(parts) or not all(await together(map(self._verify, self._unverified(parts)))):
+        while await self._adopt(parts) or not await self._are_readable(parts):
             parts = await on_disk(self.parts, source())
         return parts
 
-    async def _verify(self, pack: bytes) -> bool:
+    async def _are_readable(self, parts: list[Part]) -> bool:
+        await together(map(self._verify, self._unverified(parts)))
+        return not any(
+            layout.consecutive(part.first, len(part.sizes)) & ~readable
+            for part in parts
+            if isinstance(part, Span) and (readable := self._readable.get(part.pack)) is not None
+        )
+
+    async def _verify(self, pack: bytes) -> None:
         """Otherwise damage could pass from one backup to all later ones, and never be found."""
         try:
-            is_sound = await self._pack_store.is_intact(pack)
-            self._readable[pack] = -1 if is_sound else await packs.readable_of(self._pack_store, pack)
+            index = await self._pack_store.verified_index(pack)
+            self._readable[pack] = await packs.readable_of(self._pack_store, pack) if index is None else index.filled
         except DataUnavailable:
             self._readable[pack] = 0
-        return self._readable[pack] == -1
 
     async def has(self, entries: Sequence[Entry]) -> list[bool]:
         """Which of the image's next chunks are known."""

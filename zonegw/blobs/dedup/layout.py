@@ -8,7 +8,8 @@ import re
 import struct
 from array import array
 from collections.abc import Iterator
-from itertools import accumulate
+from functools import cached_property
+from itertools import accumulate, pairwise
 from operator import itemgetter
 from typing import NamedTuple
 
@@ -110,6 +111,11 @@ class Index:
     def __len__(self) -> int:
         return len(self.offsets) - 1
 
+    @cached_property
+    def filled(self) -> Slots:
+        """The slots that have a chunk. A pack that is healed in part lacks some that are live."""
+        return sum(1 << slot for slot, (start, end) in enumerate(pairwise(self.offsets)) if start < end)
+
     def entry(self, slot: int) -> Entry:
         digest, size, _ = ROW.unpack_from(self.rows, slot * ROW.size)
         return Entry(digest, size)
@@ -142,11 +148,15 @@ def runs_in(page: bytes) -> Iterator[Run]:
     return map(Run._make, RUN.iter_unpack(page))
 
 
+def consecutive(first: int, count: int) -> Slots:
+    return ((1 << count) - 1) << first
+
+
 def used_by(page: bytes) -> dict[bytes, Slots]:
     """The slots that a page refers to, by pack."""
     used: dict[bytes, Slots] = {}
     for pack, first, slots, _ in RUN.iter_unpack(page):
-        used[pack] = used.get(pack, 0) | ((1 << slots) - 1) << first
+        used[pack] = used.get(pack, 0) | consecutive(first, slots)
     used.pop(HOLE, None)
     return used
 

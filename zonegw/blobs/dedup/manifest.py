@@ -91,9 +91,11 @@ class Manifest:
 
     async def _span(self, run: Run, offset: int, gaps: list[Gap] | None) -> Span:
         if run.pack != HOLE:
-            index = await self._pack_store.index(run.pack)
-            span = Span.of(run.pack, run.first, b"" if index is None else index.rows_of(run.first, run.slots))
-            if sum(span.sizes) == run.size:
+            span = _span_in(index := await self._pack_store.index(run.pack), run)
+            if span is None and index is not None:  # of a generation that was healed in part
+                slots = layout.consecutive(run.first, run.slots)
+                span = _span_in(await self._pack_store.index_with(run.pack, slots), run)
+            if span is not None:
                 return span
             self._pack_store.suspect(run.pack)
             _lose(Gap(offset, offset + run.size, run.pack), gaps)
@@ -176,6 +178,11 @@ class Manifest:
             whole[0] = whole[0][start - offset :]
             pieces += whole
         return pieces
+
+
+def _span_in(index: layout.Index | None, run: Run) -> Span | None:
+    span = Span.of(run.pack, run.first, b"" if index is None else index.rows_of(run.first, run.slots))
+    return span if sum(span.sizes) == run.size else None
 
 
 def _first(chunks: deque[bytes], size: int) -> bytes:

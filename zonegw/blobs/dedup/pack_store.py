@@ -13,7 +13,7 @@ from blake3 import blake3
 
 from zonegw.blobs.dedup import layout
 from zonegw.blobs.dedup.chunks import Damaged, expand, expand_all, in_thread
-from zonegw.blobs.dedup.layout import Index
+from zonegw.blobs.dedup.layout import Index, Slots
 from zonegw.errors import DataUnavailable, NotFound
 from zonegw.stores.filesystem import batches
 from zonegw.stores.interface import DataStore
@@ -84,7 +84,10 @@ class Copy:
         return index
 
     async def is_intact(self) -> bool:
-        """Reads every byte."""
+        return await self.verified_index() is not None
+
+    async def verified_index(self) -> Index | None:
+        """Reads every byte. None if one is damaged."""
         digest = blake3()
         try:
             index = await self.index()
@@ -92,8 +95,8 @@ class Copy:
                 async for batch in batches(pieces, lambda: _READ_MAX_BYTES // 2):
                     await in_thread(digest.update, b"".join(batch))
         except Damaged:
-            return False
-        return digest.hexdigest() == index.description.payloads_blake3
+            return None
+        return index if digest.hexdigest() == index.description.payloads_blake3 else None
 
 
 class PackStore:
@@ -185,6 +188,14 @@ class PackStore:
         self._kept.move_to_end(container)
         return self._kept[container][1]
 
+    async def index_with(self, pack: bytes, slots: Slots) -> Index | None:
+        """A fresh one that lists a chunk in each of these slots, if a copy has such an index."""
+
+        async def complete(copy: Copy) -> Index | None:
+            return None if slots & ~(index := await self._open(copy)).filled else index
+
+        return await self._search(pack, complete)
+
     async def _open(self, copy: Copy) -> Index:
         async with self._reads:
             index = await copy.index()
@@ -199,18 +210,18 @@ class PackStore:
         if (kept := self._kept.pop(container, None)) is not None:
             self._kept_bytes -= _memory_bytes(kept[1])
 
-    async def is_intact(self, container: bytes) -> bool:
-        """Whether every byte of some copy is as it was written."""
+    async def verified_index(self, container: bytes) -> Index | None:
+        """That of some copy of which every byte is as it was written."""
 
-        async def verify(copy: Copy) -> bool:
+        async def verify(copy: Copy) -> Index:
             async with self._whole:
-                if not await copy.is_intact():
+                if (index := await copy.verified_index()) is None:
                     raise Damaged(copy.name)
-            return True
+            return index
 
-        if is_intact := bool(await self._search(container, verify)):
+        if (found := await self._search(container, verify)) is not None:
             self.doubted.discard(container)
-        return is_intact
+        return found
 
     async def chunks(self, container: bytes, slots: Iterable[int]) -> dict[int, bytes]:
         """The verified data in these slots, without those that no copy has intact."""

@@ -47,9 +47,10 @@ async def _sizes(pack_store: PackStore, pack: bytes) -> dict[str, int]:
     return {copy.name: copy.size for copy in await pack_store.copies(pack)}
 
 
-def _next_generation(pack: bytes, sizes: dict[str, int]) -> int:
-    """Of two generations, the later one is written again: an interrupted write may have left too few copies."""
-    return min(layout.names_of(pack).index(max(sizes)) + (len(sizes) == 1), GENERATIONS - 1)
+def _next_generation(pack: bytes, sizes: dict[str, int], *, adds_chunks: bool = False) -> int:
+    """Of two generations, the later one is written again: an interrupted write may have left too few copies. Not with
+    further chunks, since a copy without them could stay under the same name."""
+    return min(layout.names_of(pack).index(max(sizes)) + (adds_chunks or len(sizes) == 1), GENERATIONS - 1)
 
 
 async def tend(store: KeptStore, pack: Counted, is_damaged: bool) -> int:
@@ -57,12 +58,12 @@ async def tend(store: KeptStore, pack: Counted, is_damaged: bool) -> int:
     has changed the store. Raises Damaged if a live chunk can't be read, StorageFull, DataUnavailable."""
     pack_store, size, kept = store.pack_store, 0, None
     sizes = pack.sizes or ({} if pack.live else await _sizes(pack_store, pack.id))
-    index = await pack_store.index(pack.id, is_fresh=True) if sizes or pack.live else None
+    index = await pack_store.index_with(pack.id, pack.live) if sizes or pack.live else None
     if index is not None and not store.has_written(index.description):
         return 0
     if pack.live:
         if index is None:
-            raise Damaged(f"pack {pack.id.hex()} has no index")
+            raise Damaged(f"pack {pack.id.hex()} has no index of its live chunks")
         if len(sizes) < 2 and not is_damaged and not await in_thread(_is_wasteful, index, pack.live, 0):
             return 0
         if not (sizes := sizes or await _sizes(pack_store, pack.id)):
@@ -110,7 +111,7 @@ async def heal(store: KeptStore, pack: bytes, readable: Slots, brought: Mapping[
     until no image needs what it lists. Returns by how many bytes that has changed the store. Raises as `tend` does."""
     if not (sizes := await _sizes(store.pack_store, pack)):
         raise Damaged(f"pack {pack.hex()} is missing")
-    generation, slots = _next_generation(pack, sizes), readable | sum(1 << slot for slot in brought)
+    generation, slots = _next_generation(pack, sizes, adds_chunks=True), readable | sum(1 << slot for slot in brought)
     size = await _rewrite(store, pack, await entries_of(store.pack_store, pack), slots, generation, brought)
     return size - sizes.get(layout.names_of(pack)[generation], 0)
 

@@ -21,7 +21,9 @@ class MariaDb:
     def __init__(self, directory: Path, socket: Path, log: Path) -> None:
         directory.mkdir()
         self._socket = socket
-        command = ["mariadbd", "--no-defaults", f"--datadir={directory}", f"--socket={socket}", *_OPTIONS]
+        # A server that starts deletes all temporary tables in its tmpdir, which would crash that of another cloud.
+        paths = f"--datadir={directory}", f"--socket={socket}", f"--tmpdir={socket.parent}"
+        command = ["mariadbd", "--no-defaults", *paths, *_OPTIONS]
         self.process = Process("mariadb", command, log=log, env=machine.variables())
 
     def start(self) -> None:

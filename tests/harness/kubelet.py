@@ -42,6 +42,8 @@ from tests.harness.kubernetes import START_MAX_S
 
 BRIDGE, ROUTER = "pods", "10.244.0.1"
 PERIOD_S = 0.5
+# The link of an earlier test's pod stays as long as its namespace has a connection that is closing.
+_LINKS = itertools.count()
 IMAGE = ("/usr", "/bin", "/lib", "/lib64", "/etc/alternatives", "/etc/ld.so.cache", sys.base_prefix, sys.prefix, ROOT)
 
 
@@ -87,7 +89,7 @@ class Pod:
         self.path = f"/api/v1/namespaces/{self.namespace}/pods/{self.name}"
         self.answers = {kind: [] for kind in self.container if kind.endswith("Probe")}
         self.is_ready, self.is_deleted, self.was_killed, self.process = False, False, False, None
-        self._number, self._projected, self._probed, self._pid = number, {}, {}, None
+        self._projected, self._probed, self._pid = {}, {}, None
         self.network = Process("network", ["unshare", "--net", "sleep", "infinity"], log=self.directory / "log")
 
     def update_volumes(self, objects):
@@ -124,7 +126,7 @@ class Pod:
         self.network.start()
         inside = f"/proc/{self.network.identity.pid}/ns/net"
         self.network.wait_for(lambda: os.readlink(inside) != os.readlink("/proc/thread-self/ns/net"), 60, 0.005)
-        link, enter = f"pod{self._number}", ["nsenter", f"--net={inside}"]
+        link, enter = f"pod{next(_LINKS)}", ["nsenter", f"--net={inside}"]
         ip(f"link add {link} up master {BRIDGE} type veth peer eth0 netns {self.network.identity.pid}")
         ip(
             f"link set lo up\nlink set eth0 up\naddr add {self.address}/16 dev eth0\nroute add default via {ROUTER}",

@@ -394,7 +394,10 @@ class Requests:
             has_tls = all(url.startswith("https:") for url in self._configured)
             self._session = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(
-                    limit=self._connections_max, ssl=self._ssl or False, keepalive_timeout=KEEPALIVE_S
+                    limit=self._connections_max,
+                    ssl=self._ssl or False,
+                    keepalive_timeout=KEEPALIVE_S,
+                    use_dns_cache=False,  # a pod that restarts has a new address
                 ),
                 cookie_jar=aiohttp.DummyCookieJar(),
                 middlewares=(_only_tls, send_once) if has_tls else (send_once,),

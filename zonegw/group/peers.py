@@ -110,7 +110,8 @@ class _Pool(aiohttp.TCPConnector):
     the other gateway's backlog has hundreds of handshakes, and requests that wait take connections that become free."""
 
     def __init__(self, tls: ssl.SSLContext, limits: Limits) -> None:
-        super().__init__(ssl=tls, limit=0, keepalive_timeout=limits.connection_idle_max_s / 2)
+        # A pod that restarts has a new address.
+        super().__init__(ssl=tls, limit=0, keepalive_timeout=limits.connection_idle_max_s / 2, use_dns_cache=False)
         self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(partial(asyncio.Semaphore, _OPENING_MAX))
 
     async def connect(self, *arguments: Any, **options: Any) -> Connection:

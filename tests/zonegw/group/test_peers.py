@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,7 @@ from tests.zonegw.identity import test_keystone_answers as keystones
 from zonegw.errors import ConfigError, DiskDamaged
 from zonegw.group import offline, state
 from zonegw.group.directory import PeerDirectory
+from zonegw.group.peers import SETTINGS_PATH, PeerAway
 
 
 async def number_of_new(zone: Group, name: str) -> Any:
@@ -367,3 +369,18 @@ async def test_a_row_that_is_damaged_on_the_leaders_disk_stays_intact_at_the_oth
     await three.elect()
     assert await three["b"].status("GET", image["self"]) == 200
     assert [three.gateway(name).replica.rows.count(table) for name in "bc"] == [1, 1]
+
+
+@pytest.mark.slow
+async def test_a_gateway_whose_name_has_a_new_address_is_reached_at_once(tmp_path, monkeypatch):
+    hosts, genuine = {"b.invalid": "127.0.0.2"}, socket.getaddrinfo
+    monkeypatch.setattr(socket, "getaddrinfo", lambda host, *rest, **kw: genuine(hosts.get(host, host), *rest, **kw))
+    async with group(tmp_path, "ab") as zone:
+        a = zone.gateway("a")
+        urls = a.replica.addresses.api()
+        named = urls | {"b": urls["b"].replace("127.0.0.1", "b.invalid")}
+        monkeypatch.setattr(a.replica.addresses, "api", lambda: named)
+        with pytest.raises(PeerAway):
+            await a.peers.ask("b", "GET", SETTINGS_PATH, max_s=30)
+        hosts["b.invalid"] = "127.0.0.1"
+        assert (await a.peers.ask("b", "GET", SETTINGS_PATH, max_s=30)).status == 200

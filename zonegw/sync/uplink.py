@@ -50,7 +50,7 @@ from zonegw.sync.takeover import Takeover
 
 logger = logging.getLogger(__name__)
 
-FEATURE_LEVEL = 5
+FEATURE_LEVEL = 6
 """The highest feature level of the registry that this gateway understands; the registry does not rise above it while
 the gateway is live."""
 

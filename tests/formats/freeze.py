@@ -6,10 +6,12 @@ the files of `tests.formats.make`, a directory holds
     site.tar.xz    a stopped peer and gateway with configurations, certificates, a token and the image files of IMAGES
     group.tar.xz   a group that the release has made of the gateway of 32406e3; a second gateway has joined and left
     zones.tar.xz   deduplicated backups, their rule and copies, and borrowed data (`tests.formats.zones`)
-    surface.json   commands, flags, configuration keys, routes, metrics and Python names
+    servers.tar.xz retained and last copies, an unfinished sweep, descriptions and drills (`tests.formats.servers`)
+    surface.json   commands, flags, configuration keys, routes, metrics, Python names, chart values, inventory variables
+    histories.msgpack.xz   random log entries with their digests (`tests.formats.histories`)
 
-The releases before 18faf43 have no zones.tar.xz. 32406e3 has no groups, and its keys were read from its source.
-Its histories.msgpack.xz has random entries of `chaos.fuzz.apply`, each with the digest that this release reached. 0.1.0
+zones.tar.xz exists from 18faf43 on; servers.tar.xz, the histories, the chart and the inventory from 3c86735 on. 32406e3
+has no groups, and its keys were read from its source. It has histories too, of `chaos.fuzz.apply` alone. 0.1.0
 and 0.1.0-level-N came with 922449c, and were written between the first two releases.
 """
 
@@ -51,9 +53,9 @@ asyncio.run(main())
 """
 
 
-def pack(directory, archive):
+def pack(directory, archive, *left_out):
     def without_scratch(entry):
-        return None if entry.name.endswith(("lock.mdb", "ballast")) else entry
+        return None if entry.name.endswith(("lock.mdb", "ballast", *left_out)) else entry
 
     with tarfile.open(archive, "w:xz") as tar:
         tar.add(directory, ".", filter=without_scratch)
@@ -102,8 +104,13 @@ def write_group(source, work, kept):
 def write_zones(source, work, kept):
     """Returns the names of the metrics."""
     metrics = surface.metrics(run(source, zones.__file__, work / "zones"))
-    pack(work / "zones", kept / "zones.tar.xz")
+    pack(work / "zones", kept / "zones.tar.xz", "zonegw.toml")
     return metrics
+
+
+def write_servers(source: Path, work: Path, kept: Path) -> None:
+    run(source, HERE / "servers.py", work / "servers")
+    pack(work / "servers", kept / "servers.tar.xz", "zonegw.toml")
 
 
 def write_surface(offered, kept):
@@ -129,6 +136,8 @@ def main(commit):
         (kept / "expected.json").write_text(run(source, "-c", _STORES, kept, work))
         metrics = asyncio.run(write_site(source, work, kept))
         metrics |= write_group(source, work, kept) | write_zones(source, work, kept)
+        write_servers(source, work, kept)
+        run(source, HERE / "histories.py", kept / "histories.msgpack.xz")
         write_surface(json.loads(run(source, surface.__file__)) | {"metrics": sorted(metrics)}, kept)
         with SUMS.open("a") as file:
             file.writelines(sums(kept.rename(HERE / commit)))

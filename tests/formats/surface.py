@@ -8,6 +8,7 @@ import inspect
 import json
 import re
 import typing
+from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
 from unittest import mock
@@ -84,6 +85,41 @@ def keys():
     )
 
 
+def chart_values() -> list[str]:
+    """The path of each value in the Helm chart's schema, with its type or with each of its choices."""
+    schema = json.loads((_directory("raftreg").parent / "ops/helm/values.schema.json").read_text())
+
+    def below(node: dict[str, typing.Any], path: str) -> Iterator[str]:
+        node = schema["definitions"][node["$ref"].rpartition("/")[2]] if "$ref" in node else node
+        kinds = node.get("enum", node.get("type", []))
+        yield from (f"{path or '.'} {kind}" for kind in ([kinds] if isinstance(kinds, str) else kinds))
+        children = [(f".{name}", child) for name, child in node.get("properties", {}).items()]
+        children += [("", part) for part in node.get("allOf", ())]
+        for step, child in (*children, ("[]", node.get("items")), (".*", node.get("additionalProperties"))):
+            if isinstance(child, dict):
+                yield from below(child, path + step)
+
+    return sorted(below(schema, ""))
+
+
+def chart_examples() -> list[str]:
+    """The chart's defaults, and the guide's files of values."""
+    from tests.harness.kubernetes import CHART, example
+
+    examples = [example(f"{name}.yaml") for name in ("hub", "ams", "production", "operations")]
+    return [(CHART / "values.yaml").read_text(), *examples]
+
+
+def inventory() -> list[str]:
+    """The groups of an Ansible inventory, and its variables with their types. Only the plugin's constants are
+    evaluated, because Ansible is in another environment."""
+    plugin = ast.parse((_directory("raftreg").parent / "ops/ansible/plugins/action/plan.py").read_text())
+    plugin.body = [node for node in plugin.body if isinstance(node, ast.Assign | ast.AnnAssign)]
+    exec(ast.unparse(plugin), found := {"re": re, "Any": typing.Any})
+    variables = (f"raftreg_{name} {kind.__name__}" for name, kind in found["VARIABLES"].items())
+    return [found["PEERS"], found["GATEWAYS"], *sorted(variables)]
+
+
 def modules():
     files = (file.relative_to(_directory(name).parent) for name in PROGRAMS for file in _directory(name).rglob("*.py"))
     return sorted(".".join(file.with_suffix("").parts).removesuffix(".__init__") for file in files)
@@ -127,4 +163,5 @@ def metrics(text):
 
 
 if __name__ == "__main__":
-    print(json.dumps({part.__name__: part() for part in (commands, routes, keys, modules, names)}))
+    parts = (commands, routes, keys, chart_values, chart_examples, inventory, modules, names)
+    print(json.dumps({part.__name__: part() for part in parts}))

@@ -7,6 +7,7 @@ that is replayed to another digest may just have been refused in other words: th
 from __future__ import annotations
 
 import json
+import lzma
 import shutil
 import tomllib
 from contextlib import closing
@@ -16,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import lmdb
+import msgpack
 import pytest
 
 from chaos.checkout import ROOT
@@ -51,6 +53,8 @@ from zonegw.database.store import TABLES
 
 RELEASES = sorted(file.parent for file in make.HERE.glob("*/expected.json"))
 WITH_ARCHIVE = [one for one in RELEASES if json.loads((one / "expected.json").read_text())["peer"]["level"] >= 4]
+# The first release has rules of its own: see test_first_release.py.
+HISTORIES = sorted(file for file in make.HERE.glob("*/histories.msgpack.xz") if file.parent != freeze.FIRST)
 # Fixtures hold staged data, which a gateway would delete a week after they were made.
 HOURS_OF_A_CENTURY = 100 * 365 * 24
 # Indexes, caches, and tables that have rows after a fault only.
@@ -135,6 +139,16 @@ def test_the_log_is_replayed_to_the_digest_that_was_written_down(release: Path, 
         machine.validate_state(view)
         assert (machine.digest(view), read_head(view).level) == (wanted["digest"], wanted["level"])
         assert queries.counts(view).items() >= wanted["counts"].items()
+
+
+@pytest.mark.parametrize("file", HISTORIES, ids=lambda file: file.parent.name)
+def test_random_entries_lead_to_the_digests_that_the_release_reached(file: Path, tmp_path: Path) -> None:
+    for number, entries in enumerate(msgpack.unpackb(lzma.decompress(file.read_bytes()))):
+        with a_state(tmp_path, str(number)) as view:
+            for index, (entry, digest) in enumerate(entries, 1):
+                machine.apply(view, index, entry)
+                assert machine.digest(view).startswith(digest), (number, index, msgpack.unpackb(entry))
+            machine.validate_state(view)
 
 
 async def test_a_peer_goes_on_from_the_store(release: Path, tmp_path: Path) -> None:

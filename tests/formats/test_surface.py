@@ -14,6 +14,7 @@ from tests.formats import freeze, surface
 from tests.harness.gateway import running
 from tests.harness.group import group
 from tests.harness.registry import registry
+from tests.ops.test_helm import rendered
 from zonegw import aliases as of_zonegw
 
 RELEASES = [json.loads(file.read_text()) for file in sorted(freeze.HERE.glob("*/surface.json"))]
@@ -29,7 +30,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:.* is deprecated. use :Deprecati
 
 
 def offered(part):
-    return {name for release in RELEASES for name in release[part]}
+    return {name for release in RELEASES for name in release.get(part, ())}
 
 
 def test_commands_and_flags_are_kept():
@@ -40,6 +41,18 @@ def test_commands_and_flags_are_kept():
 
 def test_routes_are_kept():
     assert offered("routes") - {*surface.routes()} == set()
+
+
+@pytest.mark.parametrize("part", [surface.chart_values, surface.inventory])
+def test_chart_values_and_inventory_variables_are_kept(part):
+    assert offered(part.__name__)
+    assert offered(part.__name__) - {*part()} == set()
+
+
+@pytest.mark.needs("helm")
+@pytest.mark.parametrize("values", [release["chart_examples"] for release in RELEASES if "chart_examples" in release])
+def test_the_chart_accepts_the_values_of_a_release(values, tmp_path):
+    assert rendered(tmp_path, *values).keys() >= {"StatefulSet/r-registry", "StatefulSet/r-gateway"}
 
 
 def test_each_key_is_known_or_accepted_with_a_warning():

@@ -9,6 +9,7 @@ import pytest
 from chaos.checkout import ROOT
 from tests.formats import zones
 from tests.formats.freeze import unpack
+from tests.formats.servers import deleted, in_ams
 from tests.formats.site import site, source_of
 from tests.formats.test_sites import downloads, each, founder
 from tests.formats.zones import BORROWED, DAYS, KEEP_S, back_up, disk, replicated
@@ -52,10 +53,10 @@ async def test_without_their_home_the_copies_are_served_and_a_kept_one_comes_bac
         assert await swept(ams.gateway, DAYS) == size_of(tmp_path / "ams")
         backups = await ams.all_pages("?image_type=backup")
         assert {image["name"]: await ams.data(image) for image in backups} == LIVE
-        (kept,) = ams.gateway.blobs.ledger.trash.all(ams.gateway.store.read())
-        assert KEEP_S - 3600 < ams.gateway.blobs.ledger.trash.left_s(kept) <= KEEP_S
-        back = await ams.gateway.data.undelete.undelete(kept["image"]["uuid"])
-        assert await ams.data({"self": f"/v2/images/{back['uuid']}"}) == disk(0)
+        (kept,) = (await deleted(tmp_path)).values()
+        assert KEEP_S - 3600 < kept["left_s"] <= KEEP_S
+        back = await in_ams(tmp_path, "undelete", kept["image"])
+        assert await ams.data({"self": f"/v2/images/{back['image']}"}) == disk(0)
 
 
 @pytest.mark.slow

@@ -57,6 +57,14 @@ class Upload(msgspec.Struct):
         """Whether a part of the client's file would pass for all of it."""
         return self.new is None and self.md5 is None and not (self.is_measured and self.size)
 
+    @property
+    def may_be_empty(self) -> bool:
+        """Whether an empty body is the client's whole file, and no truncated retry.
+
+        glanceclient and openstacksdk send an exhausted file as a chunked body, never with `Content-Length: 0`. A proxy
+        may convert one into the other, so that header does not count for Nova and Cinder, or after a failed attempt."""
+        return self.is_measured or (self.size == 0 and not self.is_repeated and not self.request.who.is_service)
+
 
 class BeginUpload(Step[Grant]):
     ticket: Ticket
@@ -214,7 +222,7 @@ class UploadSteps:
     def _check_complete(self, txn: Txn, image: Image, step: FinishUpload) -> None:
         upload, size = step.upload, step.placed["size"] or 0
         if completeness.is_wrongly_empty(image, size):
-            is_meant = upload.is_measured and not upload.is_staged and image["disk_format"] in ANY_DATA
+            is_meant = upload.may_be_empty and not upload.is_staged and image["disk_format"] in ANY_DATA
             if not is_meant or completeness.is_snapshot(image):
                 raise completeness.incomplete(completeness.EMPTY)
         is_checked = self._checks_raw and upload.may_be_a_rest and upload.size is None

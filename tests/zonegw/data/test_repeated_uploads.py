@@ -5,6 +5,7 @@ import contextlib
 import json
 import random
 import struct
+import subprocess
 from functools import partial
 from uuid import uuid4
 
@@ -14,6 +15,7 @@ import pytest
 from chaos.cluster.groups.balancer import Balancer
 from chaos.cluster.ports import listens
 from chaos.cluster.wiring import Wiring
+from ops.dev import setup
 from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, running, seed_block, until
 from tests.harness.group import group
 from tests.harness.seeds import SEED
@@ -184,18 +186,70 @@ async def test_the_images_api_v1_refuses_a_rest_too(tmp_path):
 
 
 @pytest.mark.parametrize("disk_format", ["raw", "qcow2", "iso", "vmdk"])
-async def test_only_the_snapshot_of_a_volume_backed_server_is_empty_by_chance(tmp_path, disk_format):
+async def test_only_placeholders_and_snapshots_of_volume_backed_servers_are_empty(tmp_path, disk_format):
     formats = FORMATS | {"disk_format": disk_format}
     async with running(tmp_path) as zone:
         for chunked in (True, False):
             for verb in ("file", "stage"):
                 status, text = await send(zone, await zone.create(**formats), b"", chunked=chunked, verb=verb)
-                assert (status, "it has no data" in text) == (400, True)
+                is_placeholder = (disk_format, chunked, verb) == ("raw", False, "file")
+                assert (status, "it has no data" in text) == ((204, False) if is_placeholder else (400, True))
         backup, meant = await zone.create(**formats, image_type="backup"), await zone.create(**formats)
         assert (await send(zone, backup, b"", headers={SIZE: "0"}))[0] == 400
         assert (await send(zone, meant, b"", headers={SIZE: "0"}))[0] == (204 if disk_format == "raw" else 400)
         volumes = await zone.create(**formats, image_type="snapshot", block_device_mapping='[{"boot_index": 0}]')
         assert (await send(zone, volumes, b"", chunked=False))[0] == 204
+
+
+async def test_a_length_of_0_is_refused_where_a_proxy_may_have_given_it_to_a_retry(tmp_path):
+    cinder = create_token(tmp_path / "tokens.json", user="cinder", project="demo", roles=["member", "service"])
+    async with running(tmp_path, upload_wait_max_s=0.001) as zone:
+        for attributes, headers in [
+            ({"image_type": "backup"}, {}), ({}, {"X-Auth-Token": cinder}), ({}, {"X-Zonegw-Repeated": "true"}),
+        ]:  # fmt: skip
+            image = await zone.create(**FORMATS, **attributes)
+            assert (await send(zone, image, b"", chunked=False, headers=headers))[0] == 400
+        for chunked in (True, False):
+            image = await zone.create(**FORMATS)
+            with away(tmp_path / "data" / "data"):
+                assert (await send(zone, image, DATA, chunked=chunked))[0] == 503
+            assert (await send(zone, image, b"", chunked=False))[0] == 409
+
+
+# Prints the statuses of an upload with an expired token, of its retry, and of a placeholder. openstacksdk passes its
+# file to keystoneauth, and before version 4.18 it states no size.
+REAL_CLIENTS = """
+import sys, glanceclient
+from keystoneauth1 import session, token_endpoint
+url, valid, path, *images = sys.argv[1:]
+def with_glanceclient(http, image, data):
+    try:
+        glanceclient.Client("2", session=http).images.upload(image, data)
+    except glanceclient.exc.HTTPException as error:
+        return error.code
+    return 204
+def with_keystoneauth(http, image, data):
+    headers = {"Content-Type": "application/octet-stream"}
+    return http.put(f"{url}/v2/images/{image}/file", data=data, headers=headers, raise_exc=False).status_code
+for upload in (with_glanceclient, with_keystoneauth):
+    file, retried, placeholder = open(path, "rb"), images.pop(), images.pop()
+    for token, image, data in (("expired", retried, file), (valid, retried, file), (valid, placeholder, "")):
+        print(upload(session.Session(token_endpoint.Token(url, token)), image, data))
+"""
+
+
+@pytest.mark.slow
+async def test_real_clients_make_placeholders_and_their_empty_retries_are_refused(tmp_path):
+    setup.prepare(setup.CLIENTS)
+    (file := tmp_path / "disk").write_bytes(DATA)
+    async with group(tmp_path, "ab") as gateways:
+        zone = gateways["b"]
+        images = [await zone.create(**FORMATS) for _ in range(4)]
+        command = [setup.CLIENTS.command("python"), "-c", REAL_CLIENTS, zone.url, zone.tokens["alice"], file]
+        printed = await asyncio.to_thread(subprocess.check_output, command + [image["id"] for image in images])
+        assert list(map(int, printed.split())) == [401, 400, 204] * 2
+        shown = [await zone.get(image["self"]) for image in images]
+        assert [(image["status"], image["size"]) for image in shown] == [("active", 0), ("queued", None)] * 2
 
 
 async def test_a_raw_snapshot_has_the_size_of_a_disk(tmp_path):
@@ -325,6 +379,8 @@ async def test_haproxy_tells_of_an_attempt_that_no_gateway_has_seen(tmp_path):
                 assert (await send(zone, volumes, b"", chunked=False))[0] == 204
                 assert (await send(zone, untouched, DATA, headers={"X-Auth-Token": "expired"}))[0] == 401
                 assert (await send(zone, untouched, DATA))[0] == 204
+                for chunked, expected in ((True, 400), (False, 204)):  # HAProxy gives an empty retry no length
+                    assert (await send(zone, await zone.create(**FORMATS), b"", chunked=chunked))[0] == expected
     finally:
         balancer.process.stop()
         wiring.release()

@@ -37,6 +37,7 @@ _GAUGES = {
     "staged_images": "Images with staged data that wait for their import",
     "deposits": "Remote uploads that no image owns yet",
     "far_garbage": "Data without an owner that other zones still have to remove",
+    "unregistered_images": "Images that this zone holds and that a restored registry lacks",
     "unseen_images": "Images with data here that a resync did not find and whose deletion is not confirmed",
     "copied_image_bytes": "Size of all images that this zone has copied from others",
     "copied_link_bytes": "Bytes on the link for the images that this zone has copied",

@@ -344,6 +344,15 @@ class Fuzzer:
         places = {store: self.random.choice((None, [""], ["a"], ["b"], ["a", "c"])) for store in ("default", "s")}
         return {"op": "set_places", "zone": self.random.choice(ZONES), "places": places}
 
+    def offer_copy(self) -> Document:
+        zone, alias = self.random.choice(ZONES), f"i{self.random.randrange(1, self.next_uuid + 3)}"
+        image = {"uuid": uuid_of(alias), "created_at": 1, "updated_at": 1, "status": "active", "size": self.size()}
+        image["properties"] = {"image_type": "backup", "instance_uuid": self.random.choice(SERVERS)}
+        image["locations"] = [{"zone": zone, "store": "s", "key": alias + zone, "size": image["size"]}]
+        home, number = self.random.choice(ZONES), self.random.choice(self.numbers)
+        more = {"replica": {"origin": home, "keep_s": 9}, "deleted": self.maybe(0.5)} if self.maybe(0.8) else {}
+        return {"op": "offer_copy", "zone": zone, "image": image, "number": number, "home": home, **more}
+
     def begin_epoch(self) -> Document:
         epoch = self.epoch[0] + self.random.choice((0, 1, 1, 2, 100))
         command: Document = {"op": "begin_epoch", "epoch": epoch}

@@ -27,7 +27,7 @@ _NO_FORWARD = frozenset({"GET", "HEAD"})
 _CHANGE_NOTHING = [
     f"{wire.PREFIX}/{path}"
     for path in ("images/fates", "images/by-data", "changes", "selection", "zones/{zone}/heartbeat", "heartbeats")
-]
+] + [f"{wire.PREFIX}/zones/{{zone}}/standings"]
 
 
 class RegistryAdmission(Admission):

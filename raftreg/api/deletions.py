@@ -12,11 +12,14 @@ from raftreg.api.bodies import Body
 from raftreg.api.context import Handlers
 from raftreg.protocol import wire
 from raftreg.state import queries
-from raftreg.state.commands import CONFIRMATIONS_MAX, NAME_CHARS_MAX, Invalid, check_reference
+from raftreg.state.commands import CONFIRMATIONS_MAX, NAME_CHARS_MAX, Invalid, check_copies, check_reference
 from raftreg.state.schema import DataOwner, ImageRef
+from raftreg.state.servers.standing import standing_of
 from raftreg.state.tables import read_head
 
 _STEP_IMAGES = 200
+# The standing of a copy takes reading up to 34 images.
+_STEP_COPIES = 16
 
 
 class StatusesBody(Body):
@@ -33,14 +36,26 @@ class ConfirmationBody(Body):
     numbers: list[Any]
 
 
+class StandingsBody(Body):
+    copies: list[Any]
+
+
+class OfferBody(Body):
+    """`copy` has the fields of `OfferCopy`."""
+
+    copy: dict[str, Any]
+
+
 class Deletions(Handlers):
-    """Handlers of /registry/v1/images/fates, /registry/v1/images/by-data and /registry/v1/zones/{zone}/deletions."""
+    """Handlers of /registry/v1/images/fates, images/by-data, and a zone's deletions, standings and offers."""
 
     def routes(self) -> list[web.RouteDef]:
         return [
             web.post(f"{wire.PREFIX}/images/fates", self.statuses),
             web.post(f"{wire.PREFIX}/images/by-data", self.by_data),
             web.post(f"{wire.PREFIX}/zones/{{zone}}/deletions", self.confirm),
+            web.post(f"{wire.PREFIX}/zones/{{zone}}/standings", self.standings),
+            web.post(f"{wire.PREFIX}/zones/{{zone}}/offers", self.offer),
         ]
 
     async def statuses(self, request: web.Request) -> web.Response:
@@ -86,6 +101,28 @@ class Deletions(Handlers):
             raise errors.TooLarge(f"one request confirms 1 to {CONFIRMATIONS_MAX} deletions, not {len(numbers)}")
         command = {"op": "confirm_deletions", "zone": zone, "numbers": numbers}
         return await context.write(request, command)
+
+    async def standings(self, request: web.Request) -> web.Response:
+        """{"copies": the standing of each of the zone's copies, in order, "epoch"}"""
+        context, zone = self._context, request.match_info["zone"][:NAME_CHARS_MAX]
+        copies = (await context.body(request, StandingsBody)).copies
+        try:
+            check_copies(copies, "copies")
+        except Invalid as invalid:
+            raise errors.BadRequest(str(invalid)) from None
+        await context.view(request)
+        found = []
+        for first in range(0, len(copies), _STEP_COPIES):
+            found += [standing_of(context.reads.view(), zone, copy) for copy in copies[first : first + _STEP_COPIES]]
+            await asyncio.sleep(0)
+        return context.answer(request, {"copies": found, "epoch": context.epoch})
+
+    async def offer(self, request: web.Request) -> web.Response:
+        """{"number": that of the copy's image}. May be repeated."""
+        copy = (await self._context.body(request, OfferBody)).copy
+        if named := copy.keys() & {"op", "zone", "actor", "key"}:
+            raise errors.BadRequest(f"copy has no field {min(named)}")
+        return await self._context.write(request, {"op": "offer_copy", "zone": request.match_info["zone"], **copy})
 
 
 def _reference(image: Any) -> ImageRef:

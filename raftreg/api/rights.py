@@ -78,6 +78,8 @@ ROUTES: Mapping[str, Rights] = {
     f"POST {_V1}/zones/{{zone}}/heartbeat": _GATEWAY,
     f"GET {_V1}/zones/{{zone}}/heartbeat": _GATEWAY,
     f"POST {_V1}/zones/{{zone}}/deletions": _GATEWAY,
+    f"POST {_V1}/zones/{{zone}}/standings": _GATEWAY,
+    f"POST {_V1}/zones/{{zone}}/offers": _GATEWAY,
     f"GET {_V1}/zones/{{zone}}/kept": _GATEWAY,
     f"PUT {_V1}/zones/{{zone}}/doubts": _GATEWAY,
     f"POST {_V1}/zones/{{zone}}/drills": _GATEWAY,
@@ -125,6 +127,7 @@ COMMANDS: Mapping[str, Rights] = {
     "register_gateway": _GATEWAY,
     "heartbeat": _GATEWAY,  # not a command of the log: the leader keeps leases in memory
     "confirm_deletions": _GATEWAY,
+    "offer_copy": _GATEWAY,
     "set_doubts": _GATEWAY,
     "record_drill": _GATEWAY,
     "set_places": _GATEWAY,

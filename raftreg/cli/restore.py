@@ -137,7 +137,9 @@ def losses(label: Label, epoch: int, id_floor: int | None) -> list[str]:
         "deletions are undone",
         "gateways send their own later writes again, with the same numbers and UUIDs, if they are not older than "
         "limits.queue_retain_h. Writes that conflict by then go to the gateway's dead-letter queue (zonegw parked "
-        "list). Image data is not affected",
+        "list)",
+        "zones of release 0.4.0 or later retain the images that the backup lacks, and still serve them. Those of a "
+        "lost zone are registered again when you retire that zone. Images whose deletion is undone may have no data",
         recovery.LOST_REVOCATIONS,
         f"image numbers continue above {number}. For clients that know only numbers below 2^31 (Images API v1), use "
         "--id-floor N with a number above all that were ever issued",

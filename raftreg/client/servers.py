@@ -1,12 +1,12 @@
-"""Requests about servers, and about the copies that zones keep for them. All but `kept_copies` need feature level 5."""
+"""Requests about servers, and about the copies that zones keep for them. Most need feature level 5."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import TypedDict, cast
+from typing import Any, TypedDict, cast
 
 from raftreg.client.requests import Requests, path_of
-from raftreg.state.schema import Doubts, Image, Places, ServerRef, ServerReport, ServerSums
+from raftreg.state.schema import CopyRef, CopyStanding, Doubts, Image, Places, ServerRef, ServerReport, ServerSums
 
 
 class ServerPage(TypedDict):
@@ -46,6 +46,17 @@ class ServerRequests(Requests):
         """Yield pages of the deleted images of which the zone keeps a copy by rule."""
         async for page in self._pages(path_of("zones", zone, "kept")):
             yield page["images"]
+
+    async def standings(self, zone: str, copies: Sequence[CopyRef]) -> tuple[list[CopyStanding], int]:
+        """Return what speaks for or against the deletion of up to 512 copies of the zone, and the registry's epoch."""
+        answer = await self.request("POST", path_of("zones", zone, "standings"), body={"copies": copies}, safe=True)
+        return answer["copies"], answer["epoch"]
+
+    async def offer_copy(self, zone: str, copy: Mapping[str, Any]) -> int:
+        """Register a copy again that the registry has lost; return the number of its image. `copy` has the fields of
+        `OfferCopy`. It needs feature level 6. Raises Forbidden while the home zone may still send the image."""
+        answer = await self.request("POST", path_of("zones", zone, "offers"), body={"copy": copy}, safe=True)
+        return int(answer["number"])
 
     async def set_doubts(self, zone: str, doubts: Doubts) -> None:
         """Replace what the zone knows against its copies."""

@@ -36,6 +36,7 @@ class ZoneReport(msgspec.Struct, kw_only=True, omit_defaults=True, frozen=True):
     parked: _Count = 0
     runway_s: _Seconds | None = None
     ids_on_hand: _Count = 0
+    unregistered_images: _Count = 0
     voters: _Count | None = None
     voters_connected: _Count | None = None
     dedup_uploaded_bytes: _Bytes = 0

@@ -162,9 +162,13 @@ def _whole(fields: Mapping[str, Check]) -> Check:
 
 _numbers = _list_of(_number, "a number", CONFIRMATIONS_MAX)
 _checksums = _list_of(integer(0, 2**32 - 1), "a checksum", CONFIRMATIONS_MAX)
-_servers = _list_of(
-    _whole({"server": text(NAME_CHARS_MAX, nul=True), "project": or_null(_short)}), "a server", SERVERS_MAX
+_server = _whole({"server": text(NAME_CHARS_MAX, nul=True), "project": or_null(_short)})
+_servers = _list_of(_server, "a server", SERVERS_MAX)
+_replica = _whole({"origin": or_null(identifier), "keep_s": integer(0, KEEP_S_MAX)})
+_copy = map_of(
+    {"uuid": uuid, "number": _number, "created_at": integer(0, TIME_US_MAX), "backup_of": _server}, ("uuid",)
 )
+check_copies = _list_of(_copy, "a copy", CONFIRMATIONS_MAX)
 _doubts = _whole({
     "problem": or_null(_short), "owners": _list_of(_short, "a project", OWNERS_MAX),
     "kept": _list_of(_number, "a number", SERVERS_MAX),
@@ -269,7 +273,7 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
             **_UPDATE_REFERENCE, "set": NARROW.changes, "unset": NARROW.removals,
             "add_locations": check_locations, "remove_locations": check_location_keys,
             "set_members": NARROW.members, "remove_members": NARROW.member_names, "late_hashes": boolean,
-            "undeleted": _whole({"origin": or_null(identifier), "keep_s": integer(0, KEEP_S_MAX)}),
+            "undeleted": _replica,
         },
         ("image",),
     ),
@@ -284,6 +288,13 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
     "withdraw_import": ({"zone": identifier, "uuid": uuid, "force": boolean}, ("zone", "uuid")),
     "finish_import": ({"zone": identifier, "uuid": uuid, "keys": check_new_keys}, ("zone", "uuid")),
     "confirm_deletions": ({"zone": identifier, "numbers": _numbers}, ("zone", "numbers")),
+    "offer_copy": (
+        {
+            "zone": identifier, "image": check_record, "number": _number, "home": or_null(identifier),
+            "listed_in": check_listed_in, "backup_of": _server, "replica": _replica, "deleted": boolean,
+        },
+        ("zone", "image", "number", "home"),
+    ),
     "allocate_ids": ({"count": integer(1, IDS_PER_COMMAND_MAX)}, ("count",)),
     "open_session": (
         {
@@ -373,6 +384,7 @@ NEWER: Mapping[str, int] = {
     "apply_rules": 4,
     "compact_changes.history_keep_s": 3,
     "update_image.late_hashes": 4,
+    "offer_copy": 6,
     "set_places": 5,
     "record_drill": 5,
     **dict.fromkeys(("import_image.replace", "import_image.exported"), 5),

@@ -10,6 +10,7 @@ from __future__ import annotations
 from raftreg.state import archived
 from raftreg.state.context import Context
 from raftreg.state.schema import ConfirmDeletions, DeletionsConfirmed, Image, Tombstone
+from raftreg.state.servers import standing
 from raftreg.state.servers.changes import removal_confirmed
 from raftreg.state.tables import pack, tombstone_key, unpack
 
@@ -33,6 +34,8 @@ def _confirm(ctx: Context, number: int, zone: str) -> bool:
     key = tombstone_key(number)
     packed = ctx.get(key)
     if packed is None:
+        if ctx.head.level >= standing.LEVEL:  # the copy may have been offered after its image was archived
+            removal_confirmed(ctx, zone, number)
         return False
     tombstone: Tombstone = unpack(packed)
     if zone not in tombstone["holders"]:

@@ -38,12 +38,13 @@ from raftreg.state.schema import (
     ImageWritten,
     ImportImage,
     Member,
+    OfferCopy,
     Result,
     Session,
     Tombstone,
     UpdateImage,
 )
-from raftreg.state.servers import backups
+from raftreg.state.servers import backups, standing
 from raftreg.state.servers import changes as servers
 from raftreg.state.tables import (
     INDEXED,
@@ -109,13 +110,17 @@ def create_image(ctx: Context, command: CreateImage, session: Session | None = N
 
 
 def save_new(
-    ctx: Context, command: CreateImage | ImportImage, image: Image, number: int | None = None,
-    session: Session | None = None,
+    ctx: Context, command: CreateImage | ImportImage | OfferCopy, image: Image, number: int | None = None,
+    session: Session | None = None, *, like: Image | None = None,
 ) -> None:  # fmt: skip
-    """Store a new image under this number, or under the next one. Raises Refused before anything is written."""
-    _plan(ctx, command, None, image)
+    """Store a new image under this number, or under the next one. Raises Refused before anything is written.
+
+    `like` is a version that the registry has lost. The image keeps its server and its replicas, and the caller has
+    checked its number.
+    """
+    _plan(ctx, command, like, image)
     charged = charges(ctx, None, image, by_quota=command["op"] == "create_image")
-    if number is not None:
+    if number is not None and like is None:
         claim(ctx, command, number, session)
     image["number"] = ctx.head.next_id if number is None else number
     packed = packed_row(ctx, image)
@@ -389,14 +394,15 @@ def _written(image: Image) -> ImageWritten:
 
 def save_changed(
     ctx: Context, command: Command, packed: bytes, before: Image, image: Image, changed: list[str],
-    *, keeps_date: bool = False,
+    *, keeps_date: bool = False, like: Image | None = None,
 ) -> None:  # fmt: skip
     """Make `image` the next version of `before`, whose row is `packed`. `changed` names the attributes that differ.
 
     Raises Refused, before anything is written, if the image grows beyond its limit or its owner's quota.
+    `like`: see `save_new`.
     """
-    _plan(ctx, command, before, image)
-    is_import = command["op"] in IMPORT_OPS
+    _plan(ctx, command, like or before, image)
+    is_import = command["op"] in IMPORT_OPS or like is not None
     charged = charges(ctx, before, image, by_quota=not is_import)
     if image["revision"] <= ctx.epoch()["revision"]:
         image["epoch_version"] = image["version"]
@@ -580,16 +586,16 @@ def delete_image(ctx: Context, command: DeleteImage, session: Session | None = N
         raise Refused("protected", f"image {image['number']} is protected; unprotect it first", number=image["number"])
     number = image["number"]
     remove(ctx, image)
-    if ctx.head.format >= backups.LEVEL:
-        servers.deleted(ctx, command, image)
+    is_rotated = ctx.head.format >= backups.LEVEL and servers.deleted(ctx, command, image)
     image["version"] += 1
     image["revision"] = ctx.next_revision()
     ctx.insert(tombstone_key(number), pack(_tombstone(ctx, image)))
     ctx.head.tombstones += 1
     _record(ctx, command, image, None, ["status"], audience(image, ctx.head.level))
-    return {
-        "number": number, "uuid": image["uuid"], "version": image["version"], "revision": image["revision"],
-    }  # fmt: skip
+    removed = ImageRemoved(number=number, uuid=image["uuid"], version=image["version"], revision=image["revision"])
+    if is_rotated and session is not None and ctx.head.level >= standing.LEVEL:
+        removed["rotated"] = True  # a restored registry may get this delete before the newer backup
+    return removed
 
 
 def remove(ctx: Context, image: Image) -> None:

@@ -28,6 +28,7 @@ from raftreg.state.imports import finish_import, import_image, withdraw_import
 from raftreg.state.levels import raise_level
 from raftreg.state.metadefs import set_metadef
 from raftreg.state.numbers import allocate_ids, grant_block, seal_blocks
+from raftreg.state.offers import offer_copy
 from raftreg.state.projects import set_quota
 from raftreg.state.retirement import retire_zone
 from raftreg.state.revocations import revoke_certificates
@@ -220,6 +221,7 @@ _OPS: dict[str, Callable[[Context, Any], Ok]] = {
     "update_image": update_image,
     "delete_image": delete_image,
     "import_image": import_image,
+    "offer_copy": offer_copy,
     "withdraw_import": withdraw_import,
     "finish_import": finish_import,
     "confirm_deletions": confirm_deletions,

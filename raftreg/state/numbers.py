@@ -164,8 +164,19 @@ def claim(ctx: Context, command: Command, number: int, session: Session | None) 
             f"image number {number} is not in a live block of the caller; leave it out and the registry issues one",
             number=number,
         )
-    if ctx.get(image_key(number)) or ctx.get(tombstone_key(number)) or archived.serial_of(ctx.view, number):
+    if _is_used(ctx, number):
         raise Refused("number_taken", f"image number {number} was used already", number=number)
+
+
+def was_lost(ctx: Context, number: int, zone: str | None) -> bool:
+    """Whether the number is unused, and an earlier epoch may have bound it to an image of this zone."""
+    block = _block_around(ctx, number)
+    is_earlier = block is not None and block["zone"] in (None, zone) and number < ctx.epoch()["next_id"]
+    return is_earlier and not _is_used(ctx, number)
+
+
+def _is_used(ctx: Context, number: int) -> bool:
+    return bool(ctx.get(image_key(number)) or ctx.get(tombstone_key(number)) or archived.serial_of(ctx.view, number))
 
 
 def _holds(block: Block, command: Command, session: Session | None) -> bool:

@@ -176,7 +176,7 @@ def _candidates(view: View, rule: Rule, image: Image, holders: dict[str, bool], 
     is not replaced.
     """
     home = image["home_zone"]
-    named = [heir for zone in rule.get("to_zones", ()) if (heir := _heir(view, zone)) == zone or heir != home]
+    named = [found for zone in rule.get("to_zones", ()) if (found := heir(view, zone)) == zone or found != home]
     if "copies" not in rule:
         yield from named
         return
@@ -197,7 +197,7 @@ def _once(zones: Iterable[str]) -> Iterator[str]:
             yield zone
 
 
-def _heir(view: View, name: str) -> str:
+def heir(view: View, name: str) -> str:
     """Return the zone, or the new home of a retired one. That was not retired then, so there is no cycle."""
     while (zone := get_zone(view, name)) is not None and "retired" in zone:
         name = zone["retired"]["new_home"]

@@ -10,7 +10,7 @@ A store that another zone has too is left out: nobody here knows what that zone 
 import asyncio
 import re
 import time
-from collections.abc import AsyncGenerator, Iterable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from contextlib import aclosing
 from dataclasses import dataclass, replace
 from itertools import islice
@@ -64,13 +64,14 @@ class Audit:
         garbage: Garbage,
         limits: Limits,
         places: Places,
+        is_complete: Callable[[], bool],
     ) -> None:
         self._store = store
         self._catalogue = catalogue
         self._stores = stores
         self._garbage = garbage
         self._limits = limits
-        self._places = places
+        self._places, self._is_complete = places, is_complete
 
     async def find(self, older_than_h: float | None = None) -> tuple[list[Orphan], bool]:
         """At most `orphans_list_max` orphans, and whether there may be more. Raises BadRequest, Conflict."""
@@ -91,6 +92,8 @@ class Audit:
     async def delete(self, keys: list[str] | None, older_than_h: float | None = None) -> list[Orphan]:
         """Delete the orphans with these keys, or all that are older. If one key is no orphan, nothing is deleted and
         NotFound is raised."""
+        if not self._is_complete():
+            raise Conflict("this gateway has not compared its data with the registry since its start: try again later")
         if keys is None:
             orphans, _ = await self.find(older_than_h)
         else:
@@ -166,11 +169,11 @@ class Audit:
 
     @staticmethod
     def _check_missing(candidates: dict[str, Orphan], row: UnseenRow) -> None:
-        """An image that a resync did not find owns its data, unless the registry answered that it does not know it."""
+        """An image that a resync did not find owns its data, unless neither the registry nor this zone lists it."""
         image = row["image"]
         for location in image["locations"]:
             orphan = candidates.get(location["key"])
-            if orphan is not None and row["fate"] == "unknown":
+            if orphan is not None and row["fate"] == "unknown" and "registered" not in row:
                 candidates[orphan.key] = replace(orphan, image=image)
             else:
                 candidates.pop(location["key"], None)

@@ -1,7 +1,9 @@
 """The collector: deletes the image data that are listed as garbage, in this zone and in others.
 
-The registry is asked right before whether an image has the data, under this key or another (`other_users`): then they
-stay. A row is deleted after its data, so that a crash repeats a removal and never forgets one. A store or zone that
+The registry is asked right before whether an image has the data, under this key or another (`other_users`), or whether
+they are a retained copy: then they stay.
+
+A row is deleted after its data, so that a crash repeats a removal and never forgets one. A store or zone that
 does not answer is asked again after `far_garbage_retry_s`. Data that a store refuses to delete wait by themselves, ever
 longer, and hold up no others.
 """
@@ -12,6 +14,8 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
+from raftreg.service.logs import STATE_CHANGE
+from zonegw.blobs import retention
 from zonegw.blobs.deletions import Deletions, Registry
 from zonegw.blobs.keys import is_adopted, is_borrowed, is_valid
 from zonegw.blobs.ledger import manifests
@@ -19,11 +23,12 @@ from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.blobs.other_users import OtherUsers
 from zonegw.blobs.places import Places
 from zonegw.blobs.remote.client import InterzoneClient
+from zonegw.blobs.retention import Evidence, Reason
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import zone_end
 from zonegw.database.subsystem import Database
 from zonegw.errors import DataUnavailable, GatewayError, RegistryAway, RegistryRefused
-from zonegw.records import DataOwner, GarbageRow
+from zonegw.records import CopyStanding, DataOwner, GarbageRow, Standing
 from zonegw.stores.interface import DEFAULT_STORE, is_key
 
 logger = logging.getLogger(__name__)
@@ -59,7 +64,7 @@ class Collector:
     ) -> None:
         self._store, self._quarantine, self._limits, self._garbage = db.store, db.quarantine, db.config.limits, garbage
         self._own, self._others, self._registry, self._deletions = own, others, registry, deletions
-        self._places, self._users = places, users
+        self._places, self._users, self._catalogue = places, users, db.catalogue
         self._refused: dict[str, dict[str, _Refused]] = {"garbage": {}, "far_garbage": {}}
 
     @property
@@ -110,29 +115,65 @@ class Collector:
         # A crash could take back a row that is not committed yet, and with it the reason to delete the data.
         await self._store.durable()
         for at in range(0, len(keys), self._limits.deletions_batch_max):
-            unowned = await self._unowned(table, keys[at : at + self._limits.deletions_batch_max], away)
-            for key in await self._unshared(unowned, away) if table == "garbage" else unowned:
-                yield key
+            batch = keys[at : at + self._limits.deletions_batch_max]
+            found = await self._evidence(table, batch, away)
+            unused = [key for key in batch if not retention.reasons(found[key])]
+            for key in {*unused} - {*await self._unshared(unused, away)} if table == "garbage" else ():
+                found[key] = found[key]._replace(is_shared=True)
+            for key in batch:
+                if not (reasons := retention.reasons(found[key])):
+                    yield key
+                elif Reason.UNREGISTERED in reasons:
+                    self._leave(key.decode(), "a restore may have lost their record (zonegw data orphan list)")
 
-    async def _unowned(self, table: str, keys: list[bytes], away: Counter[str]) -> list[bytes]:
-        unsent = [key for key in keys if self._garbage.is_unsent(key.decode(errors="replace"))]
+    async def _evidence(self, table: str, keys: list[bytes], away: Counter[str]) -> dict[bytes, Evidence]:
+        """What the registry says of the data. Those that it gives to an image leave the table."""
+        texts = {key: key.decode(errors="replace") for key in keys}
+        unsent = {text for text in texts.values() if self._garbage.is_unsent(text)}
+        asked = [text for text in texts.values() if text not in unsent and is_valid(text)]
+        standings: dict[str, Standing] = {}
         if _REGISTRY in away:
             await self._store.pause()
-            return unsent
-        asked = [key.decode() for key in keys if key not in unsent and is_valid(key.decode(errors="replace"))]
-        found: dict[str, DataOwner] = {}
-        if asked:
+        elif asked:
             try:
                 if not self._registry.up:
                     raise RegistryAway("the link is down")
                 found = await self._registry.images_with_data(asked)
+                standings = {key: "live" for key, image in found.items() if self._keep(table, key, image)}
+                standings |= await self._of_undecided(asked) if table == "garbage" else {}
             except (RegistryAway, RegistryRefused) as error:
                 if isinstance(error, RegistryRefused):
                     logger.warning("image data can't be removed now, will retry: %s", error)
                 away[_REGISTRY] += 1
-                return unsent
-        kept = {key for key, image in found.items() if self._keep(table, key, image)}
-        return [key for key in keys if key.decode(errors="replace") not in kept]
+        return {
+            key: Evidence(standings.get(text, "deleted"), is_confirmed=text in unsent or _REGISTRY not in away)
+            for key, text in texts.items()
+        }
+
+    async def _of_undecided(self, keys: list[str]) -> dict[str, Standing]:
+        """The standings of garbage that no delete has made. An older database lists copies that were finished since."""
+        rows: dict[str, GarbageRow] = {}
+        for key in keys:
+            with self._quarantine.row("garbage", key.encode()):
+                if (row := self._store.read().row("garbage", key.encode())) and "image" in row and "keys" not in row:
+                    rows[key] = row
+        answers = await self._registry.standings([{"uuid": row["image"]} for row in rows.values()]) if rows else []
+        return {key: await self._standing(key, rows[key], answer) for key, answer in zip(rows, answers, strict=True)}
+
+    async def _standing(self, key: str, row: GarbageRow, answer: CopyStanding) -> Standing:
+        retained = [at["key"] for at in self._catalogue.retained(self._store.read(), row["image"])]
+        if key in retained or (key in answer["keys"] and answer["standing"] != "live"):
+            with self._store.transaction() as txn:
+                self._garbage.keep(txn, "garbage", key, row["image"])
+            logger.warning("data %s stay: they are a retained copy of image %s", key, row["image"])
+            return "last"
+        if "epoch" not in row or row["epoch"] == answer.get("epoch", row["epoch"]):
+            return "deleted"
+        try:  # only complete data can have had a record
+            return "unknown" if await self._own.find_in(row.get("store", DEFAULT_STORE), key) else "deleted"
+        except (OSError, GatewayError) as error:
+            self._put_off("garbage", key, f"{key}: {error}")
+            return "undecided"
 
     async def _unshared(self, keys: list[bytes], away: Counter[str]) -> list[bytes]:
         """The keys whose objects nothing else uses. The others are left to their last user, or wait until that is
@@ -233,6 +274,9 @@ class Collector:
                 manifests.delete(txn, name, key)
             self._deletions.data_removed(txn, key, row)
         self._refused["garbage"].pop(key, None)
+        if "ground" in row:
+            what = f"the copy of image {row['image']}" if "image" in row else "an object"
+            logger.info("removed %s (key %s in store %s): %s", what, key, name, row["ground"], extra=STATE_CHANGE)
 
     async def _withdraw(self, key: str, away: Counter[str]) -> None:
         zone = self._store.read().row("far_garbage", key.encode())["zone"]

@@ -1,58 +1,64 @@
 """Deletions: remove the data of deleted images from this zone, and confirm that to the registry.
 
-Data are removed only after a confirmed delete: a tombstone of the changefeed, the acknowledgement of this zone's own
-delete, or the registry's answer about an image that a resync did not find. If the registry does not know an image, its
-data stay: the registry may have been restored from a backup that lacks it for now. Operators see such data as orphans.
+Data enter the trash only after a confirmed delete: a tombstone of the changefeed, the acknowledgement of this zone's
+own delete, or the registry's answer about an image that a resync did not find. They leave it when
+`zonegw.blobs.retention` has no reason left.
 """
 
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from itertools import islice
 from typing import Protocol
 
+from zonegw.blobs import evidence, retention
 from zonegw.blobs.keys import is_valid
 from zonegw.blobs.ledger import Ledger, fates, owners, trash
-from zonegw.database.quarantine import concerns_record
+from zonegw.blobs.retention import GROUNDS, Evidence
+from zonegw.blobs.stores import OwnStores
+from zonegw.database import replicas
+from zonegw.database.quarantine import Quarantine, concerns_record
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.errors import RegistryAway, RegistryRefused
-from zonegw.records import DataOwner, DeletionStatus, GarbageRow, Image, ImageReference, Location, TrashRow, UnseenRow
+from zonegw.records import CopyStanding, DataOwner, GarbageRow, Image, Location, Standing, TrashRow
 
 logger = logging.getLogger(__name__)
 
 
-class Registry(Protocol):
+class Registry(evidence.Registry, Protocol):
     """What the removal of data needs of the registry link."""
-
-    @property
-    def up(self) -> bool: ...
-
-    def on_link_change(self, listener: Callable[[bool], None]) -> None: ...
-
-    async def deletion_status(self, images: list[ImageReference]) -> list[DeletionStatus]: ...
 
     async def images_with_data(self, keys: list[str]) -> dict[str, DataOwner]: ...
 
     async def confirm_deletions(self, numbers: list[int]) -> None: ...
 
 
-class Deletions:
-    """`unseen` by UUID: {"image", "since_us", "fate": its deletion status}; `confirmations` by image number."""
+async def each_row(
+    quarantine: Quarantine, table: str, keys: list[bytes], work: Callable[[list[bytes]], Awaitable[None]]
+) -> None:
+    """Do `work` on some rows; if one of them can't be processed, on each alone, and set that one aside."""
+    try:
+        return await work(keys)
+    except Exception as error:
+        if not concerns_record(error):
+            raise
+    for key in keys:
+        with quarantine.row(table, key):
+            await work([key])
+    return None
 
-    def __init__(self, db: Database, ledger: Ledger, registry: Registry) -> None:
-        self._store, self._catalogue, self._quarantine, self._feed = (
-            db.store,
-            db.catalogue,
-            db.quarantine,
-            db.feed_state,
-        )
+
+class Deletions:
+    """`confirmations` by image number."""
+
+    def __init__(self, db: Database, ledger: Ledger, own: OwnStores, registry: Registry) -> None:
+        self._db, self._store, self._catalogue, self._own = db, db.store, db.catalogue, own
         self._zone, self._limits, self._now_us = db.config.zone, db.config.limits, db.now_us
         self._garbage, self._trash, self._registry = ledger.garbage, ledger.trash, registry
         self._wake = asyncio.Event()
-        self._ask_due = True
-        self._asked_at = 0.0
-        registry.on_link_change(self._link_changed)
+        registry.on_link_change(lambda _is_up: self.ask())
 
     # In the transaction of a metadata change.
 
@@ -66,37 +72,32 @@ class Deletions:
             logger.info("image %s was deleted; the data that it named here are not its own", image["uuid"])
             self.confirm(txn, image["number"])
         if own and not self._trash.put(txn, image, own, self._now_us(), by_stranger=by_stranger):
-            self.discard(txn, image, own)
+            self.discard(txn, image, own, GROUNDS["deleted"])
 
-    def begin_delay(self, txn: Txn, uuid: str) -> None:
-        """The registry says that the deleted image is no last copy."""
-        if (trashed := self._trash.get(txn, uuid)) is not None and trash.is_last(trashed):
-            self._trash.begin_delay(txn, trashed)
-            txn.after_commit(self._wake.set)
-
-    def purge(self, txn: Txn, trashed: TrashRow) -> None:
-        """Take a deleted image out of the trash, and remove its data."""
+    def purge(self, txn: Txn, trashed: TrashRow, ground: str) -> None:
+        """Take a deleted image out of the trash, and remove the data that an operator could remove."""
         self._trash.remove(txn, trashed)
         deleted = trashed["image"]
-        # After a restore of the registry the image may exist again; after one of this database, another may have them.
-        alive = self._catalogue.data_keys(txn, deleted["uuid"])
-        rest = [location for location in trashed["locations"] if owners.owns(txn, deleted, location)]
-        if rest:
-            self.discard(txn, deleted, [location for location in rest if location["key"] not in alive])
+        # After a restore of this database, another image may have them.
+        if rest := [location for location in trashed["locations"] if owners.owns(txn, deleted, location)]:
+            self.discard(txn, deleted, self.unused(txn, deleted["uuid"], rest), ground)
         else:
             self.confirm(txn, deleted["number"])
 
-    def discard(self, txn: Txn, image: Image, own: list[Location]) -> None:
+    def unused(self, txn: Txn, uuid: str, locations: list[Location]) -> list[Location]:
+        """Those that an operator may remove. After a restore of the registry, a deleted image may exist again."""
+        alive = self._catalogue.data_keys(txn, uuid)
+        found = ((at, Evidence("live" if at["key"] in alive else "undecided")) for at in locations)
+        return [at for at, known in found if not retention.reasons(known, retention.OF_OPERATOR)]
+
+    def discard(self, txn: Txn, image: Image, own: list[Location], ground: str) -> None:
         """List data of a deleted image as garbage. The deletion is confirmed after the last of them is removed."""
         keys = [location["key"] for location in own]
         for location in own:
             placed_by = location.get("placed_by")
             self._garbage.add(txn, location["key"], location["store"], image["number"], keys, placed_by)
-
-    def image_missing(self, txn: Txn, image: Image) -> None:
-        """A resync did not find the image: keep its data until the registry reports its deletion status."""
-        if any(location["zone"] == self._zone for location in image["locations"]):
-            fates.note_unseen(txn, {"image": image, "since_us": self._now_us(), "fate": None})
+            if self._zone in replicas.of(image) or image["home_zone"] != self._zone:
+                self._garbage.explain(txn, location["key"], ground, image["uuid"])
 
     def data_removed(self, txn: Txn, key: str, row: GarbageRow) -> None:
         """Garbage was removed; `row` is its row in `garbage`."""
@@ -114,108 +115,81 @@ class Deletions:
     # Background.
 
     def ask(self) -> None:
-        """Ask for the deletion status of missing images now."""
-        self._ask_due = True
+        """Look for work now."""
         self._wake.set()
 
-    def _link_changed(self, up: bool) -> None:
-        if up:
-            self.ask()
-
     async def run(self) -> None:
-        """End delays, ask for the deletion status of missing images, confirm deletions; never returns."""
+        """End delays, and confirm deletions; never returns."""
         while True:
             self._wake.clear()
-            self._end_delays()
             try:
-                await self._exchange()
+                await self._end_delays()
+                await self._confirm_all()
             except (RegistryAway, RegistryRefused):
-                self._ask_due = True
                 await asyncio.sleep(self._limits.retry_delay_max_s)
                 continue
-            await self._idle()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._limits.deletions_look_s):
+                    await self._wake.wait()
 
-    async def _idle(self) -> None:
-        try:
-            async with asyncio.timeout(self._limits.deletions_look_s):
-                await self._wake.wait()
-        except TimeoutError:
-            pass
+    def _is_confirmed(self) -> bool:
+        """The registry may come back from a backup in which the images exist. But a gateway without room has no current
+        catalogue before something is removed, and the registry is asked about all data before that."""
+        return self._registry.up and (self._db.feed_state.is_current or self._store.problem() is not None)
 
-    def _end_delays(self) -> None:
+    async def _end_delays(self) -> None:
         if not self._store.read().count("graves"):
             return
         with self._store.transaction() as txn:
             self._trash.clock.save(txn)
-        # The registry may come back from a backup in which the images exist. But a gateway without room has no current
-        # catalogue before something is removed, and the registry is asked about all data before that.
-        if not (self._registry.up and (self._feed.is_current or self._store.problem() is not None)):
-            return
-        for due in self._trash.expired(self._store.read(), self._limits.prune_batch_max):
+        most = min(self._limits.prune_batch_max, self._limits.deletions_batch_max)
+        if self._is_confirmed() and (expired := self._trash.expired(self._store.read(), most)):
+            await each_row(self._db.quarantine, "graves_due", expired, self._review_due)
+            await self._store.pause()
             self._wake.set()  # there may be more
-            with self._quarantine.row("graves_due", due), self._store.transaction() as txn:
-                self.purge(txn, self._trash.at(txn, due))
 
-    async def _exchange(self) -> None:
-        if not self._registry.up:
-            return
-        now = asyncio.get_running_loop().time()
-        if self._ask_due or now - self._asked_at > self._limits.fates_ask_s:
-            self._ask_due, self._asked_at = False, now
-            await self._ask_all()
-        await self._confirm_all()
+    async def _review_due(self, keys: list[bytes]) -> None:
+        await self.review([self._trash.at(self._store.read(), due) for due in keys])
 
-    async def _ask_all(self) -> None:
-        after = b""
-        while keys := self._keys("unseen", after):
-            await self._each("unseen", keys, self._ask)
-            after = keys[-1] + b"\x00"
+    async def review(self, rows: list[TrashRow]) -> None:
+        """Collect new evidence on images in the trash, and purge those that nothing retains. Raises RegistryAway,
+        RegistryRefused."""
+        inquiry = evidence.Inquiry(self._db, self._own, self._registry)
+        backups = {row["image"]["uuid"]: row for row in rows if replicas.may_be_last(row["image"], self._zone)}
 
-    async def _each(self, table: str, keys: list[bytes], work: Callable[[list[bytes]], Awaitable[None]]) -> None:
-        """Do `work` on some rows; if one of them can't be processed, on each alone, and set that one aside."""
-        try:
-            return await work(keys)
-        except Exception as error:
-            if not concerns_record(error):
-                raise
-        for key in keys:
-            with self._quarantine.row(table, key):
-                await work([key])
-        return None
+        async def examine(image: Image, answer: CopyStanding) -> tuple[Standing, Image]:
+            row = backups[image["uuid"]]
+            if answer["standing"] == "unknown" and trash.standing_of(row) == "given_up":
+                return "given_up", image  # the registry has lost what it said, and knows nothing against it
+            standing, image = await inquiry.of_deleted(image, answer)
+            # A restored registry, or an older database, names copies that were removed long ago.
+            is_new = trash.standing_of(row) == "undecided"
+            if is_new and retention.reasons(Evidence(standing, self._trash.left_s(row))):
+                image = await inquiry.looked_for(image)
+            return standing, image
 
-    def _keys(self, table: str, after: bytes = b"") -> list[bytes]:
-        rows = self._store.read().scan(table, after)
-        return [key for key, _ in islice(rows, self._limits.deletions_batch_max)]
+        found = dict(zip(backups, await inquiry.each([_copy(row) for row in backups.values()], examine), strict=True))
+        for row in rows:
+            standing, image = found.get(row["image"]["uuid"]) or ("deleted", _copy(row))
+            is_waiting = (standing, image) == (trash.standing_of(row), _copy(row)) and trash.is_last(row)
+            if (standing == "live" or not is_waiting) and self._trash.get(self._store.read(), image["uuid"]) == row:
+                with self._store.transaction() as txn:
+                    self._settle(txn, row, standing, image)
 
-    async def _ask(self, keys: list[bytes]) -> None:
-        await self._store.durable()
-        read = self._store.read()
-        images: list[Image] = [read.row("unseen", key)["image"] for key in keys]
-        statuses = await self._registry.deletion_status(
-            [{"number": image["number"], "uuid": image["uuid"]} for image in images]
-        )
-        with self._store.transaction() as txn:
-            for key, status in zip(keys, statuses, strict=True):
-                self._settle(txn, key, status)
-
-    def _settle(self, txn: Txn, key: bytes, status: DeletionStatus) -> None:
-        row: UnseenRow = txn.row("unseen", key)
-        uuid = row["image"]["uuid"]
-        if status == "deleted":
-            logger.info("image %s was deleted while the changefeed did not reach this zone", uuid)
-            self.image_deleted(txn, row["image"], by_stranger=True)  # the registry no longer knows by whom
-        # An image that clients still see is on its way to a restored registry.
-        elif status == "unknown" and row["fate"] is None and self._catalogue.get(txn, uuid) is None:
-            logger.warning("the registry does not know image %s: its data are kept (zonegw data orphan list)", uuid)
-        # A live image that is missing in the catalogue does not belong to the configured tenants.
-        if status == "deleted" or (status == "live" and self._catalogue.get(txn, uuid) is not None):
-            fates.forget_unseen(txn, uuid)
-        elif row["fate"] != status:
-            fates.note_unseen(txn, row | {"fate": status})
+    def _settle(self, txn: Txn, trashed: TrashRow, standing: Standing, found: Image) -> None:
+        self._own.misses += standing == "successor_missing" != trash.standing_of(trashed)
+        trashed = self._trash.set_standing(txn, trashed, standing, found)
+        if not retention.reasons(self._trash.evidence(trashed, is_confirmed=self._is_confirmed())):
+            self.purge(txn, trashed, GROUNDS[standing])
+        elif standing == "live" and (image := self._catalogue.registered(txn, found["uuid"])):
+            named = {at["key"] for at in image["locations"]}
+            if replicas.may_be_last(image, self._zone) and all(at["key"] in named for at in found["locations"]):
+                self._trash.remove(txn, trashed)  # its delete is undone
 
     async def _confirm_all(self) -> None:
-        while keys := self._keys("confirmations"):
-            await self._each("confirmations", keys, self._confirm)
+        most = self._limits.deletions_batch_max
+        while self._registry.up and (rows := list(islice(self._store.read().scan("confirmations"), most))):
+            await each_row(self._db.quarantine, "confirmations", [key for key, _ in rows], self._confirm)
 
     async def _confirm(self, keys: list[bytes]) -> None:
         await self._store.durable()
@@ -223,3 +197,7 @@ class Deletions:
         with self._store.transaction() as txn:
             for key in keys:
                 fates.confirmed(txn, key)
+
+
+def _copy(trashed: TrashRow) -> Image:
+    return trashed["image"] | {"locations": trashed["locations"]}

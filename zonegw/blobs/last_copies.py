@@ -1,25 +1,27 @@
 """Last copies: deleted backups that stay in the trash until a newer backup of their server has arrived in this zone.
 
 Only the registry knows all backups of a server. So the delay of a rule's copy of a backup begins when the registry has
-said that it is not the last one. It also remembers the copies in the trash, for a zone that loses its database.
+said why it is not the last one. Both record the copies in the trash, so each can give them back to the other.
 """
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from itertools import islice
 from typing import Protocol
 
-from zonegw.blobs.deletions import Deletions
+from zonegw.blobs.deletions import Deletions, each_row
 from zonegw.blobs.deletions import Registry as DeletionsRegistry
 from zonegw.blobs.ledger import owners, trash
 from zonegw.database import level, replicas
+from zonegw.database.catalogue import key_of
 from zonegw.database.quarantine import skipped
 from zonegw.database.store import Txn, u64
 from zonegw.database.subsystem import Database
 from zonegw.errors import RegistryAway, RegistryRefused
-from zonegw.records import Image, ImageReference
+from zonegw.records import Image, Location
 
 logger = logging.getLogger(__name__)
 
@@ -29,13 +31,12 @@ _RECOVERED = b"kept.recovered"  # the catalogue's pass after which the trash was
 
 
 class Registry(DeletionsRegistry, Protocol):
-    async def last_copies(self, images: list[ImageReference]) -> list[bool]: ...
-
     def kept_copies(self) -> AsyncIterator[list[Image]]: ...
 
 
 class LastCopies:
-    """Two background tasks, `run` and `watch_homes`. `sizes` are those of the last copies by `replicas.series`."""
+    """Two background tasks, `run` and `watch_homes`. `sizes` are those of the last copies by `replicas.series`.
+    `unregistered` counts those that the registry has lost, by their home zone."""
 
     def __init__(
         self, db: Database, kept: trash.Trash, deletions: Deletions, registry: Registry,
@@ -44,11 +45,19 @@ class LastCopies:
         self._db, self._store, self._limits, self._zone = db, db.store, db.config.limits, db.config.zone
         self._trash, self._deletions, self._registry, self._reaches = kept, deletions, registry, reaches
         self.sizes: dict[tuple[str | None, str | None], int] = {}
+        self.unregistered: Counter[str | None] = Counter()
         self._homes: set[str] | None = None
         self._wake = asyncio.Event()
         self._is_resynced = False
         kept.on_last_copy(self._wake.set)
-        registry.on_link_change(lambda _up: self._wake.set())
+
+    def ask(self) -> None:
+        """Review the last copies now."""
+        self._wake.set()
+
+    def is_complete(self) -> bool:
+        """Whether the ledger has all copies that the registry knows of."""
+        return self._db.feed_state.has_caught_up and self._is_compared(self._store.read())
 
     def backup_changed(self, txn: Txn, image: Image) -> None:
         """An image was changed or deleted, which may end the time of a last copy."""
@@ -80,27 +89,25 @@ class LastCopies:
                     await self._wake.wait()
 
     async def _ask_all(self) -> None:
-        after, sizes, homes = "", {}, set()
+        after, sizes, homes, unregistered = "", {}, set(), Counter[str | None]()
         while rows := list(
             islice(self._trash.last_copies(self._store.read(), after), self._limits.deletions_batch_max)
         ):
             after, images = rows[-1]["image"]["uuid"], [row["image"] for row in rows]
             self.sizes |= {replicas.series(image): image["size"] or 0 for image in images}  # for `backup_changed`
-            named = [image for image in images if image["number"] is not None]
-            ended = await self._ended(named) if named and self._registry.up else set()
+            if self._registry.up:
+                await each_row(self._db.quarantine, "graves", [key_of(image["uuid"]) for image in images], self._review)
             for image in images:
-                if image["uuid"] in ended:
-                    with self._store.transaction() as txn:
-                        self._deletions.begin_delay(txn, image["uuid"])
-                else:
+                if (row := self._trash.get(self._store.read(), image["uuid"])) and trash.is_last(row):
                     sizes[replicas.series(image)] = image["size"] or 0
                     homes.add(replicas.origin(image) or self._zone)
+                    if trash.standing_of(row) == "unknown" and any(at["status"] == "active" for at in row["locations"]):
+                        unregistered[image["home_zone"]] += 1
             await self._store.pause()
-        self.sizes, self._homes = sizes, homes - {self._zone}
+        self.sizes, self._homes, self.unregistered = sizes, homes - {self._zone}, unregistered
 
-    async def _ended(self, images: list[Image]) -> set[str]:
-        answers = await self._registry.last_copies([{"number": one["number"], "uuid": one["uuid"]} for one in images])
-        return {image["uuid"] for image, is_last in zip(images, answers, strict=True) if not is_last}
+    async def _review(self, keys: list[bytes]) -> None:
+        await self._deletions.review([row for key in keys if (row := self._store.read().row("graves", key))])
 
     async def watch_homes(self) -> None:
         """Note the zones that are lost, as far as this one can tell: their last copies can be read. Never returns."""
@@ -114,13 +121,15 @@ class LastCopies:
                         trash.set_lost_zones(txn, lost)
             await asyncio.sleep(self._limits.store_probe_keep_s)
 
+    def _is_compared(self, read: Txn) -> bool:
+        is_done = not self._is_resynced and read.row("meta", _RECOVERED) == self._db.catalogue.present_pass(read)
+        return is_done or 0 < level.in_force(read) < replicas.SERVERS_LEVEL
+
     async def _recover(self) -> bool:
-        """After the catalogue was read anew, put the kept copies into the trash that it lacks. False: not yet."""
+        """After the catalogue was read anew, compare the whole trash with the registry. False: not yet."""
         read = self._store.read()
         present = self._db.catalogue.present_pass(read)
-        if not self._is_resynced and read.row("meta", _RECOVERED) == present:
-            return True
-        if 0 < level.in_force(read) < replicas.SERVERS_LEVEL:
+        if self._is_compared(read):
             return True
         if not (self._registry.up and self._db.feed_state.is_current):
             return False
@@ -129,18 +138,29 @@ class LastCopies:
                 with skipped("a kept copy"), self._store.transaction() as txn:
                     self._take_back(txn, image)
             await self._store.pause()
+        after = b""
+        while rows := list(islice(self._store.read().scan("graves", after), self._limits.deletions_batch_max)):
+            await each_row(self._db.quarantine, "graves", [key for key, _ in rows], self._review)
+            after = rows[-1][0] + b"\x00"
+            await self._store.pause()
         self._is_resynced = False
         with self._store.transaction() as txn:
             txn.put_row("meta", _RECOVERED, present)
         return True
 
     def _take_back(self, txn: Txn, image: Image) -> None:
-        is_known = self._trash.get(txn, image["uuid"]) or self._db.catalogue.registered(txn, image["uuid"])
-        is_removed = any(txn.get("garbage", at["key"].encode()) is not None for at in image["locations"])
-        if is_known or is_removed or txn.get("confirmations", u64(image["number"] or 0)) is not None:
+        uuid, catalogue = image["uuid"], self._db.catalogue
+        if catalogue.registered(txn, uuid) or txn.get("confirmations", u64(image["number"] or 0)) is not None:
             return
-        for location in image["locations"]:
-            if owners.owns(txn, image, location):
-                owners.claim(txn, image["uuid"], location)
-        self._deletions.image_deleted(txn, image)
-        logger.info("the kept copy of the deleted image %s is known again", image["uuid"])
+        known = catalogue.data_keys(txn, uuid)
+        if lacking := [at for at in image["locations"] if at["key"] not in known and not _is_purged(txn, at)]:
+            for at in lacking:
+                # An older database still has the transfer that made the copy.
+                if owners.owns(txn, image, at) or (txn.row("uploads", at["key"].encode()) or {}).get("uuid") == uuid:
+                    owners.claim(txn, uuid, at)
+            self._deletions.image_deleted(txn, image)
+            logger.info("the kept copy of the deleted image %s is known again", uuid)
+
+
+def _is_purged(txn: Txn, at: Location) -> bool:
+    return "keys" in (txn.row("garbage", at["key"].encode()) or ())

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from raftreg.service.capacity.forecast import RoomForecast
-from zonegw.blobs import last_copies, other_users, places
+from zonegw.blobs import evidence, last_copies, other_users, places, unseen
 from zonegw.blobs.audit import Audit
 from zonegw.blobs.cache.cached_images import CachedImages
 from zonegw.blobs.cache.data_cache import DataCache
@@ -28,6 +28,7 @@ from zonegw.blobs.steps import Ask, Steps
 from zonegw.blobs.stores import OwnStores
 from zonegw.blobs.unconfirmed_deletes import UnconfirmedDeletes
 from zonegw.config.gateway import Config
+from zonegw.database import level
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store, Txn, free_bytes
@@ -35,7 +36,7 @@ from zonegw.database.subsystem import Database
 from zonegw.subsystem import Problems, Subsystem, Tasks
 
 
-class Registry(last_copies.Registry, other_users.Registry, places.Registry, Protocol):
+class Registry(last_copies.Registry, other_users.Registry, places.Registry, unseen.Registry, Protocol):
     """What the parts need of the registry link."""
 
 
@@ -70,7 +71,7 @@ class MachineBlobs:
 class Blobs(Subsystem):
     """Later subsystems add the steps that they take to `steps`. Without another way to `ask`, this gateway leads."""
 
-    OF_LEADER = ("deleted_data_held_bytes", "data_removals_refused")
+    OF_LEADER = ("deleted_data_held_bytes", "data_removals_refused", "unregistered_images")
 
     def __init__(self, db: Database, machine: MachineBlobs, registry: Registry, jobs: Jobs, ask: Ask | None) -> None:
         config, store, catalogue, own = db.config, db.store, db.catalogue, machine.own_stores
@@ -86,13 +87,17 @@ class Blobs(Subsystem):
         self.scrub = Scrub(store, machine.store, own, self.checks, ask, config.scrub, db.now_us)
         self.ingest = Ingest(machine.transfers, ask, lambda: self.leases.holders(store.committed()), self.scrub.trust)
         self.upkeep = Upkeep(db, own, machine.findings, ask, lambda: len(client.endpoints(zone)) > 1)
-        self.deletions = Deletions(db, ledger, registry)
+        self.deletions = Deletions(db, ledger, own, registry)
+        self.unseen = unseen.Unseen(db, ledger.unregistered, self.deletions, own, registry)
         self.last_copies = LastCopies(db, ledger.trash, self.deletions, registry, client.reaches)
+        evidence.on_news(db, own, registry, self.last_copies.ask)
         self.places = places.Places(config, own, registry)
         self.other_users = users = other_users.OtherUsers(db, self.places, registry)
         self.collector = Collector(db, ledger.garbage, own, client, registry, self.deletions, self.places, users)
         self.unconfirmed = UnconfirmedDeletes(db, ledger, self.deletions, own, registry, ask)
-        self.orphans = Audit(store, catalogue, own.listing(), ledger.garbage, limits, self.places)
+        self.orphans = Audit(
+            store, catalogue, own.listing(), ledger.garbage, limits, self.places, self.last_copies.is_complete
+        )
         self.forecast = RoomForecast(self.room_left)
         manifest_steps = ManifestSteps(store, catalogue, zone, own.pack_stores)
         self.steps.add(self.leases, self.checks, self.scrub, self.unconfirmed, manifest_steps)
@@ -108,6 +113,7 @@ class Blobs(Subsystem):
             "garbage": self.collector.remove, "far garbage": self.collector.withdraw, "leases": self.leases.run,
             "receipts": self.leases.drop_receipts, "held data": self.unconfirmed.run, "deletions": self.deletions.run,
             "last copies": self.last_copies.run, "lost zones": self.last_copies.watch_homes, "places": self.places.run,
+            "unseen images": self.unseen.run,
         }  # fmt: skip
         return everywhere | (self._db.at_leader(writers) or {"mounts": mounts.watch})
 
@@ -121,6 +127,7 @@ class Blobs(Subsystem):
             "unseen_images": read.count("unseen"), "deletions_to_confirm": read.count("confirmations"),
             "deleted_images_kept": read.count("graves"), "deleted_data_held_bytes": self.unconfirmed.size,
             "data_removals_refused": self.collector.refused, "space_kept": dict(self.own_stores.checks.space_kept),
+            "unregistered_images": (self.unseen.homes + self.last_copies.unregistered).total(),
         }  # fmt: skip
 
     def problems(self) -> Problems:
@@ -137,7 +144,19 @@ class Blobs(Subsystem):
             "removal": self.collector.problem,
             "held data": self.unconfirmed.problem,
             "shared stores": self.places.problem,
+            "unregistered": self._unregistered(),
         }
+
+    def _unregistered(self) -> str | None:
+        if not (homes := self.unseen.homes + self.last_copies.unregistered):
+            return None
+        counts = ", ".join(f"{count} of zone {home or self.own_stores.zone}" for home, count in homes.most_common(5))
+        is_possible = level.in_force(self._db.store.committed()) >= evidence.OFFERS_LEVEL
+        then = "if their zone is lost, `raftreg zone retire`" if is_possible else "`raftreg level raise`"
+        return (
+            f"the registry has lost images that this zone holds and serves ({counts}); `zonegw data deleted list` "
+            f"shows them, and {then} lets this zone register them again"
+        )
 
     def room_left(self) -> dict[str, int]:
         """Bytes until writes are refused, by what is full then. The cache gives way, so it counts as free."""

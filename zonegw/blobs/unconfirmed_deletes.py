@@ -7,14 +7,15 @@ The others are released by command, or with `[deletion] release_unconfirmed`.
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
 
-from zonegw.blobs import keys
+from zonegw.blobs import keys, retention
 from zonegw.blobs.deletions import Deletions, Registry
-from zonegw.blobs.ledger import Ledger, owners, trash
+from zonegw.blobs.ledger import Ledger, owners
+from zonegw.blobs.retention import Evidence, Reason
 from zonegw.blobs.steps import Ask, Handlers, Step
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import overlay, replicas
@@ -29,6 +30,7 @@ logger = logging.getLogger(__name__)
 LOOK_S = 1.0
 # The search takes at most this part of the time.
 _SEARCH_SHARE = 0.05
+_GROUND = "the image was deleted, and its space was released during a partition"
 
 
 class MakeRoom(Step[None]):
@@ -45,6 +47,7 @@ class Held:
     is_safe: bool
     is_in_trash: bool
     deleted_us: int
+    evidence: Evidence
 
     @property
     def size(self) -> int:
@@ -99,17 +102,13 @@ class UnconfirmedDeletes:
                     await self._lacks_room.wait()
             began, self._is_needed = clock(), self._lacks_room.is_set()
             self._lacks_room.clear()
-            await self.release(self._goes_by_itself if self._is_needed else lambda _held: False)
+            waived = (Reason.UNCONFIRMED, Reason.RETENTION_PERIOD) if self._rules.release_unconfirmed else ()
+            await self.release(waived if self._is_needed else None)
             await asyncio.sleep((clock() - began) / _SEARCH_SHARE)
 
-    def _goes_by_itself(self, held: Held) -> bool:
-        """What a rule or the operator wants in the trash for a while stays."""
-        if replicas.is_protected(held.image, self._own.zone) and not held.is_in_trash:
-            return False
-        return self._rules.release_unconfirmed or (held.is_safe and (held.is_in_trash or not self._rules.delay_h))
-
-    async def release(self, is_chosen: Callable[[Held], bool]) -> tuple[list[Held], list[Held]]:
-        """Have the chosen data removed without the registry. Returns them, and those that are still held."""
+    async def release(self, waived: Collection[Reason] | None) -> tuple[list[Held], list[Held]]:
+        """Have data removed without the registry, if only the `waived` reasons retain them; with None, nothing is
+        removed. Returns them, and those that are still held."""
         released: list[Held] = []
         kept: list[Held] = []
         for table, examine in (("overlay", self._pending), ("graves", self._overdue)):
@@ -118,7 +117,8 @@ class UnconfirmedDeletes:
                     with skipped(f"a row of {table}"):
                         if (held := examine(self._store.read(), key)) is None:
                             continue
-                        if is_chosen(held):
+                        known = held.evidence._replace(is_confirmed=held.is_safe)
+                        if waived is not None and not retention.reasons(known, waived):
                             self._release(held)
                             released.append(held)
                         else:
@@ -150,7 +150,7 @@ class UnconfirmedDeletes:
     def _overdue(self, txn: Txn, key: bytes) -> Held | None:
         """An image whose time in the trash is over."""
         trashed = self._trash.get(txn, uuid_text(key))
-        if trashed is None or trash.is_last(trashed) or self._trash.left_s(trashed):
+        if trashed is None or retention.reasons(self._trash.evidence(trashed)):
             return None
         if self._catalogue.get(txn, uuid_text(key)) is not None:
             return None
@@ -167,7 +167,10 @@ class UnconfirmedDeletes:
         own = [one for one in here if self._is_kept_for(txn, image, one["key"])]
         has_copy = any(one["zone"] not in (None, zone) and one["status"] == "active" for one in at)
         is_safe = has_copy or (is_unsent and not any(owners.had_another(txn, one["key"]) for one in own))
-        return Held(image, own, is_safe, is_in_trash, deleted_us) if own else None
+        is_protected = replicas.is_protected(image, zone) and not is_in_trash
+        left_s = 0 if is_in_trash else max(self._rules.delay_h * 3600, replicas.keep_s(image, zone))
+        evidence = Evidence("undecided" if is_protected else "deleted", left_s, is_confirmed=False)
+        return Held(image, own, is_safe, is_in_trash, deleted_us, evidence) if own else None
 
     def _is_kept_for(self, txn: Txn, image: Image, key: str) -> bool:
         """Released data are held again if the process has ended before their removal."""
@@ -177,8 +180,8 @@ class UnconfirmedDeletes:
     def _release(self, held: Held) -> None:
         with self._store.transaction() as txn:
             if held.is_in_trash and (trashed := self._trash.get(txn, held.image["uuid"])):
-                self._deletions.purge(txn, trashed)
+                self._deletions.purge(txn, trashed, _GROUND)
             else:
-                self._garbage.discard(txn, held.locations)
+                self._garbage.discard(txn, held.locations, _GROUND)
         self._garbage.note_withdrawn(location["key"] for location in held.locations)
         logger.warning("the data of the deleted image %s are released without the registry", held.image["uuid"])

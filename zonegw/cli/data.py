@@ -19,7 +19,7 @@ _EXAMPLES = """\
   zonegw data orphan list --older-than 48
   zonegw data orphan delete 0123456789abcdef0123456789abcdef
   zonegw data orphan delete --all --older-than 720
-  zonegw data deleted list                                        what rules and [deletion] keep
+  zonegw data deleted list                                        what is retained, why, and until when
   zonegw data deleted purge 0b1c2d3e-0000-4000-8000-00000000000a
   zonegw data deleted purge --project 0b7e54a1d3c84e6e9a2f61c08d4b93f5
   zonegw data deleted release                                     make room while the zone is cut off
@@ -57,11 +57,9 @@ def _add_orphan(verbs: Commands) -> None:
 
 
 def _add_deleted(verbs: Commands) -> None:
-    text = (
-        "deleted images whose data are kept: for a rule, for [deletion] delay_h, or until the registry can be reached"
-    )
+    text = "retained data: of deleted images, and of images that a restored registry has lost"
     deleted = verbs.add_parser("deleted", help=text, description=text).add_subparsers(required=True, metavar="VERB")
-    add_verb(deleted, "list", "list them, those first whose data are removed first", _list_deleted)
+    add_verb(deleted, "list", "list them, each with its reasons and what ends these", _list_deleted)
     purge = add_verb(deleted, "purge", "remove the data now", _purge).add_mutually_exclusive_group(required=True)
     purge.add_argument("image", nargs="?", metavar="IMAGE", help="UUID")
     purge.add_argument("--project", metavar="ID", help="all of this project, but the last copies of its servers")
@@ -98,18 +96,29 @@ def _delete(arguments: argparse.Namespace) -> int:
 
 def _list_deleted(arguments: argparse.Namespace) -> int:
     document = ask(arguments, "GET", "/data/deleted")
-    table = PlainTable("image", "details", title="deleted images with data")  # two columns are never split
-    for row in (*document["images"], *document.get("held", ())):
-        left = f"{row['left_s'] / 3600:.1f} h" if "left_s" in row else "the outage"
+    table = PlainTable("image", "details", title="retained image data")  # two columns are never split
+    rows = {row["image"]: row for part in ("held", "images", "unregistered") for row in document.get(part, ())}
+    for row in rows.values():
         facts = [
-            "last copy" if row.get("is_last") else f"kept for {left}", row["name"], decimal(row["size"] or 0),
-            row.get("server") and f"server {row['server']}",
+            row["name"], decimal(row["size"] or 0), row.get("server") and f"server {row['server']}",
             "created_us" in row and f"made {moment(row['created_us'])}",
-            f"deleted {moment(row['deleted_us'])}", f"project {row['owner']}",
+            f"deleted {moment(row['deleted_us'])}" if "deleted_us" in row else "not deleted", f"project {row['owner']}",
         ]  # fmt: skip
-        table.add_row(row["image"], ", ".join(filter(None, facts)))
-    has_last = any(row.get("is_last") for row in document["images"])
-    return show(arguments, document, table, *["A server's last copy stays until a newer backup is here."] * has_last)
+        table.add_row(row["image"], f"{_why_retained(row)}. {', '.join(filter(None, facts))}")
+    return show(arguments, document, table)
+
+
+def _why_retained(row: dict[str, Any]) -> str:
+    if "reasons" not in row:
+        return "restart the gateway, which is of an earlier release, to see the reasons"
+    if not row.get("has_data", True):
+        return "only a record: the data are missing"
+    period = f"{'then ' * row.get('is_last', False)}retention period: {row.get('left_s', 0) / 3600:.1f} h left"
+    reasons = [
+        period if why["name"] == "retention_period" and "left_s" in row else f"{why['label']}, until {why['until']}"
+        for why in row["reasons"]
+    ]
+    return "; ".join(reasons) or "about to be removed"
 
 
 def _release(arguments: argparse.Namespace) -> int:

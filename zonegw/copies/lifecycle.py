@@ -29,6 +29,7 @@ class DataLifecycle:
         self._zone, self._activity, self._cache = db.config.zone, activity, blobs.cache
         self._garbage, self._deletions = blobs.ledger.garbage, blobs.deletions
         self._catalogue, self._last_copies, self._other_users = db.catalogue, blobs.last_copies, blobs.other_users
+        self._unseen, self._unregistered, self._own = blobs.unseen, blobs.ledger.unregistered, blobs.own_stores
         self.reclaim = Reclaim(self._zone, db.catalogue, self._garbage, blobs.ledger.staged)
         self.prefetch = Prefetch(db, blobs.cache, blobs.machine.cached)
         self.replicator = Replicator(db.store, db.catalogue, uplink, self._zone)
@@ -48,7 +49,7 @@ class DataLifecycle:
     def own_delete_done(self, txn: Txn, image: Image) -> None:
         """A delete by this zone is final. Data that the zone put into others are removed there too, unless a
         rule protects them."""
-        self._deletions.image_deleted(txn, image)
+        self._deletions.image_deleted(txn, self._unregistered.deleted(txn, image))
         far = (
             at for at in image["locations"] if at["zone"] != self._zone and not replicas.is_protected(image, at["zone"])
         )
@@ -70,13 +71,36 @@ class DataLifecycle:
         """The registry refused to add these new locations to an image, and the write is not kept."""
         self._garbage.discard(txn, locations)
 
+    def copy_refused(self, txn: Txn, uuid: str, locations: list[Location]) -> bool:
+        """The registry lacks the image of a copy that this gateway has made. Returns whether the ledger accounts for
+        the data without that write: they are retained, or are gone."""
+        retained = {at["key"] for at in self._catalogue.retained(txn, uuid)}
+        rest = [at for at in locations if at["key"] not in retained and owners.owner(txn, at["key"]) == uuid]
+        txn.after_commit(self._unseen.ask)
+        image = self._catalogue.intact_copy(txn, key_of(uuid))
+        if rest and image is not None and replicas.is_protected(image, self._zone):
+            return self._retain(txn, image, rest)
+        return not rest
+
     # Changes from the registry.
+
+    def image_arriving(self, txn: Txn, image: Image, *, in_new_epoch: bool = False) -> Image:
+        """The registry's image with the copies of this zone that it lacks."""
+        self._ask_about(txn, image)
+        if (merged := self._unregistered.arriving(txn, image, in_new_epoch=in_new_epoch)) is not image:
+            txn.after_commit(self._unseen.ask)
+        return merged
+
+    def _ask_about(self, txn: Txn, image: Image) -> None:
+        if txn.get("unseen", key_of(image["uuid"])) is not None:
+            txn.after_commit(self._unseen.ask)
 
     def image_deleted(self, txn: Txn, image: Image, by: Actor, *, has_namesake: bool) -> None:
         """The changefeed has the image's tombstone. `by` is who deleted it, as the registry knows from certificates.
         `has_namesake`: another image with this UUID was created here, and the registry doesn't have that one."""
         known = by.get("admin") or by.get("zone") in (self._zone, image["home_zone"] or self._zone)
-        self._deletions.image_deleted(txn, image, by_stranger=not known)
+        self._ask_about(txn, image)
+        self._deletions.image_deleted(txn, self._unregistered.deleted(txn, image), by_stranger=not known)
         self._last_copies.backup_changed(txn, image)
         rotation.deleted(txn, self._catalogue, image)
         if not has_namesake:
@@ -89,9 +113,9 @@ class DataLifecycle:
         for location in here:
             if is_borrowed(location["key"]) and owners.owns(txn, image, location):
                 owners.forget(txn, location["key"])
-        self._deletions.image_missing(txn, image | {"locations": [at for at in here if not is_borrowed(at["key"])]})
+        self._unseen.image_missing(txn, image | {"locations": [at for at in here if not is_borrowed(at["key"])]})
         self._activity.image_deleted(txn, image["uuid"])
-        txn.after_commit(self._deletions.ask)
+        txn.after_commit(self._unseen.ask)
         txn.after_commit(partial(self._cache.forget, image["uuid"], image["locations"]))
 
     def image_arrived(self, txn: Txn, uuid: str) -> None:
@@ -114,18 +138,28 @@ class DataLifecycle:
         kept = {location["key"] for location in image["locations"]}
         for location in (lent := [at for at in here if borrowed(at["key"]) in kept]):  # exported in place
             owners.forget(txn, location["key"])
-        self._garbage.discard(txn, [location for location in here if location not in lent])
+        here = [location for location in here if location not in lent]
+        # A database that doesn't know the replacement is an older copy. Its store may be too, and lack the new data.
+        others = [at for at in image["locations"] if at["zone"] == self._zone]
+        is_older = others and not any(owners.owner(txn, at["key"]) for at in others)
+        if not (is_older and replicas.is_protected(image, self._zone) and self._retain(txn, image, here)):
+            self._garbage.discard(txn, here, "the copy was replaced" if others else "it was removed from its image")
         for location in locations:
             txn.after_commit(partial(self._cache.evict, location["key"]))
 
-    def image_missing(self, txn: Txn, image: Image) -> None:
+    def _retain(self, txn: Txn, image: Image, locations: list[Location]) -> bool:
+        txn.after_commit(self._unseen.ask)
+        return self._unregistered.add(txn, image | {"locations": locations}, image)
+
+    def image_missing(self, txn: Txn, image: Image, *, in_new_epoch: bool = False) -> None:
         """The image left the catalogue without a tombstone: a resync did not find it, or it belongs to a tenant that
         this zone does not serve."""
-        self._deletions.image_missing(txn, image)
+        self._unseen.image_missing(txn, image, in_new_epoch=in_new_epoch)
 
-    def resynced(self) -> None:
+    def resynced(self, *, in_new_epoch: bool) -> None:
         """The catalogue was read anew from the registry."""
-        self._deletions.ask()
+        self._own.misses += in_new_epoch  # a restored registry names copies that were removed since
+        self._unseen.ask()
         self._last_copies.resynced()
         self._other_users.resynced()
         self.prefetch.scan()

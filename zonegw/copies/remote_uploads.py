@@ -17,6 +17,7 @@ from itertools import islice
 from typing import Any, ClassVar
 from uuid import UUID
 
+from zonegw.blobs import retention
 from zonegw.blobs.ingest import Allowance, Grant
 from zonegw.blobs.ledger import deposits, owners
 from zonegw.blobs.ledger.arrivals import Ticket
@@ -35,7 +36,7 @@ from zonegw.errors import (
     RegistryRefused,
     StorageFull,
 )
-from zonegw.records import DataOwner, StoredLocation, UploadRow
+from zonegw.records import CopyStanding, DataOwner, StoredLocation, UploadRow
 from zonegw.stores.interface import DEFAULT_STORE, is_key
 from zonegw.sync.uplink import Uplink
 
@@ -184,25 +185,34 @@ class RemoteUploads:
         while rows := list(islice(self._store.read().scan("deposits", after), self._limits.deletions_batch_max)):
             keys = [key.decode() for key, _ in rows if is_key(key.decode(errors="replace"))]
             found = await self._registry.images_with_data(keys) if keys else {}
+            uuids: dict[str, str] = {}
             for key in keys:
+                with self._quarantine.row("deposits", key.encode()):
+                    uuids[key] = str(UUID(self._store.read().row("deposits", key.encode())["uuid"]))
+            answers = await self._registry.standings([{"uuid": uuid} for uuid in uuids.values()]) if uuids else []
+            for key, answer in zip(uuids, answers, strict=True):
                 with self._quarantine.row("deposits", key.encode()), self._store.transaction() as txn:
-                    self._compare(txn, key, found.get(key))
+                    self._compare(txn, key, found.get(key), answer)
             after = rows[-1][0] + b"\x00"
 
-    def _compare(self, txn: Txn, key: str, image: DataOwner | None) -> None:
+    def _compare(self, txn: Txn, key: str, image: DataOwner | None, answer: CopyStanding) -> None:
         row = txn.row("deposits", key.encode())
         if row is None:
             return
         if image is not None and (image["zone"], image["placed_by"]) == (self._own.zone, row["from"]):
-            changed = row | {"number": image["number"], "gone_us": None}
+            changed = row | {"number": image["number"], "gone_us": None, "epoch": answer.get("epoch")}
         elif row.get("number") is not None:
+            # Within one epoch, only a removal takes a location from a live image.
+            is_removed = answer["standing"] == "live" and answer.get("epoch") == (row.get("epoch") or 1)
+            if not is_removed and retention.reasons(retention.Evidence(answer["standing"])):
+                return
             changed = row | {"gone_us": row["gone_us"] or self._catalogue.now_us()}
         else:
             return  # the sender has not registered them yet
         if changed["gone_us"] is not None and self._catalogue.now_us() - changed["gone_us"] >= self._keep_us:
             self._garbage.add(txn, key, row.get("store", DEFAULT_STORE), row["number"], [key], row["from"])
         else:
-            deposits.note_image(txn, key, changed["number"], changed["gone_us"])
+            deposits.note_image(txn, key, changed["number"], changed["gone_us"], changed.get("epoch"))
 
     def withdraw(self, zone: str, key: str) -> None:
         """The sender withdraws its data. Raises NotFound, Forbidden, and Conflict once an image owns them."""

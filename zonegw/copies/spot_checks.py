@@ -10,16 +10,15 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from itertools import chain, islice
 from typing import TypeVar
 
-from zonegw.blobs.dedup.chunks import Damaged
+from zonegw.blobs.evidence import MISSING, fault_of
 from zonegw.blobs.keys import is_valid
 from zonegw.blobs.ledger import owners
-from zonegw.blobs.ledger.trash import Trash
+from zonegw.blobs.ledger.trash import Trash, note_found
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import replicas
 from zonegw.database.quarantine import skipped
 from zonegw.database.subsystem import Database
-from zonegw.errors import GatewayError
-from zonegw.records import Image, Location
+from zonegw.records import Image, Location, TrashRow
 
 # Requests are billed. A look takes one sample of each group and a few last copies, with up to six requests each.
 _LOOKS_PER_RETRY, _LAST_COPIES_AT_ONCE = 6, 2
@@ -27,8 +26,6 @@ _LOOK_MIN_S = 0.1
 # Rows of the owners among which a look finds its next samples; they take some milliseconds.
 _ROWS_AT_ONCE, _REST_S = 128, 0.01
 _SAMPLES_MAX = 8
-_ANSWER_MAX_S = 20.0
-_MISSING = "data are missing or damaged"
 
 Key = TypeVar("Key")
 _Group = tuple[str, bool]
@@ -132,7 +129,7 @@ class SpotChecks:
             sample, location = chosen
             if why := await self._fault(location, silent):
                 failed[group] = sample, why
-            self._own.misses += (why == _MISSING) != (self._failed.get(group) == (sample, _MISSING))
+            self._own.misses += (why == MISSING) != (self._failed.get(group) == (sample, MISSING))
         self._failed = failed
         return {store: why for (store, is_foreign), (_, why) in sorted(failed.items()) if is_foreign}
 
@@ -143,33 +140,24 @@ class SpotChecks:
 
     async def _look_at_last_copies(self) -> dict[int, str]:
         """Looks for new ones, and for a few others; for all, if one of those has changed or data were found missing."""
-        copies, silent, after = dict[int, list[Location]](), dict[str, str](), ""
+        copies, silent, after = dict[int, TrashRow](), dict[str, str](), ""
         while rows := list(islice(self._trash.last_copies(self._store.committed(), after), _ROWS_AT_ONCE)):
-            copies |= {number: row["locations"] for row in rows if (number := row["image"]["number"])}
+            copies |= {number: row for row in rows if (number := row["image"]["number"])}
             after = rows[-1]["image"]["uuid"]
             await asyncio.sleep(_REST_S)
         last = self._last = {number: why for number, why in self._last.items() if number in copies}
         has_news, self._rechecks = self._rechecks != self._own.rechecks, self._own.rechecks
         for place, number in enumerate([*last, *copies.keys() - last.keys()]):
             if has_news or place < _LAST_COPIES_AT_ONCE or number not in last:
-                faults = [await self._fault(at, silent) for at in copies[number]]
-                why = None if None in faults else next(iter(faults), _MISSING)
+                faults = [await self._fault(at, silent) for at in copies[number]["locations"]]
+                why = None if None in faults else next(iter(faults), MISSING)
                 has_news |= bool(last.pop(number, why)) != bool(why)
                 last[number] = why
+                was_there = any(at["status"] == "active" for at in copies[number]["locations"])
+                if why == (MISSING if was_there else None):
+                    with self._store.transaction() as txn:
+                        note_found(txn, copies[number]["image"]["uuid"], is_there=not was_there)
         return {number: why for number, why in sorted(last.items()) if why}
 
     async def _fault(self, at: Location, silent: dict[str, str]) -> str | None:
-        """Why the data at this location can't be read, as far as a few requests can tell. `silent` has the stores that
-        have not answered in this look, with the reason."""
-        if (store := at["store"]) in silent:
-            return silent[store]
-        if not self._own.has(store) or owners.is_damaged(self._store.committed(), at["key"]):
-            return _MISSING
-        try:
-            async with asyncio.timeout(_ANSWER_MAX_S):
-                data = await self._own.find_in(store, at["key"], at["size"])
-                return None if data is not None and (not data.chunked or await data.chunked.has_a_pack()) else _MISSING
-        except Damaged:
-            return _MISSING
-        except (GatewayError, OSError) as error:
-            return silent.setdefault(store, str(error) or f"it has not answered for {_ANSWER_MAX_S:g} s")
+        return await fault_of(self._own, self._store.committed(), at, silent)

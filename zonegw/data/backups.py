@@ -13,7 +13,7 @@ from zonegw.database.catalogue import key_of
 from zonegw.database.store import Txn, uuid_text
 from zonegw.errors import BadRequest, NotFound
 from zonegw.images.images import Images, is_uuid
-from zonegw.records import Image, TrashRow
+from zonegw.records import TrashRow
 
 _RULE = "operate_zone"
 # Images that are read for a page. No other request runs meanwhile.
@@ -53,7 +53,7 @@ class Backups:
             image = trashed["image"] | {"locations": trashed["locations"]}
         if (
             replicas.origin(image) != zone
-            or (server := _server_of(image)) is None
+            or (server := replicas.server_of(image)) is None
             or not self._images.lists(who, image)
         ):
             return None
@@ -82,20 +82,12 @@ class Backups:
         images = self._images
         with images.store.transaction() as txn:
             trashed = self._trash.get(txn, uuid) if is_uuid(uuid) and images.policy.allows(_RULE, who) else None
-            if trashed is None or _server_of(trashed["image"]) is None or not images.lists(who, trashed["image"]):
+            if (
+                trashed is None
+                or replicas.server_of(trashed["image"]) is None
+                or not images.lists(who, trashed["image"])
+            ):
                 raise NotFound(f"this zone keeps no deleted backup {uuid:.60}")
             require_owner(_RULE, who, trashed["image"])
             trash.lend(txn, trashed, images.catalogue.now_us() + _LENT_US)
         await images.store.durable()
-
-
-def _server_of(image: Image) -> tuple[str, str | None] | None:
-    """The server and the project that a backup claims, as `raftreg.state.servers.backups` finds them."""
-    properties = image["properties"]
-    if "backup_of" in image:
-        return image["backup_of"]["server"] or "", image["backup_of"]["project"]
-    is_counted = properties.get("image_type") == "backup" or "replication" in image
-    if not (replicas.is_backup(image) and is_counted and image["status"] in ("active", "deactivated")):
-        return None
-    named = properties.get("owner_id")
-    return properties["instance_uuid"][:_VALUE_CHARS_MAX], named if named in image["members"] else image["owner"]

@@ -23,6 +23,7 @@ from zonegw.images.sizes import check_growth
 from zonegw.records import Attributes, Image, Location, MemberChange, TrashRow, Undeleted
 
 PROPERTY = "undeleted_from"
+PURGED = "an operator has purged it"
 _OF_THE_DATA: Final = ("size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value")
 
 
@@ -69,7 +70,7 @@ class Undelete:
         """Remove the data now, without waiting for the end of the delay."""
         with self._images.store.transaction() as txn:
             trashed = self._trashed(txn, uuid)
-            self._deletions.purge(txn, trashed)
+            self._deletions.purge(txn, trashed, PURGED)
         await self._images.store.durable()
         return trashed
 
@@ -109,4 +110,6 @@ class Undelete:
 
 def _own(location: Location) -> Location:
     """The location as this zone names it. Another one may have put the data here."""
-    return cast("Location", {name: value for name, value in location.items() if name != "placed_by"})
+    return cast(
+        "Location", {name: value for name, value in location.items() if name != "placed_by"} | {"status": "active"}
+    )

@@ -203,9 +203,16 @@ class Catalogue:
         return sum(folding.updates_in(patch) for patch in row["patches"] if patch["state"] != "acked")
 
     def data_locations(self, txn: Txn, uuid: str) -> list[Location]:
-        """The locations of the data that belong to an image, or to a deleted one in the trash."""
-        registered, trashed = self.registered(txn, uuid), txn.row("graves", key_of(uuid))
-        return [*(registered["locations"] if registered else ()), *(trashed["locations"] if trashed else ())]
+        """The locations of the data that belong to an image, or that are retained for it."""
+        registered = self.registered(txn, uuid)
+        return [*(registered["locations"] if registered else ()), *self.retained(txn, uuid)]
+
+    @staticmethod
+    def retained(txn: Txn, uuid: str) -> list[Location]:
+        """The image's data in the trash, and its unregistered copies."""
+        trashed, unseen = txn.row("graves", key_of(uuid)), txn.row("unseen", key_of(uuid))
+        unregistered = unseen["image"]["locations"] if unseen and "registered" in unseen else ()
+        return [*(trashed["locations"] if trashed else ()), *unregistered]
 
     def data_keys(self, txn: Txn, uuid: str) -> set[str]:
         """The keys of `data_locations`."""
@@ -427,6 +434,15 @@ class Catalogue:
         self._put_newer(txn, key, self._registered(txn, key), image)
         listing_after = overlay.effective(self._registered(txn, key), txn.row("overlay", key))
         self._index(txn, before, listing_after)
+
+    def replace(self, txn: Txn, uuid: str, image: Image | None) -> None:
+        """Store this in place of the registry's version. It stays in the pass that has brought it."""
+        key, before = key_of(uuid), self.get(txn, uuid)
+        if image is None:
+            txn.delete("catalogue", key)
+        else:
+            txn.put_row("catalogue", key, [(txn.row("catalogue", key) or [self._pass(txn)])[0], image])
+        self._index(txn, before, self.get(txn, uuid))
 
     def _put_newer(self, txn: Txn, key: bytes, known: Image | None, image: Image) -> Image:
         if known is None or _is_as_new(image, known) or self.is_of_another_epoch(txn, key):

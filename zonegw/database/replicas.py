@@ -17,6 +17,7 @@ SERVERS_LEVEL = 5
 BACKLOG = b"replicate."
 SOURCE_BYTES = len(BACKLOG) + 8
 SERIES_BYTES = SOURCE_BYTES + 8
+_SERVER_CHARS_MAX = 255
 _FIELD = pack("replication")
 
 
@@ -41,6 +42,23 @@ def is_backup(image: Image) -> bool:
 def is_protected(image: Image, zone: str | None) -> bool:
     """Whether only the zone's operator may take its copy away."""
     return zone is not None and zone in of(image) and bool(keep_s(image, zone) or is_backup(image))
+
+
+def may_be_last(image: Image, zone: str) -> bool:
+    """Whether the zone's copy can become the last copy of a server in another zone."""
+    return zone in of(image) and is_backup(image) and bool(image["size"]) and origin(image) != zone
+
+
+def server_of(image: Image) -> tuple[str, str | None] | None:
+    """The server and the project that a backup claims, as `raftreg.state.servers.backups` finds them."""
+    properties = image["properties"]
+    if "backup_of" in image:
+        return image["backup_of"]["server"] or "", image["backup_of"]["project"]
+    is_counted = properties.get("image_type") == "backup" or "replication" in image
+    if not (is_backup(image) and is_counted and image["status"] in ("active", "deactivated")):
+        return None
+    named = properties.get("owner_id")
+    return properties["instance_uuid"][:_SERVER_CHARS_MAX], named if named in image["members"] else image["owner"]
 
 
 def series(image: Image) -> tuple[str | None, str | None]:

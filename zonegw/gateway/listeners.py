@@ -98,7 +98,7 @@ class Listeners:
 
     def operator_routes(self, role: Role) -> Routes:
         store, db, blobs, sync, garbage = role.store, role.db, role.blobs, role.sync, role.blobs.ledger.garbage
-        wake = [garbage.listed.set, garbage.far_listed.set, blobs.deletions.ask, sync.drainer.wake]
+        wake = [garbage.listed.set, garbage.far_listed.set, blobs.deletions.ask, blobs.unseen.ask, sync.drainer.wake]
         nouns: list[Handlers] = [
             ParkedHandlers(_parked_writes(role)), QuarantineHandlers(store, db.quarantine, sync.feed, wake),
             QueueHandlers(store, db.queue, db.ids, sync.retries), _glance_handlers(role),

@@ -498,6 +498,8 @@ class Images:
     def check_changeable(self, txn: Txn, image: Image) -> None:
         """Raises Conflict or Degraded if this zone can't change the image now, whoever asks."""
         self._check_own_create(txn, image)
+        if "unregistered" in image:
+            raise Degraded("the registry was restored, and has yet to learn of this image: until then it is read-only")
         if image["home_zone"] != self.zone and not self._registry.available():
             home = f"zone {image['home_zone']}" if image["home_zone"] else "the registry"
             raise Degraded(f"the image belongs to {home}, and this zone can't reach the registry now: try again later")

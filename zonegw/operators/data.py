@@ -6,16 +6,20 @@ from typing import Any
 from aiohttp import web
 
 from zonegw.access.identity import Identity
+from zonegw.blobs import retention
 from zonegw.blobs.audit import Orphan
-from zonegw.blobs.ledger import trash
+from zonegw.blobs.ledger import trash, unregistered
+from zonegw.blobs.retention import Evidence, Reason
 from zonegw.blobs.subsystem import Blobs
 from zonegw.blobs.unconfirmed_deletes import Held
 from zonegw.data.store_names import store_name
 from zonegw.data.subsystem import DataUseCases
-from zonegw.errors import BadRequest, NotFound, QuotaExceeded, RegistryAway, RegistryRefused
-from zonegw.images.images import Images, Request
+from zonegw.data.undelete import PURGED
+from zonegw.database.store import uuid_text
+from zonegw.errors import BadRequest, Conflict, NotFound, QuotaExceeded, RegistryAway, RegistryRefused
+from zonegw.images.images import Images, Request, is_uuid
 from zonegw.operators.app import json_object, json_response
-from zonegw.records import TrashRow
+from zonegw.records import Image, Location, TrashRow, UnseenRow
 from zonegw.sync.uplink import Uplink
 
 
@@ -24,7 +28,7 @@ class DataHandlers:
 
     def __init__(self, images: Images, blobs: Blobs, data: DataUseCases, registry: Uplink) -> None:
         self._images, self._undelete, self._trash = images, data.undelete, blobs.ledger.trash
-        self._image_data, self._registry = data.image_data, registry
+        self._image_data, self._registry, self._blobs = data.image_data, registry, blobs
         self._orphans, self._held, self._scrub = blobs.orphans, blobs.unconfirmed, blobs.scrub
 
     def routes(self) -> list[web.RouteDef]:
@@ -58,14 +62,16 @@ class DataHandlers:
 
     async def deleted(self, request: web.Request) -> web.Response:
         """Those first whose bytes go first."""
-        _, held = await self._held.release(lambda _held: False)
-        trashed = self._trash.all(self._images.store.read())
-        return json_response({"images": [self._row(image) for image in trashed], "held": list(map(_held, held))})
+        _, held = await self._held.release(None)
+        read = self._images.store.read()
+        lost = [row for key, _ in read.scan("unseen") if (row := unregistered.row_of(read, uuid_text(key)))]
+        document = {"images": list(map(self._row, self._trash.all(read))), "held": list(map(_held, held))}
+        return json_response(document | {"unregistered": list(map(_unregistered, lost))})
 
     async def release(self, request: web.Request) -> web.Response:
         """Body: {"confirmed": true} also releases last copies."""
         confirmed = (await json_object(request)).get("confirmed") is True
-        released, held = await self._held.release(lambda held: confirmed or held.is_safe)
+        released, held = await self._held.release(retention.OF_OPERATOR if confirmed else [Reason.RETENTION_PERIOD])
         await self._images.store.durable()
         return json_response({"released": list(map(_held, released)), "held": list(map(_held, held))})
 
@@ -75,6 +81,10 @@ class DataHandlers:
 
     async def undelete(self, request: web.Request) -> web.Response:
         deleted = _uuid(request)
+        if unregistered.row_of(self._images.store.read(), deleted):
+            raise Conflict(
+                f"image {deleted} is not deleted: the registry has lost it, and this zone serves it as before"
+            )
         with suppress(RegistryAway, RegistryRefused):
             await self._check_quota(deleted)
         image = await self._undelete.undelete(deleted)
@@ -94,7 +104,17 @@ class DataHandlers:
             raise QuotaExceeded(f"project {owner} has no quota left for the image: raise it with `raftreg project set`")
 
     async def purge(self, request: web.Request) -> web.Response:
-        return json_response(self._row(await self._undelete.purge(_uuid(request))))
+        uuid, store, deletions = _uuid(request), self._images.store, self._blobs.deletions
+        if (row := unregistered.row_of(store.read(), uuid)) is None:
+            return json_response(self._row(await self._undelete.purge(uuid)))
+        with store.transaction() as txn:
+            self._blobs.ledger.unregistered.remove(txn, row)
+            if trashed := self._trash.get(txn, uuid):
+                self._trash.remove(txn, trashed)
+            deletions.discard(txn, row["image"], deletions.unused(txn, uuid, row["image"]["locations"]), PURGED)
+        await store.durable()
+        self._blobs.unseen.ask()
+        return json_response(_unregistered(row))
 
     async def remove(self, request: web.Request) -> web.Response:
         """Remove this zone's copies of an image that exists, whatever a rule says."""
@@ -109,17 +129,29 @@ class DataHandlers:
         return json_response({"image": uuid, "stores": stores})
 
     def _row(self, trashed: TrashRow) -> dict[str, Any]:
-        image = trashed["image"]
-        named = {"image": image["uuid"], **{name: image[name] for name in ("number", "name", "owner", "size")}}
-        return {
-            **named, "server": image["properties"].get("instance_uuid"), "created_us": image["created_at"],
-            "deleted_us": trashed["since_us"], "left_s": self._trash.left_s(trashed), "is_last": trash.is_last(trashed),
-        }  # fmt: skip
+        evidence = self._trash.evidence(trashed, is_confirmed=self._registry.up)
+        times = {"deleted_us": trashed["since_us"], "left_s": evidence.left_s, "is_last": trash.is_last(trashed)}
+        return _described(trashed["image"], trashed["locations"]) | times | _reasons(evidence)
+
+
+def _unregistered(row: UnseenRow) -> dict[str, Any]:
+    return _described(row["image"], row["image"]["locations"]) | _reasons(Evidence("unknown"))
+
+
+def _described(image: Image, own: list[Location]) -> dict[str, Any]:
+    named = {"image": image["uuid"], **{name: image[name] for name in ("number", "name", "owner", "size", "home_zone")}}
+    made = {"server": image["properties"].get("instance_uuid"), "created_us": image["created_at"]}
+    return named | made | {"has_data": any(at["status"] == "active" for at in own)}
+
+
+def _reasons(evidence: Evidence) -> dict[str, Any]:
+    found = retention.reasons(evidence)
+    return {"reasons": [{"name": why.name.lower(), "label": why.label, "until": why.until} for why in found]}
 
 
 def _held(held: Held) -> dict[str, Any]:
     named = {"image": held.image["uuid"], "name": held.image["name"], "owner": held.image["owner"]}
-    return {**named, "size": held.size, "deleted_us": held.deleted_us, "safe": held.is_safe}
+    return {**named, "size": held.size, "deleted_us": held.deleted_us, "safe": held.is_safe, **_reasons(held.evidence)}
 
 
 def _orphan(orphan: Orphan) -> dict[str, Any]:
@@ -140,6 +172,6 @@ def _hours(value: Any) -> float:
 
 def _uuid(request: web.Request) -> str:
     text: str = request.match_info["image"].lower()
-    if not (len(text) == 36 and text.replace("-", "").isalnum() and text.isascii()):
+    if not is_uuid(text):
         raise NotFound(f"{text!r:.60} is not a UUID")
     return text

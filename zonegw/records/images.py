@@ -131,6 +131,8 @@ class Image(Attributes):
     replication: NotRequired[Replication]
     # The server and its project, if the properties say otherwise.
     backup_of: NotRequired[dict[str, str | None]]
+    # Only this zone knows the image: a restored registry has lost it.
+    unregistered: NotRequired[bool]
     # For readers only: the create is in the dead-letter queue; stores of an import.
     parked: NotRequired[bool]
     os_glance_importing_to_stores: NotRequired[str]

@@ -192,6 +192,7 @@ class Ack(TypedDict):
     number: int | None
     version: int | None
     revision: int | None
+    rotated: NotRequired[bool]
 
 
 class RetainedOperation(TypedDict):
@@ -280,6 +281,7 @@ class Applied(TypedDict):
     revision: int
     version: NotRequired[int]
     image: NotRequired[Image | None]
+    rotated: NotRequired[bool]
 
 
 @final

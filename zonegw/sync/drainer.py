@@ -58,6 +58,8 @@ from zonegw.sync.sessions import LOST, SessionLost, Sessions, refusing_fence
 # which each write uses one.
 ROUND_S = 0.1
 ROUNDS_SAVED_MAX = 50
+# Refusals of a copy that a restored registry gets before its image or its rule, or after the delete.
+_OF_LOST_IMAGES = ("image_not_found", "image_mismatch", "image_deleted", "home_zone_away")
 
 
 class Link(Protocol):
@@ -438,7 +440,8 @@ class Drainer:
             self._ids.seal(txn, "the registry does not know the block")  # it would refuse all later creates too
         waiting = self._verdicts.get(write.position)
         parked: list[PendingWrite] = []
-        if write.command.get("late_hashes"):  # no client's write: they are computed again if they are still missing
+        # No client's writes. Hashes are computed again if they are still missing.
+        if write.command.get("late_hashes") or self._is_retained_copy(txn, write, error):
             self._queue.refuse(txn, session, write)
             self._catalogue.remove_patches(txn, write.uuid, [write.position])
         # A client whose time is up was promised that the write is parked.
@@ -457,6 +460,14 @@ class Drainer:
             _log_parked(write, reason)
         self._metrics.drained.labels("refused").inc()
         return parked
+
+    def _is_retained_copy(self, txn: Txn, write: PendingWrite, error: Refusal) -> bool:
+        """Whether the write is the gateway's own, of a copy that the ledger registers when the registry can take it."""
+        command, actor = write.command, write.command["actor"]
+        if command["op"] != "update_image" or (actor.get("user"), actor.get("project")) != ("zonegw", ""):
+            return False
+        is_copy = bool(command["add_locations"]) and not command["set"] and error["code"] in _OF_LOST_IMAGES
+        return is_copy and self._data.copy_refused(txn, write.uuid, command["add_locations"])
 
     def _very_image(self, txn: Txn, write: PendingWrite, error: Refusal) -> Image | None:
         """The registered image with the UUID of a refused create, if this very create made it: the write was applied
@@ -499,7 +510,8 @@ class Drainer:
 
 
 def _ack(ok: Applied) -> Ack:
-    return {"number": ok.get("number"), "version": ok.get("version"), "revision": ok["revision"]}
+    ack: Ack = {"number": ok.get("number"), "version": ok.get("version"), "revision": ok["revision"]}
+    return ack | {"rotated": True} if ok.get("rotated") else ack
 
 
 def _came_early(results: list[OperationResult]) -> bool:

@@ -367,6 +367,7 @@ class FeedConsumer:
         await self._piecewise(self._miss_acked)
         await self._piecewise(partial(self._catalogue.settle_overlay, revision=start[1]))
         with self._store.transaction() as txn:
+            in_new_epoch = self._catalogue.epoch(txn) not in (0, start[0])
             self._catalogue.begin_epoch(txn, start)
             self._catalogue.advance(txn, start)
             self._tenants.done(txn)
@@ -376,7 +377,7 @@ class FeedConsumer:
             txn.after_commit(self.position_moved)
         await self._store.durable()
         self._session.wake()
-        self._data.resynced()
+        self._data.resynced(in_new_epoch=in_new_epoch)
         self._zones.refresh_soon()  # the feed will not contain changes from before the bootstrap
         logger.info("bootstrapped up to %s", start)
 
@@ -398,8 +399,9 @@ class FeedConsumer:
     def _forget_unseen(self, txn: Txn, after: bytes, rows: int) -> bytes | None:
         doomed, on = self._catalogue.unseen(txn, after, rows)
         for key in doomed:
+            in_new_epoch = self._catalogue.is_of_another_epoch(txn, key)
             for forgotten in self._catalogue.forget(txn, key):
-                self._data.image_missing(txn, forgotten)
+                self._data.image_missing(txn, forgotten, in_new_epoch=in_new_epoch)
         return on
 
     def _miss_acked(self, txn: Txn, after: bytes, rows: int) -> bytes | None:

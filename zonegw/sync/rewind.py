@@ -148,6 +148,8 @@ class Rewind:
                 command["number"] = number
             if (registered := self._catalogue.registered(txn, write.uuid)) is not None:
                 command["created_at"] = registered["created_at"]  # earlier than ours, if this clock was ahead
+        if command["op"] == "delete_image" and ack.get("rotated"):  # it must not pass for the end of its server
+            command["rotated"] = True
         sent = unpack(write.payload or b"")
         if command["op"] == "update_image" and "base_version" in sent:  # it includes this zone's own earlier changes
             command["base_version"] = sent["base_version"]

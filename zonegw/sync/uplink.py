@@ -31,6 +31,8 @@ from zonegw.records import (
     Access,
     BlockGrant,
     BootstrapChunk,
+    CopyRef,
+    CopyStanding,
     DataOwner,
     DeletionStatus,
     FeedMessage,
@@ -44,7 +46,7 @@ from zonegw.records import (
     Position,
     SessionOperation,
 )
-from zonegw.sync import registry_images
+from zonegw.sync import copy_records, registry_images
 from zonegw.sync.bulk_reads import BulkReads
 from zonegw.sync.takeover import Takeover
 
@@ -62,7 +64,7 @@ _DOUBLINGS_MAX = 8
 # On a link that is down, the client's own deadline comes so much earlier: its error names the cause.
 _REASON_S = 0.5
 
-_REPORTED = ("staleness_s", "queue_depth", "parked", "runway_s", "ids_on_hand")
+_REPORTED = ("staleness_s", "queue_depth", "parked", "runway_s", "ids_on_hand", "unregistered_images")
 _REPORTED_BYTES = ("dedup_uploaded_bytes", "dedup_stored_bytes", "copied_image_bytes", "copied_link_bytes")
 
 StatusSource = Callable[[], dict[str, Any]]
@@ -95,7 +97,7 @@ def _report(status: StatusSource, every_s: float, stores: list[str]) -> ZoneRepo
         figures = {
             name: round(min(max(value, 0), FIGURE_MAX), 2)
             for name in _REPORTED
-            if (value := document[name]) is not None
+            if (value := document.get(name)) is not None
         }
         figures |= {name: min(max(document.get(name, 0), 0), BYTES_MAX) for name in _REPORTED_BYTES}
         group = {name: document["group"][name] for name in ("voters", "voters_connected") if "group" in document}
@@ -347,11 +349,22 @@ class Uplink:
         with _translated():
             return [answer["fate"] for answer in await self._client.deletion_statuses(images)]
 
-    async def last_copies(self, images: list[ImageReference]) -> list[bool]:
-        """For each deleted image, whether it must stay in this zone. A restored registry may not know it yet."""
+    async def standings(self, copies: list[CopyRef]) -> list[CopyStanding]:
+        """What speaks for or against the deletion of each of this zone's copies, in order."""
         with _translated():
-            answers, zone = await self._client.deletion_statuses(images), self._config.zone
-            return [answer["fate"] == "unknown" or zone in answer.get("last_in", ()) for answer in answers]
+            zone = self._config.zone
+            with suppress(errors.NotFound):  # a registry of an older release
+                found, epoch = await self._client.standings(zone, cast("list[Any]", copies))
+                return [cast("CopyStanding", {**answer, "epoch": epoch}) for answer in found]
+            named = [{"number": copy.get("number", 1), "uuid": copy["uuid"]} for copy in copies]
+            statuses = await self._client.deletion_statuses(named)
+            return [copy_records.from_status(*pair, zone) for pair in zip(copies, statuses, strict=True)]
+
+    async def offer_copy(self, image: Image, *, is_deleted: bool) -> None:
+        """Register the image's locations again, which are all in this zone."""
+        with _translated():
+            zone = self._config.zone
+            await self._client.offer_copy(zone, copy_records.offer(image, zone, is_deleted=is_deleted))
 
     async def kept_copies(self) -> AsyncIterator[list[Image]]:
         """The deleted images of which this zone keeps a copy by rule. A registry of an older release knows none."""

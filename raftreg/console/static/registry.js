@@ -148,6 +148,7 @@ const VERBS = {
   update_image: "updated",
   delete_image: "deleted",
   import_image: "imported",
+  offer_copy: "registered again",
   withdraw_import: "withdrawn",
   finish_import: "taken over",
 };

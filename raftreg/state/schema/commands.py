@@ -331,6 +331,21 @@ class SetPlaces(_Command):
     places: dict[str, list[str] | None]
 
 
+class OfferCopy(_Command):
+    """`image`, `number`, `home`, `listed_in` and `backup_of` are as the zone last knew them. `replica` is the
+    protection that a rule gave the copy. `deleted`: the zone has seen the image's delete."""
+
+    op: Literal["offer_copy"]
+    zone: str
+    image: dict[str, Any]
+    number: int
+    home: str | None
+    listed_in: NotRequired[list[str] | None]
+    backup_of: NotRequired[ServerRef]
+    replica: NotRequired[Undeleted]
+    deleted: NotRequired[bool]
+
+
 class BeginEpoch(_Command):
     """Image numbers continue at `id_floor`, or by default at `id_offset` in the epoch's own range."""
 
@@ -362,6 +377,7 @@ Command = (
     | WithdrawImport
     | FinishImport
     | ConfirmDeletions
+    | OfferCopy
     | AllocateIds
     | OpenSession
     | GrantBlock

@@ -43,6 +43,7 @@ class ImageRemoved(_Revised):
     number: int
     uuid: str
     version: int
+    rotated: NotRequired[bool]  # in a session: the backup's server had a newer one
 
 
 ImportOutcome = Literal["created", "updated", "unchanged", "merged", "exists", "withdrawn", "finished"]
@@ -188,6 +189,11 @@ class DoubtsSet(_Revised):
 
 
 @final
+class CopyOffered(_Revised):
+    number: int
+
+
+@final
 class DrillRecorded(_Revised):
     server: str
 
@@ -233,6 +239,7 @@ Ok = (
     | ServersForgotten
     | DoubtsSet
     | DrillRecorded
+    | CopyOffered
     | EpochBegun
     | LevelRaised
     | AtomicDone

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Literal, NotRequired, TypedDict
 
+from raftreg.state.schema.rows import Location, ServerRef
+
 ServerState = Literal[
     "safe", "behind", "no_rule", "volumes", "owner_unknown", "drill_failed", "unreadable", "zone_away", "zone_retired"
 ]  # fmt: skip
@@ -93,3 +95,28 @@ class ServerSums(ZoneServers):
     zones: dict[str, ZoneServers]
     ages: list[AgeRange]
     applying: bool
+
+
+Standing = Literal["unknown", "live", "last", "unrecorded", "superseded", "given_up", "unneeded", "deleted"]
+"""`unrecorded`: it should be a last copy, and is not recorded as one. `superseded`: the zone has another backup in its
+place. `given_up`: its server's backups were all deleted on purpose, or the server was forgotten. `unneeded`: no rule
+sends that server's backups to the zone any more. `deleted`: the image is deleted, and no server was named."""
+
+
+class CopyRef(TypedDict):
+    """Names the image of a copy. If `number` is given, either it or `created_at` must match."""
+
+    uuid: str
+    number: NotRequired[int]
+    created_at: NotRequired[int]
+    backup_of: NotRequired[ServerRef]
+
+
+class CopyStanding(TypedDict):
+    """`keys` are those of the zone's data that the live image or the retained copy has. `successors` are the zone's
+    copies that supersede it, as far as the registry knows."""
+
+    standing: Standing
+    number: int | None
+    keys: list[str]
+    successors: list[Location]

@@ -12,6 +12,7 @@ from raftreg.state.image_rows import unpack_image
 from raftreg.state.queries import get_image, get_zone, is_retired
 from raftreg.state.schema import (
     Actor,
+    CopyRef,
     DeleteImage,
     DoubtsSet,
     DrillRecorded,
@@ -23,15 +24,13 @@ from raftreg.state.schema import (
     SetDoubts,
     SetPlaces,
 )
-from raftreg.state.servers import backups, kept, rows
+from raftreg.state.servers import backups, kept, rows, standing
 from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, WORK, Drill, Group, Row
 from raftreg.state.tables import IMAGES, View, pack, prefix_end, unpack_row
 from raftreg.state.zones import require_zone
 
 # Older backups of a server leave its row, and remain ordinary images.
 _BACKUPS_MAX = 256
-# Backups that are searched for the successor of a last copy.
-_SUCCESSORS_MAX = 16
 _STEP_SERVERS, _STEP_BYTES_MAX = 256, 512 * 1024
 _RETIRED = b"z"  # in place of a scope: the kept copies of a retired zone are to be removed
 
@@ -67,8 +66,8 @@ def _newer(view: View, row: Row, image: Image, most: int = _BACKUPS_MAX) -> list
     return list(takewhile(lambda one: backups.order(one) > backups.order(image), islice(row.images(view), most)))
 
 
-def deleted(ctx: Context, command: DeleteImage, image: Image) -> None:
-    """Note the copies that zones keep of an image which was just removed."""
+def deleted(ctx: Context, command: DeleteImage, image: Image) -> bool:
+    """Note the copies that zones keep of an image which was just removed. Returns whether that was a rotation."""
     replicas = image["replication"]["zones"] if "replication" in image else {}
     # A copy that counts as missing may be on a disk that comes back. Until then its zone doubts it.
     there: list[Location] = [at | {"status": "active"} for at in image["locations"] if at["status"] != "deleted"]
@@ -78,14 +77,20 @@ def deleted(ctx: Context, command: DeleteImage, image: Image) -> None:
         if replicas[zone].get("keep_s"):
             kept.put(ctx, zone, copy, is_last=False)
     if (server := backups.server_of(image)) is None:
-        return
+        return False
     row = rows.read(ctx.view, rows.key_of(server))
     _drop(row, image)
     is_rotated = command.get("rotated") or _newer(ctx.view, row, image, 1)
-    if not (is_rotated or row.backups) and _could_be_read(ctx.view, command, image):
+    is_given_up = not (is_rotated or row.backups) and _could_be_read(ctx.view, command, image)
+    if ctx.head.level >= standing.LEVEL and image["size"] and not row.backups:
+        if is_given_up:
+            ctx.delete(rows.UNENDED + row.key)
+        else:
+            ctx.put(rows.UNENDED + row.key, b"")
+    if is_given_up:
         _release(ctx, row, list(row.last))  # the last backup, on purpose
     elif zones:
-        remaining = [] if is_rotated else islice(row.images(ctx.view, copied=True), _SUCCESSORS_MAX)
+        remaining = [] if is_rotated else islice(row.images(ctx.view, copied=True), standing.SUCCESSORS_MAX)
         spared = {backups.zone_of(image), *(zone for one in remaining for zone in backups.keepers(one))}
         last = row.last_copies(ctx.view)
         for zone in zones:
@@ -94,6 +99,26 @@ def deleted(ctx: Context, command: DeleteImage, image: Image) -> None:
                 kept.put(ctx, zone, copy, is_last=True)
                 row.last[zone] = image["number"]
     _save(ctx, row)
+    return bool(is_rotated)
+
+
+def retained(ctx: Context, zone: str, copy: Image) -> None:
+    """Record a zone's copy of a deleted image. It becomes a last copy if the zone has no better one."""
+    number, server = copy["number"], backups.server_of(copy)
+    if (last := kept.last_copy(ctx.view, zone, number)) is not None:
+        kept.put(ctx, zone, last | {"locations": copy["locations"]}, is_last=True)
+        return _refresh(ctx, zone, number)
+    named: CopyRef = {"uuid": copy["uuid"], "created_at": copy["created_at"]}
+    if server is not None:
+        named["backup_of"] = {"server": server[0], "project": server[1]}
+    is_last = standing.standing_of(ctx.view, zone, named)["standing"] == "unrecorded"
+    kept.put(ctx, zone, copy, is_last=is_last)
+    if server is not None and is_last:
+        row = rows.read(ctx.view, rows.key_of(server))
+        _release(ctx, row, [zone])
+        row.last[zone] = number
+        _save(ctx, row)
+    return None
 
 
 def _could_be_read(view: View, command: DeleteImage, image: Image) -> bool:
@@ -110,12 +135,10 @@ def _release(ctx: Context, row: Row, zones: list[str]) -> None:
 
 def _is_over(view: View, row: Row, zone: str, copy: Image) -> bool:
     """Whether a newer backup has arrived in the zone; or elsewhere, if the rules send none there any more."""
-    newer = _newer(view, row, copy, _SUCCESSORS_MAX)
-    if is_retired(view, zone) or any(zone in backups.keepers(one) for one in newer):
-        return True
-    wanted = [one["replication"] for one in newer if "replication" in one and one["size"]]
-    is_replaced = any(set(one["rules"].values()) == {None} for one in wanted)
-    return is_replaced and not any(zone in one["zones"] for one in wanted)
+    newer = _newer(view, row, copy, standing.SUCCESSORS_MAX)
+    return (
+        is_retired(view, zone) or any(zone in backups.keepers(one) for one in newer) or standing.has_moved(newer, zone)
+    )
 
 
 def _save(ctx: Context, row: Row) -> None:
@@ -199,6 +222,7 @@ def forget_servers(ctx: Context, command: ForgetServers) -> ServersForgotten:
         row = rows.read(ctx.view, rows.key_of((named["server"], named["project"])))
         forgotten += bool(row.place)
         row.backups = []
+        ctx.delete(rows.UNENDED + row.key)
         _release(ctx, row, list(row.last))
         _save(ctx, row)
     return {"forgotten": forgotten, "revision": ctx.head.revision}

@@ -39,6 +39,11 @@ def is_last(view: View, zone: str, number: int) -> bool:
     return (view.get(prefix(zone) + u64(number)) or b"").startswith(_LAST)
 
 
+def get(view: View, zone: str, number: int) -> Image | None:
+    row = view.get(prefix(zone) + u64(number))
+    return None if row is None else unpack_image(row[1:])
+
+
 def last_copy(view: View, zone: str, number: int) -> Image | None:
     row = view.get(prefix(zone) + u64(number)) or b""
     return unpack_image(row[1:]) if row.startswith(_LAST) else None

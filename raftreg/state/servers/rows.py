@@ -14,6 +14,7 @@ from raftreg.state.servers import backups, kept
 from raftreg.state.tables import SERVERS, View, hash16, pack, unpack_row
 
 ROWS, GROUPS, BY_AGE, HOURS, DOUBTS, WORK = (SERVERS + letter for letter in (b"s", b"g", b"a", b"h", b"d", b"w"))
+UNENDED = SERVERS + b"u"
 ALL = b"*"
 """The scope of all servers."""
 ID_BYTES, GROUP_BYTES, TIME_BYTES = 8, 6, 5

@@ -14,6 +14,7 @@ import msgspec
 from zonegw.blobs import keys
 from zonegw.blobs.ledger import deposits, owners
 from zonegw.blobs.ledger.garbage import Garbage
+from zonegw.database.catalogue import POSITION_ROW
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Txn, unpack
 from zonegw.errors import Conflict, LeaseLost
@@ -85,7 +86,8 @@ class Arrivals:
             raise Conflict("there are data under this key already")
         zone, store = target
         place = {"store": store} if zone == self._zone else {"zone": zone}
-        txn.put_row(TABLE, ticket.key.encode(), {**row, **place, "holder": ticket.holder})
+        epoch, _ = txn.row("meta", POSITION_ROW) or (0, 0)
+        txn.put_row(TABLE, ticket.key.encode(), {**row, **place, "holder": ticket.holder, "epoch": epoch})
         self._index(ticket.key.encode(), row["uuid"])
         if "from" not in row:
             self._garbage.note_new(ticket.key)
@@ -123,8 +125,11 @@ class Arrivals:
         self._remove(txn, key)
         if "from" in row:
             deposits.hold(txn, key, row, 0)
-        else:
+        elif owners.owner(txn, key) is None:
             self._list(txn, key, self._target(row))
+            if txn.get("garbage", key.encode()) is not None:
+                ground = "the transfer was interrupted, and the registry has no such copy" if "is_copy" in row else None
+                self._garbage.explain(txn, key, ground, row["uuid"], row.get("epoch"))
 
     def follow(self, txn: Txn, key: bytes) -> None:
         """The leader of the group has changed this row."""

@@ -14,10 +14,10 @@ def hold(txn: Txn, key: str, arrival: Mapping[str, Any], size: int) -> None:
     txn.put_row(TABLE, key.encode(), row | {"size": size})
 
 
-def note_image(txn: Txn, key: str, number: int, gone_us: int | None) -> None:
-    """An image that this zone doesn't see has the data. `gone_us` is when it was first reported as deleted."""
+def note_image(txn: Txn, key: str, number: int, gone_us: int | None, epoch: int | None) -> None:
+    """An image that this zone doesn't see had the data in `epoch`. `gone_us`: when it was reported as deleted."""
     row = txn.row(TABLE, key.encode())
-    if (changed := row | {"number": number, "gone_us": gone_us}) != row:
+    if (changed := row | {"number": number, "gone_us": gone_us, "epoch": epoch}) != row:
         txn.put_row(TABLE, key.encode(), changed)
 
 

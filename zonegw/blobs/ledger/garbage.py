@@ -51,14 +51,15 @@ class Garbage:
         """Whether the registry can't know of the data. That is certain only for what this process has written."""
         return key in self._unsent
 
-    def discard(self, txn: Txn, locations: Iterable[Location]) -> None:
+    def discard(self, txn: Txn, locations: Iterable[Location], ground: str | None = None) -> None:
         """List the data of these locations. The registry's own locations, whose zone is None, hold no data, nor do
-        those with other keys than gateways create."""
+        those with other keys than gateways create. `ground`: see `explain`."""
         for location in locations:
             if not 0 < len(location["key"].encode()) <= KEY_MAX_BYTES:
                 continue
             if location["zone"] == self._zone:
                 self.add(txn, location["key"], location["store"], placed_by=location.get("placed_by"))
+                self.explain(txn, location["key"], ground)
             elif location["zone"] is not None:
                 self.add_far(txn, location["key"], location["zone"])
 
@@ -74,6 +75,8 @@ class Garbage:
             row["placed_by"] = placed_by
         if (sha512 := owners.measured(txn, key)) is not None:
             row["sha512"] = sha512
+        if (uuid := owners.owner(txn, key)) is not None:
+            row["image"] = uuid
         if keys is not None:
             row["number"], row["keys"] = number, keys
         txn.put_row("garbage", key.encode(), row)
@@ -81,10 +84,17 @@ class Garbage:
         owners.forget(txn, key)
         txn.after_commit(self.listed.set)
 
+    @staticmethod
+    def explain(txn: Txn, key: str, ground: str | None, image: str | None = None, epoch: int | None = None) -> None:
+        """Add what is given to the `GarbageRow` of listed data. With a `ground`, their removal is logged."""
+        if more := {name: value for name, value in (("ground", ground), ("image", image), ("epoch", epoch)) if value}:
+            txn.put_row("garbage", key.encode(), txn.row("garbage", key.encode()) | more)
+
     def add_orphan(self, txn: Txn, key: str, store: str) -> None:
         """List data of this zone of which nothing is known."""
         self.add(txn, key, store)
         txn.put_row("garbage", key.encode(), txn.row("garbage", key.encode()) | {"is_orphan": True})
+        self.explain(txn, key, "an operator has deleted the orphan")
 
     @staticmethod
     def keep(txn: Txn, table: str, key: str, uuid: str) -> None:

@@ -6,12 +6,13 @@ from typing import NamedTuple
 from uuid import UUID
 
 from zonegw.blobs.ledger import manifests
+from zonegw.blobs.retention import Evidence, reasons
 from zonegw.config.deletion import DeletionRules
 from zonegw.database import level, listing, replicas
 from zonegw.database.quarantine import skipped
 from zonegw.database.running_clock import RunningClock
 from zonegw.database.store import Txn, u64, unpack
-from zonegw.records import Image, Location, TrashRow
+from zonegw.records import Image, Location, Standing, TrashRow
 
 HOUR_MS = 3_600_000
 _NEVER_MS = 1 << 53  # when a last copy is due
@@ -29,8 +30,8 @@ class Kept(NamedTuple):
 class Trash:
     """`graves` has a `TrashRow` by UUID, `graves_due` the same keys in the order of `due_ms`.
 
-    The delay counts only while the gateway runs (`RunningClock`). A rule's copy of a backup counts as its server's last
-    copy until `begin_delay` (`zonegw.blobs.last_copies`).
+    The delay counts only while the gateway runs (`RunningClock`), and only while the row's standing permits a
+    deletion. A rule's copy of a backup is `undecided` at first (`zonegw.blobs.last_copies`).
     """
 
     def __init__(self, clock: RunningClock, rules: DeletionRules, zone: str) -> None:
@@ -47,10 +48,10 @@ class Trash:
         extend the delay, but may know of more data. `by_stranger`: see `DeletionRules`."""
         is_replica, keep_ms = self._zone in replicas.of(image), replicas.keep_s(image, self._zone) * 1000
         delay_ms = max(self._strangers_delay_ms if by_stranger else self._delay_ms, keep_ms)
-        may_be_last = is_replica and replicas.is_backup(image)
+        may_be_last = replicas.may_be_last(image, self._zone)
         if (trashed := self.get(txn, image["uuid"])) is not None:
             self.remove(txn, trashed)
-        elif delay_ms or may_be_last:
+        elif reasons(Evidence("undecided" if may_be_last else "deleted", delay_ms / 1000)):
             trashed = {"image": image, "locations": [], "since_us": now_us, "due_ms": self.clock.now_ms() + delay_ms}
             self.clock.save(txn)
         else:
@@ -61,6 +62,7 @@ class Trash:
         trashed["image"]["number"] = image["number"] or trashed["image"]["number"]
         if may_be_last:
             trashed["due_ms"], trashed["delay_ms"] = _NEVER_MS, max(delay_ms, trashed.get("delay_ms", 0))
+            trashed["standing"] = "undecided"
             txn.after_commit(self._on_last_copy)
         # From this level on, no gateway of an earlier release removes rows without counting them.
         if is_replica and level.in_force(txn) >= replicas.SERVERS_LEVEL:
@@ -68,12 +70,24 @@ class Trash:
         _add(txn, trashed)
         return True
 
-    def begin_delay(self, txn: Txn, trashed: TrashRow) -> None:
-        """The copy is not, or no longer, the last one of its server."""
-        self.remove(txn, trashed)
-        trashed["due_ms"] = self.clock.now_ms() + trashed.pop("delay_ms")
-        self.clock.save(txn)
-        _add(txn, trashed)
+    def set_standing(self, txn: Txn, trashed: TrashRow, standing: Standing, found: Image) -> TrashRow:
+        """Suspend or resume the delay, as the standing requires. `found` has the present number and locations."""
+        left_ms = round(self.left_s(trashed) * 1000)
+        new = trashed | {"standing": standing, "locations": found["locations"]}
+        new["image"] = trashed["image"] | {"number": found["number"]}
+        if standing in ("last", "unrecorded"):
+            left_ms = max(left_ms, replicas.keep_s(found, self._zone) * 1000)
+        if reasons(Evidence(standing)):
+            new["due_ms"], new["delay_ms"] = _NEVER_MS, left_ms
+        elif new.pop("delay_ms", None) is not None:
+            new["due_ms"] = self.clock.now_ms() + left_ms
+            self.clock.save(txn)
+        if new != trashed:
+            self.remove(txn, trashed)
+            _add(txn, new)
+            if is_last(new):
+                txn.after_commit(self._on_last_copy)
+        return new
 
     def last_copies(self, txn: Txn, after: str = "") -> Iterator[TrashRow]:
         """In the order of their UUIDs, after this one."""
@@ -114,9 +128,28 @@ class Trash:
         left_ms = trashed.get("delay_ms", trashed["due_ms"] - self.clock.now_ms())
         return max(0, left_ms) / 1000
 
+    def evidence(self, trashed: TrashRow, *, is_confirmed: bool = True) -> Evidence:
+        return Evidence(standing_of(trashed), self.left_s(trashed), is_confirmed)
+
+
+def standing_of(trashed: TrashRow) -> Standing:
+    """Release 0.3.0 suspends and begins delays without writing the standing."""
+    standing = trashed.get("standing")
+    if standing is None or bool(reasons(Evidence(standing))) != is_last(trashed):
+        return "last" if is_last(trashed) else "deleted"
+    return standing
+
 
 def is_last(trashed: TrashRow) -> bool:
+    """Whether the copy is, or may be, the last one of its server."""
     return "delay_ms" in trashed
+
+
+def note_found(txn: Txn, uuid: str, *, is_there: bool) -> None:
+    """The data of a copy in the trash were looked for. A restore doesn't choose a copy without data."""
+    if (trashed := txn.row("graves", UUID(uuid).bytes)) is not None:
+        locations = [at | {"status": "active" if is_there else "pending"} for at in trashed["locations"]]
+        txn.put_row("graves", UUID(uuid).bytes, trashed | {"locations": locations})
 
 
 def lend(txn: Txn, trashed: TrashRow, until_us: int) -> None:

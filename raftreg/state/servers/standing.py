@@ -1,0 +1,86 @@
+"""The standing of a zone's copy: what the registry can say for or against its deletion.
+
+The registry or the zone may have been rolled back. So the standing follows from the server's present backups, and not
+only from what was recorded at the delete. A copy without a record is `unrecorded`, never free.
+"""
+
+from __future__ import annotations
+
+from itertools import islice, takewhile
+
+from raftreg.state import archived
+from raftreg.state.image_rows import read_image
+from raftreg.state.schema import CopyRef, CopyStanding, Image, Location, Standing, Tombstone
+from raftreg.state.servers import backups, kept, rows
+from raftreg.state.tables import View, read_head, tombstone_key, unpack, uuid_key
+
+LEVEL = 6
+"""The feature level from which zones can offer the copies that the registry lacks."""
+SUCCESSORS_MAX = 16
+"""Backups that are searched for the successor of a copy."""
+
+
+def standing_of(view: View, zone: str, copy: CopyRef) -> CopyStanding:
+    """Return the standing of the zone's copy of an image."""
+    number, image, tombstone = find(view, copy)
+    record = image or (kept.get(view, zone, number) if number else None)
+    keys = [at["key"] for at in _in_zone(record, zone)] if record else []
+    found: CopyStanding = {"standing": "live", "number": number, "keys": keys, "successors": []}
+    if image is not None:
+        return found
+    if number and kept.is_last(view, zone, number):
+        return found | {"standing": "last"}
+    if (server := copy.get("backup_of")) is None:
+        return found | {"standing": "deleted" if number else "unknown"}
+    row = rows.read(view, rows.key_of((server["server"], server["project"])))
+    order = copy.get("created_at", 0), number or 0
+    newer = list(takewhile(lambda one: backups.order(one) > order, islice(row.images(view), SUCCESSORS_MAX)))
+    was_counted = tombstone is not None and zone in tombstone["holders"]
+    if successors := _successors(view, row, zone, (0, 0) if was_counted and not newer else order):
+        found["successors"] = [at for one in successors for at in _in_zone(one, zone)]
+        return found | {"standing": "superseded"}
+    standing: Standing = "unrecorded"
+    if number is None:
+        standing = "unknown"
+    elif not row.place and view.get(rows.UNENDED + row.key) is None:
+        standing = "given_up" if was_counted or read_head(view).level >= LEVEL else "unrecorded"
+    elif has_moved(newer, zone) or (record is not None and zone not in row.last and not _is_wanted(newer, zone)):
+        standing = "unneeded"
+    return found | {"standing": standing}
+
+
+def find(view: View, copy: CopyRef) -> tuple[int | None, Image | None, Tombstone | None]:
+    """Return the number of the copy's image, and the image or its tombstone; an archived image has neither.
+
+    After a restore the image may have another number, and its UUID may belong to another image.
+    """
+    if (found := view.get(uuid_key(copy["uuid"]))) is None:
+        remains = archived.by_uuid(view, copy["uuid"])
+        return remains.number if remains and copy.get("number", remains.number) == remains.number else None, None, None
+    number = int.from_bytes(found, "big")
+    image = read_image(view, number)
+    tombstone = None if image else unpack(view.get(tombstone_key(number)) or b"")
+    is_same = copy.get("number", number) == number or copy.get("created_at") == (image or tombstone or {})["created_at"]
+    return (number, image, tombstone) if is_same else (None, None, None)
+
+
+def _successors(view: View, row: rows.Row, zone: str, after: tuple[int, int]) -> list[Image]:
+    """Return the server's later backups of which a rule protects a copy in the zone, the newest first."""
+    found = [one for one in islice(row.images(view, copied=True), SUCCESSORS_MAX) if zone in backups.keepers(one)]
+    if (last := row.last_copies(view).get(zone)) and last["number"] not in rows.doubts_of(view, zone)["kept"]:
+        found.append(last)
+    return [one for one in found if backups.order(one) > after]
+
+
+def has_moved(newer: list[Image], zone: str) -> bool:
+    """Whether one of a server's newer backups has all its copies, and the rules send none to this zone."""
+    rules = (one["replication"]["rules"] for one in newer if "replication" in one and one["size"])
+    return any(set(lacking.values()) == {None} for lacking in rules) and not _is_wanted(newer, zone)
+
+
+def _is_wanted(images: list[Image], zone: str) -> bool:
+    return any("replication" in image and image["size"] and zone in image["replication"]["zones"] for image in images)
+
+
+def _in_zone(image: Image, zone: str) -> list[Location]:
+    return [at for at in image["locations"] if at["zone"] == zone]

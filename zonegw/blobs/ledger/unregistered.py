@@ -1,0 +1,146 @@
+"""Unregistered copies: data of this zone that a restored registry lacks, or whose protection by a rule it lacks.
+
+The image's row in `unseen` has the last version that named the data, and under `registered` the registry's present one.
+The catalogue has the two merged. So clients list and download the image as before, and its delete finds the data.
+"""
+
+from typing import Any, cast
+
+from zonegw.blobs.hashes import sha512_of
+from zonegw.blobs.keys import is_valid
+from zonegw.blobs.ledger import fates, owners
+from zonegw.database import overlay, replicas
+from zonegw.database.catalogue import Catalogue, key_of
+from zonegw.database.store import Txn
+from zonegw.records import Image, Location, OverlayRow, TrashRow, UnseenRow
+
+WITH_DATA = ("active", "deactivated")
+_OF_DATA = (
+    "status", "size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value", "disk_format", "container_format",
+)  # fmt: skip
+
+
+def row_of(txn: Txn, uuid: str) -> UnseenRow | None:
+    """The image's row, if it has unregistered copies."""
+    row: UnseenRow | None = txn.row("unseen", key_of(uuid))
+    return row if row is not None and "registered" in row else None
+
+
+class Unregistered:
+    """Notes such copies, and keeps them in the catalogue."""
+
+    def __init__(self, zone: str, catalogue: Catalogue) -> None:
+        self._zone, self._catalogue = zone, catalogue
+
+    def arriving(self, txn: Txn, image: Image, *, in_new_epoch: bool) -> Image:
+        """The registry's image as the catalogue is to have it."""
+        uuid, row = image["uuid"], row_of(txn, image["uuid"])
+        trashed: TrashRow | None = txn.row("graves", key_of(uuid))
+        if row is None and trashed is None and not in_new_epoch:
+            return image
+        known = self._catalogue.intact_copy(txn, key_of(uuid))
+        if known is not None and not in_new_epoch and known["revision"] > image["revision"]:
+            return image  # the catalogue ignores it
+        records = [row["image"]] if row else []
+        if known is not None and in_new_epoch:
+            records.append(_with_pending(txn, known))
+        if trashed is not None and replicas.may_be_last(trashed["image"], self._zone):
+            records.append(trashed["image"] | {"locations": trashed["locations"]})
+        record = self._joined(txn, records)
+        if record is not None and self._lacks(image, record):
+            self._note(txn, record, image)
+            return self._merged(record, image) or image
+        if row is not None:
+            fates.forget_unseen(txn, uuid)
+        return image
+
+    def missing(self, txn: Txn, image: Image) -> bool:
+        """The registry lacks the image. Returns whether it stays in the catalogue, for its data here."""
+        is_being_sent = self._catalogue.pending_create(txn, image["uuid"]) is not None
+        return not is_being_sent and self.add(txn, _with_pending(txn, image), None)
+
+    def add(self, txn: Txn, image: Image, registered: Image | None) -> bool:
+        """Note the image's data, which its `registered` version lacks. False if none of them are this zone's."""
+        row = row_of(txn, image["uuid"])
+        if (record := self._joined(txn, [image, *([row["image"]] if row else ())])) is not None:
+            registered = row["registered"] if row and registered else registered
+            self._note(txn, record, registered)
+            self._catalogue.replace(txn, record["uuid"], self._merged(record, registered))
+        return record is not None
+
+    def deleted(self, txn: Txn, image: Image) -> Image:
+        """The deleted image with all its data here, also a rule's copy whose registration was still pending."""
+        row = row_of(txn, image["uuid"])
+        records = [row["image"]] if row and _is_same(row["image"], image) else []
+        if records:
+            fates.forget_unseen(txn, image["uuid"])
+        if replicas.is_protected(image, self._zone):
+            records.append(_with_pending(txn, image))
+        record = self._joined(txn, records)
+        return image if record is None else self._with(image, record, record["locations"])
+
+    def remove(self, txn: Txn, row: UnseenRow) -> None:
+        """Let the catalogue have only what the registry has. The caller decides what happens to the data."""
+        fates.forget_unseen(txn, row["image"]["uuid"])
+        if "registered" in row and self._catalogue.intact_copy(txn, key_of(row["image"]["uuid"])):
+            self._catalogue.replace(txn, row["image"]["uuid"], row["registered"])
+
+    def _note(self, txn: Txn, record: Image, registered: Image | None) -> None:
+        row = row_of(txn, record["uuid"])
+        since_us, fate = (row["since_us"], row["fate"]) if row else (self._catalogue.now_us(), None)
+        fates.note_unseen(txn, {"image": record, "since_us": since_us, "fate": fate, "registered": registered})
+
+    def _joined(self, txn: Txn, records: list[Image]) -> Image | None:
+        """The first version with the own locations of all. Glance still has an image whose import is unfinished."""
+        records = [one for one in records if one["status"] in WITH_DATA and "imported" not in one]
+        own: dict[str, Location] = {}
+        for record in (one for one in records if _is_same(records[0], one)):
+            for at in record["locations"]:
+                is_here = at["zone"] == self._zone and at["status"] != "deleted" and is_valid(at["key"])
+                if is_here and owners.owns(txn, record, at) and txn.get("garbage", at["key"].encode()) is None:
+                    own.setdefault(at["key"], at)
+        return records[0] | {"locations": [*own.values()]} if own else None
+
+    def _lacks(self, image: Image, record: Image) -> bool:
+        return not _is_same(record, image) or self._with(image, record, record["locations"]) != image
+
+    def _merged(self, record: Image, registered: Image | None) -> Image | None:
+        found = [at for at in record["locations"] if at["status"] == "active"]
+        if not found or (registered is not None and not _is_same(record, registered)):
+            return registered
+        if registered is not None:
+            return self._with(registered, record, found)
+        # Every version of the registry is newer than this one.
+        image: Image = record | {"version": 0, "revision": 0, "locations": found, "unregistered": True}
+        return image if self._catalogue.shows(image) else None
+
+    def _with(self, image: Image, record: Image, own: list[Location]) -> Image:
+        """The image with these locations, and with the protection and the data that the record has."""
+        zone, named = self._zone, {at["key"] for at in image["locations"]}
+        image = image | {"locations": [*image["locations"], *(at for at in own if at["key"] not in named)]}
+        if image["status"] not in WITH_DATA:
+            fields = cast("dict[str, Any]", record)
+            image = cast(
+                "Image", {**image, **{name: fields[name] for name in (*_OF_DATA, "backup_of") if name in fields}}
+            )
+        is_protected = zone in replicas.of(image) and replicas.keep_s(image, zone) >= replicas.keep_s(record, zone)
+        if zone in replicas.of(record) and not is_protected:
+            zones = replicas.of(image) | {zone: replicas.of(record)[zone]}
+            image["replication"] = image.get("replication", record["replication"]) | {"zones": zones}
+        return image
+
+
+def _with_pending(txn: Txn, image: Image) -> Image:
+    """The image with the locations that this zone's pending writes give it."""
+    row: OverlayRow = txn.row("overlay", key_of(image["uuid"])) or overlay.empty()
+    patched = image
+    for patch in () if overlay.pending_create(row) else row["patches"]:
+        if patch["kind"] == "update":
+            patched = overlay.patched(patched, patch)
+    return image | {"locations": patched["locations"]}
+
+
+def _is_same(record: Image, image: Image) -> bool:
+    """After a restore an image may have another number, and any tenant can take its UUID."""
+    has_other_data = len({sha512_of(record), sha512_of(image)} - {None}) > 1
+    return not has_other_data and (record["number"] == image["number"] or record["created_at"] == image["created_at"])

@@ -1,0 +1,70 @@
+"""Retention: the one decision whether this zone keeps image data that it was told to delete, or that seem unused.
+
+Data are deleted only on positive evidence. The registry, the zone's database and the data store can each be rolled
+back, so whatever is unknown is a reason to retain. `zonegw.blobs.evidence` collects the facts.
+"""
+
+from collections.abc import Collection, Mapping
+from enum import Enum
+from typing import NamedTuple
+
+from zonegw.records import Standing
+
+
+class Reason(Enum):
+    """Why data are retained, and `until` when."""
+
+    IN_USE = "in use", "the image that has the data is deleted"
+    UNDECIDED = "possibly a last copy", "the registry has been asked about its server"
+    LAST_COPY = "last copy", "a newer backup is here, or the server's backups are all deleted"
+    SUCCESSOR_MISSING = "last readable copy", "the data of a newer backup are found in this zone"
+    UNREGISTERED = "lost by the registry", "its home zone sends the image again, or is retired"
+    RETENTION_PERIOD = "retention period", "it has passed"
+    UNCONFIRMED = "delete not confirmed", "the registry can be reached"
+    SHARED = "shared object", "no other image or zone may use it"
+
+    def __init__(self, label: str, until: str) -> None:
+        self.label, self.until = label, until
+
+
+class Evidence(NamedTuple):
+    """What is known of some data. `left_s` remain of their retention period. `is_confirmed`: the registry can be asked
+    whether an image has them, or can't know of them. `is_shared`: their object may have another user."""
+
+    standing: Standing
+    left_s: float = 0
+    is_confirmed: bool = True
+    is_shared: bool = False
+
+
+_RETAINING: Mapping[Standing, Reason] = {
+    "live": Reason.IN_USE,
+    "last": Reason.LAST_COPY,
+    "unrecorded": Reason.LAST_COPY,
+    "successor_missing": Reason.SUCCESSOR_MISSING,
+    "unknown": Reason.UNREGISTERED,
+}
+GROUNDS: Mapping[Standing, str] = {
+    "deleted": "the image was deleted",
+    "superseded": "the image was deleted, and this zone has another backup of its server",
+    "given_up": "all backups of its server were deleted, or the server was forgotten",
+    "unneeded": "the image was deleted, and no rule sends its server's backups here any more",
+}
+"""The only standings that permit a deletion, each as the log states it."""
+
+OF_OPERATOR = frozenset(Reason) - {Reason.IN_USE, Reason.SHARED}
+"""The reasons that an operator on the zone's machine can waive."""
+
+
+def reasons(evidence: Evidence, waived: Collection[Reason] = ()) -> list[Reason]:
+    """Why the data must be retained. They may be deleted only if the list is empty."""
+    found = []
+    if evidence.standing not in GROUNDS:
+        found.append(_RETAINING.get(evidence.standing, Reason.UNDECIDED))
+    if evidence.left_s > 0:
+        found.append(Reason.RETENTION_PERIOD)
+    if not evidence.is_confirmed:
+        found.append(Reason.UNCONFIRMED)
+    if evidence.is_shared:
+        found.append(Reason.SHARED)
+    return [reason for reason in found if reason not in waived]

@@ -1,0 +1,143 @@
+"""Unseen images: those with data here that have left the catalogue without a tombstone, or that the registry has lost.
+
+The registry is asked about each. Only its answer that the image was deleted moves the data to the trash. A copy that it
+lacks stays usable (`zonegw.blobs.ledger.unregistered`), and is offered as soon as the registry may take it.
+"""
+
+import asyncio
+import logging
+from collections import Counter
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from typing import Protocol
+
+from zonegw.blobs import evidence
+from zonegw.blobs.deletions import Deletions, each_row
+from zonegw.blobs.evidence import Inquiry
+from zonegw.blobs.ledger import fates
+from zonegw.blobs.ledger.unregistered import WITH_DATA, Unregistered, row_of
+from zonegw.blobs.stores import OwnStores
+from zonegw.database.catalogue import key_of
+from zonegw.database.store import Txn
+from zonegw.database.subsystem import Database
+from zonegw.errors import RegistryAway, RegistryRefused
+from zonegw.records import CopyStanding, DeletionStatus, Image, UnseenRow
+
+logger = logging.getLogger(__name__)
+
+
+class Registry(evidence.Registry, Protocol):
+    async def image(self, uuid: str) -> Image | None: ...
+
+
+class Unseen:
+    """One background task, `run`. `homes` counts the images with an unregistered copy by their home zone."""
+
+    def __init__(
+        self, db: Database, unregistered: Unregistered, deletions: Deletions, own: OwnStores, registry: Registry
+    ) -> None:
+        self._db, self._store, self._catalogue, self._limits = db, db.store, db.catalogue, db.config.limits
+        self._unregistered, self._deletions, self._own, self._registry = unregistered, deletions, own, registry
+        self._wake = asyncio.Event()
+        # The images whose data were looked for since the stores were last searched for lost data.
+        self._looked_for: set[str] = set()
+        self._rechecks = own.rechecks
+        self.homes: Counter[str | None] = Counter()
+        evidence.on_news(db, own, registry, self.ask)
+
+    def image_missing(self, txn: Txn, image: Image, *, in_new_epoch: bool = False) -> None:
+        """The image has left the catalogue: keep its data until the registry reports its deletion status."""
+        if (in_new_epoch or row_of(txn, image["uuid"])) and self._unregistered.missing(txn, image):
+            return
+        if any(location["zone"] == self._own.zone for location in image["locations"]):
+            fates.note_unseen(txn, {"image": image, "since_us": self._db.now_us(), "fate": None})
+
+    def ask(self) -> None:
+        """Ask the registry now."""
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Never returns."""
+        while True:
+            self._wake.clear()
+            try:
+                if self._registry.up:
+                    await self._ask_all()
+            except (RegistryAway, RegistryRefused):
+                await asyncio.sleep(self._limits.retry_delay_max_s)
+                continue
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._limits.deletions_look_s if self.homes else self._limits.fates_ask_s):
+                    await self._wake.wait()
+
+    async def _ask_all(self) -> None:
+        if self._rechecks != self._own.rechecks or not self.homes:
+            self._looked_for, self._rechecks = set(), self._own.rechecks
+        after, homes = b"", Counter[str | None]()
+        while rows := list(islice(self._store.read().scan("unseen", after), self._limits.deletions_batch_max)):
+            await each_row(self._db.quarantine, "unseen", [key for key, _ in rows], partial(self._ask, homes))
+            after = rows[-1][0] + b"\x00"
+        self.homes = homes
+
+    async def _ask(self, homes: Counter[str | None], keys: list[bytes]) -> None:
+        await self._store.durable()
+        rows: list[UnseenRow] = [row for key in keys if (row := self._store.read().row("unseen", key)) is not None]
+        inquiry = Inquiry(self._db, self._own, self._registry)
+        found = await inquiry.each([row["image"] for row in rows], partial(self._examine, inquiry))
+        with self._store.transaction() as txn:
+            for row, (status, image, is_outside) in zip(rows, found, strict=True):
+                if txn.row("unseen", key_of(image["uuid"])) != row:
+                    self._looked_for.discard(image["uuid"])
+                    self.ask()
+                elif is_outside:
+                    self._unregistered.remove(txn, row)
+                    self.image_missing(txn, image)
+                else:
+                    self._settle(txn, row, status, image)
+                if row_of(txn, image["uuid"]) and any(at["status"] == "active" for at in image["locations"]):
+                    homes[image["home_zone"]] += 1
+
+    async def _examine(
+        self, inquiry: Inquiry, image: Image, answer: CopyStanding
+    ) -> tuple[DeletionStatus, Image, bool]:
+        """Returns the image's status, what was found of its data, and whether it belongs to other tenants by now."""
+        status: DeletionStatus = (
+            "live" if answer["standing"] == "live" else "deleted" if answer["number"] else "unknown"
+        )
+        uuid, read = image["uuid"], self._store.committed()
+        if (row := row_of(read, uuid)) is None or status == "deleted":
+            return status, image, False
+        registered = row["registered"]
+        is_known = status == "live" and (registered or image)["status"] in WITH_DATA
+        may_offer = inquiry.may_offer(image, is_known=is_known) and not self._catalogue.has_pending(read, uuid)
+        if may_offer or uuid not in self._looked_for:
+            image = await inquiry.looked_for(image)
+            self._looked_for.add(uuid)
+        if may_offer and await inquiry.offer(image, is_deleted=False):
+            self.homes -= Counter([image["home_zone"]])
+        is_absent = status == "live" and registered is None and answer["keys"]
+        present = await self._registry.image(uuid) if is_absent else None
+        return status, image, present is not None and not self._catalogue.shows(present)
+
+    def _settle(self, txn: Txn, row: UnseenRow, status: DeletionStatus, image: Image) -> None:
+        uuid, is_unregistered = image["uuid"], "registered" in row
+        if status == "deleted" and row.get("registered") is None:  # else the changefeed brings the delete
+            logger.info("image %s was deleted while the changefeed did not reach this zone", uuid)
+            self._unregistered.remove(txn, row)
+            self._deletions.image_deleted(txn, image, by_stranger=True)  # the registry no longer knows by whom
+            return
+        # A live image that is missing in the catalogue does not belong to the configured tenants.
+        if status == "live" and not is_unregistered and self._catalogue.get(txn, uuid) is not None:
+            fates.forget_unseen(txn, uuid)
+            return
+        # An image that clients still see, or have deleted since, is on its way to a restored registry.
+        is_lost = status == "unknown" and (is_unregistered or not self._catalogue.is_used(txn, uuid))
+        if row["fate"] != status:
+            fates.note_unseen(txn, row | {"fate": status})
+            if is_lost:
+                logger.warning("the registry does not know image %s: its data are retained", uuid)
+        if is_unregistered and image != row["image"]:
+            self._unregistered.add(txn, image, row["registered"])
+        elif is_lost and not is_unregistered and self._unregistered.missing(txn, image):
+            txn.after_commit(self.ask)

@@ -1,0 +1,32 @@
+"""Translates between this zone's records of copies and the registry's."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from zonegw.database import replicas
+from zonegw.records import Attributes, CopyRef, CopyStanding, Image
+
+_OF_RECORD = (
+    *Attributes.__annotations__, "uuid", "status", "size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value",
+    "created_at", "updated_at", "tags", "properties", "members", "locations",
+)  # fmt: skip
+
+
+def offer(image: Image, zone: str, *, is_deleted: bool) -> dict[str, Any]:
+    """The fields of the command `offer_copy`."""
+    fields: Mapping[str, Any] = image
+    copy = {name: fields[name] for name in ("number", "listed_in", "backup_of") if name in fields}
+    if zone in replicas.of(image):
+        copy["replica"] = {"origin": replicas.origin(image), "keep_s": replicas.keep_s(image, zone)}
+    record = {name: fields[name] for name in _OF_RECORD}
+    return copy | {"image": record, "home": image["home_zone"], "deleted": is_deleted}
+
+
+def from_status(copy: CopyRef, status: Mapping[str, Any], zone: str) -> CopyStanding:
+    """The standing of a copy as far as the deletion status tells it, which is all that release 0.3.0 reports."""
+    return {
+        "standing": "last" if zone in status.get("last_in", ()) else status["fate"],
+        "number": None if status["fate"] == "unknown" else copy.get("number"),
+        "keys": [],
+        "successors": [],
+    }

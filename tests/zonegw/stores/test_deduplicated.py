@@ -4,6 +4,7 @@ import pytest
 
 from tests.harness.gateway import running
 from tests.zonegw.blobs.test_dedup import command, day, quick_and_small, rotation, swept  # noqa: F401
+from tests.zonegw.blobs.test_dedup_damage import late_repair
 from tests.zonegw.stores.test_contract import case
 from tests.zonegw.stores.test_in_gateways import entry
 from zonegw.blobs.remote.expected import Copy
@@ -33,3 +34,9 @@ async def test_backups_are_rotated_read_without_their_gateway_and_leave_nothing(
         assert await zone.status("DELETE", image["self"]) == 204
         assert await swept(zone.gateway, 0) == 0
         assert not any(map(is_container, await server.names(container)))
+
+
+async def test_a_late_partial_repair_does_not_replace_the_complete_one(service, tmp_path, cluster):
+    (kind, server), container = service, f"images-{mint_key()}"
+    await server.ask("PUT", container)
+    await late_repair(tmp_path, cluster, entry(kind, server, container, name="default", deduplicate=True))

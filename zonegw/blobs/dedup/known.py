@@ -165,7 +165,7 @@ class Known:
     def _list(self, new: list[tuple[bytes, Index, Slots]]) -> None:
         """The packs' other chunks may be dead, or another project's."""
         for pack, index, slots in new:
-            for first, end in layout.stretches(slots):
+            for first, end in layout.stretches(slots & index.filled):
                 self._add_spans(pack, first, index.rows_of(first, end - first))
 
     def _add_spans(self, pack: bytes, first: int, rows: bytes) -> None:

@@ -116,6 +116,16 @@ class Index:
         """The slots that have a chunk. A pack that is healed in part lacks some that are live."""
         return sum(1 << slot for slot, (start, end) in enumerate(pairwise(self.offsets)) if start < end)
 
+    @cached_property
+    def listed(self) -> Slots:
+        """The slots that have a digest."""
+        return sum(1 << slot for slot, (_, size, _) in enumerate(ROW.iter_unpack(self.rows)) if size)
+
+    @property
+    def lost(self) -> Slots:
+        """The slots that have a digest but no chunk."""
+        return self.listed & ~self.filled
+
     def entry(self, slot: int) -> Entry:
         digest, size, _ = ROW.unpack_from(self.rows, slot * ROW.size)
         return Entry(digest, size)

@@ -192,7 +192,7 @@ class PackStore:
         """A fresh one that lists a chunk in each of these slots, if a copy has such an index."""
 
         async def complete(copy: Copy) -> Index | None:
-            return None if slots & ~(index := await self._open(copy)).filled else index
+            return None if slots & ~(index := await self._open(copy)).listed else index
 
         return await self._search(pack, complete)
 

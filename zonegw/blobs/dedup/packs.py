@@ -5,12 +5,14 @@ from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing, closing
 from typing import NamedTuple
 
-from zonegw.blobs.dedup import layout
+from zonegw.blobs.dedup import generations, layout
 from zonegw.blobs.dedup.chunks import ZEROS, Damaged, Entry, compress, in_thread
+from zonegw.blobs.dedup.generations import COMPLETE
 from zonegw.blobs.dedup.kept import KeptStore
 from zonegw.blobs.dedup.layout import GENERATIONS, Description, Index, Slots
 from zonegw.blobs.dedup.pack_store import PackStore, in_groups
 from zonegw.blobs.dedup.scratch import Draft, on_disk
+from zonegw.database import level
 from zonegw.errors import NotFound
 
 logger = logging.getLogger(__name__)
@@ -21,6 +23,8 @@ _DEAD_PART, _LATE_DEAD_PART = 1 / 6, 1 / 2
 _SLOTS_AT_ONCE = 128
 # Counts that have so many leading bits in common differ by less than a sixteenth.
 _LEADING_BITS = 5
+# From this feature level on, a lost slot keeps its digest. Earlier releases would take it for a stored chunk.
+_LOST_SLOTS_LEVEL = 6
 
 
 class Counted(NamedTuple):
@@ -47,16 +51,10 @@ async def _sizes(pack_store: PackStore, pack: bytes) -> dict[str, int]:
     return {copy.name: copy.size for copy in await pack_store.copies(pack)}
 
 
-def _next_generation(pack: bytes, sizes: dict[str, int], *, adds_chunks: bool = False) -> int:
-    """Of two generations, the later one is written again: an interrupted write may have left too few copies. Not with
-    further chunks, since a copy without them could stay under the same name."""
-    return min(layout.names_of(pack).index(max(sizes)) + (adds_chunks or len(sizes) == 1), GENERATIONS - 1)
-
-
 async def tend(store: KeptStore, pack: Counted, is_damaged: bool) -> int:
     """Delete a pack without live chunks, and rewrite one that is wasteful or damaged. Returns by how many bytes that
     has changed the store. Raises Damaged if a live chunk can't be read, StorageFull, DataUnavailable."""
-    pack_store, size, kept = store.pack_store, 0, None
+    pack_store, size, kept, generation = store.pack_store, 0, None, None
     sizes = pack.sizes or ({} if pack.live else await _sizes(pack_store, pack.id))
     index = await pack_store.index_with(pack.id, pack.live) if sizes or pack.live else None
     if index is not None and not store.has_written(index.description):
@@ -71,17 +69,22 @@ async def tend(store: KeptStore, pack: Counted, is_damaged: bool) -> int:
         names = layout.names_of(pack.id)
         if len(sizes) == 1 and not is_damaged and not _is_wasteful(index, pack.live, names.index(max(sizes))):
             return 0
-        generation = _next_generation(pack.id, sizes)
-        rows = await in_thread(_entries, index, pack.live)
-        size, kept = await _rewrite(store, pack.id, rows, pack.live, generation, {}), names[generation]
+        with closing(Draft(store.directory, pack.id)) as draft:
+            await _fill(pack_store, draft, await in_thread(_entries, index, pack.live), pack.live, {})
+            # Of two generations, the later one is written again: an interrupted write may have left too few copies.
+            lowest = names.index(max(sizes)) + (len(sizes) == 1)
+            generation = await generations.reserve(store, pack.id, lowest, COMPLETE)
+            size, kept = await _write(store, draft, generation), names[generation]
     for name in sorted(sizes.keys() - {kept}):
         await pack_store.delete(name)
+    with store.database.transaction() as txn:
+        generations.release(txn, store, pack.id, generation)
     pack_store.suspects.discard(pack.id)
     return size - sum(sizes.values())
 
 
 def _entries(index: Index, slots: Slots = -1) -> dict[int, Entry]:
-    return {slot: index.entry(slot) for slot in range(len(index)) if slots >> slot & 1 and index.stored_bytes(slot)}
+    return {slot: index.entry(slot) for slot in layout.each(slots & index.listed)}
 
 
 async def entries_of(pack_store: PackStore, pack: bytes) -> dict[int, Entry]:
@@ -106,44 +109,58 @@ async def readable_of(pack_store: PackStore, pack: bytes) -> Slots:
     return sum([1 << slot async for found in _readable(pack_store, pack, slots) for slot in found])
 
 
-async def heal(store: KeptStore, pack: bytes, readable: Slots, brought: Mapping[int, bytes]) -> int:
-    """Write a further generation with the readable chunks, and the data of lost ones. The damaged generation stays
-    until no image needs what it lists. Returns by how many bytes that has changed the store. Raises as `tend` does."""
-    if not (sizes := await _sizes(store.pack_store, pack)):
+async def heal(store: KeptStore, pack: bytes, readable: Slots, brought: Mapping[int, bytes], lacked: Slots) -> int:
+    """Write a further generation with the readable chunks, and the data of lost ones. Images need the `lacked` slots.
+    The damaged generation stays until no image needs what it lists. Returns by how many bytes that has changed the
+    store. Raises as `tend` does."""
+    pack_store, names = store.pack_store, layout.names_of(pack)
+    if not (sizes := await _sizes(pack_store, pack)):
         raise Damaged(f"pack {pack.hex()} is missing")
-    generation, slots = _next_generation(pack, sizes, adds_chunks=True), readable | sum(1 << slot for slot in brought)
-    size = await _rewrite(store, pack, await entries_of(store.pack_store, pack), slots, generation, brought)
-    return size - sizes.get(layout.names_of(pack)[generation], 0)
+    rows, slots = await entries_of(pack_store, pack), readable | sum(1 << slot for slot in brought)
+    if level.in_force(store.database.read()) < _LOST_SLOTS_LEVEL:
+        rows = {slot: entry for slot, entry in rows.items() if slots >> slot & 1}
+    is_complete = not lacked & ~slots
+    with closing(Draft(store.directory, pack)) as draft:
+        await _fill(pack_store, draft, rows, slots, brought)
+        # A complete repair skips the name of a partial one whose reservation is lost, or that had none (release 0.3.0).
+        lowest = names.index(max(sizes)) + 1 + is_complete
+        generation = await generations.reserve(store, pack, lowest, COMPLETE if is_complete else slots)
+        if not is_complete and names[generation] in await _sizes(pack_store, pack):  # a sweep was faster
+            return 0
+        return await _write(store, draft, generation) - sizes.get(names[generation], 0)
 
 
-async def _rewrite(
-    store: KeptStore, pack: bytes, rows: dict[int, Entry], slots: Slots, generation: int, brought: Mapping[int, bytes]
-) -> int:
-    """Write a generation with these slots, each chunk in the one that it had; returns its size."""
+async def _fill(
+    pack_store: PackStore, draft: Draft, rows: dict[int, Entry], slots: Slots, brought: Mapping[int, bytes]
+) -> None:
+    """Add the chunks of these slots, each in the slot that it had. Further `rows` are listed without their data."""
 
     def add(some: list[int], found: dict[int, bytes]) -> None:
         for slot in some:
-            if slot not in found or slot not in rows:
-                raise Damaged(f"pack {pack.hex()} lacks chunks")
+            if slots >> slot & 1 and (slot not in found or slot not in rows):
+                raise Damaged(f"pack {draft.id.hex()} lacks chunks")
             while draft.slots < slot:
                 draft.add(ZEROS, 0, b"")
-            draft.add(*rows[slot], compress(found[slot]))
+            draft.add(*rows[slot], compress(found[slot]) if slot in found else b"")
         draft.flush()
 
-    with closing(Draft(store.directory, pack)) as draft:
-        for some in in_groups(layout.each(slots), _SLOTS_AT_ONCE):
-            found = await store.pack_store.chunks(pack, (slot for slot in some if slot not in brought))
-            await on_disk(add, some, {**found, **brought})
-        return await draft.store(store.pack_store, Description(pack.hex(), store.zone, store.name), generation)
+    for some in in_groups(sorted({*rows, *layout.each(slots)}), _SLOTS_AT_ONCE):
+        found = await pack_store.chunks(draft.id, (slot for slot in some if slots >> slot & 1 and slot not in brought))
+        await on_disk(add, some, {**found, **brought})
+
+
+async def _write(store: KeptStore, draft: Draft, generation: int) -> int:
+    return await draft.store(store.pack_store, Description(draft.id.hex(), store.zone, store.name), generation)
 
 
 async def mend(pack_store: PackStore, container: bytes) -> tuple[int, bool]:
-    """Replace damaged copies by intact ones. Returns how many there were, and whether none is left."""
-    copies = [(copy, await copy.is_intact()) for copy in await pack_store.copies(container)]
-    intact = {copy.name: copy for copy, is_intact in copies if is_intact}
-    for copy, is_intact in copies:
-        if not is_intact and (good := intact.get(copy.name)) is not None:
+    """Replace damaged copies by intact ones. Returns how many there were, and whether none is left, nor a lost slot."""
+    copies = [(copy, await copy.verified_index()) for copy in await pack_store.copies(container)]
+    intact = {copy.name: copy for copy, index in copies if index is not None}
+    for copy, index in copies:
+        if index is None and (good := intact.get(copy.name)) is not None:
             async with aclosing(good.pieces(0, good.size)) as body:
                 await copy.place.write(copy.name, body, good.size)
             logger.warning("a damaged copy of %s is replaced by a good one", copy.name)
-    return sum(not is_intact for _, is_intact in copies), all(copy.name in intact for copy, _ in copies)
+    is_sound = all(copy.name in intact if index is None else not index.lost for copy, index in copies)
+    return sum(index is None for _, index in copies), is_sound

@@ -148,10 +148,13 @@ class Repair:
                 for slot in entries.keys() & layout.each(slots):
                     wanted[entries[slot].digest].append((pack, slot))
         found = await self._find(latest, wanted) if wanted else {}
+        lacked: dict[bytes, Slots] = {}
+        for lacks in self._lacks.values() if found else ():
+            layout.unite(lacked, lacks)
         for pack, sources in found.items():
             brought = {slot: data for slot, at in sources.items() for data in (await pack_store.chunks(*at)).values()}
             try:
-                change = await packs.heal(self._store, pack, self._damage[pack].readable, brought)
+                change = await packs.heal(self._store, pack, self._damage[pack].readable, brought, lacked.get(pack, 0))
             except Damaged:
                 change = 0
             with self._database.transaction() as txn:

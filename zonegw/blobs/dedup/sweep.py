@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Iterable
 from contextlib import aclosing
 from functools import partial
-from itertools import groupby, islice
+from itertools import groupby, islice, repeat
 
 from zonegw.blobs.dedup import layout, packs
 from zonegw.blobs.dedup.chunks import Damaged
@@ -230,7 +230,7 @@ class Sweep:
         total = 0
         for some in in_groups(sorted(counted, key=lambda pack: bool(pack.live))):  # rewriting needs room
             are_damaged = [DAMAGED.has(self._database.read(), self._name, pack.id) for pack in some]
-            tending = map(partial(packs.tend, self._store), some, are_damaged)
+            tending = map(self._database.writer, repeat(partial(packs.tend, self._store)), some, are_damaged)
             results = await asyncio.gather(*tending, return_exceptions=True)
             with self._database.transaction() as txn:
                 for pack, is_damaged, result in zip(some, are_damaged, results, strict=True):

@@ -1,0 +1,39 @@
+"""Chooses the generation under which a pack is rewritten, so that a late write never replaces a better one.
+
+A store may apply a write long after its sender has given up or died. So two writes share a name only if both are
+complete (they have every live chunk), or if both have the same slots. The leader reserves the name before it writes.
+"""
+
+from zonegw.blobs.dedup.chunks import Damaged
+from zonegw.blobs.dedup.kept import KeptStore
+from zonegw.blobs.dedup.layout import GENERATIONS, Slots
+from zonegw.database.store import Txn
+
+COMPLETE: Slots = -1
+_LAST = GENERATIONS - 1
+
+
+def _key(store: KeptStore, pack: bytes) -> bytes:
+    return f"dedup.generation.{store.name}.{pack.hex()}".encode()
+
+
+async def reserve(store: KeptStore, pack: bytes, lowest: int, slots: Slots) -> int:
+    """Return the generation for a write of these slots, or for a COMPLETE one. A repeated write gets the same again.
+    Raises Damaged if only the last generation is left, which takes complete writes only."""
+    content = f"{slots:x}"
+    with store.database.transaction() as txn:
+        reserved, reserved_for = txn.row("meta", _key(store, pack)) or (0, content)
+        generation: int = min(max(lowest, reserved + (reserved_for != content)), _LAST)
+        if generation < _LAST:
+            txn.put_row("meta", _key(store, pack), [generation, content])
+        elif slots != COMPLETE:
+            raise Damaged(f"pack {pack.hex()} has no generation left for a partial repair")
+    await store.database.durable()
+    return generation
+
+
+def release(txn: Txn, store: KeptStore, pack: bytes, stored: int | None) -> None:
+    """End a reservation that the complete generation `stored` supersedes. None: the pack is deleted."""
+    row = txn.row("meta", _key(store, pack))
+    if row is not None and (stored is None or row[0] <= stored):
+        txn.delete("meta", _key(store, pack))

@@ -53,6 +53,8 @@ _GAUGES = {
     "data_damage_found": "Damaged copies of image data that this process has found",
     "data_checked_bytes": "Bytes of image data that this process has compared with their sha512",
     "data_scrub_age_seconds": "Time since the end of the last scrub of image data; NaN before the first",
+    "data_scrub_needed_bytes_per_second": "Throughput that this gateway's scrub needs to read all data in its period",
+    "data_scrub_bytes_per_second": "The scrub's configured throughput, or the average of a pass that is slower",
     "notifications_waiting": "Notifications that the broker has yet to confirm",
     "notifications_oldest_seconds": "Age of the oldest of them",
     "notifications_dropped_total": "Notifications of this zone for which there was no room",

@@ -333,7 +333,8 @@ class Fuzzer:
 
     def set_doubts(self) -> Document:
         doubts = {"problem": None, "owners": ["p1"] * self.maybe(0.5), "kept": self.numbers[-2:] * self.maybe(0.5)}
-        return {"op": "set_doubts", "zone": self.random.choice(ZONES), "doubts": doubts}
+        verified = {"verified": {"default": self.random.randint(1, 3)}} if self.maybe(0.3) else {}
+        return {"op": "set_doubts", "zone": self.random.choice(ZONES), "doubts": doubts, **verified}
 
     def record_drill(self) -> Document:
         backup = uuid_of(f"i{self.random.randrange(1, self.next_uuid + 2)}")

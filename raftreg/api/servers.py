@@ -31,6 +31,7 @@ class ServersBody(Body):
 
 class DoubtsBody(Body):
     doubts: dict[str, Any]
+    verified: dict[str, Any] | None = None
 
 
 class DrillBody(Body):
@@ -126,10 +127,11 @@ class Servers(Handlers):
     async def set_doubts(self, request: web.Request) -> web.Response:
         """{"changed"}. Every gateway sends it when it connects, so the same doubts cost no command."""
         context, zone = self._context, request.match_info["zone"]
-        doubts, view = (await context.body(request, DoubtsBody)).doubts, await self._view(request)
-        if doubts == rows.doubts_of(view, zone[:255]):
+        body, view = await context.body(request, DoubtsBody), await self._view(request)
+        if (body.doubts, body.verified or {}) == (rows.doubts_of(view, zone[:255]), rows.verified_in(view, zone[:255])):
             return context.answer(request, {"changed": False, "revision": queries.revision(view)})
-        return await context.write(request, {"op": "set_doubts", "zone": zone, "doubts": doubts})
+        verified = {"verified": body.verified} if body.verified else {}
+        return await context.write(request, {"op": "set_doubts", "zone": zone, "doubts": body.doubts, **verified})
 
     async def record_drill(self, request: web.Request) -> web.Response:
         """{"server": the ID of the backup's server}. May be repeated."""

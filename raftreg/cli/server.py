@@ -208,7 +208,7 @@ def servers_table(servers: Iterable[ServerReport]) -> Table:
         backups = f"newest backup {_named(newest)}" + ("" if _is_same(newest, copy) else f"; copy {_named(copy)}")
         where = f"zone {one['zone']}, project {one['project']}"
         name, drill = one["name"] and repr(one["name"]), one["drill"] and f"drill {_drilled(one['drill'])}"
-        details = filter(None, [name, one["reason"], *one["notes"], drill, backups, where])
+        details = filter(None, [name, one["reason"], *one["notes"], drill, backups, _scrubbed(one), where])
         rows.append({_FIRST: first, "details": "; ".join(details)})
     return rows_table((_FIRST, "details"), rows)
 
@@ -226,6 +226,15 @@ def _named(backup: ServerBackup | None) -> str:
     if backup is None:
         return "none"
     return f"{backup['name'] or backup['uuid']} {moment(backup['created_at'])}{' (deleted)' * backup['deleted']}"
+
+
+def _scrubbed(server: ServerReport) -> str:
+    """A registry of release 0.3.0 doesn't report it."""
+    return ", ".join(
+        f"store {scrub['store']} in {scrub['zone']} "
+        + ("never verified" if scrub["verified_at"] is None else f"verified {moment(scrub['verified_at'])}")
+        for scrub in server.get("scrubs") or ()
+    )
 
 
 def _drilled(drill: ServerDrill) -> str:
@@ -254,6 +263,7 @@ def _show(arguments: argparse.Namespace) -> int:
         fields["comes back from"] = "nothing" if copy is None else f"{copy['uuid']} in {', '.join(copy['zones'])}"
         fields["comes back from"] += "" if copy is None or one["restorable"] else ", but not now"
         fields["age"] = None if one["age_s"] is None else age(one["age_s"])
+        fields["last scrub"] = None if copy is None else _scrubbed(one) or "unknown below feature level 6"
         fields["last drill"] = "none" if drill is None else f"{_drilled(drill)}, from backup {drill['backup']}"
         rows = [
             {

@@ -58,9 +58,11 @@ class ServerRequests(Requests):
         answer = await self.request("POST", path_of("zones", zone, "offers"), body={"copy": copy}, safe=True)
         return int(answer["number"])
 
-    async def set_doubts(self, zone: str, doubts: Doubts) -> None:
-        """Replace what the zone knows against its copies."""
-        await self.request("PUT", path_of("zones", zone, "doubts"), body={"doubts": doubts}, safe=True)
+    async def set_doubts(self, zone: str, doubts: Doubts, verified: dict[str, int] | None = None) -> None:
+        """Replace what the zone knows against its copies. `verified` needs feature level 6: by data store, when the
+        last complete scrub began, in microseconds."""
+        body = {"doubts": doubts, **({"verified": verified} if verified else {})}
+        await self.request("PUT", path_of("zones", zone, "doubts"), body=body, safe=True)
 
     async def record_drill(self, zone: str, backup: str, failure: str | None = None) -> None:
         """Record that the backup with this UUID has booted in the zone, or why it has not. Raises NotFound."""

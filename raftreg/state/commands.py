@@ -175,6 +175,12 @@ _doubts = _whole({
 })  # fmt: skip
 
 
+def _verified(value: Any, name: str) -> None:
+    check_map(value, name)
+    _list_of(_short, "a store", STORES_MAX)(list(value), name)
+    _list_of(_number, "a time", STORES_MAX)(list(value.values()), name)
+
+
 def check_places(value: Any, name: str) -> None:
     """Check a map from the names of data stores to their IDs, or to null. Raises Invalid."""
     check_map(value, name)
@@ -354,7 +360,7 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
     "set_rule": ({"name": identifier, "rule": or_null(check_rule)}, ("name", "rule")),
     "apply_rules": ({}, ()),
     "forget_servers": ({"servers": _servers}, ("servers",)),
-    "set_doubts": ({"zone": identifier, "doubts": _doubts}, ("zone", "doubts")),
+    "set_doubts": ({"zone": identifier, "doubts": _doubts, "verified": _verified}, ("zone", "doubts")),
     "record_drill": (
         {"zone": identifier, "backup": uuid, "failure": or_null(text(NAME_CHARS_MAX, empty=False, nul=True))},
         ("zone", "backup", "failure"),
@@ -385,6 +391,7 @@ NEWER: Mapping[str, int] = {
     "compact_changes.history_keep_s": 3,
     "update_image.late_hashes": 4,
     "offer_copy": 6,
+    "set_doubts.verified": 6,
     "set_places": 5,
     "record_drill": 5,
     **dict.fromkeys(("import_image.replace", "import_image.exported"), 5),

@@ -77,6 +77,9 @@ ANSWERS, DURATIONS = "raftreg_http_requests_total", "raftreg_http_request_durati
 IMAGES = "GET /registry/v1/images"
 RUNWAY, REMAINING = 'a raftreg_ids_runway_seconds{limit="int32"}', 'a raftreg_ids_remaining{limit="int32"}'
 DEGRADED = 'zonegw_state{state="degraded"}'
+SCRUB_NEEDED, SCRUB_RATE = "zonegw_data_scrub_needed_bytes_per_second", "zonegw_data_scrub_bytes_per_second"
+# Of an alert whose summary names its value.
+VALUE, VALUE_TEMPLATE = 160_000_000, '{{ $value | printf "%.0f" }}'
 CASES: list[tuple[str, Case]] = [
     ("RegistryNoQuorum", Case(
         REGISTRY, ["a up 1; b up 0; c up 0; a raftreg_has_leader 0", "a up 0; b up 0; c up 0"],
@@ -216,6 +219,11 @@ CASES: list[tuple[str, Case]] = [
     ("ImageDataDamaged", Case(
         G, ["g zonegw_data_damaged 1"], ["g zonegw_data_damaged 0; g zonegw_data_damage_found 1"],
     )),
+    ("ScrubTooSlow", Case(
+        G, [f"g {SCRUB_NEEDED} {VALUE}; g {SCRUB_RATE} {VALUE - 1}"],
+        [f"g {SCRUB_NEEDED} {VALUE}; g {SCRUB_RATE} {rate}" for rate in (VALUE, f"1>{VALUE}@50")],
+    )),
+    ("GatewayError", Case(G, [], ['g zonegw_error{part="scrub throughput"} 1'])),
     ("GatewayError", Case(
         G | {"part": "keystone"},
         [f'g zonegw_error{{part="keystone"}} 1; g zonegw_error{{part="uplink"}} 1; g {DEGRADED} 1'],
@@ -285,7 +293,9 @@ def unit_test(alert: str, situation: str, labels: dict[str, str] | None) -> dict
     checks: list[dict[str, Any]] = [{"eval_time": f"{minute}m", "alertname": alert} for minute in silent_at]
     if labels is not None:
         annotations = {
-            key: re.sub(r"\{\{ \$labels\.(\w+) }}", lambda found: labels[found[1]], text)
+            key: re.sub(
+                r"\{\{ \$labels\.(\w+) }}", lambda found: labels[found[1]], text.replace(VALUE_TEMPLATE, str(VALUE))
+            )
             for key, text in rule["annotations"].items()
         }
         fired = {"exp_labels": labels | rule["labels"], "exp_annotations": annotations}

@@ -123,6 +123,13 @@ async def test_a_server_is_behind_without_an_alarm_until_its_copy_is_old_or_over
     await cloud.looks_well("overdue")
 
 
+async def test_a_server_shows_when_the_store_of_its_copy_was_verified(cloud: Cloud) -> None:
+    await expect(cloud.part(".scrub")).to_have_text("Store default in fra: never verified")
+    (server,) = (await cloud.client.servers())["servers"]
+    await cloud.client.set_doubts("fra", NO_DOUBTS, {"default": server["copy"]["created_at"]})
+    await expect(cloud.part(".scrub")).to_have_text("Store default in fra: verified 3 h ago")
+
+
 async def test_a_server_without_a_rule_or_with_volumes_or_an_unknown_owner_is_at_risk(cloud: Cloud) -> None:
     health = cloud.page.locator("#health")
     await back_up(cloud.client, "db-1", "fra")

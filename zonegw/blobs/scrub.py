@@ -7,23 +7,28 @@ lost to the zone, and `zonegw.copies.lost_data` fetches them from another store 
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator
+import math
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager, suppress
+from functools import partial
 from typing import Any, NotRequired, TypedDict
 
+from raftreg.service.backoff import Backoff
 from zonegw.blobs import keys
 from zonegw.blobs.checks import CACHE, Checks, Copy
 from zonegw.blobs.data import Data
 from zonegw.blobs.dedup import layout, pack_store
+from zonegw.blobs.dedup.steps import NoteSuspects
 from zonegw.blobs.dedup.trust import Trust
 from zonegw.blobs.ledger import manifests, owners, users
+from zonegw.blobs.mounts import Mounts
 from zonegw.blobs.remote.expected import Expected
 from zonegw.blobs.steps import Ask, Handlers, Step
 from zonegw.blobs.stores import OwnStores
-from zonegw.config.scrub import ScrubRules
 from zonegw.database.quarantine import skipped
 from zonegw.database.store import Store
-from zonegw.errors import GatewayError, NotFound
+from zonegw.database.subsystem import Database
+from zonegw.errors import DataUnavailable, GatewayError, NotFound
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import is_container
 
@@ -34,9 +39,13 @@ LOOK_S = 1.0
 _SETTLE_S = 600.0
 _SAVE_US, _HOUR_US = 60_000_000, 3_600_000_000
 # What the look for one key counts as.
-_LOOK_BYTES = 64 << 10
+LOOK_BYTES = 64 << 10
 # Before the name of a family, in a position after all keys and packs.
 _LISTED = "~~"
+# A pass waits so long for a store that fails, or for this part of a short period. Then it leaves the store unverified.
+_PATIENCE_S, _PATIENCE_PART, _RETRY_MAX_S = 3600.0, 0.1, 60.0
+# The throughput of a pass is known after this part of the period.
+_MEASURED_PART = 0.1
 
 
 class Recheck(Step[None]):
@@ -49,12 +58,20 @@ class Recheck(Step[None]):
 
 class _Position(TypedDict):
     """`after` is the last key that was checked; None between two passes. `packs_us` has, by store, when the last pass
-    began that has read all its packs."""
+    began that has read all its packs, and `verified_us` the same for all its data.
+
+    The pass under way has read `read_bytes`, and so far everything in the stores of `gapless`. Their values are its
+    `began_us`, since an earlier release keeps these fields when it begins a pass. `knows_keys`: the database had caught
+    up with the registry when the pass began."""
 
     began_us: int
     ended_us: int | None
     after: str | None
     packs_us: NotRequired[dict[str, int]]
+    verified_us: NotRequired[dict[str, int]]
+    gapless: NotRequired[dict[str, int]]
+    knows_keys: NotRequired[bool]
+    read_bytes: NotRequired[int]
 
 
 class _Pass:
@@ -76,13 +93,11 @@ class _Pass:
 
 
 class Scrub:
-    """`store` is the zone's database, `local` this machine's."""
+    """`local` is this machine's database."""
 
-    def __init__(
-        self, store: Store, local: Store, own: OwnStores, checks: Checks, ask: Ask, rules: ScrubRules,
-        now_us: Callable[[], int],
-    ) -> None:  # fmt: skip
-        self._store, self._own, self._checks, self._ask, self._now_us = store, own, checks, ask, now_us
+    def __init__(self, db: Database, local: Store, own: OwnStores, mounts: Mounts, checks: Checks, ask: Ask) -> None:
+        self._db, self._local, self._mounts, store, rules = db, local, mounts, db.store, db.config.scrub
+        self._store, self._own, self._checks, self._ask, self._now_us = store, own, checks, ask, db.now_us
         self._period_us = rules.period_h * _HOUR_US
         objects = [one.name for one in own.remote() if rules.object_stores]
         self._disks = _Pass(local, b"scrub.disks", [one.name for one in own.files() if not one.is_shared])
@@ -133,14 +148,37 @@ class Scrub:
             "data_scrub_age_s": max(0, self._now_us() - ended_us) / 1e6 if ended_us else None,
         }  # fmt: skip
 
+    def verified(self, *, shared: bool) -> dict[str, int]:
+        """By store, when the last pass began that has read all of it: of the shared stores, or of this gateway's."""
+        over = self._shared if shared else self._disks
+        return {store: at_us for store, at_us in over.position().get("verified_us", {}).items() if store in over.stores}
+
+    def _own_passes(self) -> list[_Pass]:
+        return [self._disks, self._shared] if self._store.is_writable and self._shared.stores else [self._disks]
+
+    def stores_by_pass(self) -> list[list[str]]:
+        """The stores that this gateway reads."""
+        return [over.stores for over in self._own_passes()]
+
+    def progress(self) -> tuple[int, float]:
+        """The bytes that this gateway's running passes have read; and its average bytes per second, which are infinite
+        until a pass has run long enough to tell."""
+        read_bytes, rate, is_known = 0, 0.0, False
+        for position in map(_Pass.position, self._own_passes()):
+            if "read_bytes" in position and (age_us := self._now_us() - position["began_us"]) > 0:
+                is_running = position["after"] is not None
+                read_bytes += position["read_bytes"] * is_running
+                rate += position["read_bytes"] * 1e6 / (age_us if is_running else self._period_us)
+                is_known |= is_running and age_us > _MEASURED_PART * self._period_us
+        return read_bytes, rate if is_known else math.inf
+
     # Tasks.
 
     async def run(self) -> None:
         """Never returns."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._passes(self._disks))
-            if self._store.is_writable and self._shared.stores:
-                group.create_task(self._passes(self._shared))
+            for over in self._own_passes():
+                group.create_task(self._passes(over))
             group.create_task(self._check_used())
             group.create_task(self._replace_damaged())
 
@@ -155,62 +193,114 @@ class Scrub:
                 await self._go_on(over, position)
             elif over.is_wanted or (is_due and clock() - began >= min(_SETTLE_S, self._period_us / 1e6)):
                 over.is_wanted = False
-                await self._go_on(over, position | {"began_us": self._now_us(), "after": ""})
+                await over.save(position := self._begun(over, position))
+                await self._go_on(over, position)
+
+    def _begun(self, over: _Pass, last: _Position) -> _Position:
+        now_us, has_catalogue = self._now_us(), self._db.catalogue.position(self._store.committed()) is not None
+        return last | {
+            "began_us": now_us, "after": "", "gapless": dict.fromkeys(over.stores, now_us), "read_bytes": 0,
+            "knows_keys": self._db.feed_state.has_caught_up if self._store.is_writable else has_catalogue,
+        }  # fmt: skip
 
     async def _go_on(self, over: _Pass, position: _Position) -> None:
-        saved_us, after = self._now_us(), position["after"] or ""
+        saved_us, after, gapless = self._now_us(), position["after"] or "", position.get("gapless", {})
+        position["gapless"] = {one: gapless[one] for one in over.stores if gapless.get(one) == position["began_us"]}
         while (key := owners.next_key(self._store.committed(), after)) is not None:
-            await self._checks.findings.pace(_LOOK_BYTES)
+            await self._pace(position, LOOK_BYTES)
             for store in over.stores if keys.is_valid(key) else ():
-                await self._check(Copy(store, key))
+                await self._insist(over, position, store, key, partial(self._check_whole, Copy(store, key), position))
             after = key
             if abs(self._now_us() - saved_us) > _SAVE_US:
                 saved_us = self._now_us()
                 await over.save(position | {"after": after})
-        for store in sorted(filter(self._own.may_have_manifests, over.stores)):
-            with _attempt(f"the check of the packs in store {store}"):
-                if await self._check_containers(store, over, position):
-                    position["packs_us"] = position.get("packs_us", {}) | {store: position["began_us"]}
+        for store in sorted(over.stores):
+            await self._insist(over, position, store, "all data", partial(self._check_store, store, over, position))
+        position["packs_us"] = position.get("packs_us", {}) | {
+            store: at_us for store, at_us in position["gapless"].items() if self._own.may_have_manifests(store)
+        }
         if self._store.is_writable:
             await self._check_listed(over, position)
         for key in list(self._checks.cache.files()) if over is self._disks else ():
-            await self._check(Copy(CACHE, key))
+            with _attempt(f"the check of data {key}"):
+                await self._check_whole(Copy(CACHE, key), position)
         for files in self._own.files():
             for key in sorted(files.damaged) if files.name in over.stores else ():
                 await self._acquit(files, key)
+        if position.get("knows_keys"):
+            position["verified_us"] = position.get("verified_us", {}) | position["gapless"]
         await over.save(position | {"after": None, "ended_us": self._now_us()})
 
-    async def _check_containers(self, store: str, over: _Pass, position: _Position) -> bool:
-        """Each pack once, however many images use it; returns whether all could be read. Lists are ordered by the first
-        two characters at least."""
-        found, findings, saved_us = self._own.pack_stores[store], self._checks.findings, self._now_us()
-        here, left = found.places()[0], 0
-        async with aclosing(here.names()) as objects:
-            async for name, size, _ in objects:
-                reached = f"~{store} {name[:2]}"  # after all keys
-                if not is_container(name) or reached < (position["after"] or ""):
-                    continue
-                await findings.pace(max(size, _LOOK_BYTES))
-                left += 1
-                with _attempt(f"the check of {name}"):
-                    with suppress(NotFound):
-                        if not await pack_store.Copy(here, name, size).is_intact():
-                            found.suspect(layout.id_of(name))
-                        findings.checked_bytes += size
-                    left -= 1
-                if abs(self._now_us() - saved_us) > _SAVE_US:
-                    saved_us = self._now_us()
-                    await over.save(position | {"after": reached})
-        return not left
+    async def _insist(
+        self, over: _Pass, position: _Position, store: str, what: str, check: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Repeat a check that fails, so that a short outage doesn't void a pass of weeks. After too long, or once
+        another pass is wanted, the store has a gap in this pass."""
+        left_s, backoff = min(_PATIENCE_S, _PATIENCE_PART * self._period_us / 1e6), Backoff(LOOK_S, _RETRY_MAX_S)
+        while True:
+            with _attempt(f"the check of {what} in store {store}"):
+                await self._require_mounted(store)
+                await check()
+                await self._require_mounted(store)
+                return
+            if store not in position["gapless"] or left_s <= 0 or over.is_wanted:
+                position["gapless"].pop(store, None)
+                return
+            await asyncio.sleep(pause_s := min(backoff.next_s(), left_s))
+            left_s -= pause_s
+
+    async def _require_mounted(self, store: str) -> None:
+        """A directory that is not mounted only seems empty."""
+        files = self._own.get(store)
+        if isinstance(files, FilesystemStore) and (files.is_absent or not await files.reachable()):
+            raise DataUnavailable("its disk is not mounted, or hangs")
+
+    async def _pace(self, position: _Position, size: int) -> None:
+        await self._checks.findings.pace(size)
+        _count(position, size)
+
+    async def _check_whole(self, copy: Copy, position: _Position) -> None:
+        if (data := await self._checks.data_of(copy)) is not None:
+            await self._checks.check(copy, data)
+            _count(position, data.size)
+
+    async def _check_store(self, store: str, over: _Pass, position: _Position) -> None:
+        """Each pack once, however many images use it. Lists are ordered by the first two characters at least."""
+        if self._own.may_have_manifests(store):
+            here, saved_us = self._own.pack_stores[store].places()[0], self._now_us()
+            async with aclosing(here.names()) as objects:
+                async for name, size, _ in objects:
+                    reached = f"~{store} {name[:2]}"  # after all keys
+                    if not is_container(name) or reached < (position["after"] or ""):
+                        continue
+                    await self._pace(position, max(size, LOOK_BYTES))
+                    check = partial(self._check_container, store, pack_store.Copy(here, name, size))
+                    await self._insist(over, position, store, name, check)
+                    if abs(self._now_us() - saved_us) > _SAVE_US:
+                        saved_us, position["after"] = self._now_us(), reached
+                        await over.save(position)
+        await self._local.writer(self._mounts.identify)
+        if not await self._own.reaches(store):
+            raise DataUnavailable("the store does not respond")
+
+    async def _check_container(self, store: str, copy: pack_store.Copy) -> None:
+        """A finding is durable before the pass goes on."""
+        with suppress(NotFound):
+            if (index := await copy.verified_index()) is None or index.lost:
+                self._own.pack_stores[store].suspect(container := layout.id_of(copy.name))
+                logger.warning("%s in store %s is corrupt or lacks chunks", copy.name, store)
+                await self._ask(NoteSuspects(store, [container]))
+            self._checks.findings.checked_bytes += copy.size
 
     async def _check_listed(self, over: _Pass, position: _Position) -> None:
         """The sha512 of each server's latest copy that came by lists of chunks; if that is wrong, of those before."""
         read, saved_us, after = self._store.committed, self._now_us(), position["after"] or ""
         family = after.removeprefix(_LISTED) if after.startswith(_LISTED) else ""
         while family := next(users.all_members(read(), f"{family}/"), "").partition(".")[0]:
-            await self._checks.findings.pace(_LOOK_BYTES)
+            await self._pace(position, LOOK_BYTES)
             for key, row in sorted(manifests.members(read(), family).items(), key=lambda one: -one[1].serial):
                 if row.is_listed and row.store in over.stores and await self._has_its_sha512(Copy(row.store, key)):
+                    _count(position, row.size or 0)
                     break
             if abs(self._now_us() - saved_us) > _SAVE_US:
                 saved_us = self._now_us()
@@ -270,6 +360,11 @@ class Scrub:
             logger.warning("the damaged data %s in store %s are replaced by a good copy", key, files.name)
             if self._checks.expected(Copy(files.name, key)) is None:  # they were deleted meanwhile
                 await files.delete(key)
+
+
+def _count(position: _Position, size: int) -> None:
+    if "read_bytes" in position:  # unless an earlier release began the pass
+        position["read_bytes"] += size
 
 
 @contextmanager

@@ -120,6 +120,10 @@ class OwnStores:
         """Whether all gateways of the zone see the same objects in this store."""
         return True
 
+    def gateways(self) -> list[str]:
+        """The names of a group's gateways, this one first; none at a single gateway."""
+        return []
+
     def lacks_room(self) -> bool:
         return any(store.lacks_room() for store in self.files())
 

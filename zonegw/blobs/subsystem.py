@@ -24,6 +24,7 @@ from zonegw.blobs.remote.bandwidth import Bandwidth
 from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.blobs.remote.link import Link
 from zonegw.blobs.scrub import Scrub
+from zonegw.blobs.scrub_report import Throughput, Verified
 from zonegw.blobs.steps import Ask, Steps
 from zonegw.blobs.stores import OwnStores
 from zonegw.blobs.unconfirmed_deletes import UnconfirmedDeletes
@@ -84,7 +85,9 @@ class Blobs(Subsystem):
         self.leases = Leases(store, ledger.arrivals, jobs, machine.transfers.name)
         self.checks = Checks(store, catalogue, own, self.cache, machine.findings, ask)
         self.reader = Reader(store, own, self.cache, self.checks)
-        self.scrub = Scrub(store, machine.store, own, self.checks, ask, config.scrub, db.now_us)
+        self.scrub = Scrub(db, machine.store, own, machine.mounts, self.checks, ask)
+        self.verified = Verified(db, own, self.scrub, ask)
+        self.scrub_throughput = Throughput(db, own, self.scrub, self.cache)
         self.ingest = Ingest(machine.transfers, ask, lambda: self.leases.holders(store.committed()), self.scrub.trust)
         self.upkeep = Upkeep(db, own, machine.findings, ask, lambda: len(client.endpoints(zone)) > 1)
         self.deletions = Deletions(db, ledger, own, registry)
@@ -100,14 +103,14 @@ class Blobs(Subsystem):
         )
         self.forecast = RoomForecast(self.room_left)
         manifest_steps = ManifestSteps(store, catalogue, zone, own.pack_stores)
-        self.steps.add(self.leases, self.checks, self.scrub, self.unconfirmed, manifest_steps)
+        self.steps.add(self.leases, self.checks, self.scrub, self.verified, self.unconfirmed, manifest_steps)
 
     def tasks(self) -> Tasks:
         mounts = self.machine.mounts
         everywhere: Tasks = {
             "data stores": self.own_stores.watch, "lease": self.ingest.run, "absent stores": mounts.await_returns,
             "deduplication": self.upkeep.run, "scrub": self.scrub.run, "forecast": self.forecast.run,
-            "room": self.unconfirmed.watch,
+            "room": self.unconfirmed.watch, "scrub times": self.verified.run, "scrub size": self.scrub_throughput.run,
         }  # fmt: skip
         writers: Tasks = {
             "garbage": self.collector.remove, "far garbage": self.collector.withdraw, "leases": self.leases.run,
@@ -119,7 +122,7 @@ class Blobs(Subsystem):
 
     def document(self) -> dict[str, Any]:
         read, full = self._db.store.committed(), self.forecast.full()
-        return self.scrub.document() | self.upkeep.document() | {
+        return self.scrub.document() | self.scrub_throughput.document() | self.upkeep.document() | {
             "data_used_bytes": sum(files.used_bytes for files in self.own_stores.files()),
             "full_first": full.first, "full_in_s": full.in_s, "cache_used_bytes": self.cache.used_bytes,
             "cache_pinned_bytes": self.cache.pinned_bytes, "staged_images": read.count("staged"),
@@ -136,6 +139,7 @@ class Blobs(Subsystem):
             "data room": own.full(),
             "deduplication": self.upkeep.problem,
             "damage": self.scrub.problem,
+            "scrub throughput": self.scrub_throughput.problem,
             **own.checks.problems,
         }
 

@@ -1,10 +1,11 @@
 """Doubts: what this zone knows against its copies, beside lost locations. The leader keeps them up to date in the
-registry, whose report by server would otherwise call those copies safe."""
+registry, whose report by server would otherwise call those copies safe. They go with the times of the scrub."""
 
 import asyncio
 import logging
 from typing import NamedTuple
 
+from zonegw.blobs import scrub_report
 from zonegw.copies.spot_checks import SpotChecks
 from zonegw.database import level, replicas
 from zonegw.database.store import Store
@@ -24,13 +25,16 @@ class _Report(NamedTuple):
     problem: str | None
     owners: list[str]
     kept: list[int]
+    verified: dict[str, int]
 
 
 class Doubts:
     """Sends nothing before its sources have looked, so those of an earlier leader or process stay until then."""
 
-    def __init__(self, store: Store, link: Uplink, checks: SpotChecks, owners: CopyOwners) -> None:
-        self._store, self._link, self._checks, self._owners = store, link, checks, owners
+    def __init__(
+        self, store: Store, link: Uplink, checks: SpotChecks, owners: CopyOwners, verified: scrub_report.Verified
+    ) -> None:
+        self._store, self._link, self._checks, self._owners, self._verified = store, link, checks, owners, verified
         # After a change of either, the registry may have been restored.
         self._epoch = self._link_changes = 0
         link.on_position(self._heard)
@@ -68,4 +72,5 @@ class Doubts:
             problem = problem or f"the last copies of more than {KEPT_MAX} servers can't be read"
         if len(owners) > OWNERS_MAX:
             problem = problem or f"more than {OWNERS_MAX} projects can't log in; `zonegw status` says why"
-        return _Report(problem and problem[:_CHARS_MAX], sorted(owners)[:OWNERS_MAX], list(kept)[:KEPT_MAX])
+        verified = self._verified.of_zone() if self._link.level >= scrub_report.LEVEL else {}
+        return _Report(problem and problem[:_CHARS_MAX], sorted(owners)[:OWNERS_MAX], list(kept)[:KEPT_MAX], verified)

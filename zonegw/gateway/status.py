@@ -113,6 +113,8 @@ class Status:
             "online": document["state"] == ONLINE, "staleness_seconds": document["staleness_s"],
             "state": {state: state == document["state"] for state in (ONLINE, CATCHING_UP, DEGRADED, zone_end.RETIRED)},
             "data_scrub_age_seconds": document["data_scrub_age_s"], "full_in_seconds": document["full_in_s"],
+            "data_scrub_needed_bytes_per_second": document["data_scrub_needed_bytes_per_s"],
+            "data_scrub_bytes_per_second": document["data_scrub_bytes_per_s"],
             "notifications_oldest_seconds": document["notifications_oldest_s"],
             "notifications_dropped_total": document["notifications_dropped"],
             "error": dict.fromkeys(document["errors"], 1), "space_kept": dict.fromkeys(document["space_kept"], 1),

@@ -61,6 +61,9 @@ class ReplicatedStores(OwnStores):
     def is_shared(self, name: str) -> bool:
         return name not in self.replicated
 
+    def gateways(self) -> list[str]:
+        return [self._peers.name, *self._peers.others()]
+
     def url(self, store: str, key: str) -> str | None:
         """None for a file that only some gateways have: a client can't know which."""
         return None if store in self.replicated else super().url(store, key)

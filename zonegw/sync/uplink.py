@@ -403,10 +403,14 @@ class Uplink:
         with _translated():
             await self._client.confirm_deletions(self._config.zone, numbers)
 
-    async def set_doubts(self, problem: str | None, owners: list[str], kept: list[int]) -> None:
-        """Replace what this zone knows against its copies."""
+    async def set_doubts(
+        self, problem: str | None, owners: list[str], kept: list[int], verified: dict[str, int]
+    ) -> None:
+        """Replace what this zone knows against its copies, and when it has verified its stores."""
         with _translated():
-            await self._client.set_doubts(self._config.zone, {"problem": problem, "owners": owners, "kept": kept})
+            await self._client.set_doubts(
+                self._config.zone, {"problem": problem, "owners": owners, "kept": kept}, verified
+            )
 
     async def record_drill(self, backup: str, failure: str | None) -> None:
         """Record that this backup has booted in this zone, or why it has not."""

@@ -273,6 +273,16 @@ groups:
           summary: "Gateway {{ $labels.instance }} of zone {{ $labels.zone }} has found damaged image data."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#imagedatadamaged
 
+      - alert: ScrubTooSlow
+        expr: zonegw_data_scrub_needed_bytes_per_second > zonegw_data_scrub_bytes_per_second
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The scrub of gateway {{ $labels.instance }} in zone {{ $labels.zone }} needs
+            {{ $value | printf "%.0f" }} bytes/s to finish within its period.
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#scrubtooslow
+
       - alert: NotificationsStuck
         expr: |
           max by (zone) (zonegw_notifications_oldest_seconds) > 300
@@ -327,7 +337,7 @@ groups:
       # ZoneDegraded stands for the errors that come with it.
       - alert: GatewayError
         expr: |
-          zonegw_error{part!~"disk|damage"} == 1
+          zonegw_error{part!~"disk|damage|scrub throughput"} == 1
             unless (zonegw_error{part=~"uplink|drain|feed|ids"}
               and on (job, instance) zonegw_state{state="degraded"} == 1)
         for: 15m

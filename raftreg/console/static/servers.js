@@ -163,7 +163,7 @@ function table(servers, time) {
 }
 
 function row(one, time) {
-  const { server, name, project, zone, state, reason, newest, copy, age_s: age, notes, drill } = one;
+  const { server, name, project, zone, state, reason, newest, copy, age_s: age, notes, drill, scrubs } = one;
   const isOld = age > OLD_S;
   const [tone] = stateOf(state);
   const shown = tone !== "bad" && (isOld || isOverdue(one, time)) ? "warn" : tone;
@@ -185,8 +185,14 @@ function row(one, time) {
       adviceButton(state === "safe" && isOld ? "old" : state),
       [reason, ...notes].map((text) => h("p", { class: "quiet" }, foreign(text))),
       h("p", { class: "quiet drill" }, drill ? drilled(drill, time) : "No drill yet"),
+      (scrubs ?? []).map((scrub) => h("p", { class: "quiet scrub" }, scrubbed(scrub, time))),
     ),
   );
+}
+
+function scrubbed({ zone, store, verified_at: then }, time) {
+  const when = then === null ? "never verified" : `verified ${duration(Math.max(0, time - then) / 1e6)} ago`;
+  return ["Store ", foreign(store), " in ", foreign(zone), `: ${when}`];
 }
 
 function drilled({ passed, failure, time: then, zone }, time) {

@@ -314,6 +314,7 @@ class SetDoubts(_Command):
     op: Literal["set_doubts"]
     zone: str
     doubts: Doubts
+    verified: NotRequired[dict[str, int]]
 
 
 class RecordDrill(_Command):

@@ -51,11 +51,19 @@ class ServerDrill(TypedDict):
     backup: str
 
 
+class StoreScrub(TypedDict):
+    """A data store, and when the last scrub began that has read all of it; None if none has."""
+
+    zone: str
+    store: str
+    verified_at: int | None
+
+
 class ServerReport(TypedDict):
     """`copy` is the server's newest backup that another zone can read, and `age_s` the age of that.
 
     `restorable`: a zone with that copy is there now, and lets the server's project in. `name` is what a backup says,
-    and `drill` the last one.
+    and `drill` the last one. `scrubs` has the stores that hold the copy; it is None below feature level 6.
     """
 
     server: str
@@ -70,6 +78,7 @@ class ServerReport(TypedDict):
     restorable: bool
     notes: list[str]
     drill: ServerDrill | None
+    scrubs: list[StoreScrub] | None
     backups: NotRequired[list[ServerBackup]]
 
 

@@ -13,6 +13,7 @@ A *group* is the servers with the same zone, state and zones of their copy; a *s
 | `u`, key | nothing: the server was left without a backup, and has not been given up since |
 | `k`, zone, 0, number | a kept copy (`kept`) |
 | `d`, zone | what the zone doubts of its copies |
+| `v`, zone | when its scrub has last verified each data store |
 | `p`, zone | where its data stores are (`raftreg.state.places`) |
 | `w`, scope | from where on servers must be judged again |
 """

@@ -257,7 +257,18 @@ def set_doubts(ctx: Context, command: SetDoubts) -> DoubtsSet:
         ctx.put(WORK + rows.project_scope(project), b"")
     for number in sorted({*old["kept"]} ^ {*new["kept"]}):
         _refresh(ctx, zone, number)
-    return {"changed": new != old, "revision": ctx.head.revision}
+    has_new_times = _set_verified(ctx, zone, command.get("verified", {}))
+    return {"changed": new != old or has_new_times, "revision": ctx.head.revision}
+
+
+def _set_verified(ctx: Context, zone: str, times: dict[str, int]) -> bool:
+    if times == rows.verified_in(ctx.view, zone):
+        return False
+    if times:
+        ctx.put(rows.VERIFIED + zone.encode(), pack(times))
+    else:
+        ctx.delete(rows.VERIFIED + zone.encode())
+    return True
 
 
 def set_places(ctx: Context, command: SetPlaces) -> DoubtsSet:
@@ -282,6 +293,7 @@ def set_places(ctx: Context, command: SetPlaces) -> DoubtsSet:
 
 def zone_retired(ctx: Context, zone: str) -> None:
     ctx.delete(rows.DOUBTS + zone.encode())
+    _set_verified(ctx, zone, {})
     ctx.put(WORK + ALL, b"")
     ctx.put(WORK + _RETIRED + zone.encode(), b"")
 

@@ -14,7 +14,7 @@ from itertools import chain, islice
 from typing import get_args
 
 from raftreg.service import server_description
-from raftreg.state.queries import get_image, get_zone
+from raftreg.state.queries import get_image, get_zone, level
 from raftreg.state.replication import PASS
 from raftreg.state.schema import (
     AgeRange,
@@ -24,6 +24,7 @@ from raftreg.state.schema import (
     ServerReport,
     ServerState,
     ServerSums,
+    StoreScrub,
     ZoneServers,
 )
 from raftreg.state.servers import backups, changes, rows
@@ -183,7 +184,18 @@ class Report:
             "copy": None if copy is None else {**_backup(row, copy), "zones": group.holders},
             "age_s": None if copy is None else self._age_s(copy["created_at"]), "notes": list(self._notes(verdict)),
             "restorable": self._is_restorable(group), "drill": None if row.drill is None else _drill(row.drill),
+            "scrubs": self._scrubs(row, verdict) if level(self._view) >= rows.VERIFIED_LEVEL else None,
         }  # fmt: skip
+
+    def _scrubs(self, row: Row, verdict: Verdict) -> list[StoreScrub]:
+        copy, last = verdict.copy, row.last_copies(self._view).values()
+        images = [] if copy is None else [copy, *(image for image in last if image["number"] == copy["number"])]
+        active = [at for image in images for at in image["locations"] if at["status"] == "active"]
+        return [
+            {"zone": zone, "store": store, "verified_at": rows.verified_in(self._view, zone).get(store)}
+            for zone in verdict.group.holders
+            for store in sorted({at["store"] for at in active if at["zone"] == zone})
+        ]
 
     def _name(self, row: Row, verdict: Verdict) -> str | None:
         older = Row(row.key, row.backups[1:_NAMING_MAX]).images(self._view)

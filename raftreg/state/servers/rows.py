@@ -15,6 +15,7 @@ from raftreg.state.tables import SERVERS, View, hash16, pack, unpack_row
 
 ROWS, GROUPS, BY_AGE, HOURS, DOUBTS, WORK = (SERVERS + letter for letter in (b"s", b"g", b"a", b"h", b"d", b"w"))
 UNENDED = SERVERS + b"u"
+VERIFIED, VERIFIED_LEVEL = SERVERS + b"v", 6
 ALL = b"*"
 """The scope of all servers."""
 ID_BYTES, GROUP_BYTES, TIME_BYTES = 8, 6, 5
@@ -43,6 +44,12 @@ def in_scopes(key: bytes) -> tuple[tuple[bytes, bytes], ...]:
 def key_in(scope: bytes, rest: bytes) -> bytes:
     """Return the server's key for what follows the scope in a row of the index."""
     return rest[GROUP_BYTES + TIME_BYTES :] + scope[1:]
+
+
+def verified_in(view: View, zone: str) -> dict[str, int]:
+    """Return, by data store, when the zone's last complete scrub began."""
+    row = view.get(VERIFIED + zone.encode())
+    return {} if row is None else unpack_row(row)
 
 
 def doubts_of(view: View, zone: str) -> Doubts:

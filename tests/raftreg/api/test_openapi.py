@@ -381,7 +381,7 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
         await checked("GET", path, accept=accept)
     for owners in (["p"], ["p"], [1]):
         doubts = {"problem": None, "owners": owners, "kept": []}
-        await checked("PUT", "zones/ams/doubts", {"doubts": doubts}, accept=accept)
+        await checked("PUT", "zones/ams/doubts", {"doubts": doubts, "verified": {"default": 1}}, accept=accept)
     for ids in (["1f"], ["1f"], [1]):
         await checked("PUT", "zones/ams/places", {"places": {"s": ids}, "others": ["fra"]}, accept=accept)
     await checked("POST", "forgotten-servers", {"servers": [{"server": "web", "project": None}]}, accept=accept)

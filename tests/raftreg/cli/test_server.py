@@ -1,12 +1,14 @@
-"""Names and drills in `raftreg server`."""
+"""Names, drills and scrubs in `raftreg server`."""
 
 import json
 import shlex
 
 import pytest
 
-from raftreg.cli.connection import AT_RISK
-from tests.harness.registry import registry
+from raftreg import errors
+from raftreg.cli.connection import AT_RISK, moment
+from raftreg.state.servers.rows import NO_DOUBTS
+from tests.harness.registry import registry, until
 from tests.harness.server_backups import BACKUPS, ODD_NAMES, back_up, live_zones
 from tests.raftreg.cli.test_understood import LONG_LEASES, run
 
@@ -45,3 +47,24 @@ async def test_a_name_finds_all_servers_that_have_it_unless_it_is_an_id(cloud):
         assert sorted(one["server"] for one in found if one["backups"] and one["drill"]["passed"]) == servers
     assert "'mail' has no backup" in (await run(cluster, "server show mail", 1)).err
     assert "'web' has no backup" in (await run(cluster, "server forget web", 1)).err
+
+
+async def test_from_level_6_on_list_and_show_say_when_the_store_of_the_copy_was_verified(tmp_path, monkeypatch):
+    monkeypatch.delenv("COLUMNS", raising=False)
+    async with registry(tmp_path, "a", limits=LONG_LEASES, level=5) as cluster, cluster.client() as client:
+        await live_zones(client, "ams", "fra")
+        await client.set_rule("backups", BACKUPS)
+        await back_up(client, "id-1", "ams", "fra")
+        with pytest.raises(errors.RegistryError, match="level 6"):
+            await client.set_doubts("fra", NO_DOUBTS, {"default": 10**15})
+        assert "unknown below feature level 6" in (await run(cluster, "server show id-1")).out
+        await client.raise_level()
+
+        async def is_applied():
+            return not (await client.servers())["sums"]["applying"]
+
+        await until(is_applied)
+        for verified, text in (({"default": 10**15}, f"verified {moment(10**15)}"), ({}, "never verified")):
+            await client.set_doubts("fra", NO_DOUBTS, verified)
+            for command in ("server list", "server show id-1"):
+                assert f"store default in fra {text}" in (await run(cluster, command)).out

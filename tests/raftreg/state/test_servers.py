@@ -263,6 +263,21 @@ def test_what_zones_doubt_and_what_the_registry_cannot_know_is_never_safe(life):
         life.ok(lease(zone))
 
 
+def test_a_copy_has_the_scrub_time_of_its_own_store_also_as_a_last_copy(life):
+    monday = backup(life, to=["ams"])
+    (never,) = the_server(life)["scrubs"]
+    assert (never["zone"], never["verified_at"]) == ("ams", None)
+    for zone, store, found in (("fra", never["store"], None), ("ams", "another", None), ("ams", never["store"], 7)):
+        assert life.ok({"op": "set_doubts", "zone": zone, "doubts": NO_DOUBTS, "verified": {store: 7}})["changed"]
+        assert not changes.has_work(life.view)
+        assert the_server(life)["scrubs"] == [never | {"verified_at": found}]
+    backup(life)
+    life.ok(delete(monday))
+    assert the_server(life)["scrubs"] == [never | {"verified_at": 7}]
+    doubts(life)
+    assert the_server(life)["scrubs"] == [never]
+
+
 @pytest.mark.parametrize("loss", ["doubted", "purged", "retired"])
 def test_a_last_copy_that_is_lost_is_not_named(life, loss):
     monday, _ = backup(life, to=["ams"]), backup(life)

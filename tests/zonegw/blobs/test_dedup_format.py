@@ -565,7 +565,9 @@ def large_packs(monkeypatch):
 
 
 @pytest.mark.usefixtures("large_packs")
-@pytest.mark.parametrize("count", COUNTS)
+@pytest.mark.parametrize(
+    "count", [pytest.param(15, marks=pytest.mark.slow), pytest.param(100, marks=pytest.mark.exhaustive)]
+)
 async def test_no_late_or_repeated_write_or_delete_takes_a_chunk_from_a_pack(tmp_path, store, count):
     for seed in range(1000 * SEED + count, 1000 * SEED + 2 * count):
         print(f"schedule {seed} of SEED={SEED}")

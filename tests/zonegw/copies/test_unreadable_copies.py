@@ -44,7 +44,7 @@ def s3(tmp_path_factory):
 
 
 @pytest.fixture
-async def in_s3(s3):
+def in_s3(s3):
     """Returns the TOML of a store in a new bucket."""
 
     async def made(**more):

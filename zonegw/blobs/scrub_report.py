@@ -1,0 +1,127 @@
+"""What the scrub has verified in the whole zone, and whether it keeps its period."""
+
+import asyncio
+import math
+import time
+from collections import Counter
+from contextlib import suppress
+
+from zonegw.blobs import scrub
+from zonegw.blobs.cache.data_cache import DataCache
+from zonegw.blobs.ledger import manifests, owners
+from zonegw.blobs.steps import Ask, Handlers, Step
+from zonegw.blobs.stores import OwnStores
+from zonegw.database import level
+from zonegw.database.quarantine import skipped
+from zonegw.database.subsystem import Database
+from zonegw.errors import GatewayError
+
+LEVEL = 6
+# A count of the data is followed by a pause of so many times its duration.
+_REST, _REST_MAX_S = 200, 3600.0
+_KEYS_AT_ONCE = 64
+
+
+class NoteVerified(Step[None]):
+    """By store, when a gateway of a group has last verified its own disks."""
+
+    gateway: str
+    verified_us: dict[str, int]
+
+
+class Verified:
+    """Collects when the zone's data stores were last verified, for the registry's report by server."""
+
+    def __init__(self, db: Database, own: OwnStores, passes: scrub.Scrub, ask: Ask) -> None:
+        self._db, self._own, self._scrub, self._ask = db, own, passes, ask
+
+    def handlers(self) -> Handlers:
+        return {NoteVerified: self._note}
+
+    async def _note(self, step: NoteVerified) -> None:
+        with self._db.store.transaction() as txn:
+            txn.put_row("meta", _key(step.gateway), step.verified_us)
+
+    def _noted(self, gateway: str) -> dict[str, int]:
+        return self._db.store.committed().row("meta", _key(gateway)) or {}
+
+    def of_zone(self) -> dict[str, int]:
+        """By store, in microseconds. Files on the disks of a group have the oldest time of all its gateways. A store is
+        left out if it was never verified, or only by a clock that was ahead."""
+        times, now_us = self._scrub.verified(shared=False), self._db.now_us()
+        for noted in map(self._noted, self._own.gateways()[1:]):
+            times = {store: min(at_us, noted.get(store, 0)) for store, at_us in times.items()}
+        times |= self._scrub.verified(shared=True)
+        return {store: at_us for store, at_us in sorted(times.items()) if 0 < at_us <= now_us}
+
+    async def run(self) -> None:
+        """Keep this gateway's times in the database of its group; never returns."""
+        while True:
+            await asyncio.sleep(scrub.LOOK_S)
+            gateways, times = self._own.gateways(), self._scrub.verified(shared=False)
+            if gateways and times != self._noted(gateways[0]) and level.in_force(self._db.store.committed()) >= LEVEL:
+                with suppress(GatewayError):
+                    await self._ask(NoteVerified(gateways[0], times))
+
+
+def _key(gateway: str) -> bytes:
+    return f"scrub.verified.{gateway}".encode()
+
+
+class Throughput:
+    """Compares the throughput of this gateway's scrub with what its data need."""
+
+    def __init__(self, db: Database, own: OwnStores, passes: scrub.Scrub, cache: DataCache) -> None:
+        self._db, self._own, self._scrub, self._cache, self._rules = db, own, passes, cache, db.config.scrub
+        self._data_bytes = 0
+
+    def _rates(self) -> tuple[int, int]:
+        """The needed and the present bytes per second."""
+        read_bytes, measured = self._scrub.progress()
+        needed = max(self._data_bytes, read_bytes) / (self._rules.period_h * 3600)
+        return math.ceil(needed), int(min(self._rules.bytes_per_s, measured))
+
+    def document(self) -> dict[str, int]:
+        needed, present = self._rates()
+        return {"data_scrub_needed_bytes_per_s": needed, "data_scrub_bytes_per_s": present}
+
+    @property
+    def problem(self) -> str | None:
+        (needed, present), rules = self._rates(), self._rules
+        if needed <= present:
+            return None
+        needs = f"the scrub needs {needed} bytes/s to read all data within scrub.period_h ({rules.period_h:g} h)"
+        if needed > rules.bytes_per_s:
+            return f"{needs}, but scrub.bytes_per_s is {rules.bytes_per_s}: raise it"
+        return f"{needs}, but has averaged {present} in this pass: look for a slow or unreachable data store"
+
+    async def run(self) -> None:
+        """Count the data again and again; never returns."""
+        while True:
+            await asyncio.sleep(scrub.LOOK_S)
+            began = time.monotonic()
+            self._data_bytes = await self._count()
+            await asyncio.sleep(min(_REST * (time.monotonic() - began), _REST_MAX_S))
+
+    async def _count(self) -> int:
+        """The bytes that the passes of one period read. It sends no request to a store."""
+        db, key, count, sizes, latest = self._db, "", 0, Counter[str](), dict[str, tuple[int, int]]()
+        passes = self._scrub.stores_by_pass()
+        stores = {store for some in passes for store in some}
+        files = {one.name: one.used_bytes for one in self._own.files()}
+        while key := owners.next_key(rows := db.store.committed(), key) or "":
+            with skipped(f"the size of data {key}"):
+                if (row := manifests.get(rows, key)) is None:
+                    places = db.catalogue.data_locations(rows, owners.owner(rows, key) or "")
+                    sizes.update({at["store"]: at["size"] or 0 for at in places if at["key"] == key})
+                elif row.is_listed and row.store in stores and db.store.is_writable:
+                    latest[row.family] = max(latest.get(row.family, (0, 0)), (row.serial, row.size or 0))
+            if (count := count + 1) % _KEYS_AT_ONCE == 0:
+                await asyncio.sleep(0)
+        usage = manifests.usage(rows)
+        sizes.update({store: totals.stored_bytes for store, totals in usage.items()})
+        # A store in files doesn't count adopted files, and a gateway of a group has only a part of the zone's.
+        stored = sum(max(files.get(store, 0), sizes[store] * self._own.is_shared(store)) for store in stores)
+        # A manifest and the last pack of its image may be smaller than what their requests count as.
+        looks = (count + len(latest)) * len(passes) + 2 * sum(usage[store].images for store in stores & usage.keys())
+        return stored + sum(size for _, size in latest.values()) + looks * scrub.LOOK_BYTES + self._cache.used_bytes

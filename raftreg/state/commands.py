@@ -162,8 +162,11 @@ def _whole(fields: Mapping[str, Check]) -> Check:
 
 _numbers = _list_of(_number, "a number", CONFIRMATIONS_MAX)
 _checksums = _list_of(integer(0, 2**32 - 1), "a checksum", CONFIRMATIONS_MAX)
-_server = _whole({"server": text(NAME_CHARS_MAX, nul=True), "project": or_null(_short)})
-_servers = _list_of(_server, "a server", SERVERS_MAX)
+_servers = _list_of(
+    _whole({"server": text(NAME_CHARS_MAX, nul=True), "project": or_null(_short)}), "a server", SERVERS_MAX
+)
+# Both may come from an image's properties.
+_server = _whole({"server": text(NAME_CHARS_MAX, nul=True), "project": or_null(text(NAME_CHARS_MAX, nul=True))})
 _replica = _whole({"origin": or_null(identifier), "keep_s": integer(0, KEEP_S_MAX)})
 _copy = map_of(
     {"uuid": uuid, "number": _number, "created_at": integer(0, TIME_US_MAX), "backup_of": _server}, ("uuid",)
@@ -298,6 +301,7 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
         {
             "zone": identifier, "image": check_record, "number": _number, "home": or_null(identifier),
             "listed_in": check_listed_in, "backup_of": _server, "replica": _replica, "deleted": boolean,
+            "ownerless": boolean,
         },
         ("zone", "image", "number", "home"),
     ),

@@ -55,6 +55,10 @@ def _image_of(command: OfferCopy) -> Image:
         image["replication"] = {"rules": {}, "zones": {zone: replica}, "origin": command["replica"]["origin"]}
     if "backup_of" in command:
         image["backup_of"] = command["backup_of"]
+    if command.get("ownerless") and image["owner"] is None:
+        image["ownerless"] = True
+    if given["uuid"] != image["uuid"]:
+        image["spelling"] = given["uuid"]
     return image
 
 

@@ -98,12 +98,15 @@ async def fill(client: Client, peer: Peer) -> None:
     for _ in range(2):  # the zone, then its images
         await client.retire_zone("lon", "ams")
     await client.set_places("fra", {"default": ["1f"]})
-    await client.set_doubts("fra", {"problem": None, "owners": ["other"], "kept": []})
+    await client.set_doubts("fra", {"problem": None, "owners": ["other"], "kept": []}, {"default": 1})
     drilled = await client.create_image(
         attributes={"status": "active"}, locations=[location("k6")],
         properties={"image_type": "backup", "instance_uuid": "db"},
     )  # fmt: skip
     await client.record_drill("ams", drilled["uuid"], "no output")
+    record = {name: drilled[name] for name in ("uuid", "created_at", "updated_at", "status")}
+    offered = {"image": record | {"locations": [location("k7", "ams")]}, "number": drilled["number"], "home": None}
+    await client.offer_copy("ams", offered)
     await client.forget_servers([{"server": "web", "project": "demo"}])
     await client.set_rule("twice", {"copies": 2, "projects": ["demo"], "keep_s": 60})
     await peer.proposer.propose([{"op": "apply_rules", "actor": {}}])

@@ -13,6 +13,7 @@ import logging
 from collections import Counter
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
+from uuid import UUID
 
 from raftreg.service.logs import STATE_CHANGE
 from zonegw.blobs import retention
@@ -156,7 +157,7 @@ class Collector:
         for key in keys:
             with self._quarantine.row("garbage", key.encode()):
                 if (row := self._store.read().row("garbage", key.encode())) and "image" in row and "keys" not in row:
-                    rows[key] = row
+                    rows[key] = row | {"image": str(UUID(row["image"]))}
         answers = await self._registry.standings([{"uuid": row["image"]} for row in rows.values()]) if rows else []
         return {key: await self._standing(key, rows[key], answer) for key, answer in zip(rows, answers, strict=True)}
 

@@ -8,7 +8,8 @@ own delete, or the registry's answer about an image that a resync did not find. 
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
+from functools import partial
 from itertools import islice
 from typing import Protocol
 
@@ -18,7 +19,7 @@ from zonegw.blobs.ledger import Ledger, fates, owners, trash
 from zonegw.blobs.retention import GROUNDS, Evidence
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import replicas
-from zonegw.database.quarantine import Quarantine, concerns_record
+from zonegw.database.quarantine import concerns_record
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.errors import RegistryAway, RegistryRefused
@@ -36,16 +37,18 @@ class Registry(evidence.Registry, Protocol):
 
 
 async def each_row(
-    quarantine: Quarantine, table: str, keys: list[bytes], work: Callable[[list[bytes]], Awaitable[None]]
+    keys: list[bytes],
+    work: Callable[[list[bytes]], Awaitable[None]],
+    guard: Callable[[bytes], AbstractContextManager[None]],
 ) -> None:
-    """Do `work` on some rows; if one of them can't be processed, on each alone, and set that one aside."""
+    """Do `work` on some rows; if one of them can't be processed, on each alone, within `guard(key)`."""
     try:
         return await work(keys)
     except Exception as error:
         if not concerns_record(error):
             raise
     for key in keys:
-        with quarantine.row(table, key):
+        with guard(key):
             await work([key])
     return None
 
@@ -57,7 +60,7 @@ class Deletions:
         self._db, self._store, self._catalogue, self._own = db, db.store, db.catalogue, own
         self._zone, self._limits, self._now_us = db.config.zone, db.config.limits, db.now_us
         self._garbage, self._trash, self._registry = ledger.garbage, ledger.trash, registry
-        self._wake = asyncio.Event()
+        self._feed, self._wake = db.feed_state, asyncio.Event()
         registry.on_link_change(lambda _is_up: self.ask())
 
     # In the transaction of a metadata change.
@@ -135,7 +138,7 @@ class Deletions:
     def _is_confirmed(self) -> bool:
         """The registry may come back from a backup in which the images exist. But a gateway without room has no current
         catalogue before something is removed, and the registry is asked about all data before that."""
-        return self._registry.up and (self._db.feed_state.is_current or self._store.problem() is not None)
+        return self._registry.up and (self._feed.is_current or self._store.problem() is not None)
 
     async def _end_delays(self) -> None:
         if not self._store.read().count("graves"):
@@ -144,12 +147,13 @@ class Deletions:
             self._trash.clock.save(txn)
         most = min(self._limits.prune_batch_max, self._limits.deletions_batch_max)
         if self._is_confirmed() and (expired := self._trash.expired(self._store.read(), most)):
-            await each_row(self._db.quarantine, "graves_due", expired, self._review_due)
+            await each_row(expired, self._review_due, partial(self._db.quarantine.row, "graves_due"))
             await self._store.pause()
             self._wake.set()  # there may be more
 
     async def _review_due(self, keys: list[bytes]) -> None:
-        await self.review([self._trash.at(self._store.read(), due) for due in keys])
+        read = self._store.read()
+        await self.review([self._trash.at(read, due) for due in keys if read.get("graves_due", due) is not None])
 
     async def review(self, rows: list[TrashRow]) -> None:
         """Collect new evidence on images in the trash, and purge those that nothing retains. Raises RegistryAway,
@@ -169,17 +173,18 @@ class Deletions:
             return standing, image
 
         found = dict(zip(backups, await inquiry.each([_copy(row) for row in backups.values()], examine), strict=True))
+        is_confirmed = self._is_confirmed()
         for row in rows:
             standing, image = found.get(row["image"]["uuid"]) or ("deleted", _copy(row))
             is_waiting = (standing, image) == (trash.standing_of(row), _copy(row)) and trash.is_last(row)
             if (standing == "live" or not is_waiting) and self._trash.get(self._store.read(), image["uuid"]) == row:
                 with self._store.transaction() as txn:
-                    self._settle(txn, row, standing, image)
+                    self._settle(txn, row, standing, image, is_confirmed=is_confirmed)
 
-    def _settle(self, txn: Txn, trashed: TrashRow, standing: Standing, found: Image) -> None:
+    def _settle(self, txn: Txn, trashed: TrashRow, standing: Standing, found: Image, *, is_confirmed: bool) -> None:
         self._own.misses += standing == "successor_missing" != trash.standing_of(trashed)
         trashed = self._trash.set_standing(txn, trashed, standing, found)
-        if not retention.reasons(self._trash.evidence(trashed, is_confirmed=self._is_confirmed())):
+        if not retention.reasons(self._trash.evidence(trashed, is_confirmed=is_confirmed)):
             self.purge(txn, trashed, GROUNDS[standing])
         elif standing == "live" and (image := self._catalogue.registered(txn, found["uuid"])):
             named = {at["key"] for at in image["locations"]}
@@ -189,7 +194,7 @@ class Deletions:
     async def _confirm_all(self) -> None:
         most = self._limits.deletions_batch_max
         while self._registry.up and (rows := list(islice(self._store.read().scan("confirmations"), most))):
-            await each_row(self._db.quarantine, "confirmations", [key for key, _ in rows], self._confirm)
+            await each_row([key for key, _ in rows], self._confirm, partial(self._db.quarantine.row, "confirmations"))
 
     async def _confirm(self, keys: list[bytes]) -> None:
         await self._store.durable()

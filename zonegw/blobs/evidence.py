@@ -6,6 +6,7 @@ A copy that the registry should know, and doesn't, is offered to it again (`raft
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from typing import Protocol, TypeVar
 
 from zonegw.blobs.dedup.chunks import Damaged
@@ -13,7 +14,7 @@ from zonegw.blobs.keys import is_valid
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import level, replicas, zone_end
-from zonegw.database.store import Txn
+from zonegw.database.store import DamagedRow, Txn
 from zonegw.database.subsystem import Database
 from zonegw.errors import GatewayError, RegistryRefused
 from zonegw.records import CopyRef, CopyStanding, Image, Location, Position, Standing
@@ -67,8 +68,9 @@ def on_news(db: Database, own: OwnStores, registry: Registry, listener: Callable
     def heard(_position: Position, _age_s: float) -> None:
         nonlocal known
         read = db.store.committed()
-        if known != (known := (level.in_force(read), zone_end.retired_zones(read), own.rechecks)):
-            listener()
+        with suppress(DamagedRow):  # heartbeats must go on
+            if known != (known := (level.in_force(read), zone_end.retired_zones(read), own.rechecks)):
+                listener()
 
     registry.on_position(heard)
     registry.on_link_change(lambda _is_up: listener())
@@ -109,7 +111,7 @@ class Inquiry:
         is_lacking = standing == "unrecorded" or (is_needed and not is_recorded)
         if is_lacking and self.may_offer(image, is_known=answer["number"] is not None):
             image = await self.looked_for(image)
-            if await self.offer(image, is_deleted=True):
+            if await self.offer(image, answer, is_deleted=True):
                 (answer,) = await self._registry.standings([_reference(image)])
                 image["number"] = answer["number"] or image["number"]
                 standing = "last" if answer["standing"] == "last" else standing
@@ -137,10 +139,13 @@ class Inquiry:
         has_no_sender = image["home_zone"] in (None, self._own.zone, *zone_end.retired_zones(read))
         return level.in_force(read) >= OFFERS_LEVEL and image["number"] is not None and (is_known or has_no_sender)
 
-    async def offer(self, image: Image, *, is_deleted: bool) -> bool:
-        """Offer the data that were found; returns whether the registry has taken them."""
-        found = [at for at in image["locations"] if at["status"] == "active" and at["store"] not in self._silent]
-        if not found:
+    async def offer(self, image: Image, answer: CopyStanding, *, is_deleted: bool) -> bool:
+        """Offer the data that were found; returns whether the registry has taken them.
+
+        An unknown image is offered with missing data too: they may return, and only its delete would end its record.
+        """
+        examined = [at for at in image["locations"] if at["store"] not in self._silent]
+        if not (found := [at for at in examined if at["status"] == "active" or answer["standing"] == "unknown"]):
             return False
         try:
             await self._registry.offer_copy(image | {"locations": found}, is_deleted=is_deleted)

@@ -96,7 +96,7 @@ class LastCopies:
             after, images = rows[-1]["image"]["uuid"], [row["image"] for row in rows]
             self.sizes |= {replicas.series(image): image["size"] or 0 for image in images}  # for `backup_changed`
             if self._registry.up:
-                await each_row(self._db.quarantine, "graves", [key_of(image["uuid"]) for image in images], self._review)
+                await self._review([key_of(image["uuid"]) for image in images])
             for image in images:
                 if (row := self._trash.get(self._store.read(), image["uuid"])) and trash.is_last(row):
                     sizes[replicas.series(image)] = image["size"] or 0
@@ -107,7 +107,10 @@ class LastCopies:
         self.sizes, self._homes, self.unregistered = sizes, homes - {self._zone}, unregistered
 
     async def _review(self, keys: list[bytes]) -> None:
-        await self._deletions.review([row for key in keys if (row := self._store.read().row("graves", key))])
+        async def review(some: list[bytes]) -> None:
+            await self._deletions.review([row for key in some if (row := self._store.read().row("graves", key))])
+
+        await each_row(keys, review, lambda _key: skipped("a copy in the trash"))
 
     async def watch_homes(self) -> None:
         """Note the zones that are lost, as far as this one can tell: their last copies can be read. Never returns."""
@@ -140,7 +143,7 @@ class LastCopies:
             await self._store.pause()
         after = b""
         while rows := list(islice(self._store.read().scan("graves", after), self._limits.deletions_batch_max)):
-            await each_row(self._db.quarantine, "graves", [key for key, _ in rows], self._review)
+            await self._review([key for key, _ in rows])
             after = rows[-1][0] + b"\x00"
             await self._store.pause()
         self._is_resynced = False

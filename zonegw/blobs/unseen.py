@@ -7,7 +7,7 @@ lacks stays usable (`zonegw.blobs.ledger.unregistered`), and is offered as soon 
 import asyncio
 import logging
 from collections import Counter
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from itertools import islice
 from typing import Protocol
@@ -19,7 +19,8 @@ from zonegw.blobs.ledger import fates
 from zonegw.blobs.ledger.unregistered import WITH_DATA, Unregistered, row_of
 from zonegw.blobs.stores import OwnStores
 from zonegw.database.catalogue import key_of
-from zonegw.database.store import Txn
+from zonegw.database.quarantine import skipped
+from zonegw.database.store import Txn, pack
 from zonegw.database.subsystem import Database
 from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.records import CopyStanding, DeletionStatus, Image, UnseenRow
@@ -76,9 +77,15 @@ class Unseen:
             self._looked_for, self._rechecks = set(), self._own.rechecks
         after, homes = b"", Counter[str | None]()
         while rows := list(islice(self._store.read().scan("unseen", after), self._limits.deletions_batch_max)):
-            await each_row(self._db.quarantine, "unseen", [key for key, _ in rows], partial(self._ask, homes))
-            after = rows[-1][0] + b"\x00"
+            keys = [key for key, _ in rows]
+            await each_row(keys, partial(self._ask, homes), self._guard)
+            after = keys[-1] + b"\x00"
         self.homes = homes
+
+    def _guard(self, key: bytes) -> AbstractContextManager[None]:
+        """The row of an unregistered copy is its only record, so a failure doesn't move it to the quarantine."""
+        is_unregistered = pack("registered") in (self._store.read().get("unseen", key) or b"")
+        return skipped("an unregistered copy") if is_unregistered else self._db.quarantine.row("unseen", key)
 
     async def _ask(self, homes: Counter[str | None], keys: list[bytes]) -> None:
         await self._store.durable()
@@ -114,7 +121,7 @@ class Unseen:
         if may_offer or uuid not in self._looked_for:
             image = await inquiry.looked_for(image)
             self._looked_for.add(uuid)
-        if may_offer and await inquiry.offer(image, is_deleted=False):
+        if may_offer and await inquiry.offer(image, answer, is_deleted=False):
             self.homes -= Counter([image["home_zone"]])
         is_absent = status == "live" and registered is None and answer["keys"]
         present = await self._registry.image(uuid) if is_absent else None
@@ -139,5 +146,5 @@ class Unseen:
                 logger.warning("the registry does not know image %s: its data are retained", uuid)
         if is_unregistered and image != row["image"]:
             self._unregistered.add(txn, image, row["registered"])
-        elif is_lost and not is_unregistered and self._unregistered.missing(txn, image):
+        elif is_lost and not is_unregistered and "imported" not in image and self._unregistered.missing(txn, image):
             txn.after_commit(self.ask)

@@ -7,7 +7,7 @@ remove data that an image still owns. Removal itself happens after the commit, i
 from collections.abc import Callable
 from functools import partial
 
-from zonegw.blobs.keys import borrowed, is_borrowed
+from zonegw.blobs.keys import borrowed, is_borrowed, is_valid
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.ledger.reclaim import Reclaim
 from zonegw.blobs.subsystem import Blobs
@@ -140,7 +140,7 @@ class DataLifecycle:
             owners.forget(txn, location["key"])
         here = [location for location in here if location not in lent]
         # A database that doesn't know the replacement is an older copy. Its store may be too, and lack the new data.
-        others = [at for at in image["locations"] if at["zone"] == self._zone]
+        others = [at for at in image["locations"] if at["zone"] == self._zone and is_valid(at["key"])]
         is_older = others and not any(owners.owner(txn, at["key"]) for at in others)
         if not (is_older and replicas.is_protected(image, self._zone) and self._retain(txn, image, here)):
             self._garbage.discard(txn, here, "the copy was replaced" if others else "it was removed from its image")

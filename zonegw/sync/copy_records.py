@@ -7,7 +7,7 @@ from zonegw.database import replicas
 from zonegw.records import Attributes, CopyRef, CopyStanding, Image
 
 _OF_RECORD = (
-    *Attributes.__annotations__, "uuid", "status", "size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value",
+    *Attributes.__annotations__, "status", "size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value",
     "created_at", "updated_at", "tags", "properties", "members", "locations",
 )  # fmt: skip
 
@@ -15,10 +15,10 @@ _OF_RECORD = (
 def offer(image: Image, zone: str, *, is_deleted: bool) -> dict[str, Any]:
     """The fields of the command `offer_copy`."""
     fields: Mapping[str, Any] = image
-    copy = {name: fields[name] for name in ("number", "listed_in", "backup_of") if name in fields}
+    copy = {name: fields[name] for name in ("number", "listed_in", "backup_of", "ownerless") if name in fields}
     if zone in replicas.of(image):
         copy["replica"] = {"origin": replicas.origin(image), "keep_s": replicas.keep_s(image, zone)}
-    record = {name: fields[name] for name in _OF_RECORD}
+    record = {name: fields[name] for name in _OF_RECORD} | {"uuid": image.get("spelling", image["uuid"])}
     return copy | {"image": record, "home": image["home_zone"], "deleted": is_deleted}
 
 

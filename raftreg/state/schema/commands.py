@@ -333,7 +333,7 @@ class SetPlaces(_Command):
 
 
 class OfferCopy(_Command):
-    """`image`, `number`, `home`, `listed_in` and `backup_of` are as the zone last knew them. `replica` is the
+    """The image, its `home` zone and its other fields are as the zone last knew them. `replica` is the
     protection that a rule gave the copy. `deleted`: the zone has seen the image's delete."""
 
     op: Literal["offer_copy"]
@@ -343,6 +343,7 @@ class OfferCopy(_Command):
     home: str | None
     listed_in: NotRequired[list[str] | None]
     backup_of: NotRequired[ServerRef]
+    ownerless: NotRequired[bool]
     replica: NotRequired[Undeleted]
     deleted: NotRequired[bool]
 

@@ -377,6 +377,14 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
     await checked("POST", "images", backup | {"locations": copies, "uuid": drilled}, accept=accept)
     for booted, failure in ((drilled, None), (drilled, "no output"), (drilled, ""), (UUID, None)):
         await checked("POST", "zones/ams/drills", {"backup": booted, "failure": failure}, accept=accept)
+    older = {"uuid": UUID[:-2] + "ff", "backup_of": {"server": "web", "project": None}}
+    for named in ([{"uuid": drilled}, older], [{}]):
+        await checked("POST", "zones/ams/standings", {"copies": named}, accept=accept)
+    number = (await checked("GET", f"images/{drilled}", accept=accept)).body["image"]["number"]
+    record = {"uuid": drilled, "created_at": 1, "updated_at": 1, "status": "active", "locations": copies[1:]}
+    for zone, more in (("ams", {}), ("fra", {}), ("ams", {"op": "retire_zone"})):
+        offered = {"image": record, "number": number, "home": None} | more
+        await checked("POST", f"zones/{zone}/offers", {"copy": offered}, accept=accept)
     for path in ("servers?limit=1", "servers?state=good", "servers/web", "servers/db", "zones/ams/kept"):
         await checked("GET", path, accept=accept)
     for owners in (["p"], ["p"], [1]):

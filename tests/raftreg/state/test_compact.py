@@ -192,5 +192,5 @@ def test_a_damaged_plain_index_is_found_and_does_not_change_the_steps_of_the_mig
 
 @pytest.mark.slow
 def test_a_backup_takes_at_most_the_bytes_that_capacity_is_planned_with():
-    """At the benchmark's size. With a third of it, one unrelated row moves the splits of pages, and the result by 7 %."""
+    """At the benchmark's size. With a third of it, one unrelated row moves page splits, and the result by 7 %."""
     assert live_image.measure().image_bytes <= live_image.TARGET_BYTES

@@ -212,7 +212,7 @@ async def test_the_cache_commands_print_tables_and_sentences(
     assert "no longer pinned" in await said(fra, "cache", "unpin", image["id"])
     assert "no longer cached" in await said(fra, "cache", "evict", image["id"])
     assert "0 orphans" in await said(fra, "data", "orphan", "list")
-    assert "deleted images" in await said(fra, "data", "deleted", "list")
+    assert "retained image data" in await said(fra, "data", "deleted", "list")
 
 
 # -- from whichever zone answers ----------------------------------------------------------------------------------

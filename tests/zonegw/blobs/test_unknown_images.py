@@ -12,6 +12,6 @@ async def test_only_an_image_that_is_not_being_sent_again_gets_a_warning(tmp_pat
         with gateway.store.transaction() as txn:
             pending = gateway.db.catalogue.get(txn, created["id"])
             for image in (pending, pending | {"uuid": LOST}):
-                gateway.blobs.deletions.image_missing(txn, image)
-                gateway.blobs.deletions._settle(txn, key_of(image["uuid"]), "unknown")
+                gateway.blobs.unseen.image_missing(txn, image)
+                gateway.blobs.unseen._settle(txn, txn.row("unseen", key_of(image["uuid"])), "unknown", image)
     assert [f"does not know image {uuid}" in caplog.text for uuid in (created["id"], LOST)] == [False, True]

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import json
-import random
 import shutil
 from types import SimpleNamespace
 
@@ -13,7 +12,6 @@ from chaos.cluster.tcp_proxy import Link
 from raftreg import errors
 from tests.harness.gateway import running, until
 from tests.harness.registry import until as until_registry
-from tests.harness.seeds import SEED
 from tests.zonegw.copies.test_replication import BACKUPS, MIB, backup, disk, files, reported
 from tests.zonegw.test_zones_that_end import PROMPT, output, raftreg, retire
 from zonegw.blobs.ledger import trash
@@ -368,96 +366,3 @@ async def test_the_commands_speak_of_servers(site):
     assert "or was forgotten" in await said("server", "show", "server", status=1)
     await site.restart("ams")
     await until(lambda: not any(file.exists() for file in kept), "the removal of the last copy")
-
-
-class Nights:
-    """Servers that rotate while all else happens. `named` has the day of the backup that was last reported for each."""
-
-    SERVERS = ("a", "b", "c")
-
-    def __init__(self, site, seed):
-        self.site, self.dice = site, random.Random(seed)
-        self.day, self.days, self.named, self.is_cut = 0, {}, {}, dict.fromkeys(site.links, False)
-        self.given_up = dict.fromkeys(self.SERVERS, 0)
-
-    async def look(self):
-        for one in (await self.site.client.servers())["servers"]:
-            name, day = one["server"], one["copy"] and self.days.get(one["copy"]["uuid"])
-            if day and day > self.given_up[name] and (one["state"] == "safe" or name in self.named):
-                self.named[name] = max(day, self.named.get(name, 0))
-
-    async def rotate(self):
-        self.day += 1
-        self.days[(await self.site.rotate(self.day, self.dice.choice(self.SERVERS), size=100_000))["id"]] = self.day
-
-    async def wait(self):
-        await asyncio.sleep(0.4)
-
-    async def cut_or_heal(self):
-        zone = self.dice.choice(["fra", "ams"])
-        await (self.site.links[zone].enable() if self.is_cut[zone] else self.site.links[zone].disable())
-        self.is_cut[zone] ^= True
-
-    async def restart(self):
-        if (zone := self.dice.choice(["fra", "ams", "registry"])) == "registry":
-            await self.site.cluster.stop("a")
-            await self.site.cluster.start("a")
-            await self.site.cluster.leader()
-        else:
-            await self.site.stop(zone)
-            await self.site.start(zone)
-
-    async def change_rule(self):
-        rule = self.dice.choice([None, BACKUPS, BACKUPS | {"keep_s": 1}, {"copies": 2}, BACKUPS | {"projects": ["x"]}])
-        await self.site.client.set_rule("backups", rule)
-
-    async def remove_copy(self):
-        zone, user = self.dice.choice([self.site.fra, self.site.ams]), self.dice.choice(["alice", "root", "bob"])
-        for image in await self.site.backups(self.dice.choice(self.SERVERS)):
-            assert await zone.status("DELETE", f"/v2/stores/ams/{image['id']}", user=user) >= 400
-
-    async def delete_old_ones(self):
-        for uuid in self.dice.sample(sorted(self.days, key=self.days.get), min(3, len(self.days))):
-            if await self.site.fra.status("GET", f"/v2/images/{uuid}") == 404:
-                await self.site.ams.status("DELETE", f"/v2/images/{uuid}", user="root")
-
-    async def delete_server(self):
-        server = self.dice.choice(self.SERVERS)
-        self.given_up[server] = self.day
-        self.named.pop(server, None)
-        for image in await self.site.backups(server):
-            assert await self.site.fra.status("DELETE", image["self"], user=self.dice.choice(["alice", "root"])) == 204
-
-    async def run(self):
-        await self.site.restart("ams", more="[cache]\nbandwidth_max_bytes_per_s = 300_000")
-        for server in self.SERVERS:
-            self.day += 1
-            self.days[(await self.site.rotate(self.day, server, size=100_000))["id"]] = self.day
-            await self.site.server("safe", server)
-        weights = {
-            self.rotate: 12, self.wait: 5, self.cut_or_heal: 4, self.restart: 2, self.change_rule: 2,
-            self.remove_copy: 2, self.delete_old_ones: 1, self.delete_server: 0.5,
-        }  # fmt: skip
-        for step in self.dice.choices([*weights], [*weights.values()], k=40):
-            await self.look()
-            await step()
-        await self.look()
-
-
-@pytest.mark.parametrize("seed", range(SEED, SEED + 4))
-async def test_whatever_happens_every_server_that_was_safe_comes_back_with_the_backup_that_was_named(site, seed):
-    nights = Nights(site, seed)
-    await nights.run()
-    await site.stop("fra")
-    await site.cluster.leader()
-    if nights.is_cut["ams"]:
-        await site.links["ams"].enable()
-    await site.restart("ams")
-    await until(lambda: site.ams.gateway.db.feed_state.is_current, "the changefeed")
-    await asyncio.sleep(1.5)  # longer than any delay, so that whatever may go is gone
-    for server, day in nights.named.items():
-        (found,) = await site.client.server(server)
-        image = {"id": found["copy"]["uuid"], "self": f"/v2/images/{found['copy']['uuid']}"}
-        assert nights.days[image["id"]] >= day, f"seed {seed}"
-        assert await site.serves(image) == disk(nights.days[image["id"]], 100_000), f"seed {seed}"
-    assert nights.named

@@ -196,12 +196,12 @@ async def test_data_of_images_unknown_to_the_registry_are_kept_and_checked_again
         )
         assert [path.read_bytes() for path in files(fra)] == [b"bytes"]
         async with registry.cluster.client() as client:
-            assert await fra.status("GET", image["self"]) == 404
+            assert await fra.data(image) == b"bytes"
             again = {name: image[name] for name in ("name",)}
             location = fra.gateway.store.committed().row("unseen", key)["image"]["locations"][0]
             await client.create_image(uuid=image["id"], attributes=again, locations=[location])
-            fra.gateway.blobs.deletions.ask()
-            await until(lambda: fra.known(image) is not None, "it")
+            fra.gateway.blobs.unseen.ask()
+            await until(lambda: fra.known(image)["status"] == "queued", "it")
             # The same UUID under another number: this may be another image.
             assert fra.gateway.store.committed().row("unseen", key)["fate"] == "unknown"
         assert [path.read_bytes() for path in files(fra)] == [b"bytes"]
@@ -323,7 +323,7 @@ async def test_a_crash_between_a_resync_and_the_check_of_missing_images_leaves_n
     await client.delete_image(image["id"], force=True)
     await forgotten(cluster)
     async with running(tmp_path / "fra", registry=cluster, **AT_ONCE) as fra:
-        fra.gateway.uplink.deletion_status = _never  # type: ignore[method-assign]
+        fra.gateway.uplink.standings = _never  # type: ignore[method-assign]
         await fra.drained()
         await until(lambda: rows(fra, "unseen") == 1, "the image to be missed")
         assert len(files(fra)) == 1
@@ -342,12 +342,12 @@ async def test_data_of_an_image_outside_the_tenant_set_are_removed_only_after_it
         await fra.drained()
         await client.update_image(image["id"], {"owner": "other"}, force=True)
         await until(lambda: rows(fra, "unseen") == 1, "the image to leave the catalogue")
-        fra.gateway.blobs.deletions.ask()
+        fra.gateway.blobs.unseen.ask()
         key = UUID(image["id"]).bytes
         await until(lambda: fra.gateway.store.committed().row("unseen", key)["fate"] == "live", "the registry's word")
         assert await fra.status("GET", image["self"]) == 404
         assert len(files(fra)) == 1
         await client.delete_image(image["id"], force=True)
-        fra.gateway.blobs.deletions.ask()
+        fra.gateway.blobs.unseen.ask()
         await no_bytes(fra)
         await confirmed(client, image)

@@ -111,7 +111,7 @@ async def test_there_are_no_orphans_before_the_first_bootstrap(
 
 
 @pytest.mark.slow
-async def test_orphans_of_an_image_unknown_to_the_registry_are_listed_with_the_image(
+async def test_the_data_of_an_image_unknown_to_the_registry_are_no_orphans_and_can_be_purged(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with restorable(tmp_path) as registry, zone_of(registry, tmp_path, queue_retain_h=1e-9, **EVERYTHING) as fra:
@@ -121,16 +121,11 @@ async def test_orphans_of_an_image_unknown_to_the_registry_are_listed_with_the_i
         await until(lambda: fra.gateway.store.committed().count("retained") == 0, "the writes to be forgotten")
         await registry.restore(file, fra)
         await in_epoch(fra, 3)
-        await until(lambda: not fra.gateway.blobs.deletions._ask_due, "the registry to be asked")
-        listed: list[dict[str, Any]] = []
-
-        async def notified() -> None:
-            while not listed:
-                document = await operator(fra, capsys, "data", "orphan", "list")
-                listed.extend(document["orphans"])
-
-        await asyncio.wait_for(notified(), 20)
-        assert [(row["image"], row["name"], row["bytes"]) for row in listed] == [(image["id"], "n", 5)]
-        await operator(fra, capsys, "data", "orphan", "delete", listed[0]["key"])
+        await until(lambda: fra.gateway.status.document()["unregistered_images"] == 1, "the registry to be asked")
+        assert await keys(fra, capsys) == set()
+        (row,) = (await operator(fra, capsys, "data", "deleted", "list"))["unregistered"]
+        assert (row["image"], [reason["name"] for reason in row["reasons"]]) == (image["id"], ["unregistered"])
+        await operator(fra, capsys, "data", "deleted", "purge", image["id"])
+        assert await fra.names() == []
         await until(lambda: not files(fra), "the bytes to go")
         assert fra.gateway.store.read().count("unseen") == 0

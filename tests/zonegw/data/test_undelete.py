@@ -131,7 +131,7 @@ async def passes(zone: Zone, hours: float) -> None:
     clock = zone.gateway.blobs.ledger.trash.clock
     clock._started -= hours * HOUR_S
     zone.gateway.blobs.deletions.ask()
-    await until(lambda: not zone.gateway.blobs.deletions._ask_due, "a look at what is due")
+    await until(lambda: not zone.gateway.blobs.deletions._wake.is_set(), "a look at what is due")
     with zone.gateway.store.transaction() as txn:
         clock.save(txn)
 

@@ -47,7 +47,7 @@ class Unregistered:
         if trashed is not None and replicas.may_be_last(trashed["image"], self._zone):
             records.append(trashed["image"] | {"locations": trashed["locations"]})
         record = self._joined(txn, records)
-        if record is not None and self._lacks(image, record):
+        if record is not None and self._zone not in image.get("imported", ()) and self._lacks(image, record):
             self._note(txn, record, image)
             return self._merged(record, image) or image
         if row is not None:
@@ -91,15 +91,19 @@ class Unregistered:
         fates.note_unseen(txn, {"image": record, "since_us": since_us, "fate": fate, "registered": registered})
 
     def _joined(self, txn: Txn, records: list[Image]) -> Image | None:
-        """The first version with the own locations of all. Glance still has an image whose import is unfinished."""
-        records = [one for one in records if one["status"] in WITH_DATA and "imported" not in one]
+        """The first version with the own locations of all. An unfinished import of this zone is repeated instead."""
+        records = [one for one in records if one["status"] in WITH_DATA and self._zone not in one.get("imported", ())]
         own: dict[str, Location] = {}
         for record in (one for one in records if _is_same(records[0], one)):
             for at in record["locations"]:
                 is_here = at["zone"] == self._zone and at["status"] != "deleted" and is_valid(at["key"])
                 if is_here and owners.owns(txn, record, at) and txn.get("garbage", at["key"].encode()) is None:
                     own.setdefault(at["key"], at)
-        return records[0] | {"locations": [*own.values()]} if own else None
+        if not own:
+            return None
+        joined = records[0] | {"locations": [*own.values()]}
+        joined.pop("imported", None)
+        return joined
 
     def _lacks(self, image: Image, record: Image) -> bool:
         return not _is_same(record, image) or self._with(image, record, record["locations"]) != image

@@ -1,0 +1,284 @@
+"""For tests: a registry and two zones in this process, on which an operator can run every recovery procedure."""
+
+import contextlib
+import json
+import re
+import shutil
+import subprocess
+from types import SimpleNamespace
+
+import aiohttp
+import zstandard
+
+from chaos.cluster.tcp_proxy import Link
+from tests.harness.gateway import WAIT_S, Zone, plain_tokens, settings, until
+from tests.harness.group import Group
+from tests.harness.registry import registry
+from tests.harness.restoring import command
+from tests.zonegw.test_zones_that_end import output
+from zonegw.cli import main as zonegw_command
+from zonegw.config import gateway as config
+from zonegw.errors import DataUnavailable, NotFound
+from zonegw.main import Gateway
+from zonegw.stores.opening import opened
+
+QUICK = {
+    "heartbeat_interval_s": 0.1, "retry_delay_min_s": 0.02, "retry_delay_max_s": 0.2, "retired_look_s": 0.2,
+    "store_probe_keep_s": 0.2, "deletions_look_s": 0.5, "lost_data_retry_s": 1, "lost_remote_pause_s": 0.001,
+    "far_garbage_retry_s": 0.5, "orphan_age_min_h": 1e-9, "uplink_deadline_s": 3, "registry_wait_max_s": 3,
+}  # fmt: skip
+FILES = '[[stores]]\nname = "default"\ntype = "filesystem"\ndirectory = "images"\n'
+
+
+def copy(source, target):
+    """By another process, since closing a file here would drop LMDB's locks. The event loop stands still meanwhile."""
+    shutil.rmtree(target, ignore_errors=True)
+    target.parent.mkdir(parents=True, exist_ok=True)
+    subprocess.run(["cp", "-a", source, target], capture_output=True, check=False)  # temporary files may vanish
+    assert target.is_dir()
+
+
+def image_in(manifest):
+    """The UUID in a manifest, by the documented format."""
+    index = manifest[-48 - int.from_bytes(manifest[-48:-44], "little") : -48]
+    return json.loads(zstandard.ZstdDecompressor().decompressobj().decompress(index).partition(b"\n")[0])["image"]
+
+
+class SingleZone:
+    """One gateway. Its `uplink` leads to the registry, and other zones reach it through `link`."""
+
+    DATABASE = ("data",)
+
+    def __init__(self, directory, zone, cluster, http, store):
+        self.directory, self.zone, self._cluster, self._http, self._store = directory, zone, cluster, http, store
+        self.uplink = Link(zone, cluster.url("a").removeprefix("https://"), "127.0.0.1:0")
+        self.home, self.link, self._gateway = directory / "a", None, None
+
+    async def _options(self):
+        await self.uplink.enable()
+        reachable = SimpleNamespace(urls=[f"https://{self.uplink.listen}"], tls=self._cluster.tls)
+        return {"registry": reachable, "zone": self.zone, "more": self._store, **QUICK}
+
+    async def set_up(self):
+        advertised, file = settings(self.home, **await self._options()).advertise, self.home / "zonegw.toml"
+        self.link = Link(self.zone, advertised.removeprefix("https://"), "127.0.0.1:0")
+        await self.link.enable()
+        file.write_text(file.read_text().replace(advertised, f"https://{self.link.listen}"))
+        await self.start()
+
+    async def close(self):
+        await self.stop()
+        for link in filter(None, (self.uplink, self.link)):
+            await link.disable()
+
+    @property
+    def role(self):
+        return self._gateway
+
+    @property
+    def clients(self):
+        return Zone(self._gateway, self._http, plain_tokens(self.home))
+
+    async def start(self):
+        self._gateway = await Gateway(config.load(self.home / "zonegw.toml")).__aenter__()
+
+    async def stop(self):
+        if gateway := self._gateway:
+            self._gateway = None
+            await gateway.__aexit__(None, None, None)
+            if gateway.failed.done():  # as a process, it would have ended
+                gateway.failed.result()
+
+    async def status(self):
+        return await self.clients.get("/zonegw/v1/status", user="root")
+
+    async def zonegw(self, *arguments):
+        return json.loads(
+            await output(zonegw_command.main, [*arguments, "--json", "--config", self.home / "zonegw.toml"], 0)
+        )
+
+    def save_database(self, name):
+        for part in self.DATABASE:
+            copy(self.home / part, self.directory / "saved" / name / part)
+
+    async def start_from(self, name):
+        """Start the stopped zone from a saved database; with None, from an empty one."""
+        self._put_back(name)
+        await self.start()
+
+    def _put_back(self, name):
+        for part in self.DATABASE:
+            shutil.rmtree(self.home / part)
+            if name is not None:
+                copy(self.directory / "saved" / name / part, self.home / part)
+
+    @contextlib.asynccontextmanager
+    async def _bucket(self):
+        chosen = config.load(self.home / "zonegw.toml")
+        async with contextlib.aclosing(
+            SimpleNamespace(aclose=(bucket := opened(chosen.stores[0], chosen.limits)).close)
+        ):
+            yield bucket
+
+    async def objects(self):
+        """The content of the data store by name, read without the gateway."""
+        found = {}
+        if self._store.startswith(FILES):
+            for path in self.directory.glob("*/images/??/*"):
+                with contextlib.suppress(FileNotFoundError):
+                    found[path.name] = path.read_bytes()
+            return found
+        async with self._bucket() as bucket:
+            async for name, size, _ in bucket.names():
+                with contextlib.suppress(DataUnavailable, NotFound):  # it was removed meanwhile
+                    if re.match("[0-9a-f]{32}", name):
+                        found[name] = b"".join([piece async for piece in bucket.read(name, 0, size)])
+        return found
+
+    async def replace_objects(self, objects):
+        if self._store.startswith(FILES):
+            for path in list(self.directory.glob("*/images/??/*")):
+                path.unlink()
+            for store in self.directory.glob("*/images"):
+                for name, data in objects.items():
+                    (store / name[:2]).mkdir(exist_ok=True)
+                    (store / name[:2] / name).write_bytes(data)
+            return
+
+        async def body(data):
+            yield data
+
+        async with self._bucket() as bucket:
+            for name in await self.objects():
+                await bucket.delete(name)
+            for name, data in objects.items():
+                await bucket.write(name, body(data), len(data))
+
+
+class GroupZone(SingleZone):
+    """Three gateways, each with all files. A rollback is the recovery from a survivor that lags behind."""
+
+    DATABASE = ("data", "group")
+
+    async def set_up(self):
+        self.group = Group(
+            self.directory, self._http, "copies = 3\ncopies_min = 1\ndrain_max_s = 0.1", await self._options()
+        )
+        await self.group.found("a")
+        await self._add_others()
+
+    async def _add_others(self):
+        for name in "bc":
+            await self.group.add(name)
+
+    @property
+    def role(self):
+        return self.group.gateway("a").roles.current
+
+    @property
+    def clients(self):
+        return self.group["b"]
+
+    async def start(self):
+        for name in "abc":
+            await self.group.start(name)
+        await self._lead()
+
+    async def _lead(self):
+        await self.group.elect("a")
+        await self.group.leader()
+        await self.group.settled()
+
+    async def stop(self):
+        for name in sorted(self.group.running, reverse=True):
+            await self.group.crash(name)
+
+    async def start_from(self, name):
+        await self.replace_objects(await self.objects())  # the survivor has all files
+        self._put_back(name)
+        for lost in "bc":
+            shutil.rmtree(self.directory / lost)
+        if name is None:
+            await self.group.found("a")
+        else:
+            await self.group.command("a", "recover", "--yes")
+            await self.group.start("a")
+            await self.group.leader()
+        await self._add_others()
+
+    async def rejoin(self, name):
+        await self.group.away(name)
+        await self.group.elect()
+        self.group.wipe(name)
+        await self.group.command(name, "rejoin")
+        await self.group.start(name)
+        await self.group.settled()
+        await self._lead()
+
+
+class Peers:
+    """The registry. Each of its epochs has a number of its own."""
+
+    def __init__(self, cluster):
+        self.cluster, self.names, self.epoch = cluster, list(cluster.configs), 1
+        self._saved = cluster.directory.parent / "saved"
+
+    async def start(self):
+        for name in self.names:
+            await self.cluster.start(name)
+        rafts = [peer.raft for peer in self.cluster.peers.values()]
+        await until(lambda: all(a.is_connected(b.name) for a in rafts for b in rafts if a is not b), "the links")
+        max(rafts, key=lambda raft: raft.journal.last_index).core.set_election_deadline(0)
+        await self.cluster.leader()
+
+    async def save(self, name):
+        self._saved.mkdir(exist_ok=True)
+        await command("backup", "create", self._saved / name, "--config", self.cluster.directory / "a")
+        copy(self.cluster.directory / "a" / "store", self._saved / f"survivor of {self.epoch}")
+
+    async def restore(self, name):
+        await self.cluster.stop_all()
+        directories = [self.cluster.directory / peer for peer in self.names]
+        for directory in directories:
+            shutil.rmtree(directory / "store")
+        self.epoch += 2
+        await command("restore", self._saved / name, *directories, "--yes", "--offline", "--epoch", self.epoch)
+        await self.start()
+
+    async def recover(self):
+        """A single peer goes on from the state of this epoch that was saved last."""
+        await self.cluster.stop_all()
+        if (lagging := self._saved / f"survivor of {self.epoch}").exists():
+            copy(lagging, self.cluster.directory / "a" / "store")
+        await command("recover", "--from-survivor", self.cluster.directory / "a", "--yes", "--offline")
+        await self.start()
+        self.epoch += 2
+
+    async def rejoin(self):
+        name = max(set(self.names) - {await self.cluster.leader()})
+        await self.cluster.stop(name)
+        shutil.rmtree(self.cluster.directory / name / "store")
+        await command("rejoin", self.cluster.directory / name)
+        await self.cluster.start(name)
+        await until(lambda: not self.cluster.peers[name].raft.recovering, "the peer to vote")
+
+
+@contextlib.asynccontextmanager
+async def recovery_site(directory, *, peers="a", has_group=False, store=FILES, deduplicates=False):
+    """`has_group` and `store` are of ams."""
+    more = "deduplicate = true\n" * deduplicates
+    async with contextlib.AsyncExitStack() as stack:
+        cluster = await stack.enter_async_context(registry(directory, peers))
+        connector = aiohttp.TCPConnector(force_close=True)
+        http = await stack.enter_async_context(
+            aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(WAIT_S))
+        )
+        async with cluster.client() as client:
+            await client.raise_level()
+        fra = SingleZone(directory / "fra", "fra", cluster, http, FILES + more)
+        ams = (GroupZone if has_group else SingleZone)(directory / "ams", "ams", cluster, http, store + more)
+        for zone in (fra, ams):
+            stack.push_async_callback(zone.close)
+            await zone.set_up()
+            await until(lambda zone=zone: zone.role.status.state == "online", "the first contact")
+        yield SimpleNamespace(registry=Peers(cluster), fra=fra, ams=ams)

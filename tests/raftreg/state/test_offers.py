@@ -1,0 +1,134 @@
+"""Offers and standings in apply. After each entry, `Life` validates the whole state."""
+
+import pytest
+
+from raftreg.state.servers.standing import standing_of
+from tests.harness.state_life import RAISES, Gateway, Life, a_state, create, delete, location, uuid_of
+from tests.raftreg.state.test_rules import copy, joining, retire, rule, settle
+from tests.raftreg.state.test_servers import backup, last_in, lease, life, listed, the_server  # noqa: F401
+
+RESTORE = {"op": "begin_epoch", "epoch": 2}
+WEB = {"server": "web", "project": "p"}
+
+
+@pytest.fixture
+def state(life):  # noqa: F811
+    life.ok(RESTORE)
+    return life
+
+
+def lost(state, **more):
+    return {"uuid": uuid_of("lost"), "number": 77, "created_at": state.now_us} | more
+
+
+def offer(image, zone="ams", *, record=(), **more):
+    fields = {
+        "uuid": image["uuid"], "created_at": image["created_at"], "updated_at": 1, "owner": "p", "status": "active",
+        "size": 1, "properties": {"image_type": "backup", "instance_uuid": "web"},
+        "locations": [location(f"{image['uuid']} {zone}", zone)],
+    } | dict(record)  # fmt: skip
+    known = {"number": image["number"], "home": "fra", "replica": {"origin": "fra", "keep_s": 9}}
+    return {"op": "offer_copy", "zone": zone, "actor": {"zone": zone}, "image": fields, **known, **more}
+
+
+def standing(state, image):
+    named = {name: image[name] for name in ("uuid", "number", "created_at")}
+    return standing_of(state.view, "ams", named | {"backup_of": WEB})["standing"]
+
+
+def retire_fra(state):
+    state.ok(lease("fra", False))
+    retire(state, "fra", "lon")
+
+
+@pytest.mark.parametrize("deleted", [False, True])
+def test_only_its_retirement_lets_another_zone_register_the_image_of_a_zone(state, deleted):
+    image = lost(state)
+    state.do(lease("fra", False), {"op": "set_quota", "project": "p", "images_max": 0})
+    assert state.refused(offer(image, deleted=deleted))["code"] == "forbidden"
+    assert standing(state, image) == "unknown"
+    retire_fra(state)
+    first, again = (state.ok(offer(image, deleted=deleted)) for _ in range(2))
+    assert (first["number"], again) == (77, first)
+    server = the_server(state)
+    assert (server["zone"], server["copy"]["uuid"], server["copy"]["deleted"]) == ("fra", image["uuid"], deleted)
+    assert deleted or state.image(77)["home_zone"] == "ams"
+
+
+def test_a_gateway_forges_no_image_no_data_and_no_number_of_another_zone(life):  # noqa: F811
+    theirs = Gateway(life, "lon-1", "lon")
+    theirs.open()
+    number = theirs.grant(10)["first"]
+    live, queued = life.image(backup(life, zone="lon")), life.ok(create("queued", home_zone="lon"))["image"]
+    retire_fra_to_ams = [lease("fra", False), *[{"op": "retire_zone", "zone": "fra", "new_home": "ams"}] * 2]
+    life.do(*retire_fra_to_ams)
+    assert "never restored" in life.refused(offer(lost(life)))["message"]
+    life.ok(RESTORE)
+    for code, command in (
+        ("forbidden", offer(lost(life), home="lon")),
+        ("forbidden", offer(queued)),
+        ("forbidden", offer(queued, home="ams")),
+        ("forbidden", offer(live, record={"locations": [location("k", "lon")]})),
+        ("data_key_taken", offer(lost(life), record={"locations": [live["locations"][0] | {"zone": "ams"}]})),
+        ("data_already_there", offer(live, record={"size": 2, "locations": [location("k", "ams") | {"size": 2}]})),
+        ("uuid_taken", offer(lost(life, uuid=live["uuid"], created_at=1))),
+    ):
+        assert life.refused(command)["code"] == code
+    life.ok(offer(live, record={"owner": "thief", "visibility": "public"}))
+    assert [life.image(live["number"])[name] for name in ("owner", "visibility")] == ["p", "shared"]
+    assert life.ok(offer(lost(life, number=number)))["number"] != number
+
+
+def test_an_image_whose_upload_was_lost_with_its_zone_gets_its_data(state):
+    properties = {"image_type": "backup", "instance_uuid": "web"}
+    image = state.ok(create("queued", home_zone="fra", owner="p", properties=properties))["image"]
+    retire_fra(state)
+    state.ok(offer(image))
+    server = the_server(state)
+    assert (server["zone"], server["copy"]["uuid"], server["restorable"]) == ("fra", image["uuid"], True)
+
+
+def test_a_copy_gets_its_protection_back_although_its_rule_is_lost(state):
+    state.ok(rule())
+    settle(state)
+    monday = backup(state)
+    state.ok(offer(state.image(monday)))
+    assert state.image(monday)["replication"]["zones"] == {"ams": {"keep_s": 9}}
+    backup(state)
+    state.ok(delete(monday))
+    assert last_in(state, monday) == ["ams"]
+
+
+@pytest.mark.parametrize("has_successor", [False, True])
+def test_a_delete_that_did_not_know_a_copy_does_not_free_it(state, has_successor):
+    monday = state.image(backup(state))
+    if has_successor:
+        backup(state)
+    state.ok(delete(monday["number"], rotated=True))
+    assert standing(state, monday) == "unrecorded"
+    assert state.refused(offer(monday, record={"size": 2}))["code"] == "data_already_there"
+    state.ok(offer(monday))
+    assert (standing(state, monday), the_server(state)["copy"]["uuid"]) == ("last", monday["uuid"])
+    state.ok(copy(backup(state), "ams"))
+    assert standing(state, monday) == "superseded"
+
+
+def test_an_offer_does_not_revive_a_server_that_was_given_up(state):
+    monday = state.image(backup(state))
+    state.do(delete(monday["number"]), offer(monday))
+    assert (standing(state, monday), listed(state)) == ("given_up", [])
+
+
+def test_the_delete_of_another_image_with_its_uuid_says_nothing_of_a_copy(state):
+    image = lost(state, created_at=1)
+    state.ok(delete(state.ok(create("lost"))["number"]))
+    assert standing(state, image) == "unknown"
+
+
+def test_at_level_5_an_unknown_copy_is_retained_and_not_taken(tmp_path):
+    with a_state(tmp_path) as view:
+        state = Life(view)
+        state.do(*RAISES[:4], joining("fra"), joining("ams"))
+        monday = state.image(backup(state))
+        state.ok(delete(monday["number"], rotated=True))
+        assert (standing(state, monday), state.refused(offer(monday))["code"]) == ("unrecorded", "invalid")

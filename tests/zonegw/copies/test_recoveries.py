@@ -1,0 +1,442 @@
+"""P12 under seeded sequences of rotation, partitions and recovery procedures. SEED=number begins at another seed."""
+
+import asyncio
+import random
+from dataclasses import dataclass
+from uuid import UUID
+
+import msgspec
+import pytest
+
+from tests.harness.recovery_site import FILES, GroupZone, image_in, recovery_site
+from tests.harness.seeds import SEED
+from tests.zonegw.blobs.test_dedup import quick_and_small  # noqa: F401
+from tests.zonegw.copies.test_replication import BACKUPS
+from tests.zonegw.stores.s3_servers import seaweed
+from tests.zonegw.stores.test_in_gateways import entry
+from tests.zonegw.test_zones_that_end import retire
+from zonegw.copies import replicator
+from zonegw.servers import backups, plan
+from zonegw.servers.work import Outcome
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+WEEK_S = 7 * 86_400
+SERVERS = [str(UUID(int=number, version=4)) for number in (1, 2, 3)]
+
+
+@pytest.fixture(autouse=True)
+def prompt_copies(monkeypatch):
+    monkeypatch.setattr(replicator, "_RETRY_MAX_S", 0.5)
+
+
+@pytest.fixture(scope="module")
+def s3(tmp_path_factory):
+    with seaweed(tmp_path_factory.mktemp("weed")) as server:
+        yield server
+
+
+async def eventually(check):
+    """Repeat `check` until its assertions hold."""
+    end = asyncio.get_running_loop().time() + 45
+    while True:
+        try:
+            return await check()
+        except AssertionError:
+            if asyncio.get_running_loop().time() > end:
+                raise
+        await asyncio.sleep(0.1)
+
+
+@dataclass(frozen=True)
+class Made:
+    server: str
+    night: int
+
+    @property
+    def data(self):
+        return random.Random(self.server).randbytes(70_000) + random.Random(repr(self)).randbytes(50_000)
+
+
+class Ledger:
+    """What was uploaded, and what ams owes. By server, `stored` is the night that its store must have at least,
+    and `served` the same for a restore. The copies in `retained` must stay for the rule's retention period."""
+
+    def __init__(self):
+        self.made, self.retained = {}, set()
+        self.stored, self.served, self.given_up = (dict.fromkeys(SERVERS, 0) for _ in range(3))
+
+    def among(self, objects):
+        named = {image_in(data) for name, data in objects.items() if name.endswith(".manifest")}
+        whole = set(objects.values())
+        return {made for uuid, made in self.made.items() if uuid in named or made.data in whole}
+
+    def owe(self, made):
+        if made.night > self.given_up[made.server]:
+            for owed in (self.stored, self.served):
+                owed[made.server] = max(owed[made.server], made.night)
+
+    def begin_again(self, copies):
+        """The operator has replaced the store's content, so only these copies are still owed."""
+        self.stored, self.served = (dict.fromkeys(SERVERS, 0) for _ in range(2))
+        self.retained &= copies
+        for made in copies:
+            self.owe(made)
+
+
+class Nights:
+    """The servers of fra rotate with one backup each, and a rule copies to ams. Each step is a method."""
+
+    def __init__(self, site, keep_s, dice):
+        self.registry, self.fra, self.ams, self.dice = site.registry, site.fra, site.ams, dice
+        self.keep = {"keep_s": keep_s} if keep_s else {}
+        self.ledger, self.night, self.backups, self.snapshots = Ledger(), 0, [], []
+        self.has_lost_records = False
+
+    async def ask(self, method, *arguments, **options):
+        async with self.registry.cluster.client() as client:
+            return await getattr(client, method)(*arguments, **options)
+
+    async def reported(self):
+        """The copies that the report calls restorable."""
+        return {
+            self.ledger.made[row["copy"]["uuid"]] for row in (await self.ask("servers"))["servers"] if row["restorable"]
+        }
+
+    async def in_store(self):
+        return self.ledger.among(await self.ams.objects())
+
+    async def restores(self):
+        """By server, the night that a restore in ams boots: the plan's choice, if it is there and downloads whole."""
+        ams, found, stored = self.ams.clients, dict.fromkeys(SERVERS, 0), await self.in_store()
+        listed = (await ams.get("/zonegw/v1/backups?zone=fra", user="root"))["backups"]
+        for series in backups.by_server(msgspec.convert(listed, list[backups.Backup]), ()):
+            item = plan.choose(series, plan.Wanted("fra"), "ams".__eq__, Outcome(series.server, "", "demo"))
+            if item is None or (made := self.ledger.made[item.backup.id]) not in stored:
+                continue
+            if item.backup.kept:
+                await ams.status("POST", f"/zonegw/v1/backups/{item.backup.id}/lend", user="root")
+            async with ams.ask("GET", f"/v2/images/{item.backup.id}/file") as answer:
+                found[series.server] = made.night * (await answer.read() == made.data)
+        return found
+
+    async def check(self):
+        ledger = self.ledger
+        for made in await self.reported() & await self.in_store():
+            ledger.owe(made)
+            ledger.retained |= {made} if self.keep.get("keep_s") == WEEK_S else set()
+
+        async def holds():
+            stored, restores = await self.in_store(), await self.restores()
+            assert not ledger.retained - stored, "deleted within the retention period"
+            for server in SERVERS:
+                newest = max((made.night for made in stored if made.server == server), default=0)
+                assert newest >= ledger.stored[server], f"the backup of {server} was deleted"
+                assert restores[server] >= ledger.served[server], f"the backup of {server} is hidden"
+            if self.ams.uplink.server:
+                assert all(restores[made.server] >= made.night for made in await self.reported()), "a false report"
+
+        await eventually(holds)
+
+    async def settle(self):
+        """Wait until the zones that reach the registry have sent and received everything."""
+
+        async def are_current():
+            for zone in (zone for zone in (self.fra, self.ams) if zone.role and zone.uplink.server):
+                status = await zone.status()
+                found = status["state"], status["queue_depth"], status["feed_position"].partition(".")[0]
+                assert found == ("online", 0, str(self.registry.epoch)), status["errors"]
+
+        await eventually(are_current)
+        await asyncio.sleep(0.6)
+
+    async def run(self, steps):
+        await self.save_registry()  # before the rule
+        await self.good_night()
+        await self.save_registry()
+        await self.snapshot()
+        for step in steps:
+            if self.fra.role or step not in NEED_FRA:
+                print(f"night {self.night}: {step}")
+                await getattr(self, step)()
+                await self.check()
+        await self.finish()
+
+    # Tenants.
+
+    async def live(self, server):
+        return await self.fra.clients.all_pages(f"?instance_uuid={server}&sort_key=created_at&sort_dir=desc")
+
+    async def rotate(self):
+        self.night += 1
+        for server in SERVERS:
+            made, fra = Made(server, self.night), self.fra.clients
+            image = await fra.create_active(made.data, image_type="backup", instance_uuid=server)
+            self.ledger.made[image["id"]] = made
+            await self.delete((await self.live(server))[1:])
+
+    async def delete(self, images):
+        """As in Nova, a delete that fails is left to the next night."""
+        for image in images:
+            await self.fra.clients.status("DELETE", image["self"])
+
+    async def good_night(self):
+        await self.heal()
+        await self.ask("set_rule", "backups", BACKUPS | self.keep)
+        await self.rotate()
+        await self.all_arrive()
+
+    async def all_arrive(self):
+        async def have_arrived():
+            assert await self.reported() == {Made(server, self.night) for server in SERVERS}
+
+        await eventually(have_arrived)
+        await self.check()
+
+    async def night_without_copies(self):
+        await self.fra.link.disable()
+        await self.rotate()
+        await self.settle()
+
+    async def delete_server(self):
+        ledger, server = self.ledger, self.dice.choice(SERVERS)
+        ledger.given_up[server], ledger.stored[server], ledger.served[server] = self.night, 0, 0
+        await self.delete(await self.live(server))
+
+    async def try_to_remove_copies(self):
+        for made in await self.reported():
+            uuid = next(uuid for uuid, other in self.ledger.made.items() if other == made)
+            zone, user = self.dice.choice([self.fra, self.ams]), self.dice.choice(["alice", "root", "bob"])
+            assert await zone.clients.status("DELETE", f"/v2/stores/ams/{uuid}", user=user) >= 400
+            if await self.ams.clients.status("GET", f"/v2/images/{uuid}/members") == 404:
+                assert await self.ams.clients.status("DELETE", f"/v2/images/{uuid}", user="root") == 404
+
+    # Failures.
+
+    async def partition(self):
+        await self.dice.choice([self.fra.uplink, self.ams.uplink, self.fra.link]).disable()
+
+    async def heal(self):
+        for link in (self.fra.uplink, self.ams.uplink, self.fra.link):
+            await link.enable()
+        await self.settle()
+
+    async def restart(self):
+        if (part := self.dice.choice([self.fra, self.ams, self.registry])) is self.registry:
+            await self.registry.cluster.stop_all()
+            await self.registry.start()
+        elif part.role:
+            await part.stop()
+            await part.start()
+
+    async def lose_fra(self):
+        await self.fra.stop()
+
+    # Procedures.
+
+    async def change_rule(self):
+        rule = self.dice.choice([None, BACKUPS, {"copies": 2}, BACKUPS | {"projects": ["x"]}])
+        await self.ask("set_rule", "backups", rule and rule | self.keep)
+
+    async def save_registry(self):
+        self.backups.append(f"backup {len(self.backups)}")
+        await self.registry.save(self.backups[-1])
+
+    async def restore(self):
+        await self.registry.restore(self.backups[-1])
+        await self.settle()
+
+    async def restore_older(self):
+        await self.registry.restore(self.dice.choice(self.backups[:-1]))
+        await self.settle()
+
+    async def recover_or_rejoin(self):
+        await (self.registry.recover() if len(self.registry.names) == 1 else self.registry.rejoin())
+        await self.settle()
+
+    async def rejoin_gateway(self):
+        if isinstance(self.ams, GroupZone):
+            await self.ams.rejoin(self.dice.choice("abc"))
+
+    async def snapshot(self):
+        """Of both databases, and of the store of ams."""
+        owed = {Made(server, night) for server, night in self.ledger.served.items()}
+        await self.ams.stop()
+        self.store = self.save_databases(), await self.ams.objects(), owed
+        await self.ams.start()
+
+    def save_databases(self):
+        self.snapshots.append(str(len(self.snapshots)))
+        for zone in (self.fra, self.ams):
+            zone.save_database(self.snapshots[-1])
+        return self.snapshots[-1]
+
+    async def snapshot_during_copies(self):
+        async def are_arriving():
+            assert self.ams.role.store.committed().count("uploads") == len(SERVERS)
+
+        await self.good_night()
+        self.fra.link.directions["downstream"].bytes_per_s = 5000
+        await self.rotate()
+        await eventually(are_arriving)
+        self.save_databases()
+        self.fra.link.directions["downstream"].bytes_per_s = 0
+        await self.all_arrive()
+
+    async def replace_database(self, zone, snapshot):
+        await zone.stop()
+        if self.registry.epoch > 1 and zone is self.ams:
+            # A copy that the registry has lost too has no record left. It stays in the store, as an orphan.
+            known = {made.server: made.night for made in await self.known_copies()}
+            self.ledger.served = {name: min(night, known.get(name, 0)) for name, night in self.ledger.served.items()}
+        self.has_lost_records = True
+        await zone.start_from(snapshot)
+        await zone.uplink.enable()
+        await self.settle()
+        await zone.zonegw("parked", "retry", "--all")
+        await self.settle()
+
+    async def known_copies(self):
+        rows = (await self.ask("servers"))["servers"]
+        return {self.ledger.made[row["copy"]["uuid"]] for row in rows if row["copy"]} & await self.in_store()
+
+    async def roll_back_ams(self):
+        await self.replace_database(self.ams, self.snapshots[-1])
+
+    async def roll_back_fra(self):
+        await self.replace_database(self.fra, self.snapshots[-1])
+
+    async def lose_database_of_ams(self):
+        await self.replace_database(self.ams, None)
+
+    async def lose_database_of_fra(self):
+        await self.replace_database(self.fra, None)
+
+    async def replace_store(self, objects, owed, snapshot=None):
+        await self.ams.stop()
+        await self.ams.replace_objects(objects)
+        self.ledger.begin_again(owed & self.ledger.among(objects))
+        self.has_lost_records = True
+        await (self.ams.start() if snapshot is None else self.ams.start_from(snapshot))
+        await self.ams.uplink.enable()
+        await self.settle()
+
+    async def lose_store(self):
+        await self.replace_store({}, set())
+
+    async def roll_back_store(self):
+        _, objects, _ = self.store
+        unchanged = dict(objects.items() & (await self.ams.objects()).items())
+        await self.replace_store(objects, await self.reported() & self.ledger.among(unchanged))
+
+    async def roll_back_machine(self):
+        snapshot, objects, owed = self.store
+        await self.replace_store(objects, owed, snapshot)
+
+    async def retire(self):
+        await self.lose_fra()
+        await self.heal()
+        await retire(self.registry.cluster, "--force")
+
+    async def retired_zone_returns(self):
+        async def has_heard():
+            assert self.fra.role.status.state == "retired"
+
+        await self.retire()
+        before = self.ledger.among(await self.fra.objects())
+        await self.fra.start()
+        await eventually(has_heard)
+        await self.fra.stop()
+        owed = {made for made in before if made.night == self.night > self.ledger.given_up[made.server]}
+        assert self.ledger.among(await self.fra.objects()) >= owed
+
+    # The end.
+
+    async def finish(self):
+        """The report names what ams has; and once all backups are deleted, its store is empty."""
+        await (self.good_night() if self.fra.role else self.retire())
+        self.ledger.retained, self.keep = set(), {}
+
+        async def has_only(wanted):
+            await self.tidy_up()
+            assert await self.ams.zonegw("data", "deleted", "list") == {"images": [], "held": [], "unregistered": []}
+            assert await self.in_store() <= wanted
+            assert wanted or not await self.ams.objects()
+
+        async def is_reported():
+            reported = {made.server: made.night for made in await self.reported()}
+            assert all(reported.get(server, 0) >= night for server, night in self.ledger.served.items()), reported
+
+        await eventually(is_reported)
+        if self.fra.role:
+            await eventually(lambda: has_only({Made(server, self.night) for server in SERVERS}))
+        else:
+            await self.tidy_up()
+            await self.settle()
+        await self.check()
+        for image in (await self.ask("list_images", limit=500))["images"]:
+            await self.ask("delete_image", image["uuid"])
+        await self.ask("forget_servers", [{"server": server, "project": "demo"} for server in SERVERS])
+        await eventually(lambda: has_only(set()))
+        assert (await self.ams.status())["tasks_failed"] == 0
+
+    async def tidy_up(self):
+        """All retention periods pass. An operator removes what has lost its records, and only that."""
+        self.ams.role.blobs.ledger.trash.clock._before += 2 * WEEK_S * 1000
+        if self.has_lost_records:
+            for row in (await self.ams.zonegw("data", "deleted", "list"))["unregistered"] if self.fra.role else ():
+                await self.ams.zonegw("data", "deleted", "purge", row["image"])
+            await self.ams.zonegw("data", "orphan", "delete", "--all", "--older-than", "1e-9")
+            self.ledger.stored = dict(self.ledger.served)
+
+
+NEED_FRA = {
+    "good_night": 4, "rotate": 4, "night_without_copies": 5, "snapshot_during_copies": 2, "delete_server": 1,
+    "try_to_remove_copies": 1, "roll_back_fra": 1, "lose_database_of_fra": 0.5,
+}  # fmt: skip
+ANY_TIME = {
+    "partition": 3, "heal": 1, "restart": 1, "change_rule": 1, "save_registry": 1, "snapshot": 1, "restore": 4,
+    "restore_older": 1, "recover_or_rejoin": 2, "rejoin_gateway": 1, "roll_back_ams": 3, "lose_database_of_ams": 1,
+    "roll_back_machine": 1.5, "roll_back_store": 0.5, "lose_store": 0.5,
+}  # fmt: skip
+AFTER_THE_LOSS = {"restore": 8, "retire": 3, "retired_zone_returns": 2}
+
+
+def draw(dice):
+    def some(weights, count):
+        return dice.choices([*weights], [*weights.values()], k=count)
+
+    steps = some(NEED_FRA | ANY_TIME, 14)
+    return [*steps, "lose_fra", *some(ANY_TIME | AFTER_THE_LOSS, 5)] if dice.random() < 0.6 else steps
+
+
+def seeded(seed):
+    marks = [pytest.mark.needs("weed")] * (seed % 4 >= 2) + [pytest.mark.exhaustive] * (seed >= SEED + 4)
+    return pytest.param(seed, marks=marks)
+
+
+@pytest.mark.parametrize("seed", [*map(seeded, range(SEED, SEED + 50))])
+async def test_no_sequence_of_recoveries_deletes_or_hides_a_backup_and_space_is_freed(tmp_path, request, seed):
+    dice, store = random.Random(seed), FILES
+    if seed % 4 >= 2:
+        await (server := request.getfixturevalue("s3")).ask("PUT", f"seed-{seed}")
+        store = entry("s3", server, f"seed-{seed}", name="default")
+    shape = {"has_group": seed % 2 == 1, "peers": dice.choice(["a", "a", "abc"]), "deduplicates": dice.random() < 0.5}
+    print(f"SEED={seed} repeats it as the first: {shape}")
+    async with recovery_site(tmp_path, store=store, **shape) as site:
+        await Nights(site, (0, WEEK_S, 2)[seed % 3], dice).run(draw(dice))
+
+
+@pytest.mark.parametrize(
+    ("keep_s", "steps"),
+    [
+        (0, "good_night lose_fra restore"),
+        (0, "good_night night_without_copies restore"),
+        (WEEK_S, "snapshot_during_copies night_without_copies roll_back_ams"),
+        (WEEK_S, "good_night good_night night_without_copies lose_fra restore retire lose_database_of_ams"),
+        (0, "good_night restore_older night_without_copies"),
+        (0, "good_night lose_fra roll_back_machine"),
+    ],
+)
+async def test_a_sequence_that_has_lost_backups_keeps_them(tmp_path, keep_s, steps):
+    async with recovery_site(tmp_path) as site:
+        await Nights(site, keep_s, random.Random(0)).run(steps.split())

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
-import time
 from contextlib import suppress
 from typing import TypedDict
 
 from raftreg import errors
+from raftreg.cli import unregistered
 from raftreg.cli.connection import DONE, Commands, add_command, ask, print_json, rows_table
 from raftreg.cli.progress import bar
 from raftreg.cli.server import age, collect, is_current, servers_table
@@ -19,8 +18,6 @@ from raftreg.state.schema import LostImage, Rule, ServerReport
 # A longer table takes minutes to print. --json has all images.
 LOST_SHOWN_MAX = 1000
 _SERVERS_SHOWN_MAX = 20
-# A zone hears of the retirement, and reports its progress, within a few heartbeats.
-_PROGRESS_MAX_S = 30
 _LOST_COLUMNS = ("number", "uuid", "name", "owner", "size")
 _DESCRIPTION = """\
 End a zone for good. This can't be undone, and the zone's name can't be used again: try --dry-run first.
@@ -30,7 +27,7 @@ images. Images without a copy in another zone are listed and stay without data; 
 interrupted, run it again. It says which servers can come back, and which replication rules end.
 
 After a restore of the registry, other zones may hold images of this zone that the registry has lost. They register
-these again once the zone is retired.
+these again once the zone is retired. If the registry has lost the zone too, run `raftreg zone add` first.
 
 It needs feature level 2 (`raftreg level raise`).
 """
@@ -41,7 +38,7 @@ class Report(TypedDict):
 
     `servers` are the zone's, None below feature level 5; `exposed` are those of other zones whose only copy it had.
     `rules` says by name what becomes of a rule. `listed`: some images have this zone among those that list them.
-    `unregistered` counts, by zone, the images that it holds and the registry lacks.
+    `unregistered` counts, by zone, the images that it holds and the registry lacks; None: not known yet.
     """
 
     zone: str
@@ -55,7 +52,7 @@ class Report(TypedDict):
     exposed: int
     rules: dict[str, str]
     listed: bool
-    unregistered: dict[str, int]
+    unregistered: dict[str, int | None]
 
 
 def add(verbs: Commands) -> None:
@@ -95,7 +92,11 @@ async def _run(client: Client, arguments: argparse.Namespace) -> Report:
     if not arguments.dry_run and "retired" not in zone:
         # Before the report, so that the zone can't add images that it lacks.
         zone = await client.retire_zone(name, new_home, force=arguments.force)
-    report["unregistered"] = await _unregistered(client, name, 0 if arguments.dry_run else _PROGRESS_MAX_S)
+    if arguments.dry_run:
+        report["unregistered"] = await unregistered.counts(client, name) or {}
+    else:
+        with bar("other zones register the images that they hold"):
+            report["unregistered"] = await unregistered.awaited(client, name)
     parts = await _fill(client, report)
     with suppress(errors.LevelNotInForce, errors.NotFound), bar("reading the servers"):
         report["servers"] = (await collect(client, None, zones=[name]))["servers"]
@@ -107,23 +108,6 @@ async def _run(client: Client, arguments: argparse.Namespace) -> Report:
                 steps += 1
                 progress(steps, parts)
     return report
-
-
-async def _unregistered(client: Client, retiring: str, patience_s: float) -> dict[str, int]:
-    """Wait while other zones register images that the registry has lost; return how many each still reports."""
-    counts: dict[str, int] = {}
-    fewest, end = float("inf"), 0.0
-    with suppress(errors.NotFound), bar("other zones register the images that they hold"):
-        while True:
-            zones = ((await client.request("GET", "overview"))["activity"] or {}).get("zones", ())
-            reports = {zone["zone"]: zone["report"] or {} for zone in zones if zone["zone"] != retiring}
-            counts = {zone: count for zone, said in reports.items() if (count := said.get("unregistered_images"))}
-            if (left := sum(counts.values())) < fewest:
-                fewest, end = left, time.monotonic() + patience_s
-            if not counts or time.monotonic() >= end:
-                break
-            await asyncio.sleep(0.5)
-    return counts
 
 
 def _effect(rule: Rule, zone: str, new_home: str, ended: set[str]) -> str | None:
@@ -169,12 +153,8 @@ def _print(report: Report) -> None:
     if report["listed"]:
         print(f"Other zones list backups that they hold. For the rest, run `raftreg image globalize --zone {zone}`.")
     _print_servers(report)
-    for holder, count in report["unregistered"].items():
-        then = (
-            f"It registers those of {zone} after the retirement" if report["dry_run"] else "See `zonegw status` there"
-        )
-        print(f"Not counted above: zone {holder} holds {count} images that the registry has lost. {then}.")
-        print(f"`zonegw server restore --from {zone} --dry-run` in {holder} includes them.")
+    for note in unregistered.notes(report["unregistered"]):
+        print(note)
     for name, effect in report["rules"].items():
         print(f"rule {name} {effect}")
     if not report["dry_run"]:

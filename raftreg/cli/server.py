@@ -12,6 +12,7 @@ from uuid import UUID
 from rich.table import Table
 
 from raftreg import errors
+from raftreg.cli import unregistered
 from raftreg.cli.connection import (
     AT_RISK,
     DONE,
@@ -159,11 +160,12 @@ def _list(arguments: argparse.Namespace) -> int:
     else:
         risk = _risk(sums, arguments.max_age, accepted=["safe"] if arguments.max_age is None else ["safe", "behind"])
     zones = [f"zone {zone or 'unknown'}: {summary(own)}" for zone, own in sums["zones"].items()]
+    lost = ask(arguments, unregistered.counts) if risk and not arguments.json else None
     print_result(
         arguments, {"servers": servers, "sums": sums, "more": found["next"] is not None, "at_risk": risk},
         servers_table(servers) if servers else None,
         f"These are the first {len(servers)}: raise --limit for more." if found["next"] else None,
-        *(zones if 1 < len(zones) <= 20 else ()), summary(sums), risk,
+        *(zones if 1 < len(zones) <= 20 else ()), summary(sums), *unregistered.notes(lost or {}), risk,
     )  # fmt: skip
     return DONE if risk is None else AT_RISK
 

@@ -20,6 +20,7 @@ from raftreg.state.commands import EPOCH_IDS, EPOCH_IDS_SKIPPED
 from raftreg.state.context import Context, Refused
 from raftreg.state.numbers import skip_to
 from raftreg.state.schema import BeginEpoch, Epoch, EpochBegun
+from raftreg.state.servers import changes as servers
 from raftreg.state.tables import NUMBER_MAX, epoch_key, pack
 
 
@@ -41,5 +42,6 @@ def begin_epoch(ctx: Context, command: BeginEpoch) -> EpochBegun:
     }  # fmt: skip
     ctx.insert(epoch_key(command["epoch"]), pack(row))
     ctx.enter_epoch(row)
+    servers.epoch_begun(ctx)
     ctx.record("epoch", command, {"epoch": row["epoch"], "next_id": row["next_id"]})
     return {"epoch": row["epoch"], "next_id": row["next_id"], "revision": revision}

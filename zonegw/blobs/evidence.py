@@ -136,7 +136,7 @@ class Inquiry:
     def may_offer(self, image: Image, *, is_known: bool) -> bool:
         """Whether the registry would take the copy. `is_known`: it has the image with its data, or its tombstone."""
         read = self._store.committed()
-        has_no_sender = image["home_zone"] in (None, self._own.zone, *zone_end.retired_zones(read))
+        has_no_sender = replicas.creator(image) in (None, self._own.zone, *zone_end.retired_zones(read))
         return level.in_force(read) >= OFFERS_LEVEL and image["number"] is not None and (is_known or has_no_sender)
 
     async def offer(self, image: Image, answer: CopyStanding, *, is_deleted: bool) -> bool:

@@ -59,6 +59,11 @@ class LastCopies:
         """Whether the ledger has all copies that the registry knows of."""
         return self._db.feed_state.has_caught_up and self._is_compared(self._store.read())
 
+    def has_compared(self, epoch: int) -> bool:
+        """The same for the registry of this epoch, whose changefeed runs now."""
+        is_current = self._db.feed_state.is_current and self._db.catalogue.epoch(self._store.read()) == epoch
+        return is_current and self.is_complete()
+
     def backup_changed(self, txn: Txn, image: Image) -> None:
         """An image was changed or deleted, which may end the time of a last copy."""
         if replicas.series(image) in self.sizes:
@@ -102,7 +107,7 @@ class LastCopies:
                     sizes[replicas.series(image)] = image["size"] or 0
                     homes.add(replicas.origin(image) or self._zone)
                     if trash.standing_of(row) == "unknown" and any(at["status"] == "active" for at in row["locations"]):
-                        unregistered[image["home_zone"]] += 1
+                        unregistered[replicas.creator(image)] += 1
             await self._store.pause()
         self.sizes, self._homes, self.unregistered = sizes, homes - {self._zone}, unregistered
 

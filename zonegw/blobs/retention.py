@@ -16,9 +16,9 @@ class Reason(Enum):
 
     IN_USE = "in use", "the image that has the data is deleted"
     UNDECIDED = "possibly a last copy", "the registry has been asked about its server"
-    LAST_COPY = "last copy", "a newer backup is here, or the server's backups are all deleted"
+    LAST_COPY = "last copy", "a newer backup is here, or its server is given up or forgotten"
     SUCCESSOR_MISSING = "last readable copy", "the data of a newer backup are found in this zone"
-    UNREGISTERED = "lost by the registry", "its home zone sends the image again, or is retired"
+    UNREGISTERED = "lost by the registry", "its home zone sends the image again, or is retired (feature level 6)"
     RETENTION_PERIOD = "retention period", "it has passed"
     UNCONFIRMED = "delete not confirmed", "the registry can be reached"
     SHARED = "shared object", "no other image or zone may use it"

@@ -156,10 +156,10 @@ class Blobs(Subsystem):
             return None
         counts = ", ".join(f"{count} of zone {home or self.own_stores.zone}" for home, count in homes.most_common(5))
         is_possible = level.in_force(self._db.store.committed()) >= evidence.OFFERS_LEVEL
-        then = "if their zone is lost, `raftreg zone retire`" if is_possible else "`raftreg level raise`"
         return (
             f"the registry has lost images that this zone holds and serves ({counts}); `zonegw data deleted list` "
-            f"shows them, and {then} lets this zone register them again"
+            f"shows them. {'' if is_possible else 'Run `raftreg level raise`. '}If their zone is lost, `raftreg zone "
+            "retire` has them registered again; if it runs, see `zonegw parked list` there, or purge them"
         )
 
     def room_left(self) -> dict[str, int]:

@@ -18,6 +18,7 @@ from zonegw.blobs.evidence import Inquiry
 from zonegw.blobs.ledger import fates
 from zonegw.blobs.ledger.unregistered import WITH_DATA, Unregistered, row_of
 from zonegw.blobs.stores import OwnStores
+from zonegw.database import replicas
 from zonegw.database.catalogue import key_of
 from zonegw.database.quarantine import skipped
 from zonegw.database.store import Txn, pack
@@ -80,6 +81,7 @@ class Unseen:
             keys = [key for key, _ in rows]
             await each_row(keys, partial(self._ask, homes), self._guard)
             after = keys[-1] + b"\x00"
+            self.homes |= homes
         self.homes = homes
 
     def _guard(self, key: bytes) -> AbstractContextManager[None]:
@@ -103,7 +105,7 @@ class Unseen:
                 else:
                     self._settle(txn, row, status, image)
                 if row_of(txn, image["uuid"]) and any(at["status"] == "active" for at in image["locations"]):
-                    homes[image["home_zone"]] += 1
+                    homes[replicas.creator(image)] += 1
 
     async def _examine(
         self, inquiry: Inquiry, image: Image, answer: CopyStanding
@@ -117,12 +119,13 @@ class Unseen:
             return status, image, False
         registered = row["registered"]
         is_known = status == "live" and (registered or image)["status"] in WITH_DATA
-        may_offer = inquiry.may_offer(image, is_known=is_known) and not self._catalogue.has_pending(read, uuid)
+        is_being_sent = self._catalogue.has_pending(read, uuid) or self._catalogue.pending_create(read, uuid)
+        may_offer = inquiry.may_offer(image, is_known=is_known) and not is_being_sent
         if may_offer or uuid not in self._looked_for:
             image = await inquiry.looked_for(image)
             self._looked_for.add(uuid)
         if may_offer and await inquiry.offer(image, answer, is_deleted=False):
-            self.homes -= Counter([image["home_zone"]])
+            self.homes -= Counter([replicas.creator(image)])
         is_absent = status == "live" and registered is None and answer["keys"]
         present = await self._registry.image(uuid) if is_absent else None
         return status, image, present is not None and not self._catalogue.shows(present)

@@ -3,6 +3,7 @@ registry, whose report by server would otherwise call those copies safe. They go
 
 import asyncio
 import logging
+from collections.abc import Callable
 from typing import NamedTuple
 
 from zonegw.blobs import scrub_report
@@ -29,11 +30,19 @@ class _Report(NamedTuple):
 
 
 class Doubts:
-    """Sends nothing before its sources have looked, so those of an earlier leader or process stay until then."""
+    """Sends nothing before its sources have looked, so those of an earlier leader or process stay until then.
+    `has_compared(epoch)`: whether the zone has compared its copies with the registry of that epoch."""
 
     def __init__(
-        self, store: Store, link: Uplink, checks: SpotChecks, owners: CopyOwners, verified: scrub_report.Verified
+        self,
+        store: Store,
+        link: Uplink,
+        checks: SpotChecks,
+        owners: CopyOwners,
+        verified: scrub_report.Verified,
+        has_compared: Callable[[int], bool],
     ) -> None:
+        self._has_compared = has_compared
         self._store, self._link, self._checks, self._owners, self._verified = store, link, checks, owners, verified
         # After a change of either, the registry may have been restored.
         self._epoch = self._link_changes = 0
@@ -48,12 +57,16 @@ class Doubts:
 
     async def run(self) -> None:
         """Never returns."""
-        sent = None
+        sent: tuple[_Report, int, int] | None = None
         while True:
             await asyncio.sleep(_LOOK_S)
             if not self._link.up or level.in_force(self._store.committed()) < replicas.SERVERS_LEVEL:
                 continue
             if (report := self._report()) is None or (due := (report, self._epoch, self._link_changes)) == sent:
+                continue
+            # A restored registry doubts all copies of this zone, and a report without a problem would end that.
+            is_first = sent is None or sent[1:] != due[1:]
+            if is_first and self._epoch != 1 and not (report.problem or self._has_compared(self._epoch)):
                 continue
             try:
                 sent = None  # a request that fails may have been applied

@@ -74,6 +74,8 @@ class DataLifecycle:
     def copy_refused(self, txn: Txn, uuid: str, locations: list[Location]) -> bool:
         """The registry lacks the image of a copy that this gateway has made. Returns whether the ledger accounts for
         the data without that write: they are retained, or are gone."""
+        if any(at["zone"] != self._zone for at in locations):
+            return False
         retained = {at["key"] for at in self._catalogue.retained(txn, uuid)}
         rest = [at for at in locations if at["key"] not in retained and owners.owner(txn, at["key"]) == uuid]
         txn.after_commit(self._unseen.ask)

@@ -41,7 +41,9 @@ class Copies(Subsystem):
             images, blobs.own_stores, blobs.machine.mounts, self.copier, sync.zones, db.feed_state
         )
         self.spot_checks = SpotChecks(db, blobs.own_stores, blobs.ledger.trash)
-        self.doubts = Doubts(db.store, sync.uplink, self.spot_checks, owners, blobs.verified)
+        self.doubts = Doubts(
+            db.store, sync.uplink, self.spot_checks, owners, blobs.verified, blobs.last_copies.has_compared
+        )
         lifecycle.on_replicated(self.spot_checks.note)
         lifecycle.on_replicated(owners.note)
         self.cache_management = CacheManagement(images, blobs.cache, blobs.machine.cached, self.prefetch)

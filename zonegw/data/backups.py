@@ -58,6 +58,7 @@ class Backups:
         ):
             return None
         intact = [at for at in image["locations"] if not owners.is_damaged(read, at["key"])]
+        intact = [at for at in intact if at["zone"] != self._images.zone or owners.owns(read, image, at)]
         outward, properties = self._images.projects.outward, self._images.readable(who, image)["properties"]
         return {
             "id": uuid, "server": server[0], "project": outward(server[1]), "owner": outward(image["owner"]),

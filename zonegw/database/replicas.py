@@ -71,6 +71,11 @@ def origin(image: Image) -> str | None:
     return image["replication"].get("origin", image["home_zone"]) if "replication" in image else image["home_zone"]
 
 
+def creator(image: Image) -> str | None:
+    """The zone that would send the image to a restored registry again. A retirement doesn't change it."""
+    return image["home_zone"] if "undeleted_from" in image["properties"] else origin(image)
+
+
 def may_have_any(row: bytes | None) -> bool:
     """Whether a row of the catalogue is worth decoding."""
     return row is not None and _FIELD in row

@@ -52,7 +52,8 @@ class ParkedWrites:
         read = self._store.read()
         row = self._at(read, position)
         _, *chain = islice(self._queue.chain(read, row), self._batch_max)
-        return {**row, "chain": chain, "registered": self._catalogue.registered(read, row["write"]["uuid"])}
+        image = self._catalogue.registered(read, row["write"]["uuid"])
+        return {**row, "chain": chain, "registered": None if image is None or "unregistered" in image else image}
 
     def _at(self, txn: Txn, position: int) -> ParkedRow:
         row = self._queue.parked_at(txn, position)
@@ -149,7 +150,8 @@ class ParkedWrites:
             others = _locations(self._queue.parked_of(txn, uuid))
             owned = self._catalogue.data_keys(txn, uuid) | {place["key"] for place in others}
             added = (place for place in _locations(rows) if place["key"] not in owned)
-            self._garbage.discard(txn, [place for place in added if owners.owner(txn, place["key"]) in (None, uuid)])
+            unowned = [place for place in added if owners.owner(txn, place["key"]) in (None, uuid)]
+            self._garbage.discard(txn, unowned, "an operator has discarded its parked write")
             if head["write"]["command"]["op"] == "create_image" and not is_registered:
                 self._activity.image_deleted(txn, uuid)
         return len(rows)

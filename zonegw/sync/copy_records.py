@@ -19,7 +19,7 @@ def offer(image: Image, zone: str, *, is_deleted: bool) -> dict[str, Any]:
     if zone in replicas.of(image):
         copy["replica"] = {"origin": replicas.origin(image), "keep_s": replicas.keep_s(image, zone)}
     record = {name: fields[name] for name in _OF_RECORD} | {"uuid": image.get("spelling", image["uuid"])}
-    return copy | {"image": record, "home": image["home_zone"], "deleted": is_deleted}
+    return copy | {"image": record, "home": replicas.creator(image), "deleted": is_deleted}
 
 
 def from_status(copy: CopyRef, status: Mapping[str, Any], zone: str) -> CopyStanding:

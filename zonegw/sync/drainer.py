@@ -462,9 +462,11 @@ class Drainer:
         return parked
 
     def _is_retained_copy(self, txn: Txn, write: PendingWrite, error: Refusal) -> bool:
-        """Whether the write is the gateway's own, of a copy that the ledger registers when the registry can take it."""
+        """Whether the write only adds a copy that the ledger registers when the registry can take it. A user's copy
+        counts only if it is sent to a restored registry again."""
         command, actor = write.command, write.command["actor"]
-        if command["op"] != "update_image" or (actor.get("user"), actor.get("project")) != ("zonegw", ""):
+        is_own = (actor.get("user"), actor.get("project")) == ("zonegw", "")
+        if command["op"] != "update_image" or not (is_own or 0 < write.epoch < self._catalogue.epoch(txn)):
             return False
         is_copy = bool(command["add_locations"]) and not command["set"] and error["code"] in _OF_LOST_IMAGES
         return is_copy and self._data.copy_refused(txn, write.uuid, command["add_locations"])

@@ -10,7 +10,7 @@ A *group* is the servers with the same zone, state and zones of their copy; a *s
 | `g`, scope, group | how many servers; for the scope of all, also what the group is |
 | `a`, scope, group, time of the copy, key | nothing: the index by age |
 | `h`, hour | how many servers have their copy from that hour |
-| `u`, key | nothing: the server was left without a backup, and has not been given up since |
+| `u`, key | when its newest backup was made, if that was deleted without giving up the server |
 | `k`, zone, 0, number | a kept copy (`kept`) |
 | `d`, zone | what the zone doubts of its copies |
 | `v`, zone | when its scrub has last verified each data store |

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from itertools import islice, takewhile
 
-from raftreg.state import places, replication
+from raftreg.state import places, queries, replication
 from raftreg.state.commands import STORES_MAX
 from raftreg.state.context import Context, Refused
 from raftreg.state.image_rows import unpack_image
@@ -80,14 +80,18 @@ def deleted(ctx: Context, command: DeleteImage, image: Image) -> bool:
         return False
     row = rows.read(ctx.view, rows.key_of(server))
     _drop(row, image)
-    is_rotated = command.get("rotated") or _newer(ctx.view, row, image, 1)
-    is_given_up = not (is_rotated or row.backups) and _could_be_read(ctx.view, command, image)
-    if ctx.head.level >= standing.LEVEL and image["size"] and not row.backups:
-        if is_given_up:
+    newer = _newer(ctx.view, row, image, 1)
+    is_rotated = command.get("rotated") or newer
+    is_on_purpose = not is_rotated and _could_be_read(ctx.view, command, image)
+    if ctx.head.level >= standing.LEVEL and image["size"] and not newer:
+        # A restore revives old backups. Their delete doesn't give up a server that has had later ones.
+        if image["created_at"] < (ctx.row(rows.UNENDED + row.key) or 0):
+            is_on_purpose = False
+        elif is_on_purpose:
             ctx.delete(rows.UNENDED + row.key)
-        else:
-            ctx.put(rows.UNENDED + row.key, b"")
-    if is_given_up:
+        elif is_rotated or not row.backups:
+            ctx.put(rows.UNENDED + row.key, pack(image["created_at"]))
+    if is_on_purpose and not row.backups:
         _release(ctx, row, list(row.last))  # the last backup, on purpose
     elif zones:
         remaining = [] if is_rotated else islice(row.images(ctx.view, copied=True), standing.SUCCESSORS_MAX)
@@ -289,6 +293,13 @@ def set_places(ctx: Context, command: SetPlaces) -> DoubtsSet:
 
 
 # -- work in steps ------------------------------------------------------------------------------------------------
+
+
+def epoch_begun(ctx: Context) -> None:
+    """The state may name copies that were removed since, so none counts until its zone has looked."""
+    for name, zone in queries.zones(ctx.view).items() if ctx.head.level >= standing.LEVEL else ():
+        if zone["gateways"] and "retired" not in zone:
+            ctx.put(rows.DOUBTS + name.encode(), pack(rows.doubts_of(ctx.view, name) | {"problem": rows.NOT_COMPARED}))
 
 
 def zone_retired(ctx: Context, zone: str) -> None:

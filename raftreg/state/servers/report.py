@@ -71,7 +71,8 @@ class Report:
         if not zone["live"]:
             return "zone_away", f"zone {name} is away since {_moment(zone['since'])}"
         problem = rows.doubts_of(self._view, zone["zone"])["problem"]
-        return None if problem is None else ("unreadable", f"zone {name} reports: {problem}")
+        source = f"zone {name}" if problem == rows.NOT_COMPARED else f"zone {name} reports"
+        return None if problem is None else ("unreadable", f"{source}: {problem}")
 
     def _state(self, group: Group) -> tuple[ServerState, str | None]:
         """Return the state that is reported, with its reason if a zone is the cause."""

@@ -20,6 +20,8 @@ ALL = b"*"
 """The scope of all servers."""
 ID_BYTES, GROUP_BYTES, TIME_BYTES = 8, 6, 5
 _PROJECT_BYTES = 6
+NOT_COMPARED = "it has not compared its copies with the restored registry; see `zonegw status` there"
+"""Each zone's problem from the beginning of an epoch until it sends its doubts."""
 NO_DOUBTS: Doubts = {"problem": None, "owners": [], "kept": []}
 
 

@@ -5,7 +5,7 @@ import pytest
 from raftreg.state.servers.standing import standing_of
 from tests.harness.state_life import RAISES, Gateway, Life, a_state, create, delete, location, uuid_of
 from tests.raftreg.state.test_rules import copy, joining, retire, rule, settle
-from tests.raftreg.state.test_servers import backup, last_in, lease, life, listed, the_server  # noqa: F401
+from tests.raftreg.state.test_servers import backup, doubts, last_in, lease, life, listed, the_server  # noqa: F401
 
 RESTORE = {"op": "begin_epoch", "epoch": 2}
 WEB = {"server": "web", "project": "p"}
@@ -14,6 +14,7 @@ WEB = {"server": "web", "project": "p"}
 @pytest.fixture
 def state(life):  # noqa: F811
     life.ok(RESTORE)
+    doubts(life)
     return life
 
 
@@ -132,3 +133,22 @@ def test_at_level_5_an_unknown_copy_is_retained_and_not_taken(tmp_path):
         monday = state.image(backup(state))
         state.ok(delete(monday["number"], rotated=True))
         assert (standing(state, monday), state.refused(offer(monday))["code"]) == ("unrecorded", "invalid")
+
+
+def test_the_delete_of_a_revived_older_backup_does_not_end_a_newer_last_copy(state):
+    monday = backup(state, to=["ams"])
+    state.now_us += 1_000_000
+    retire_fra(state)
+    state.ok(offer(tuesday := lost(state), deleted=True))
+    state.ok(delete(monday))
+    assert (standing(state, tuesday), the_server(state)["copy"]["uuid"]) == ("last", tuesday["uuid"])
+    state.ok({"op": "forget_servers", "servers": [WEB]})
+    assert standing(state, tuesday) == "given_up"
+
+
+def test_no_server_is_safe_after_a_restore_until_the_zone_of_its_copy_has_reported(state):
+    backup(state, to=["ams"])
+    state.ok({"op": "begin_epoch", "epoch": 3})
+    assert (the_server(state)["state"], the_server(state)["restorable"]) == ("unreadable", False)
+    doubts(state)
+    assert the_server(state)["state"] == "safe"

@@ -90,7 +90,7 @@ async def test_an_image_that_the_registry_has_lost_is_served_and_registered_agai
     assert "lost by the registry, until its home zone sends the image again, or is retired" in await listed(zones)
 
     async def is_announced():
-        return "zone ams holds 1 images" in await retire(zones.cluster, "--dry-run")
+        return "zone ams holds images that the registry has lost (1)" in await retire(zones.cluster, "--dry-run")
 
     await until_registry(is_announced)
     assert "servers of fra that can come back in another zone: 1" in await retire(zones.cluster, "--force")

@@ -237,6 +237,12 @@ class Nights:
         rule = self.dice.choice([None, BACKUPS, {"copies": 2}, BACKUPS | {"projects": ["x"]}])
         await self.ask("set_rule", "backups", rule and rule | self.keep)
 
+    async def undelete(self):
+        for row in (await self.ams.zonegw("data", "deleted", "list"))["images"]:
+            new = await self.ams.zonegw("data", "undelete", row["image"])
+            self.ledger.made[new["image"]] = self.ledger.made[row["image"]]
+        await self.settle()
+
     async def save_registry(self):
         self.backups.append(f"backup {len(self.backups)}")
         await self.registry.save(self.backups[-1])
@@ -389,24 +395,28 @@ class Nights:
             self.ledger.stored = dict(self.ledger.served)
 
 
-NEED_FRA = {
-    "good_night": 4, "rotate": 4, "night_without_copies": 5, "snapshot_during_copies": 2, "delete_server": 1,
-    "try_to_remove_copies": 1, "roll_back_fra": 1, "lose_database_of_fra": 0.5,
+NIGHTS = {"good_night": 3, "snapshot_during_copies": 3, "rotate": 1}
+OF_FRA = {"delete_server": 2, "try_to_remove_copies": 1, "roll_back_fra": 2, "lose_database_of_fra": 1}
+NEED_FRA = {*NIGHTS, *OF_FRA, "night_without_copies"}
+EVENTS = {"partition": 6, "restart": 2, "change_rule": 2, "save_registry": 2, "snapshot": 2, "rejoin_gateway": 2}
+PROCEDURES = {
+    "restore": 8, "restore_older": 2, "recover_or_rejoin": 4, "roll_back_ams": 8, "lose_database_of_ams": 2,
+    "roll_back_machine": 3, "roll_back_store": 1, "lose_store": 1,
 }  # fmt: skip
-ANY_TIME = {
-    "partition": 3, "heal": 1, "restart": 1, "change_rule": 1, "save_registry": 1, "snapshot": 1, "restore": 4,
-    "restore_older": 1, "recover_or_rejoin": 2, "rejoin_gateway": 1, "roll_back_ams": 3, "lose_database_of_ams": 1,
-    "roll_back_machine": 1.5, "roll_back_store": 0.5, "lose_store": 0.5,
-}  # fmt: skip
-AFTER_THE_LOSS = {"restore": 8, "retire": 3, "retired_zone_returns": 2}
+AFTER_THE_LOSS = {"restore": 16, "retire": 6, "retired_zone_returns": 4}
 
 
 def draw(dice):
-    def some(weights, count):
+    """Procedures mostly meet last copies, so each round begins with the nights that make them."""
+
+    def some(weights, count=1):
         return dice.choices([*weights], [*weights.values()], k=count)
 
-    steps = some(NEED_FRA | ANY_TIME, 14)
-    return [*steps, "lose_fra", *some(ANY_TIME | AFTER_THE_LOSS, 5)] if dice.random() < 0.6 else steps
+    steps = []
+    for _ in range(3):
+        steps += [*some(NIGHTS), *some(EVENTS | OF_FRA), *some({"night_without_copies": 3, "rotate": 1})]
+        steps += [*some(PROCEDURES), *some(PROCEDURES | EVENTS | OF_FRA)]
+    return [*steps, "lose_fra", *some(PROCEDURES | EVENTS | AFTER_THE_LOSS, 4)] if dice.random() < 0.6 else steps
 
 
 def seeded(seed):
@@ -434,6 +444,7 @@ async def test_no_sequence_of_recoveries_deletes_or_hides_a_backup_and_space_is_
         (WEEK_S, "snapshot_during_copies night_without_copies roll_back_ams"),
         (WEEK_S, "good_night good_night night_without_copies lose_fra restore retire lose_database_of_ams"),
         (0, "good_night restore_older night_without_copies"),
+        (0, "night_without_copies undelete restore"),
         (0, "good_night lose_fra roll_back_machine"),
     ],
 )

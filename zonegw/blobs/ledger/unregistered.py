@@ -57,7 +57,9 @@ class Unregistered:
     def missing(self, txn: Txn, image: Image) -> bool:
         """The registry lacks the image. Returns whether it stays in the catalogue, for its data here."""
         is_being_sent = self._catalogue.pending_create(txn, image["uuid"]) is not None
-        return not is_being_sent and self.add(txn, _with_pending(txn, image), None)
+        # The registry refuses the data of an undeleted image while it has the deleted one again.
+        is_undeleted = any(is_valid(at["key"]) and owners.had_another(txn, at["key"]) for at in image["locations"])
+        return (is_undeleted or not is_being_sent) and self.add(txn, _with_pending(txn, image), None)
 
     def add(self, txn: Txn, image: Image, registered: Image | None) -> bool:
         """Note the image's data, which its `registered` version lacks. False if none of them are this zone's."""
@@ -65,7 +67,8 @@ class Unregistered:
         if (record := self._joined(txn, [image, *([row["image"]] if row else ())])) is not None:
             registered = row["registered"] if row and registered else registered
             self._note(txn, record, registered)
-            self._catalogue.replace(txn, record["uuid"], self._merged(record, registered))
+            if registered or not self._catalogue.pending_create(txn, record["uuid"]):
+                self._catalogue.replace(txn, record["uuid"], self._merged(record, registered))
         return record is not None
 
     def deleted(self, txn: Txn, image: Image) -> Image:

@@ -1,0 +1,60 @@
+"""What commands say of images that zones hold, and that a restored registry lacks. Zones report them by heartbeat."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+
+from raftreg import errors
+from raftreg.client.client import Client
+from raftreg.state.servers.rows import NOT_COMPARED
+
+# A zone hears of a retirement, and reports its progress, well within this time.
+_PROGRESS_MAX_S = 30
+# A zone that has just compared its copies has its count in one of the next heartbeats.
+_HEARTBEATS_S = 3
+_ZONES_SHOWN_MAX = 20
+
+Counts = dict[str, int | None]
+"""Such images by the zone that holds them; None if the zone has not compared its copies since the restore."""
+
+
+async def counts(client: Client, without: str | None = None) -> Counts | None:
+    """Return None if the registry was never restored, or can't tell."""
+    try:
+        activity = (await client.request("GET", "overview"))["activity"]
+    except (errors.NotFound, errors.Unavailable):
+        return None
+    if activity is None or activity["epoch"] == 1:
+        return None
+    found: Counts = {}
+    for zone in (zone for zone in activity["zones"] if zone["zone"] != without and not zone["retired"]):
+        count = (zone["report"] or {}).get("unregistered_images")
+        if count or zone.get("problem") == NOT_COMPARED:
+            found[zone["zone"]] = count or None
+    return found
+
+
+async def awaited(client: Client, retired: str) -> Counts:
+    """Wait as long as the other zones make progress with registering their images; return what is left."""
+    fewest, end, last_s = (math.inf, math.inf), 0.0, time.monotonic()
+    while (found := await counts(client, retired)) is not None:
+        now = time.monotonic()
+        if (left := ([*found.values()].count(None), sum(filter(None, found.values())))) < fewest:
+            fewest, end = left, now + _PROGRESS_MAX_S
+        last_s = now if found else last_s
+        if now >= min(end, last_s + _HEARTBEATS_S):
+            return found
+        await asyncio.sleep(0.5)
+    return {}
+
+
+def notes(found: Counts) -> list[str]:
+    return [
+        f"Not counted: the copies in zone {zone}, which has not compared them with the restored registry yet."
+        if count is None
+        else f"Not counted: zone {zone} holds images that the registry has lost ({count}). `zonegw server restore` "
+        "there uses them, and `zonegw status` says how to register them again."
+        for zone, count in list(found.items())[:_ZONES_SHOWN_MAX]
+    ]

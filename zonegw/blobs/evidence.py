@@ -69,7 +69,10 @@ def on_news(db: Database, own: OwnStores, registry: Registry, listener: Callable
         nonlocal known
         read = db.store.committed()
         with suppress(DamagedRow):  # heartbeats must go on
-            if known != (known := (level.in_force(read), zone_end.retired_zones(read), own.rechecks)):
+            session = db.queue.session(read)
+            if known != (
+                known := (session and session.uuid, level.in_force(read), zone_end.retired_zones(read), own.rechecks)
+            ):
                 listener()
 
     registry.on_position(heard)

@@ -27,7 +27,7 @@ logger = logging.getLogger(__name__)
 
 # Asking takes at most this part of the time.
 _ASKING_SHARE, _PAUSE_MIN_S = 0.05, 0.1
-_RECOVERED = b"kept.recovered"  # the catalogue's pass after which the trash was last compared with the registry
+_RECOVERED = b"kept.recovered"  # the `_history` with which the trash was last compared with the registry
 
 
 class Registry(DeletionsRegistry, Protocol):
@@ -129,14 +129,19 @@ class LastCopies:
                         trash.set_lost_zones(txn, lost)
             await asyncio.sleep(self._limits.store_probe_keep_s)
 
+    def _history(self, read: Txn) -> list[int]:
+        """Changes when the catalogue is read anew, and when a lost session shows that this database was rolled back."""
+        session = self._db.queue.session(read)
+        return [self._db.catalogue.present_pass(read), session.ordinal if session else 1]
+
     def _is_compared(self, read: Txn) -> bool:
-        is_done = not self._is_resynced and read.row("meta", _RECOVERED) == self._db.catalogue.present_pass(read)
+        is_done = not self._is_resynced and read.row("meta", _RECOVERED) == self._history(read)
         return is_done or 0 < level.in_force(read) < replicas.SERVERS_LEVEL
 
     async def _recover(self) -> bool:
-        """After the catalogue was read anew, compare the whole trash with the registry. False: not yet."""
+        """Compare the whole trash with the registry, if either may lack copies. False: not yet."""
         read = self._store.read()
-        present = self._db.catalogue.present_pass(read)
+        present = self._history(read)
         if self._is_compared(read):
             return True
         if not (self._registry.up and self._db.feed_state.is_current):

@@ -463,10 +463,10 @@ class Drainer:
 
     def _is_retained_copy(self, txn: Txn, write: PendingWrite, error: Refusal) -> bool:
         """Whether the write only adds a copy that the ledger registers when the registry can take it. A user's copy
-        counts only if it is sent to a restored registry again."""
+        counts only if it is sent again, after a restore or a lost session."""
         command, actor = write.command, write.command["actor"]
         is_own = (actor.get("user"), actor.get("project")) == ("zonegw", "")
-        if command["op"] != "update_image" or not (is_own or 0 < write.epoch < self._catalogue.epoch(txn)):
+        if command["op"] != "update_image" or not (is_own or write.reoffered):
             return False
         is_copy = bool(command["add_locations"]) and not command["set"] and error["code"] in _OF_LOST_IMAGES
         return is_copy and self._data.copy_refused(txn, write.uuid, command["add_locations"])

@@ -114,3 +114,17 @@ async def test_a_rotation_from_another_zone_that_is_sent_again_does_not_end_the_
     await in_epoch(zones.ams, 3)
     assert [server["copy"]["uuid"] for server in await zones.client.server("server")] == [monday["id"]]
     assert await zones.serves(monday) == disk(0)
+
+
+@pytest.mark.slow
+async def test_a_users_copy_of_an_ordinary_image_outlives_its_zone_and_the_registry_without_a_parked_write(zones):
+    file = await (registry := Restorable(zones.cluster)).save()
+    await zones.ams.seen(image := await zones.fra.create_active(b"data"), status="active")
+    request = {"method": {"name": "copy-image"}, "stores": ["ams"]}
+    assert await zones.ams.status("POST", f"{image['self']}/import", json=request) == 202
+    await zones.fra.seen(image, stores={"fra", "ams"})
+    await zones.ams.drained()
+    await zones.stop("fra")
+    await registry.restore(file, zones.ams)
+    await in_epoch(zones.ams, 3)
+    assert (await zones.ams.data(image), zones.ams.parked()) == (b"data", [])

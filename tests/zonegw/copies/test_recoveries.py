@@ -445,6 +445,7 @@ async def test_no_sequence_of_recoveries_deletes_or_hides_a_backup_and_space_is_
         (WEEK_S, "good_night good_night night_without_copies lose_fra restore retire lose_database_of_ams"),
         (0, "good_night restore_older night_without_copies"),
         (0, "night_without_copies undelete restore"),
+        (0, "snapshot_during_copies lose_fra roll_back_machine roll_back_ams"),
         (0, "good_night lose_fra roll_back_machine"),
     ],
 )

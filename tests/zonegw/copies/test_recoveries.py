@@ -137,6 +137,10 @@ class Nights:
 
         await eventually(holds)
 
+    async def is_reported(self):
+        reported = {made.server: made.night for made in await self.reported()}
+        assert all(reported.get(server, 0) >= night for server, night in self.ledger.served.items()), reported
+
     async def settle(self):
         """Wait until the zones that reach the registry have sent and received everything."""
 
@@ -337,6 +341,8 @@ class Nights:
     async def roll_back_machine(self):
         snapshot, objects, owed = self.store
         await self.replace_store(objects, owed, snapshot)
+        if self.registry.epoch == 1:  # it knows all images, so it must get its records of the older copies back
+            await eventually(self.is_reported)
 
     async def retire(self):
         await self.lose_fra()
@@ -368,11 +374,7 @@ class Nights:
             assert await self.in_store() <= wanted
             assert wanted or not await self.ams.objects()
 
-        async def is_reported():
-            reported = {made.server: made.night for made in await self.reported()}
-            assert all(reported.get(server, 0) >= night for server, night in self.ledger.served.items()), reported
-
-        await eventually(is_reported)
+        await eventually(self.is_reported)
         if self.fra.role:
             await eventually(lambda: has_only({Made(server, self.night) for server in SERVERS}))
         else:

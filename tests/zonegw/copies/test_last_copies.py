@@ -309,7 +309,9 @@ async def test_a_zone_lists_the_backups_that_it_holds_for_one_that_lists_only_he
     assert await site.ams.names() == ["day 0"]
 
 
-async def test_the_commands_speak_of_servers(site):
+async def test_the_commands_speak_of_servers(site, monkeypatch):
+    monkeypatch.delenv("COLUMNS", raising=False)  # as in a pipe, where each server has one line
+
     async def said(*arguments, status=0):
         return " ".join((await raftreg(site.cluster, *arguments, status=status)).split())
 

@@ -11,6 +11,7 @@ import aiohttp
 import zstandard
 
 from chaos.cluster.tcp_proxy import Link
+from raftreg.state.tables import FEATURE_LEVEL
 from tests.harness.gateway import WAIT_S, Zone, plain_tokens, settings, until
 from tests.harness.group import Group
 from tests.harness.registry import registry
@@ -268,13 +269,11 @@ async def recovery_site(directory, *, peers="a", has_group=False, store=FILES, d
     """`has_group` and `store` are of ams."""
     more = "deduplicate = true\n" * deduplicates
     async with contextlib.AsyncExitStack() as stack:
-        cluster = await stack.enter_async_context(registry(directory, peers))
+        cluster = await stack.enter_async_context(registry(directory, peers, level=FEATURE_LEVEL))
         connector = aiohttp.TCPConnector(force_close=True)
         http = await stack.enter_async_context(
             aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(WAIT_S))
         )
-        async with cluster.client() as client:
-            await client.raise_level()
         fra = SingleZone(directory / "fra", "fra", cluster, http, FILES + more)
         ams = (GroupZone if has_group else SingleZone)(directory / "ams", "ams", cluster, http, store + more)
         for zone in (fra, ams):

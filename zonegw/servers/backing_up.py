@@ -13,7 +13,7 @@ from raftreg.service import server_description
 from raftreg.service.typed_values import counted
 from zonegw.servers import backups
 from zonegw.servers.cloud import GATEWAY, NEUTRON, NOVA, TASK, Cloud, Document, Refused, seconds_of
-from zonegw.servers.description import DELETED, describe, is_drill, properties_of
+from zonegw.servers.description import describe, is_drill, properties_of
 from zonegw.servers.work import SKIPPED, Job, Outcome, ServerError, looks
 
 DONE, RECENT, GONE, UNKNOWN = "backed up", "up to date", "deleted", "unknown"
@@ -214,7 +214,7 @@ class BackupRun:
             outcome.notes.append("a restore would start it: if it is gone for good, delete its backups")
             return outcome.end(UNKNOWN, "it has backups, but Nova does not know it")
         value = server_description.described(series.server, seconds_of(record["updated"]))
-        patch = [{"op": "add", "path": f"/{DELETED}", "value": value}]
+        patch = [{"op": "add", "path": f"/{server_description.DELETED}", "value": value}]
         self._cloud.ask(GATEWAY, "PATCH", f"v2/images/{series.backups[0].id}", patch)
         return outcome.end(GONE, "its backups stay, and a restore leaves it out")
 

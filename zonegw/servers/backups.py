@@ -2,40 +2,23 @@
 
 import re
 from collections.abc import Collection, Iterable, Iterator
-from contextlib import suppress
 from dataclasses import dataclass
-from typing import Literal
 
 import msgspec
 
-from raftreg.service import server_description
-from zonegw.servers.cloud import GATEWAY, Cloud, seconds_of
-from zonegw.servers.description import DELETED, Description, description_in
+from raftreg.service import recovery_points, server_description
+from zonegw.servers.cloud import GATEWAY, Cloud
+from zonegw.servers.description import Description, description_in
 from zonegw.servers.work import ServerError
 
-_TIME_MAX_S = 1 << 37  # a later one can't be printed
 
-
-class Backup(msgspec.Struct):
+class Backup(recovery_points.Backup, kw_only=True):
     """A row of GET /zonegw/v1/backups."""
 
-    id: str
-    server: str
-    project: str | None
-    owner: str | None
-    created_us: int
-    status: str
-    size: int
     virtual_size: int
     min_disk: int
     min_ram: int
-    copies: list[str]
-    kept: Literal["last", "delay"] | None
     properties: dict[str, str]
-
-    @property
-    def created_s(self) -> float:
-        return self.created_us / 1e6
 
     def name(self) -> str | None:
         return server_description.name_of(self.properties, self.created_s)
@@ -45,10 +28,7 @@ class Backup(msgspec.Struct):
 
     def server_deleted_s(self) -> float | None:
         """When the backup's server was deleted, if `zonegw server backup` has noted that."""
-        server, _, time = self.properties.get(DELETED, "").rpartition(" ")
-        with suppress(ValueError, OverflowError):
-            return deleted_s if server == self.server and 0 < (deleted_s := seconds_of(time)) < _TIME_MAX_S else None
-        return None
+        return server_description.time_in(self.properties.get(server_description.DELETED), self.server)
 
 
 @dataclass(frozen=True)
@@ -61,6 +41,13 @@ class Series:
 
     def name(self) -> str | None:
         return next(filter(None, (backup.name() for backup in self.backups)), None)
+
+    def newest(self) -> Backup:
+        """The newest backup that exists, else the newest last copy, else the newest retained one."""
+        return min(self.backups, key=lambda backup: (None, "last", "delay").index(backup.kept))
+
+    def deleted_s(self) -> float | None:
+        return self.newest().server_deleted_s()
 
     def has_nova_id(self) -> bool:
         """Tenants can write any `instance_uuid`, and it goes into paths, queries and tags."""
@@ -78,12 +65,11 @@ def listed(cloud: Cloud, zone: str) -> Iterator[Backup]:
 
 
 def by_server(backups: Iterable[Backup], admin_projects: Collection[str]) -> list[Series]:
-    """A backup counts for the project that owns it. Any tenant can make an image that claims to be a backup of another
-    project's server, so that claim counts only for images of `admin_projects`."""
+    """A backup that is not trusted counts for the project that owns it. All of `admin_projects` are trusted."""
     found: dict[tuple[str, str], list[Backup]] = {}
-    for backup in backups:
-        project = backup.project if backup.owner in admin_projects else backup.owner
+    for listed_backup in recovery_points.newest_first(backups):
+        by_admin = listed_backup.by_admin or listed_backup.owner in admin_projects
+        backup = msgspec.structs.replace(listed_backup, by_admin=by_admin)
+        project = backup.project if backup.is_trusted else backup.owner
         found.setdefault((project or "", backup.server), []).append(backup)
-    return [
-        Series(*key, sorted(own, key=lambda one: one.created_us, reverse=True)) for key, own in sorted(found.items())
-    ]
+    return [Series(*key, own) for key, own in sorted(found.items())]

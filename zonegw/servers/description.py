@@ -8,22 +8,17 @@ which may refuse other characters. Tenants can edit it, so it has only wishes, a
 import json
 import re
 from collections.abc import Mapping
-from itertools import takewhile
 from typing import Any
 
 import msgspec
 
 from raftreg.service import server_description
-from raftreg.service.server_description import DESCRIBED, NAME, NAME_CHARS_MAX
+from raftreg.service.server_description import DESCRIBED, NAME, NAME_CHARS_MAX, PIECES_MAX
 
 RESTORED_FROM, UNFINISHED, DRILL = "restored-from:", "zonegw-restoring", "zonegw-drill"
 """Tags of the servers that a restore or a drill makes. The first is followed by the ID of the lost server."""
-DELETED = "server_deleted"
-"""The property of a backup whose server was deleted. Its value has the form of DESCRIBED."""
 
 _PIECE_CHARS = 255
-# An image has at most 128 properties, and each takes room in every zone.
-_PIECES_MAX = 16
 # Cloudbase-init, for one, reads the administrator's password from the metadata.
 _SECRET = re.compile(r"(?i)pass|pwd|secret|token|credential|(private|api|access).?key|user.?data")
 
@@ -61,6 +56,7 @@ class Description(msgspec.Struct, omit_defaults=True):
     metadata: dict[str, str] = {}
     tags: list[str] = []
     volumes: list[str] = []
+    vtpm: bool = False
     stopped: bool = False
     config_drive: bool = False
     left_out: list[str] = []
@@ -107,23 +103,19 @@ def properties_of(server_id: str, name: str, description: Description, now_s: fl
     fields = msgspec.to_builtins(description)
     for field in ("left_out", "metadata", "tags", "floating", "volumes", "networks", "groups", None):
         text = json.dumps(fields, separators=(",", ":"))
-        if len(text) <= _PIECES_MAX * _PIECE_CHARS:
+        if len(text) <= PIECES_MAX * _PIECE_CHARS:
             break
         if fields.pop(field, None):
             fields["left_out"] = [*fields.get("left_out", ()), "some metadata" if field == "left_out" else field]
-    starts = range(0, min(len(text), _PIECES_MAX * _PIECE_CHARS), _PIECE_CHARS)
+    starts = range(0, min(len(text), PIECES_MAX * _PIECE_CHARS), _PIECE_CHARS)
     pieces = {f"server_{number}": text[start : start + _PIECE_CHARS] for number, start in enumerate(starts)}
     return {NAME: name[:NAME_CHARS_MAX], DESCRIBED: server_description.described(server_id, now_s), **pieces}
 
 
 def description_in(properties: Mapping[str, str], created_s: float) -> Description | None:
     """None unless the image has a description that was made for it, and that can be read."""
-    if not server_description.is_current(properties, created_s):
-        return None
-    pieces = takewhile(bool, (properties.get(f"server_{number}", "") for number in range(_PIECES_MAX)))
+    text = server_description.text_of(properties, created_s)
     try:
-        # Pieces of a longer, inherited description may follow.
-        text = "".join(pieces)
         return msgspec.json.decode(text[: json.JSONDecoder().raw_decode(text)[1]], type=Description)
     except (ValueError, RecursionError, msgspec.DecodeError):
         return None

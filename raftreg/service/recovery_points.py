@@ -1,0 +1,244 @@
+"""Servers and their recovery points, for the registry, the gateways and `zonegw server`. All functions are pure.
+
+A *backup* is an image with the data of one disk of a server. A *recovery point* is the set of backups that restores
+the server, one for each disk. docs/design/server-recovery.md has the reasons for these rules.
+
+Nova names the server in properties, which tenants can edit. So they are only a *claim*. The registry records what it
+has accepted in the image's field `backup_of`, unless the properties say the same (`raftreg.state.servers.backups`).
+"""
+
+from __future__ import annotations
+
+import datetime
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any, Generic, Literal, TypeVar
+
+import msgspec
+
+from raftreg.service import server_description
+from raftreg.service.server_description import DELETED, DESCRIBED
+
+LEVEL = 6
+"""The feature level from which `backup_of` has more than server and project, and the report applies all rules."""
+SERVER_CHARS_MAX = 255
+ORDER = "os_glance_backup_order"
+"""Replaces the creation time in the order of backups. A gateway sets it once its clock has gone back; tenants can't."""
+DISK = "server_disk"
+"""Such as `2/3`: the second of three backups with the same description. Without it, a backup is the only disk."""
+
+Image = Mapping[str, Any]
+"""An image as the registry and the gateways store it."""
+Server = tuple[str, str | None]
+"""ID and project."""
+Flaw = Literal["incomplete", "untrusted", "empty", "deactivated"]
+
+
+def names_server(image: Image) -> bool:
+    """Whether the image is a backup, or becomes one with its data and a replication rule."""
+    if "backup_of" in image:
+        return bool(image["backup_of"]["server"])
+    return "instance_uuid" in image["properties"] and image["properties"].get("image_type") in ("backup", "snapshot")
+
+
+def server_of(image: Image | None) -> Server | None:
+    """Return the server of which the image is a backup."""
+    if image is None:
+        return None
+    if (accepted := image.get("backup_of")) is None:
+        return claimed_server(image)
+    return (accepted["server"], accepted["project"]) if accepted["server"] else None
+
+
+def claimed_server(image: Image) -> Server | None:
+    """A snapshot counts if a rule covers it. That of a volume-backed server names no server, and stands for one."""
+    if image["status"] not in ("active", "deactivated"):
+        return None
+    properties = image["properties"]
+    server, kind = properties.get("instance_uuid"), properties.get("image_type")
+    if is_of_volumes(image):
+        server = server or image["uuid"]
+    elif kind != "backup" and not (kind == "snapshot" and "replication" in image):
+        return None
+    if not server or len(server) > SERVER_CHARS_MAX:
+        return None
+    # Nova shares an administrator's backup with the server's project.
+    project = properties.get("owner_id")
+    return server, project if project in image["members"] else image["owner"]
+
+
+def claimed_position(properties: Mapping[str, Any], created_us: int) -> dict[str, str]:
+    """Return the fields of `backup_of` that place a backup among the others: `order`, `point` and `disk`."""
+    fields = {"order": properties[ORDER]} if re.fullmatch("[0-9]{1,18}", properties.get(ORDER, "")) else {}
+    is_of_several = re.fullmatch("[1-9][0-9]?/[1-9][0-9]?", properties.get(DISK, ""))
+    if is_of_several and server_description.is_current(properties, created_us / 1e6):
+        fields |= {"point": properties[DESCRIBED].rpartition(" ")[2], "disk": properties[DISK]}
+    return fields
+
+
+def is_of_volumes(image: Image) -> bool:
+    """Whether the image only refers to snapshots in Cinder."""
+    return not image["size"] and "block_device_mapping" in image["properties"]
+
+
+def series(image: Image) -> tuple[str | None, str | None]:
+    """Return project and server, also of a backup that has no data yet."""
+    server, project = server_of(image) or (image["properties"].get("instance_uuid"), image["owner"])
+    return project, server
+
+
+def order(image: Image) -> tuple[int, int]:
+    """Sorts a server's backups, the oldest first."""
+    return int(image.get("backup_of", {}).get("order", image["created_at"])), image["number"] or 0
+
+
+def deletion_note(image: Image) -> str:
+    """Return the value of DELETED as an administrator has left it. It counts in a server's newest backup."""
+    return str(image.get("backup_of", {}).get("deleted", image["properties"].get(DELETED, "")))
+
+
+def origin(image: Image) -> str | None:
+    """Return the zone that replication rules take the image to be from. After a retirement, that is not its home."""
+    zone: str | None = image.get("replication", {}).get("origin", image["home_zone"])
+    return zone
+
+
+def zone_of(image: Image) -> str | None:
+    """Return the zone in which the backup was made. It may be retired."""
+    zone: str | None = image.get("replication", {}).get("origin") or image.get("lost_with") or image["home_zone"]
+    return zone or next((at["zone"] for at in image["locations"]), None)
+
+
+def holders(image: Image) -> list[str]:
+    """Return the zones that can read a disk from the image. An empty one has none."""
+    zones = {at["zone"] for at in image["locations"] if at["zone"] and at["status"] == "active"}
+    return sorted(zones) if image["size"] else []
+
+
+def sharing_storage(image: Image, places_of: Callable[[str], Mapping[str, Mapping[str, Any]]]) -> list[str]:
+    """Return the other holders whose copies all lie in storage of the backup's own zone, and may be lost with it.
+
+    `places_of(zone)` has the IDs of each data store; see `raftreg.state.places`.
+    """
+    home, active = zone_of(image), [at for at in image["locations"] if at["zone"] and at["status"] == "active"]
+    stores = {at["store"] for at in active if at["zone"] == home}
+    used = [place for store, place in places_of(home or "").items() if place["is_used"] or store in stores]
+    ids = {identity for place in used for identity in place["ids"] if identity}
+    apart = {at["zone"] for at in active if ids.isdisjoint(places_of(at["zone"]).get(at["store"], {}).get("ids", ()))}
+    return [zone for zone in holders(image) if zone != home and zone not in apart]
+
+
+class Backup(msgspec.Struct, kw_only=True):
+    """What decides whether a backup is used. `copies` are the zones with its data, `shared` those of `sharing_storage`.
+
+    `kept`: it is deleted, and this is a last copy, or one in its retention period. `by_admin`: the registry saw that
+    an administrator made it for another project.
+    """
+
+    id: str
+    server: str
+    project: str | None
+    owner: str | None
+    created_us: int
+    status: str
+    size: int
+    copies: list[str]
+    kept: Literal["last", "delay"] | None = None
+    shared: list[str] = []
+    by_admin: bool = False
+    order: tuple[int, int] = (0, 0)
+    point: str | None = None
+    disk: str = "1/1"
+
+    @property
+    def created_s(self) -> float:
+        return self.created_us / 1e6
+
+    @property
+    def is_trusted(self) -> bool:
+        """Any tenant can make an image that claims to be a backup of another project's server."""
+        return self.by_admin or self.owner == self.project
+
+
+B = TypeVar("B", bound=Backup)
+
+
+def backup_in(image: Image) -> Backup:
+    """The image must have a server."""
+    server, accepted = server_of(image), image.get("backup_of", {})
+    assert server is not None, f"image {image['uuid']} is no backup"
+    return Backup(
+        id=image["uuid"], server=server[0], project=server[1], owner=image["owner"], created_us=image["created_at"],
+        status=image["status"], size=image["size"] or 0, copies=holders(image), by_admin="admin" in accepted,
+        order=order(image), point=accepted.get("point"), disk=accepted.get("disk", "1/1"),
+    )  # fmt: skip
+
+
+def backup_claimed_by(document: Mapping[str, Any]) -> Backup:
+    """For rotation: an image as the Images API shows it, which may be unfinished. It gets no `copies`."""
+    created_us = int(datetime.datetime.fromisoformat(document["created_at"]).timestamp()) * 1_000_000
+    claim = claimed_position(document, created_us)
+    return Backup(
+        id=document["id"], server=document["instance_uuid"], project=document["owner"], owner=document["owner"],
+        created_us=created_us, status=document["status"], size=document["size"] or 0, copies=[],
+        order=(int(claim.get("order", created_us)), 0), point=claim.get("point"), disk=claim.get("disk", "1/1"),
+    )  # fmt: skip
+
+
+def newest_first(backups: Iterable[B]) -> list[B]:
+    """The sort is stable. A gateway of release 0.3.0 lists no `order`."""
+    return sorted(backups, key=lambda backup: (backup.order, backup.created_us), reverse=True)
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryPoint(Generic[B]):
+    """Backups that were made together, by disk. The root disk is the first."""
+
+    backups: list[B]
+
+    @property
+    def root(self) -> B:
+        return self.backups[0]
+
+    @property
+    def flaw(self) -> Flaw | None:
+        """Why it restores no server, wherever its data are."""
+        count = len(self.backups)
+        if [backup.disk for backup in self.backups] != [f"{disk + 1}/{count}" for disk in range(count)]:
+            return "incomplete"
+        if not all(backup.is_trusted for backup in self.backups):
+            return "untrusted"
+        if not all(backup.size for backup in self.backups):
+            return "empty"
+        return None if all(backup.status == "active" for backup in self.backups) else "deactivated"
+
+    @property
+    def zones(self) -> list[str]:
+        """The zones with a copy of each disk that counts. One in its retention period may be removed at any time."""
+        counted = ({*backup.copies} - {*backup.shared} if backup.kept != "delay" else set() for backup in self.backups)
+        return sorted(set.intersection(*counted))
+
+
+def recovery_points(backups: Iterable[B]) -> Iterator[RecoveryPoint[B]]:
+    """Group one server's backups, which come with the newest first. So do the points, but incomplete ones come last.
+
+    It reads no further than needed.
+    """
+    begun: dict[str, list[B]] = {}
+    for backup in backups:
+        name = backup.point or backup.id
+        begun[name] = sorted([*begun.get(name, ()), backup], key=lambda part: int(part.disk.partition("/")[0]))
+        if RecoveryPoint(begun[name]).flaw != "incomplete":
+            yield RecoveryPoint(begun.pop(name))
+    yield from map(RecoveryPoint, begun.values())
+
+
+def choose(backups: Iterable[B], can_read: Callable[[str], bool]) -> RecoveryPoint[B] | None:
+    """Return the recovery point that restores a server: the newest without a flaw in a zone that can be read.
+
+    `backups` are those that were made in the server's zone, the newest first.
+    """
+    return next(
+        (point for point in recovery_points(backups) if not point.flaw and any(map(can_read, point.zones))), None
+    )

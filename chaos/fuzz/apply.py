@@ -18,11 +18,12 @@ from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import Any, get_args
 
 from chaos.fuzz.findings import Findings
 from chaos.simulation.state import CHAIN_START, START_US, Document, Life, a_state, uuid_of
 from raftreg.protocol.wire import pack
+from raftreg.service import findings
 from raftreg.state import commands, machine, queries
 from raftreg.state.commands import EPOCH_IDS, NUMBER_MAX
 from raftreg.state.image_rules import IMPORTED_STATUSES
@@ -330,6 +331,14 @@ class Fuzzer:
     def forget_servers(self) -> Document:
         named = {"server": self.random.choice(SERVERS), "project": self.random.choice(("p1", None))}
         return {"op": "forget_servers", "servers": [named]}
+
+    def report_servers(self) -> Document:
+        finding = {
+            "server": self.random.choice(SERVERS), "project": "p1", "name": self.text(), "reason": self.text(),
+            "result": self.random.choice(get_args(findings.Result)), "time": self.random.choice((1, 2**55)),
+            "lacks": [lack for lack in get_args(findings.Lack) if self.maybe(0.2)],
+        }  # fmt: skip
+        return {"op": "report_servers", "zone": self.random.choice(ZONES), "findings": [finding], "last_run": 1}
 
     def set_doubts(self) -> Document:
         doubts = {"problem": None, "owners": ["p1"] * self.maybe(0.5), "kept": self.numbers[-2:] * self.maybe(0.5)}

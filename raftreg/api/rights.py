@@ -130,6 +130,7 @@ COMMANDS: Mapping[str, Rights] = {
     "offer_copy": _GATEWAY,
     "set_doubts": _GATEWAY,
     "record_drill": _GATEWAY,
+    "report_servers": _GATEWAY,
     "set_places": _GATEWAY,
     "import_image": _GATEWAY,
     "withdraw_import": _GATEWAY,

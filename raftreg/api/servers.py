@@ -17,7 +17,7 @@ from raftreg.protocol import wire
 from raftreg.state import places, queries
 from raftreg.state.commands import STORES_MAX
 from raftreg.state.servers import backups, kept, rows
-from raftreg.state.servers.report import STATES, Report, Selection
+from raftreg.state.servers.report import ALL_STATES, Report, Selection
 from raftreg.state.tables import View
 
 # A report reads all zones in one piece, and Raft must get its turns between reports.
@@ -79,8 +79,8 @@ class Servers(Handlers):
         wanted = Selection(
             query.getall("zone", []), query.get("project"), query.getall("state", []), query.get("only_in")
         )
-        if unknown := [state for state in wanted.states if state not in STATES]:
-            raise errors.BadRequest(f"state must be one of {', '.join(STATES)}, not {unknown[0][:40]!r}")
+        if unknown := [state for state in wanted.states if state not in ALL_STATES]:
+            raise errors.BadRequest(f"state must be one of {', '.join(ALL_STATES)}, not {unknown[0][:40]!r}")
         if not re.fullmatch("([0-9a-f]{2}){0,32}", after := query.get("after", "")):
             raise errors.BadRequest("after must be the `next` of the page before")
         rows_max = context.page_rows(request)

@@ -14,6 +14,7 @@ from typing import TypedDict
 
 from raftreg.cli.progress import bar
 from raftreg.client.client import Client
+from raftreg.service import recovery_points
 from raftreg.service.typed_values import counted
 from raftreg.state.replication import covers
 from raftreg.state.schema import Image, Rule
@@ -32,16 +33,6 @@ def in_words(count: Count) -> str:
     return f"{counted(count['images'], 'image')} and {counted(count['servers'], 'server')}"
 
 
-def server_of(image: Image) -> str | None:
-    properties = image["properties"]
-    return properties.get("instance_uuid") if properties.get("image_type") in ("backup", "snapshot") else None
-
-
-def origin_of(image: Image) -> str | None:
-    """Return the zone that rules take the image to be from. After a retirement, that is not its home."""
-    return image["replication"].get("origin", image["home_zone"]) if "replication" in image else image["home_zone"]
-
-
 async def count_cover(
     client: Client, old: Rule | None, new: Rule | None, others: list[Rule], see: Callable[[Image, bool], None] | None
 ) -> dict[str, Count]:
@@ -54,7 +45,8 @@ async def count_cover(
 
     def servers_in(page: Iterable[Image]) -> Iterator[tuple[int, str]]:
         for image in (one for one in page if one["status"] in ("active", "deactivated")):
-            origin, server = origin_of(image), server_of(image)
+            origin = recovery_points.origin(image)
+            server = recovery_points.server_of({"replication": {}, **image})  # as under a rule
             is_covered = new is not None and covers(new, image, origin)
             was_covered = old is not None and covers(old, image, origin)
             leaves = was_covered and not is_covered
@@ -62,7 +54,7 @@ async def count_cover(
             for place, belongs in enumerate((is_covered, was_covered, leaves, has_no_rule)):
                 images[_GROUPS[place]] += belongs
                 if belongs and server:
-                    yield place, server
+                    yield place, repr(server)
             if see is not None:
                 see(image, is_covered)
 

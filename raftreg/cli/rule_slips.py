@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from typing import Any, cast
 
 from raftreg.cli.connection import quoted
-from raftreg.cli.rule_cover import origin_of, server_of
 from raftreg.cli.rule_words import Option, selectors
 from raftreg.cli.typed_options import as_meant
+from raftreg.service import recovery_points
 from raftreg.service.mistakes import nearest
 from raftreg.service.typed_values import counted, listed
 from raftreg.state.replication import covers
@@ -56,7 +56,7 @@ class Slips:
         self._of_other_owners: Counter[tuple[str, str]] = Counter()
 
     def see(self, image: Image, is_covered: bool) -> None:
-        origin = origin_of(image)
+        origin = recovery_points.origin(image)
         if self._unmatched:
             for fact in _facts(image, origin):
                 self._unmatched.discard(cast(Option, fact))
@@ -66,7 +66,7 @@ class Slips:
             for remedy in [remedy for remedy, rule in self._relaxed.items() if covers(rule, image, origin)]:
                 self._remedies.append(remedy)
                 del self._relaxed[remedy]
-        if not is_covered and "projects" in self._rule and server_of(image):
+        if not is_covered and "projects" in self._rule and recovery_points.names_server(image):
             for project in {image["properties"].get("owner_id", ""), *image["members"]}:
                 pair = project, image["owner"] or ""
                 has_room = pair in self._of_other_owners or len(self._of_other_owners) < _OWNERS_MAX

@@ -95,6 +95,8 @@ def _together(zones: list[ZoneServers]) -> ZoneServers:
         "states": {state: sum(zone["states"][state] for zone in zones) for state in STATES},
         "without_copy": sum(zone["without_copy"] for zone in zones),
         "oldest_s": max((zone["oldest_s"] for zone in zones if zone["oldest_s"] is not None), default=None),
+        "exempt": {state: sum(zone["exempt"][state] for zone in zones) for state in zones[0]["exempt"]},
+        "last_run_s": max((zone["last_run_s"] for zone in zones if zone["last_run_s"] is not None), default=None),
     }
 
 

@@ -27,6 +27,7 @@ ORDER = "os_glance_backup_order"
 """Replaces the creation time in the order of backups. A gateway sets it once its clock has gone back; tenants can't."""
 DISK = "server_disk"
 """Such as `2/3`: the second of three backups with the same description. Without it, a backup is the only disk."""
+ORDER_FORM, DISK_FORM = re.compile("[0-9]{1,18}"), re.compile("[1-9][0-9]?/[1-9][0-9]?")
 
 Image = Mapping[str, Any]
 """An image as the registry and the gateways store it."""
@@ -70,8 +71,8 @@ def claimed_server(image: Image) -> Server | None:
 
 def claimed_position(properties: Mapping[str, Any], created_us: int) -> dict[str, str]:
     """Return the fields of `backup_of` that place a backup among the others: `order`, `point` and `disk`."""
-    fields = {"order": properties[ORDER]} if re.fullmatch("[0-9]{1,18}", properties.get(ORDER, "")) else {}
-    is_of_several = re.fullmatch("[1-9][0-9]?/[1-9][0-9]?", properties.get(DISK, ""))
+    fields = {"order": properties[ORDER]} if ORDER_FORM.fullmatch(properties.get(ORDER, "")) else {}
+    is_of_several = DISK_FORM.fullmatch(properties.get(DISK, ""))
     if is_of_several and server_description.is_current(properties, created_us / 1e6):
         fields |= {"point": properties[DESCRIBED].rpartition(" ")[2], "disk": properties[DISK]}
     return fields

@@ -8,10 +8,13 @@ on the release of Python or of a library: values are quoted with `shown`, and te
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from functools import cache
-from typing import Any, cast
+from typing import Any, cast, get_args
 
+from raftreg.service import findings
+from raftreg.service.recovery_points import DISK_FORM, ORDER_FORM
 from raftreg.state import tables
 from raftreg.state.definitions import check_definition, check_name
 from raftreg.state.image_rules import ATTRIBUTES as ATTRIBUTES
@@ -160,13 +163,34 @@ def _whole(fields: Mapping[str, Check]) -> Check:
     return map_of(fields, tuple(fields))
 
 
+def _matching(form: re.Pattern[str]) -> Check:
+    def check(value: Any, what: str) -> None:
+        if type(value) is not str or not form.fullmatch(value):
+            raise Invalid(f"{what} must match {form.pattern}, not {shown(value)}")
+
+    return check
+
+
 _numbers = _list_of(_number, "a number", CONFIRMATIONS_MAX)
 _checksums = _list_of(integer(0, 2**32 - 1), "a checksum", CONFIRMATIONS_MAX)
 _servers = _list_of(
     _whole({"server": text(NAME_CHARS_MAX, nul=True), "project": or_null(_short)}), "a server", SERVERS_MAX
 )
-# Both may come from an image's properties.
-_server = _whole({"server": text(NAME_CHARS_MAX, nul=True), "project": or_null(text(NAME_CHARS_MAX, nul=True))})
+# All may come from an image's properties.
+_claim = text(NAME_CHARS_MAX, nul=True)
+_server = map_of(
+    {
+        "server": _claim, "project": or_null(_claim), "admin": _claim, "order": _matching(ORDER_FORM), "point": _claim,
+        "disk": _matching(DISK_FORM), "deleted": text(2 * NAME_CHARS_MAX, nul=True),
+    },
+    ("server", "project"),
+)  # fmt: skip
+_finding = _whole({
+    "server": _short, "project": _short, "name": _claim, "result": one_of(get_args(findings.Result)), "reason": _claim,
+    "lacks": _list_of(one_of(get_args(findings.Lack)), "a word", len(get_args(findings.Lack))),
+    "time": integer(0, TIME_US_MAX),
+})  # fmt: skip
+_findings = _list_of(_finding, "a finding", findings.FINDINGS_MAX)
 _replica = _whole({"origin": or_null(identifier), "keep_s": integer(0, KEEP_S_MAX)})
 _copy = map_of(
     {"uuid": uuid, "number": _number, "created_at": integer(0, TIME_US_MAX), "backup_of": _server}, ("uuid",)
@@ -363,7 +387,10 @@ _OPS: Mapping[str, tuple[Mapping[str, Check], tuple[str, ...]]] = {
     ),
     "set_rule": ({"name": identifier, "rule": or_null(check_rule)}, ("name", "rule")),
     "apply_rules": ({}, ()),
-    "forget_servers": ({"servers": _servers}, ("servers",)),
+    "forget_servers": ({"servers": _servers, "runs_of": identifier}, ("servers",)),
+    "report_servers": (
+        {"zone": identifier, "findings": _findings, "last_run": integer(0, TIME_US_MAX)}, ("zone", "findings"),
+    ),
     "set_doubts": ({"zone": identifier, "doubts": _doubts, "verified": _verified}, ("zone", "doubts")),
     "record_drill": (
         {"zone": identifier, "backup": uuid, "failure": or_null(text(NAME_CHARS_MAX, empty=False, nul=True))},
@@ -394,7 +421,7 @@ NEWER: Mapping[str, int] = {
     "apply_rules": 4,
     "compact_changes.history_keep_s": 3,
     "update_image.late_hashes": 4,
-    "offer_copy": 6,
+    **dict.fromkeys(("offer_copy", "report_servers", "forget_servers.runs_of"), 6),
     "set_doubts.verified": 6,
     "set_places": 5,
     "record_drill": 5,

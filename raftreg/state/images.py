@@ -147,7 +147,7 @@ def save_new(
 def _plan(ctx: Context, command: Command, before: Image | None, image: Image) -> None:
     replication.plan(ctx, before, image, command.get("undeleted") if command["op"] == "update_image" else None)
     if ctx.head.format >= backups.LEVEL:
-        backups.stamp(before, image, command.get("actor"))
+        backups.stamp(ctx, before, image, command.get("actor") or {})
 
 
 def _list_in(ctx: Context, image: Image, zones: list[str] | None) -> None:
@@ -195,6 +195,8 @@ def _new_image(ctx: Context, command: CreateImage, home_zone: str | None) -> Ima
     image["uuid"], image["home_zone"] = command["uuid"], home_zone
     image["tags"], image["properties"] = command.get("tags") or [], command.get("properties") or {}
     image["locations"], image["members"], image["attribute_versions"] = [], {}, {}
+    if command.get("created_at", now) > now:
+        backups.keep_order(ctx, image, command["created_at"])
     return image  # type: ignore[no-any-return]
 
 

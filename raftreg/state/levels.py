@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from raftreg.service import recovery_points
 from raftreg.state import first_release, image_rows, replication, tables, to_compact
 from raftreg.state.commands import MIGRATION_ROWS_MAX
 from raftreg.state.context import Context, Refused
@@ -59,6 +60,8 @@ def raise_level(ctx: Context, command: RaiseLevel) -> LevelRaised:
         head.rules = tables.Rules.LATER
     if wanted == backups.LEVEL and replication.rules_of(ctx.view):
         replication.begin_pass(ctx)
+    if wanted == recovery_points.LEVEL:
+        changes.judge_all_again(ctx)
     revision = ctx.next_revision()
     ctx.record("level", command, {"level": wanted})
     return {"level": wanted, "more": False, "revision": revision}

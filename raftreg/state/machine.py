@@ -34,7 +34,7 @@ from raftreg.state.retirement import retire_zone
 from raftreg.state.revocations import revoke_certificates
 from raftreg.state.rules import apply_rules, set_rule
 from raftreg.state.schema import Atomic, AtomicDone, ChangesCompacted, CompactChanges, Ok, Result
-from raftreg.state.servers.changes import forget_servers, record_drill, set_doubts, set_places
+from raftreg.state.servers.changes import forget_servers, record_drill, report_servers, set_doubts, set_places
 from raftreg.state.sessions import open_session, session_operation
 from raftreg.state.tables import DamagedHead, DamagedRecord, UnknownLevel, View, change_key, read_head, unpack
 from raftreg.state.validation import digest, recompute_digest, validate_state
@@ -246,6 +246,7 @@ _OPS: dict[str, Callable[[Context, Any], Ok]] = {
     "forget_servers": forget_servers,
     "set_doubts": set_doubts,
     "record_drill": record_drill,
+    "report_servers": report_servers,
     "set_places": set_places,
     "begin_epoch": begin_epoch,
     "raise_level": raise_level,

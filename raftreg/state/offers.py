@@ -14,7 +14,7 @@ from raftreg.state.context import Context, Refused
 from raftreg.state.image_rules import DEFAULTS, LOCATIONS_MAX, canonical
 from raftreg.state.queries import get_zone, is_retired
 from raftreg.state.schema import CopyOffered, CopyRef, Image, OfferCopy, Replica, Tombstone
-from raftreg.state.servers import backups, changes, standing
+from raftreg.state.servers import changes, standing, verdicts
 from raftreg.state.tables import image_key, pack, tombstone_key, uuid_key
 from raftreg.state.zones import require_zone
 
@@ -120,7 +120,7 @@ def _add_to(ctx: Context, command: OfferCopy, before: Image, offered: Image) -> 
 
 
 def _retain(ctx: Context, zone: str, copy: Image, tombstone: Tombstone | None) -> None:
-    if not backups.keepers(copy):
+    if not verdicts.keepers(copy):
         raise Refused("image_deleted", f"image {copy['uuid']} is deleted, and no rule retains this copy")
     if tombstone is not None and tombstone["status"] in _WITH_DATA:
         digests = {at["sha512"] for at in (*tombstone["locations"], *copy["locations"])} - {None}

@@ -27,6 +27,11 @@ def places_of(view: View, zone: str | None) -> Places:
     return {} if row is None else unpack(row)
 
 
+def unless_retired(view: View, zone: str) -> Places:
+    """Return the places of a zone that can still be lost."""
+    return places if (places := places_of(view, zone)) and not is_retired(view, zone) else {}
+
+
 def updated(old: Places, reported: dict[str, list[str] | None], stores_max: int) -> Places:
     """Return a zone's places after a report, in which None stands for a store that does not answer. Stores that the
     zone no longer uses stay while there is room: locations may still name them."""
@@ -93,6 +98,14 @@ def separate(view: View, image: Image, home: str | None) -> list[Location]:
         if not any(one["zone"] != at["zone"] and _may_be_one(view, one, at) for one in found):
             found.append(at)
     return found
+
+
+def outside(view: View, image: Image, home: str | None) -> Iterator[Location]:
+    """Yield the locations in other zones that are `separate` from those in `home`, whatever they share otherwise."""
+    own = [at for at in image["locations"] if at["zone"] == home]
+    for at in image["locations"]:
+        if at not in own and at in separate(view, image | {"locations": [*own, at]}, home):
+            yield at
 
 
 def _may_be_one(view: View, first: Location, second: Location) -> bool:

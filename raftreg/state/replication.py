@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from itertools import chain, islice
 
+from raftreg.service import recovery_points
 from raftreg.state import places
 from raftreg.state.context import Context
 from raftreg.state.image_rows import unpack_image
@@ -115,11 +116,11 @@ def _add_details(image: Image, planned: Replication, stores: dict[str, list[str 
         others = [one for one in dict.fromkeys(stores.get(zone, ())) if one != replica.get("store")]
         if others:
             replica["or_stores"] = others
-    if backups.is_of_volumes(image):
+    if recovery_points.is_of_volumes(image):
         planned["of_volumes"] = True
     # Users must find their backups when the zone that lists them has burnt, and the registry may have too.
-    if "listed_in" in image and backups.server_of(image):
-        there = (zone for zone in backups.holders(image) if zone in planned["zones"])
+    if "listed_in" in image and recovery_points.server_of(image):
+        there = (zone for zone in recovery_points.holders(image) if zone in planned["zones"])
         image["listed_in"] = list(dict.fromkeys((*image["listed_in"], *there)))
 
 

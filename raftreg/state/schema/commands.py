@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Any, Literal, NotRequired, TypedDict, final
 
+from raftreg.service.findings import Finding
 from raftreg.state.schema.rows import (
+    BackupOf,
     Capability,
     ImageRef,
     ImageStatus,
@@ -306,8 +308,20 @@ class ApplyRules(_Command):
 
 
 class ForgetServers(_Command):
+    """`runs_of` is a zone from which no further backup run is expected."""
+
     op: Literal["forget_servers"]
     servers: list[ServerRef]
+    runs_of: NotRequired[str]
+
+
+class ReportServers(_Command):
+    """`last_run` is when the zone's last backup run ended, in microseconds."""
+
+    op: Literal["report_servers"]
+    zone: str
+    findings: list[Finding]
+    last_run: NotRequired[int]
 
 
 class SetDoubts(_Command):
@@ -342,7 +356,7 @@ class OfferCopy(_Command):
     number: int
     home: str | None
     listed_in: NotRequired[list[str] | None]
-    backup_of: NotRequired[ServerRef]
+    backup_of: NotRequired[BackupOf]
     ownerless: NotRequired[bool]
     replica: NotRequired[Undeleted]
     deleted: NotRequired[bool]
@@ -401,6 +415,7 @@ Command = (
     | ForgetServers
     | SetDoubts
     | RecordDrill
+    | ReportServers
     | SetPlaces
     | BeginEpoch
     | RaiseLevel

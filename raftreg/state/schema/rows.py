@@ -72,6 +72,19 @@ class ServerRef(TypedDict):
     project: str | None
 
 
+class BackupOf(ServerRef, total=False):
+    """What the registry has accepted of a backup's claims. An empty `server`: it is no backup, but an upload of one.
+
+    `admin` is the project whose administrator made it. `raftreg.service.recovery_points` explains the other fields.
+    """
+
+    admin: str
+    order: str
+    point: str
+    disk: str
+    deleted: str
+
+
 class _Attributes(TypedDict):
     """Core attributes that clients set. Sizes are bytes; `min_disk` is GiB, `min_ram` MiB."""
 
@@ -135,7 +148,7 @@ class Image(_Attributes):
     epoch_version: NotRequired[int]
     lost_with: NotRequired[str]
     replication: NotRequired[Replication]
-    backup_of: NotRequired[ServerRef]  # see `raftreg.state.servers.backups`
+    backup_of: NotRequired[BackupOf]  # see `raftreg.state.servers.backups`
 
 
 class Tombstone(TypedDict):

@@ -4,11 +4,19 @@ from __future__ import annotations
 
 from typing import Literal, NotRequired, TypedDict
 
-from raftreg.state.schema.rows import Location, ServerRef
+from raftreg.service.findings import Finding
+from raftreg.state.schema.rows import BackupOf, Location
 
 ServerState = Literal[
-    "safe", "behind", "no_rule", "volumes", "owner_unknown", "drill_failed", "unreadable", "zone_away", "zone_retired"
+    "safe", "behind", "no_rule", "volumes", "owner_unknown", "drill_failed", "unreadable", "zone_away", "zone_retired",
+    "no_backup", "backup_failed", "vtpm",
 ]  # fmt: skip
+ExemptState = Literal["deleted", "excluded"]
+"""Such servers need no backup."""
+
+
+class ZoneFinding(Finding):
+    zone: str
 
 
 class Doubts(TypedDict):
@@ -60,17 +68,17 @@ class StoreScrub(TypedDict):
 
 
 class ServerReport(TypedDict):
-    """`copy` is the server's newest backup that another zone can read, and `age_s` the age of that.
+    """`copy` is the root disk of the recovery point that a restore chooses, and `age_s` the age of that.
 
-    `restorable`: a zone with that copy is there now, and lets the server's project in. `name` is what a backup says,
-    and `drill` the last one. `scrubs` has the stores that hold the copy; it is None below feature level 6.
+    `restorable`: a zone with that copy is reachable and lets the project in, and a restore doesn't leave it out.
+    `drill` is the last one. `scrubs` has the stores that hold the copy; it is None below feature level 6.
     """
 
     server: str
     name: str | None
     project: str | None
     zone: str | None
-    state: ServerState
+    state: ServerState | ExemptState
     reason: str
     newest: ServerBackup | None
     copy: ServerBackup | None
@@ -83,12 +91,18 @@ class ServerReport(TypedDict):
 
 
 class ZoneServers(TypedDict):
-    """Servers `without_copy` have none that is restorable now. `oldest_s` is the highest age among the others."""
+    """Servers `without_copy` have none that is restorable now. `oldest_s` is the highest age among the others.
+
+    The `exempt` servers count in no other field. `last_run_s` is the time since the zone's last backup run, if it has
+    reported one; of several zones, the longest.
+    """
 
     servers: int
     states: dict[ServerState, int]
     without_copy: int
     oldest_s: int | None
+    exempt: dict[ExemptState, int]
+    last_run_s: int | None
 
 
 class AgeRange(TypedDict):
@@ -118,7 +132,7 @@ class CopyRef(TypedDict):
     uuid: str
     number: NotRequired[int]
     created_at: NotRequired[int]
-    backup_of: NotRequired[ServerRef]
+    backup_of: NotRequired[BackupOf]
 
 
 class CopyStanding(TypedDict):

@@ -1,60 +1,83 @@
-"""What an image says of the server that it is a backup of.
+"""What the registry accepts of an image's claim to be a backup: the field `backup_of`.
 
-Nova names the server in properties, which users can edit. So an image that has data keeps its server, and a user can't
-add backups to another project's. The field `backup_of` is stored only where that differs from the properties.
+Users can edit properties. So an image that has data keeps its server, and a user can't add backups to another
+project's, or declare a server deleted. `raftreg.service.recovery_points` reads the result.
 """
 
 from __future__ import annotations
 
-from raftreg.state.schema import Actor, Image
+from typing import cast
+
+from raftreg.service import recovery_points, server_description
+from raftreg.service.recovery_points import ORDER, SERVER_CHARS_MAX, Server
+from raftreg.service.server_description import DELETED
+from raftreg.state.context import Context
+from raftreg.state.image_rules import PROPERTIES_MAX
+from raftreg.state.schema import Actor, BackupOf, Image
+from raftreg.state.servers import rows, uploads
 
 LEVEL = 5
 """The feature level from which the state has servers."""
-SERVER_CHARS_MAX = 255
-
-Server = tuple[str, str | None]
-"""ID and project."""
 
 
-def server_of(image: Image | None) -> Server | None:
-    if image is None:
-        return None
-    if "backup_of" in image:
-        return image["backup_of"]["server"], image["backup_of"]["project"]
-    return _claimed(image)
-
-
-def _claimed(image: Image) -> Server | None:
-    """A snapshot counts if a rule covers it. That of a volume-backed server names no server, and stands for one."""
-    if image["status"] not in ("active", "deactivated"):
-        return None
+def keep_order(ctx: Context, image: Image, sent_us: int) -> None:
+    """A new image gets the registry's time if the zone's is later. That must not put it before an earlier backup."""
     properties = image["properties"]
-    server, kind = properties.get("instance_uuid"), properties.get("image_type")
-    if is_of_volumes(image):
-        server = server or image["uuid"]
-    elif kind != "backup" and not (kind == "snapshot" and "replication" in image):
-        return None
-    if not server or len(server) > SERVER_CHARS_MAX:
-        return None
-    # Nova shares an administrator's backup with the server's project.
-    project = properties.get("owner_id")
-    return server, project if project in image["members"] else image["owner"]
+    if ctx.head.level < recovery_points.LEVEL or not recovery_points.names_server(image) or ORDER in properties:
+        return
+    newest = next(
+        rows.read(ctx.view, rows.key_of((properties["instance_uuid"], image["owner"]))).images(ctx.view), None
+    )
+    after_us = 0 if newest is None else recovery_points.order(newest)[0]
+    if image["created_at"] < after_us < sent_us and len(properties) < PROPERTIES_MAX:
+        image["properties"] = properties | {ORDER: str(after_us + 1)}
 
 
-def stamp(before: Image | None, image: Image, actor: Actor | None) -> None:
+def stamp(ctx: Context, before: Image | None, image: Image, actor: Actor) -> None:
     """Set or remove `backup_of` of an image that is about to be stored in place of `before`."""
-    claimed, found = _claimed(image), server_of(before)
-    if before is not None and found is not None:
-        found = found[0], image["owner"] if found[1] == before["owner"] else found[1]
-    elif claimed is not None:
-        found = claimed[0], _project(image, claimed[1], actor or {})
+    claimed = recovery_points.claimed_server(image)
     image.pop("backup_of", None)
-    if found is not None and found != claimed:
-        image["backup_of"] = {"server": found[0], "project": found[1]}
+    if (accepted := _accepted_before(before, image)) is None:
+        if claimed is None:
+            return
+        before, accepted = None, _accept(ctx, image, claimed, actor)
+    if ctx.head.level >= recovery_points.LEVEL and accepted["server"]:
+        _note_deletion(accepted, before, image, actor)
+    if claimed is None or accepted != {"server": claimed[0], "project": claimed[1]}:
+        image["backup_of"] = accepted
+
+
+def _accepted_before(before: Image | None, image: Image) -> BackupOf | None:
+    if before is None or (server := recovery_points.server_of(before)) is None:
+        return None if before is None else before.get("backup_of")
+    project = image["owner"] if server[1] == before["owner"] else server[1]
+    return cast(BackupOf, {**before.get("backup_of", {}), "server": server[0], "project": project})
+
+
+def _accept(ctx: Context, image: Image, claimed: Server, actor: Actor) -> BackupOf:
+    accepted: BackupOf = {"server": claimed[0], "project": _project(image, claimed[1], actor)}
+    if ctx.head.level < recovery_points.LEVEL:
+        return accepted
+    accepted = cast(
+        BackupOf, {**accepted, **recovery_points.claimed_position(image["properties"], image["created_at"])}
+    )
+    if "imported" in image:
+        return accepted
+    if uploads.is_upload(ctx.view, image | {"backup_of": accepted}):
+        return {"server": "", "project": None}
+    # Nova creates such a backup as shared. A member of the owner's project could share another one during its upload.
+    is_own = actor.get("project") == image["owner"] and "visibility" not in image["attribute_versions"]
+    if accepted["project"] != image["owner"] and image["owner"] and is_own:
+        accepted["admin"] = image["owner"]
+    return accepted
+
+
+def _is_tenant(actor: Actor) -> bool:
+    return bool(actor.get("project")) and not actor.get("admin") and "admin" not in (actor.get("roles") or ())
 
 
 def _project(image: Image, claimed: str | None, actor: Actor) -> str | None:
-    if actor.get("project") and not actor.get("admin") and "admin" not in (actor.get("roles") or ()):
+    if _is_tenant(actor):
         return image["owner"]
     named = image["properties"].get("owner_id")
     if named in (None, "", image["owner"]) or image["visibility"] != "shared" or len(image["members"]) > 1:
@@ -62,29 +85,12 @@ def _project(image: Image, claimed: str | None, actor: Actor) -> str | None:
     return next(iter(image["members"]), (named or "")[:SERVER_CHARS_MAX])  # `owner_id` is the ID in the zone's Keystone
 
 
-def is_of_volumes(image: Image) -> bool:
-    """Whether the image only refers to snapshots in Cinder."""
-    return not image["size"] and "block_device_mapping" in image["properties"]
-
-
-def order(image: Image) -> tuple[int, int]:
-    """Sorts backups as Nova's rotation does, the oldest first."""
-    return image["created_at"], image["number"]
-
-
-def zone_of(image: Image) -> str | None:
-    """Return the zone in which the backup was made. It may be retired."""
-    origin = image["replication"].get("origin") if "replication" in image else None
-    zone = origin or image.get("lost_with") or image["home_zone"]
-    return zone or next((at["zone"] for at in image["locations"]), None)
-
-
-def holders(image: Image) -> list[str]:
-    """Return the zones that can read a disk from the image. An empty one has none."""
-    zones = {at["zone"] for at in image["locations"] if at["zone"] and at["status"] == "active"}
-    return sorted(zones) if image["size"] else []
-
-
-def keepers(image: Image) -> list[str]:
-    """Return the holders whose copy a rule protects. A copy that a user has asked for ends with its image."""
-    return [zone for zone in holders(image) if "replication" in image and zone in image["replication"]["zones"]]
+def _note_deletion(accepted: BackupOf, before: Image | None, image: Image, actor: Actor) -> None:
+    """Keep the earlier note unless an administrator changes it."""
+    accepted.pop("deleted", None)
+    written = image["properties"].get(DELETED, "")
+    if _is_tenant(actor) or (before is not None and written == before["properties"].get(DELETED, "")):
+        note = "" if before is None else recovery_points.deletion_note(before)
+        noted_s, written_s = (server_description.time_in(value, accepted["server"]) for value in (note, written))
+        if noted_s != written_s:
+            accepted["deleted"] = note if noted_s else ""

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from itertools import islice, takewhile
 
+from raftreg.service import recovery_points
+from raftreg.service.recovery_points import holders, order, server_of, zone_of
 from raftreg.state import places, queries, replication
 from raftreg.state.commands import STORES_MAX
 from raftreg.state.context import Context, Refused
@@ -20,12 +22,15 @@ from raftreg.state.schema import (
     Image,
     Location,
     RecordDrill,
+    ReportServers,
     ServersForgotten,
     SetDoubts,
     SetPlaces,
+    ZoneFinding,
 )
-from raftreg.state.servers import backups, kept, rows, standing
-from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, WORK, Drill, Group, Row
+from raftreg.state.servers import kept, rows, standing, uploads, verdicts
+from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, WORK, Drill, Row
+from raftreg.state.servers.verdicts import Group, keepers
 from raftreg.state.tables import IMAGES, View, pack, prefix_end, unpack_row
 from raftreg.state.zones import require_zone
 
@@ -37,7 +42,7 @@ _RETIRED = b"z"  # in place of a scope: the kept copies of a retired zone are to
 
 def follow(ctx: Context, before: Image | None, image: Image | None) -> None:
     """`image` was stored in place of `before`."""
-    old, new = backups.server_of(before), backups.server_of(image)
+    old, new = server_of(before), server_of(image)
     if before is not None and old is not None:
         row = rows.read(ctx.view, rows.key_of(old))
         if _drop(row, before):  # else it is forgotten, or the migration has yet to reach it
@@ -57,13 +62,13 @@ def _drop(row: Row, image: Image) -> bool:
 
 
 def _add(view: View, row: Row, image: Image) -> None:
-    is_copied = any(zone != backups.zone_of(image) for zone in backups.holders(image))
+    is_copied = any(zone != zone_of(image) for zone in holders(image))
     row.backups.insert(len(_newer(view, row, image)), -image["number"] if is_copied else image["number"])
     del row.backups[_BACKUPS_MAX:]
 
 
 def _newer(view: View, row: Row, image: Image, most: int = _BACKUPS_MAX) -> list[Image]:
-    return list(takewhile(lambda one: backups.order(one) > backups.order(image), islice(row.images(view), most)))
+    return list(takewhile(lambda one: order(one) > order(image), islice(row.images(view), most)))
 
 
 def deleted(ctx: Context, command: DeleteImage, image: Image) -> bool:
@@ -72,33 +77,35 @@ def deleted(ctx: Context, command: DeleteImage, image: Image) -> bool:
     # A copy that counts as missing may be on a disk that comes back. Until then its zone doubts it.
     there: list[Location] = [at | {"status": "active"} for at in image["locations"] if at["status"] != "deleted"]
     copy: Image = {**image, "locations": there}
-    zones = [zone for zone in backups.keepers(copy) if not is_retired(ctx.view, zone)]
+    zones = [zone for zone in keepers(copy) if not is_retired(ctx.view, zone)]
     for zone in zones:
         if replicas[zone].get("keep_s"):
             kept.put(ctx, zone, copy, is_last=False)
-    if (server := backups.server_of(image)) is None:
+    if (server := server_of(image)) is None:
         return False
     row = rows.read(ctx.view, rows.key_of(server))
     _drop(row, image)
+    if ctx.head.level >= recovery_points.LEVEL:
+        uploads.remember(ctx, row.key, image)
     newer = _newer(ctx.view, row, image, 1)
     is_rotated = command.get("rotated") or newer
     is_on_purpose = not is_rotated and _could_be_read(ctx.view, command, image)
     if ctx.head.level >= standing.LEVEL and image["size"] and not newer:
         # A restore revives old backups. Their delete doesn't give up a server that has had later ones.
-        if image["created_at"] < (ctx.row(rows.UNENDED + row.key) or 0):
+        if order(image)[0] < (ctx.row(rows.UNENDED + row.key) or 0):
             is_on_purpose = False
         elif is_on_purpose:
             ctx.delete(rows.UNENDED + row.key)
         elif is_rotated or not row.backups:
-            ctx.put(rows.UNENDED + row.key, pack(image["created_at"]))
+            ctx.put(rows.UNENDED + row.key, pack(order(image)[0]))
     if is_on_purpose and not row.backups:
         _release(ctx, row, list(row.last))  # the last backup, on purpose
     elif zones:
-        remaining = [] if is_rotated else islice(row.images(ctx.view, copied=True), standing.SUCCESSORS_MAX)
-        spared = {backups.zone_of(image), *(zone for one in remaining for zone in backups.keepers(one))}
+        remaining = [] if is_rotated else [*islice(row.images(ctx.view, copied=True), rows.SEARCHED_MAX)]
+        spared = {zone_of(image), *(at for at in zones if verdicts.successors(ctx.view, ctx.head.level, remaining, at))}
         last = row.last_copies(ctx.view)
         for zone in zones:
-            if zone not in spared and (zone not in last or backups.order(last[zone]) < backups.order(image)):
+            if zone not in spared and (zone not in last or order(last[zone]) < order(image)):
                 _release(ctx, row, [zone])
                 kept.put(ctx, zone, copy, is_last=True)
                 row.last[zone] = image["number"]
@@ -108,13 +115,13 @@ def deleted(ctx: Context, command: DeleteImage, image: Image) -> bool:
 
 def retained(ctx: Context, zone: str, copy: Image) -> None:
     """Record a zone's copy of a deleted image. It becomes a last copy if the zone has no better one."""
-    number, server = copy["number"], backups.server_of(copy)
+    number, server = copy["number"], server_of(copy)
     if (last := kept.last_copy(ctx.view, zone, number)) is not None:
         kept.put(ctx, zone, last | {"locations": copy["locations"]}, is_last=True)
         return _refresh(ctx, zone, number)
     named: CopyRef = {"uuid": copy["uuid"], "created_at": copy["created_at"]}
     if server is not None:
-        named["backup_of"] = {"server": server[0], "project": server[1]}
+        named["backup_of"] = copy.get("backup_of") or {"server": server[0], "project": server[1]}
     is_last = standing.standing_of(ctx.view, zone, named)["standing"] == "unrecorded"
     kept.put(ctx, zone, copy, is_last=is_last)
     if server is not None and is_last:
@@ -128,7 +135,7 @@ def retained(ctx: Context, zone: str, copy: Image) -> None:
 def _could_be_read(view: View, command: DeleteImage, image: Image) -> bool:
     """Whoever deletes an empty backup, or one that has burnt, only tidies up."""
     own = (command.get("actor") or {}).get("zone")
-    return any(name == own or ((zone := get_zone(view, name)) and zone["live"]) for name in backups.holders(image))
+    return any(name == own or ((zone := get_zone(view, name)) and zone["live"]) for name in holders(image))
 
 
 def _release(ctx: Context, row: Row, zones: list[str]) -> None:
@@ -137,19 +144,18 @@ def _release(ctx: Context, row: Row, zones: list[str]) -> None:
             kept.release(ctx, zone, row.last.pop(zone))
 
 
-def _is_over(view: View, row: Row, zone: str, copy: Image) -> bool:
+def _is_over(ctx: Context, row: Row, zone: str, copy: Image) -> bool:
     """Whether a newer backup has arrived in the zone; or elsewhere, if the rules send none there any more."""
-    newer = _newer(view, row, copy, standing.SUCCESSORS_MAX)
-    return (
-        is_retired(view, zone) or any(zone in backups.keepers(one) for one in newer) or standing.has_moved(newer, zone)
-    )
+    newer = _newer(ctx.view, row, copy, rows.SEARCHED_MAX)
+    has_successor = bool(verdicts.successors(ctx.view, ctx.head.level, newer, zone))
+    return is_retired(ctx.view, zone) or has_successor or standing.has_moved(newer, zone)
 
 
 def _save(ctx: Context, row: Row) -> None:
     """Write the row, or delete it if nothing is left of the server; and its place in indexes and sums."""
     last = row.last_copies(ctx.view)
-    _release(ctx, row, [zone for zone in row.last if zone not in last or _is_over(ctx.view, row, zone, last[zone])])
-    verdict = rows.judge(ctx.view, row) if row.backups or row.last else None
+    _release(ctx, row, [zone for zone in row.last if zone not in last or _is_over(ctx, row, zone, last[zone])])
+    verdict = verdicts.judge(ctx.view, ctx.head.level, row) if row.is_listed else None
     place = b"" if verdict is None else verdict.place
     if row.place and place != row.place:
         _count(ctx, row, None)
@@ -157,7 +163,8 @@ def _save(ctx: Context, row: Row) -> None:
         row.place = place
         _count(ctx, row, verdict.group)
     if verdict is None:
-        ctx.delete(ROWS + row.key)
+        for prefix in (ROWS, rows.FINDINGS, rows.MARKS):
+            ctx.delete(prefix + row.key)
     else:
         ctx.put(ROWS + row.key, row.packed())
 
@@ -189,7 +196,7 @@ def _count(ctx: Context, row: Row, group: Group | None) -> None:
 
 def _refresh(ctx: Context, zone: str, number: int, *, remove: bool = False) -> None:
     """Judge the server of a kept copy again, if that is its last one."""
-    server = backups.server_of(kept.last_copy(ctx.view, zone, number))
+    server = server_of(kept.last_copy(ctx.view, zone, number))
     if remove:
         kept.remove(ctx, zone, number)
     if server is not None:
@@ -208,7 +215,7 @@ def check_copies(before: Image, image: Image, actor: Actor) -> None:
         is_entitled = at["zone"] == actor.get("zone") and not (actor.get("project") and at["status"] == "active")
         if replica is None or is_entitled or at in image["locations"]:
             continue
-        if replica.get("keep_s") or backups.server_of(before):
+        if replica.get("keep_s") or server_of(before):
             raise Refused(
                 "forbidden",
                 f"a replication rule protects the copy in zone {at['zone']}; only `zonegw data remove` there ends that",
@@ -220,16 +227,37 @@ def check_copies(before: Image, image: Image, actor: Actor) -> None:
 
 
 def forget_servers(ctx: Context, command: ForgetServers) -> ServersForgotten:
-    """Take servers out of the report until their next backup. The delay of their last copies begins."""
+    """Take servers out of the report until their next backup or finding. The delay of their last copies begins."""
     forgotten = 0
+    if "runs_of" in command:
+        ctx.delete(rows.RUNS + command["runs_of"].encode())
     for named in command["servers"]:
         row = rows.read(ctx.view, rows.key_of((named["server"], named["project"])))
         forgotten += bool(row.place)
-        row.backups = []
+        row.backups, row.finding = [], None
         ctx.delete(rows.UNENDED + row.key)
         _release(ctx, row, list(row.last))
         _save(ctx, row)
     return {"forgotten": forgotten, "revision": ctx.head.revision}
+
+
+def report_servers(ctx: Context, command: ReportServers) -> DoubtsSet:
+    """Replace the findings of some servers. A zone has no say about a server whose backups are from another one."""
+    zone, changed = command["zone"], False
+    require_zone(ctx, zone)
+    for reported in command["findings"]:
+        row = rows.read(ctx.view, rows.key_of((reported["server"], reported["project"])))
+        finding: ZoneFinding = {**reported, "zone": zone}
+        if finding == row.finding or (
+            row.has_data and verdicts.judge(ctx.view, ctx.head.level, row).group.zone != zone
+        ):
+            continue
+        row.finding, changed = finding, True
+        ctx.put(rows.FINDINGS + row.key, pack(finding))
+        _save(ctx, row)
+    if "last_run" in command:
+        ctx.put(rows.RUNS + zone.encode(), pack(min(command["last_run"], ctx.time_us)))
+    return {"changed": changed, "revision": ctx.head.revision}
 
 
 def record_drill(ctx: Context, command: RecordDrill) -> DrillRecorded:
@@ -237,7 +265,10 @@ def record_drill(ctx: Context, command: RecordDrill) -> DrillRecorded:
     require_zone(ctx, command["zone"])
     uuid = command["backup"]
     image = get_image(ctx.view, {"uuid": uuid})
-    server = None if image is None or "deleted" in image else backups.server_of(image)
+    server = None if image is None or "deleted" in image else server_of(image)
+    if server is None and ctx.head.level >= recovery_points.LEVEL:
+        number = standing.find(ctx.view, {"uuid": uuid})[0]
+        server = server_of(kept.get(ctx.view, command["zone"], number or 0))
     if server is None or not (row := rows.read(ctx.view, rows.key_of(server))).place:
         raise Refused("server_not_found", f"image {uuid} is deleted, or is no backup of a server in the report")
     row.drill = Drill(
@@ -285,14 +316,19 @@ def set_places(ctx: Context, command: SetPlaces) -> DoubtsSet:
         ctx.put(places.PLACES + zone.encode(), pack(new))
         has_data = any(view.first_key(one).startswith(one) for one in ctx.layout.lists(view, "data_zone", zone))
         is_relevant = has_data or any(places.sharers(view, zone, (*old.values(), *new.values())))
-        if is_relevant and view.first_key(ROWS).startswith(ROWS):
-            ctx.put(WORK + ALL, b"")
+        if is_relevant:
+            judge_all_again(ctx)
         if is_relevant and replication.rules_of(view):
             replication.begin_pass(ctx)
     return {"changed": new != old, "revision": ctx.head.revision}
 
 
 # -- work in steps ------------------------------------------------------------------------------------------------
+
+
+def judge_all_again(ctx: Context) -> None:
+    if ctx.view.first_key(ROWS).startswith(ROWS):
+        ctx.put(WORK + ALL, b"")
 
 
 def epoch_begun(ctx: Context) -> None:
@@ -304,6 +340,7 @@ def epoch_begun(ctx: Context) -> None:
 
 def zone_retired(ctx: Context, zone: str) -> None:
     ctx.delete(rows.DOUBTS + zone.encode())
+    ctx.delete(rows.RUNS + zone.encode())
     _set_verified(ctx, zone, {})
     ctx.put(WORK + ALL, b"")
     ctx.put(WORK + _RETIRED + zone.encode(), b"")
@@ -356,9 +393,10 @@ def check_rows(view: View) -> None:
     for key, _ in view.scan(ROWS, prefix_end(ROWS)):
         row = rows.read(view, key.removeprefix(ROWS))
         images = list(row.images(view))
-        assert {rows.key_of(backups.server_of(one) or ("", None)) for one in images} <= {row.key}, "foreign backups"
-        assert images == sorted(images, key=backups.order, reverse=True), "a server's backups are not in order"
-        assert has_work(view) or rows.judge(view, row).place == row.place, "a server's state is not that of its backups"
+        assert {rows.key_of(server_of(one) or ("", None)) for one in images} <= {row.key}, "foreign backups"
+        assert images == sorted(images, key=order, reverse=True), "a server's backups are not in order"
+        place = verdicts.judge(view, queries.level(view), row).place
+        assert has_work(view) or place == row.place, "a server's state is not that of its backups"
         last |= {kept.prefix(zone) + number.to_bytes(8, "big") for zone, number in row.last.items()}
         own_index, own_sums = _shares(row)
         index.update(own_index)

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import datetime
 import heapq
 import math
-import re
 from collections import Counter
 from collections.abc import Collection, Iterator
 from dataclasses import astuple, dataclass
@@ -13,11 +11,13 @@ from functools import cache, cached_property
 from itertools import chain, islice
 from typing import get_args
 
-from raftreg.service import server_description
-from raftreg.state.queries import get_image, get_zone, level
+from raftreg.service import recovery_points, server_description
+from raftreg.service.recovery_points import holders, order
+from raftreg.state.queries import get_zone, level
 from raftreg.state.replication import PASS
 from raftreg.state.schema import (
     AgeRange,
+    ExemptState,
     Image,
     ServerBackup,
     ServerDrill,
@@ -27,20 +27,23 @@ from raftreg.state.schema import (
     StoreScrub,
     ZoneServers,
 )
-from raftreg.state.servers import backups, changes, rows
-from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, TIME_BYTES, Group, Row, Verdict
+from raftreg.state.servers import changes, reasons, rows, verdicts
+from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, TIME_BYTES, Row
+from raftreg.state.servers.verdicts import EXEMPT, Group, Verdict
 from raftreg.state.tables import View, prefix_end, unpack_row
 from raftreg.state.words import uuid_text
 
 STATES: tuple[ServerState, ...] = get_args(ServerState)
+ALL_STATES = (*STATES, *EXEMPT)
 AGES_H = (6, 12, 24, 48, 168)
 """The upper ends of the ranges of ages. Ages are rounded up to the hour for them."""
 _BEYOND = b"\xff" * 64
-_RANKS = {"behind": b"1", "safe": b"2"}
+_RANKS = {"behind": b"1", "safe": b"2", "excluded": b"3", "deleted": b"4"}
+# In these states it matters first whether the zones are reachable.
+_COPIED = ("safe", "behind", "drill_failed", "backup_failed")
 _NAMESAKES_MAX = 16
 # Backups that are asked for the name. Those that a user makes between the nightly ones have none.
 _NAMING_MAX = 4
-_is_uuid = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}").fullmatch
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +63,7 @@ class Report:
         self._view, self._now_us, self._selection = view, now_us, selection or Selection()
         self._scope = ALL if self._selection.project is None else rows.project_scope(self._selection.project)
         self._trouble = cache(self._trouble_of)
+        self._level = level(view)
 
     def _trouble_of(self, name: str | None) -> tuple[ServerState, str] | None:
         """Return why the registry can't rely on the zone now."""
@@ -69,18 +73,18 @@ class Report:
         if "retired" in zone:
             return "zone_retired", f"zone {name} is retired"
         if not zone["live"]:
-            return "zone_away", f"zone {name} is away since {_moment(zone['since'])}"
+            return "zone_away", f"zone {name} is away since {reasons.moment(zone['since'])}"
         problem = rows.doubts_of(self._view, zone["zone"])["problem"]
         source = f"zone {name}" if problem == rows.NOT_COMPARED else f"zone {name} reports"
         return None if problem is None else ("unreadable", f"{source}: {problem}")
 
-    def _state(self, group: Group) -> tuple[ServerState, str | None]:
+    def _state(self, group: Group) -> tuple[ServerState | ExemptState, str | None]:
         """Return the state that is reported, with its reason if a zone is the cause."""
         home, there = self._trouble(group.zone), [self._trouble(zone) for zone in group.holders]
-        if home and home[0] == "zone_retired" and group.state in ("safe", "behind", "no_rule", "drill_failed"):
+        if home and home[0] == "zone_retired" and group.state in (*_COPIED, "no_rule", "no_backup"):
             then = "restore the server elsewhere, then forget it" if group.holders else "no other zone has a backup"
             return home[0], f"{home[1]}: {then}"
-        if group.state in ("safe", "behind", "drill_failed"):
+        if group.state in _COPIED:
             if there and None not in there and (first := there[0]):
                 state: ServerState = "zone_away" if first[0] == "zone_away" else "unreadable"
                 return state, f"its copy may be lost: {first[1]}"
@@ -89,10 +93,10 @@ class Report:
         return group.state, None
 
     @cached_property
-    def _groups(self) -> list[tuple[bytes, Group, ServerState, int]]:
+    def _groups(self) -> list[tuple[bytes, Group, ServerState | ExemptState, int]]:
         return list(self._selected())
 
-    def _selected(self) -> Iterator[tuple[bytes, Group, ServerState, int]]:
+    def _selected(self) -> Iterator[tuple[bytes, Group, ServerState | ExemptState, int]]:
         """Yield the groups: the beginning of their rows in the index, what they are, their state and size."""
         prefix, wanted = GROUPS + self._scope, self._selection
         for key, packed in self._view.scan(prefix, prefix + _BEYOND):
@@ -102,7 +106,7 @@ class Report:
                 wanted.only_in and [wanted.only_in] != group.holders
             ):
                 continue
-            if (state := self._state(group)[0]) in (wanted.states or STATES):
+            if (state := self._state(group)[0]) in (wanted.states or ALL_STATES):
                 yield BY_AGE + self._scope + key[-GROUP_BYTES:], group, state, count
 
     def _age_s(self, time_us: int) -> int:
@@ -118,14 +122,21 @@ class Report:
         for prefix, group, state, count in self._groups:
             made_s = int.from_bytes(self._view.first_key(prefix)[len(prefix) :][:TIME_BYTES], "big")
             is_restorable = self._is_restorable(group)
-            doubtful += count if group.holders and not is_restorable else 0
+            doubtful += count if made_s and not is_restorable else 0
             for sums in (total, zones.get(group.zone or "") or zones.setdefault(group.zone or "", _no_servers())):
+                if state == "deleted" or state == "excluded":
+                    sums["exempt"][state] += count
+                    continue
                 sums["servers"] += count
                 sums["states"][state] += count
                 if is_restorable:
                     sums["oldest_s"] = max(sums["oldest_s"] or 0, self._age_s(made_s * 1_000_000))
                 else:
                     sums["without_copy"] += count
+        for zone, sums in zones.items():
+            if (ended_us := rows.last_run_us(self._view, zone)) is not None:
+                sums["last_run_s"] = age_s = self._age_s(ended_us)
+                total["last_run_s"] = max(total["last_run_s"] or 0, age_s)
         is_filtered = any(astuple(self._selection))
         ages = [] if is_filtered else self._ages(total["servers"] - total["without_copy"], doubtful)
         applying = self._view.get(PASS) is not None or changes.has_work(self._view)
@@ -145,7 +156,7 @@ class Report:
     def page(self, after: bytes, rows_max: int) -> tuple[list[ServerReport], bytes | None]:
         """Return servers, and the next `after`, or None at the end.
 
-        Those at risk come first, then those behind, then the safe ones; each without a copy first, then the oldest.
+        Those at risk come first, then those behind, safe and exempt; each without a copy first, then the oldest.
         """
 
         def following(prefix: bytes, rank: bytes) -> list[tuple[bytes, bytes]]:
@@ -169,29 +180,34 @@ class Report:
         prefix, found = ROWS + rows.id_key(server), []
         for key, _ in islice(self._view.scan(prefix, prefix + _BEYOND), _NAMESAKES_MAX):
             row = rows.read(self._view, key.removeprefix(ROWS))
-            images = sorted((*row.images(self._view), *row.last_copies(self._view).values()), key=backups.order)
+            images = sorted((*row.images(self._view), *row.last_copies(self._view).values()), key=order)
             described = self._described(row)
             described["backups"] = [_backup(row, image) for image in reversed(images)]
             found.append(described)
         return [one for one in found if self._selection.project in (None, one["project"])]
 
     def _described(self, row: Row) -> ServerReport:
-        verdict = rows.judge(self._view, row)
-        (server, project), group, newest, copy = verdict
-        state, reason = self._state(group)
+        verdict = verdicts.judge(self._view, self._level, row)
+        state, reason = self._state(verdict.group)
+        reason = reason or reasons.reason(self._view, row, verdict)
+        is_left_out = state == "deleted" and verdict.deleted_s is not None
+        if self._level >= recovery_points.LEVEL and verdict.point and all(map(self._trouble, verdict.group.holders)):
+            older = verdicts.judge(self._view, self._level, row, lambda zone: not self._trouble(zone))
+            verdict = older if older.point else verdict
+        (server, project), group, newest, point, _ = verdict
         return {
             "server": server, "name": self._name(row, verdict), "project": project, "zone": group.zone, "state": state,
-            "reason": reason or _reason(row, verdict), "newest": _backup(row, newest) if row.backups else None,
-            "copy": None if copy is None else {**_backup(row, copy), "zones": group.holders},
-            "age_s": None if copy is None else self._age_s(copy["created_at"]), "notes": list(self._notes(verdict)),
-            "restorable": self._is_restorable(group), "drill": None if row.drill is None else _drill(row.drill),
-            "scrubs": self._scrubs(row, verdict) if level(self._view) >= rows.VERIFIED_LEVEL else None,
+            "reason": reason, "newest": _backup(row, newest) if newest and row.backups else None,
+            "copy": {**_backup(row, point[0]), "zones": group.holders} if point else None,
+            "age_s": self._age_s(point[0]["created_at"]) if point else None,
+            "notes": list(reasons.notes(self._view, verdict)),
+            "restorable": self._is_restorable(group) and not is_left_out,
+            "drill": None if row.drill is None else _drill(row.drill),
+            "scrubs": self._scrubs(verdict) if self._level >= rows.VERIFIED_LEVEL else None,
         }  # fmt: skip
 
-    def _scrubs(self, row: Row, verdict: Verdict) -> list[StoreScrub]:
-        copy, last = verdict.copy, row.last_copies(self._view).values()
-        images = [] if copy is None else [copy, *(image for image in last if image["number"] == copy["number"])]
-        active = [at for image in images for at in image["locations"] if at["status"] == "active"]
+    def _scrubs(self, verdict: Verdict) -> list[StoreScrub]:
+        active = [at for image in verdict.point for at in image["locations"] if at["status"] == "active"]
         return [
             {"zone": zone, "store": store, "verified_at": rows.verified_in(self._view, zone).get(store)}
             for zone in verdict.group.holders
@@ -199,33 +215,25 @@ class Report:
         ]
 
     def _name(self, row: Row, verdict: Verdict) -> str | None:
+        if verdict.finding and verdict.finding["name"]:
+            return verdict.finding["name"]
         older = Row(row.key, row.backups[1:_NAMING_MAX]).images(self._view)
-        images = chain([verdict.newest], older, [verdict.copy] if verdict.copy else [])
+        images = chain(filter(None, [verdict.newest]), older, verdict.point)
         names = (server_description.name_of(image["properties"], image["created_at"] / 1e6) for image in images)
         return next(filter(None, names), None)
 
-    def _notes(self, verdict: Verdict) -> Iterator[str]:
-        if (copy := verdict.copy) is None:
-            return
-        if copy["owner"] != verdict.server[1]:
-            yield f"its copy belongs to project {copy['owner']}, whose administrator has made it"
-        if copy["status"] == "deactivated":
-            yield "an administrator must reactivate its copy, which needs its zone to be there, or retired"
-        base = copy["properties"].get("base_image_ref", "")
-        if _is_uuid(base):
-            found = get_image(self._view, {"uuid": base})
-            if found is None or "deleted" in found or not set(backups.holders(found)) - {verdict.group.zone}:
-                yield f"no other zone has its base image {base}: after a restore, `server rescue` needs --image"
-
 
 def _no_servers() -> ZoneServers:
-    return {"servers": 0, "states": dict.fromkeys(STATES, 0), "without_copy": 0, "oldest_s": None}
+    return {
+        "servers": 0, "states": dict.fromkeys(STATES, 0), "without_copy": 0, "oldest_s": None,
+        "exempt": dict.fromkeys(EXEMPT, 0), "last_run_s": None,
+    }  # fmt: skip
 
 
 def _backup(row: Row, image: Image) -> ServerBackup:
     return {
         "uuid": image["uuid"], "name": image["name"], "created_at": image["created_at"],
-        "zones": backups.holders(image), "deleted": image["number"] in row.last.values(),
+        "zones": holders(image), "deleted": image["number"] in row.last.values(),
     }  # fmt: skip
 
 
@@ -234,33 +242,3 @@ def _drill(drill: rows.Drill) -> ServerDrill:
         "passed": drill.failure is None, "failure": drill.failure, "time": drill.time_s * 1_000_000, "zone": drill.zone,
         "backup": uuid_text(drill.backup),
     }  # fmt: skip
-
-
-def _reason(row: Row, verdict: Verdict) -> str:
-    (_, project), group, newest, _ = verdict
-    there = ", ".join(group.holders)
-    if group.state == "safe":
-        return f"its newest backup is in {there}"
-    if group.state == "volumes":
-        return "its data are not in the image, but in Cinder's volumes, which no rule copies"
-    if group.state == "owner_unknown":
-        return f"its project can't log in to {there}; `zonegw status` there says why"
-    if group.state == "drill_failed":
-        return "it did not come back in its last drill"
-    if group.state == "no_rule":
-        by_admin = f"; an administrator made it, so it belongs to project {newest['owner']}"
-        return "no rule covers its newest backup" + ("" if newest["owner"] == project else by_admin)
-    if not row.backups:
-        return f"its backups are deleted, and their successor is unfinished, or in `zonegw parked list` of {group.zone}"
-    if not newest["size"]:
-        return "its newest backup is empty"
-    if newest["status"] == "deactivated":
-        return "its newest backup is deactivated"
-    if not backups.holders(newest):
-        return "the data of its newest backup are lost"
-    awaited = sorted(newest["replication"]["zones"].keys() - backups.holders(newest))
-    return f"its newest backup has not arrived in {', '.join(awaited) or 'a further zone'}"
-
-
-def _moment(time_us: int) -> str:
-    return datetime.datetime.fromtimestamp(time_us // 1_000_000, datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")

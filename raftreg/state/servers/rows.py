@@ -1,4 +1,4 @@
-"""A server's row, and what its backups and its last copies say of it."""
+"""The rows of servers, and those in which zones report on their copies and their backup runs."""
 
 from __future__ import annotations
 
@@ -7,19 +7,21 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import NamedTuple
 
-from raftreg.state import places
+from raftreg.service.recovery_points import Server
 from raftreg.state.image_rows import read_image
-from raftreg.state.schema import Doubts, Image, ServerState
-from raftreg.state.servers import backups, kept
+from raftreg.state.schema import Doubts, Image, ZoneFinding
+from raftreg.state.servers import kept
 from raftreg.state.tables import SERVERS, View, hash16, pack, unpack_row
 
 ROWS, GROUPS, BY_AGE, HOURS, DOUBTS, WORK = (SERVERS + letter for letter in (b"s", b"g", b"a", b"h", b"d", b"w"))
-UNENDED = SERVERS + b"u"
+UNENDED, FINDINGS, MARKS, RUNS = (SERVERS + letter for letter in (b"u", b"f", b"m", b"r"))
 VERIFIED, VERIFIED_LEVEL = SERVERS + b"v", 6
 ALL = b"*"
 """The scope of all servers."""
 ID_BYTES, GROUP_BYTES, TIME_BYTES = 8, 6, 5
 _PROJECT_BYTES = 6
+SEARCHED_MAX = 16
+"""Backups that are searched for the successor of a copy, or for the newest that is trusted."""
 NOT_COMPARED = "it has not compared its copies with the restored registry; see `zonegw status` there"
 """Each zone's problem from the beginning of an epoch until it sends its doubts."""
 NO_DOUBTS: Doubts = {"problem": None, "owners": [], "kept": []}
@@ -34,7 +36,7 @@ def project_scope(project: str | None) -> bytes:
     return b"p" + hash16(pack(project))[:_PROJECT_BYTES]
 
 
-def key_of(server: backups.Server) -> bytes:
+def key_of(server: Server) -> bytes:
     return id_key(server[0]) + project_scope(server[1])[1:]
 
 
@@ -52,6 +54,11 @@ def verified_in(view: View, zone: str) -> dict[str, int]:
     """Return, by data store, when the zone's last complete scrub began."""
     row = view.get(VERIFIED + zone.encode())
     return {} if row is None else unpack_row(row)
+
+
+def last_run_us(view: View, zone: str) -> int | None:
+    """Return when `zonegw server backup` has last ended in the zone."""
+    return None if (row := view.get(RUNS + zone.encode())) is None else int(unpack_row(row))
 
 
 def doubts_of(view: View, zone: str) -> Doubts:
@@ -82,6 +89,15 @@ class Row:
     last: dict[str, int] = field(default_factory=dict)
     place: bytes = b""
     drill: Drill | None = None
+    finding: ZoneFinding | None = None
+
+    @property
+    def has_data(self) -> bool:
+        return bool(self.backups or self.last)
+
+    @property
+    def is_listed(self) -> bool:
+        return self.has_data or (self.finding is not None and self.finding["result"] not in ("deleted", "unknown"))
 
     def packed(self) -> bytes:
         return pack((self.backups, self.last, self.place, *(self.drill or ())))
@@ -102,62 +118,5 @@ def read(view: View, key: bytes) -> Row:
     if (row := view.get(ROWS + key)) is None:
         return Row(key)
     numbers, last, place, *drill = unpack_row(row)
-    return Row(key, numbers, last, place, Drill(*drill) if drill else None)
-
-
-class Group(NamedTuple):
-    """`state` is what the backups say; whether the zones are there is asked when it is reported."""
-
-    zone: str | None
-    state: ServerState
-    holders: list[str]
-
-    @property
-    def key(self) -> bytes:
-        return hash16(pack(tuple(self)))[:GROUP_BYTES]
-
-
-class Verdict(NamedTuple):
-    """`newest` is the newest backup, else the newest last copy. `copy` is the newest that another zone can read."""
-
-    server: backups.Server
-    group: Group
-    newest: Image
-    copy: Image | None
-
-    @property
-    def place(self) -> bytes:
-        made_s = 0 if self.copy is None else self.copy["created_at"] // 1_000_000
-        return self.group.key + made_s.to_bytes(TIME_BYTES, "big")
-
-
-def judge(view: View, row: Row) -> Verdict:
-    """The row must have a backup or a last copy."""
-    last = row.last_copies(view)
-    newest = next(row.images(view), None) or max(last.values(), key=backups.order)
-    server, zone = backups.server_of(newest), backups.zone_of(newest)
-    assert server is not None, f"image {newest['number']} is no backup"
-
-    def elsewhere(image: Image) -> list[str]:
-        separate = {at["zone"] for at in places.separate(view, image, zone)}
-        return [one for one in backups.holders(image) if one != zone and one in separate]
-
-    copies = [one for at, one in last.items() if elsewhere(one) and one["number"] not in doubts_of(view, at)["kept"]]
-    copies = [one for one in copies if places.is_beyond(view, one, zone)]
-    if live := next(filter(elsewhere, row.images(view, copied=True)), None):
-        copies.append(live)
-    copy = max(copies, key=backups.order, default=None)
-    holders = sorted({at for one in copies if copy and one["number"] == copy["number"] for at in elsewhere(one)})
-    usable = [at for at in holders if server[1] not in doubts_of(view, at)["owners"]]
-    state: ServerState = "behind"
-    if backups.is_of_volumes(newest):
-        state = "volumes"
-    elif row.backups and not ("replication" in newest and newest["replication"]["rules"]):
-        state = "no_rule"
-    elif holders and not usable:
-        state = "owner_unknown"
-    elif row.drill and row.drill.failure:
-        state = "drill_failed"
-    elif live is not None and live["number"] == newest["number"] and live is copy and live["status"] == "active":
-        state = "safe" if backups.keepers(live) else "behind"
-    return Verdict(server, Group(zone, state, usable or holders), newest, copy)
+    finding = view.get(FINDINGS + key)
+    return Row(key, numbers, last, place, Drill(*drill) if drill else None, unpack_row(finding) if finding else None)

@@ -8,16 +8,15 @@ from __future__ import annotations
 
 from itertools import islice, takewhile
 
+from raftreg.service import recovery_points
 from raftreg.state import archived
 from raftreg.state.image_rows import read_image
 from raftreg.state.schema import CopyRef, CopyStanding, Image, Location, Standing, Tombstone
-from raftreg.state.servers import backups, kept, rows
+from raftreg.state.servers import kept, rows, verdicts
 from raftreg.state.tables import View, read_head, tombstone_key, unpack, uuid_key
 
 LEVEL = 6
 """The feature level from which zones can offer the copies that the registry lacks."""
-SUCCESSORS_MAX = 16
-"""Backups that are searched for the successor of a copy."""
 
 
 def standing_of(view: View, zone: str, copy: CopyRef) -> CopyStanding:
@@ -33,8 +32,8 @@ def standing_of(view: View, zone: str, copy: CopyRef) -> CopyStanding:
     if (server := copy.get("backup_of")) is None:
         return found | {"standing": "deleted" if number else "unknown"}
     row = rows.read(view, rows.key_of((server["server"], server["project"])))
-    order = copy.get("created_at", 0), number or 0
-    newer = list(takewhile(lambda one: backups.order(one) > order, islice(row.images(view), SUCCESSORS_MAX)))
+    order = recovery_points.order({"created_at": 0, **copy, "number": number})
+    newer = list(takewhile(lambda one: recovery_points.order(one) > order, islice(row.images(view), rows.SEARCHED_MAX)))
     was_counted = tombstone is not None and zone in tombstone["holders"]
     if successors := _successors(view, row, zone, (0, 0) if was_counted and not newer else order):
         found["successors"] = [at for one in successors for at in _in_zone(one, zone)]
@@ -42,7 +41,7 @@ def standing_of(view: View, zone: str, copy: CopyRef) -> CopyStanding:
     standing: Standing = "unrecorded"
     if number is None:
         standing = "unknown"
-    elif not row.place and view.get(rows.UNENDED + row.key) is None:
+    elif not row.has_data and view.get(rows.UNENDED + row.key) is None:
         standing = "given_up" if was_counted or read_head(view).level >= LEVEL else "unrecorded"
     elif has_moved(newer, zone) or (record is not None and zone not in row.last and not _is_wanted(newer, zone)):
         standing = "unneeded"
@@ -66,10 +65,11 @@ def find(view: View, copy: CopyRef) -> tuple[int | None, Image | None, Tombstone
 
 def _successors(view: View, row: rows.Row, zone: str, after: tuple[int, int]) -> list[Image]:
     """Return the server's later backups of which a rule protects a copy in the zone, the newest first."""
-    found = [one for one in islice(row.images(view, copied=True), SUCCESSORS_MAX) if zone in backups.keepers(one)]
+    copied = list(islice(row.images(view, copied=True), rows.SEARCHED_MAX))
+    found = verdicts.successors(view, read_head(view).level, copied, zone)
     if (last := row.last_copies(view).get(zone)) and last["number"] not in rows.doubts_of(view, zone)["kept"]:
         found.append(last)
-    return [one for one in found if backups.order(one) > after]
+    return [one for one in found if recovery_points.order(one) > after]
 
 
 def has_moved(newer: list[Image], zone: str) -> bool:

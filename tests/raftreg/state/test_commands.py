@@ -78,6 +78,22 @@ GOOD: list[dict[str, Any]] = [
         "backup_of": {"server": "web", "project": "p"},
         "replica": {"origin": "fra", "keep_s": 60},
     },
+    {
+        "op": "report_servers",
+        "zone": "fra",
+        "last_run": 1,
+        "findings": [
+            {
+                "server": "s",
+                "project": "p",
+                "name": "web",
+                "result": "failed",
+                "reason": "",
+                "lacks": ["vtpm"],
+                "time": 1,
+            },
+        ],
+    },
     {"op": "record_drill", "zone": "fra", "backup": "4fa44310-91b3-4000-8000-000000000001", "failure": "no output"},
     {"op": "set_doubts", "zone": "fra", "doubts": {"problem": None, "owners": ["p"], "kept": [1]}},
     {"op": "set_doubts", "zone": "fra", "doubts": {"problem": None, "owners": [], "kept": []}, "verified": {"s": 1}},

@@ -1,0 +1,109 @@
+"""A server's verdict in words."""
+
+from __future__ import annotations
+
+import datetime
+import re
+from collections.abc import Iterator
+from functools import partial
+
+from raftreg.service import recovery_points
+from raftreg.service.recovery_points import holders
+from raftreg.state import places
+from raftreg.state.queries import get_image, level
+from raftreg.state.schema import Image, ZoneFinding
+from raftreg.state.servers.rows import Row
+from raftreg.state.servers.verdicts import EXEMPT, Verdict
+from raftreg.state.tables import View
+
+_is_uuid = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}").fullmatch
+_LACKS = {
+    "volumes": "no backup holds its Cinder volumes",
+    "vtpm": "no backup holds its vTPM state, so a disk that is sealed to the TPM would stay locked",
+    "ephemeral": "no backup holds its ephemeral disk",
+}
+_RESULTS = {
+    "pending": "the backup run of {} has not finished its backup",
+    "backed_up": "the backup run of {} found a backup that is deleted, not registered yet, or in `zonegw parked list`",
+    "skipped": "the backup run of {} skipped it",
+    "failed": "its backup failed in the run of {}",
+    "excluded": "the backup run of {} excluded it",
+    "not_chosen": "the options of the backup run of {} did not choose it",
+    "deleted": "it was deleted, but a restore would start it from its last copy; `raftreg server forget` ends that",
+    "unknown": "Nova did not know it at {}; if it is gone for good, delete its backups or run `raftreg server forget`",
+}
+
+
+def reason(view: View, row: Row, verdict: Verdict) -> str:
+    """Return why the server is in its state."""
+    (_, project), group, newest, _, finding = verdict
+    there = ", ".join(group.holders)
+    if group.state == "deleted" and verdict.deleted_s:
+        return f"it was deleted at {moment(int(verdict.deleted_s) * 1_000_000)}; a restore leaves it out"
+    if group.state in ("volumes", "vtpm"):
+        if newest and recovery_points.is_of_volumes(newest):
+            return "its data are not in the image, but in Cinder's volumes, which no rule copies"
+        return _LACKS[group.state]
+    if finding and group.state in ("no_backup", "backup_failed", *EXEMPT):
+        return _result(finding)
+    assert newest is not None, "a server without a backup has a finding"
+    if group.state == "safe":
+        return f"its newest backup is in {there}"
+    if group.state == "owner_unknown":
+        return f"its project can't log in to {there}; `zonegw status` there says why"
+    if group.state == "drill_failed":
+        return "it did not come back in its last drill"
+    if group.state == "no_rule":
+        by_admin = f"; an administrator made it, so it belongs to project {newest['owner']}"
+        return "no rule covers its newest backup" + ("" if newest["owner"] == project else by_admin)
+    if newest["number"] in row.last.values():
+        return f"its backups are deleted, and their successor is unfinished, or in `zonegw parked list` of {group.zone}"
+    return _why_behind(view, newest)
+
+
+def _result(finding: ZoneFinding) -> str:
+    has_details = finding["reason"] and finding["result"] in ("skipped", "failed", "excluded")
+    return _RESULTS[finding["result"]].format(moment(finding["time"])) + (
+        f": {finding['reason']}" if has_details else ""
+    )
+
+
+def _why_behind(view: View, newest: Image) -> str:
+    backup = recovery_points.backup_in(newest)
+    if not backup.size:
+        return "its newest backup is empty"
+    if backup.status == "deactivated":
+        return "its newest backup is deactivated"
+    if not backup.copies:
+        return "the data of its newest backup are lost"
+    if level(view) >= recovery_points.LEVEL and not backup.is_trusted:
+        return f"its backups belong to project {backup.owner}: make a new one, or a restore needs --admin-project"
+    if awaited := sorted(newest["replication"]["zones"].keys() - backup.copies):
+        return f"its newest backup has not arrived in {', '.join(awaited)}"
+    if shared := recovery_points.sharing_storage(newest, partial(places.unless_retired, view)):
+        return f"the copy of its newest backup in {', '.join(shared)} lies in its own zone's storage"
+    return f"{'a disk of ' if backup.point else ''}its newest backup has not arrived in a further zone"
+
+
+def notes(view: View, verdict: Verdict) -> Iterator[str]:
+    """Yield what else an operator should know."""
+    if (state := verdict.group.state) in EXEMPT:
+        return
+    if verdict.finding and verdict.was_missed and state not in ("no_backup", "backup_failed"):
+        yield _result(verdict.finding)
+    yield from (_LACKS[lack] for lack in sorted(verdict.lacks - {state}))
+    if not verdict.point:
+        return
+    root = verdict.point[0]
+    if root["owner"] != verdict.server[1]:
+        yield f"its copy belongs to project {root['owner']}, whose administrator has made it"
+    if root["status"] == "deactivated":
+        yield "an administrator must reactivate its copy, which needs its zone to be there, or retired"
+    if _is_uuid(base := root["properties"].get("base_image_ref", "")):
+        found = get_image(view, {"uuid": base})
+        if found is None or "deleted" in found or not set(holders(found)) - {verdict.group.zone}:
+            yield f"no other zone has its base image {base}: after a restore, `server rescue` needs --image"
+
+
+def moment(time_us: int) -> str:
+    return datetime.datetime.fromtimestamp(time_us // 1_000_000, datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")

@@ -1,0 +1,62 @@
+"""Tells a new backup from an upload of an earlier one with its properties, which would make old data the newest.
+
+Both arrive by the same requests. But the upload has an old description, or the digest of an earlier backup. So a server
+keeps a *mark* of each of its last deleted backups: parts of the digest and of the description's time.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from raftreg.service import server_description
+from raftreg.service.recovery_points import DISK, order, server_of, zone_of
+from raftreg.state.context import Context
+from raftreg.state.schema import Image
+from raftreg.state.servers import rows
+from raftreg.state.tables import View, hash16, pack, unpack_row
+
+# A month of nights. Older backups are recognised by their description alone.
+_COMPARED_MAX = 32
+_DIGEST_BYTES, _TIME_BYTES = 6, 3
+
+
+def is_upload(view: View, image: Image) -> bool:
+    """Whether an image that has just got its data only repeats a backup of the server that it names."""
+    if server_description.is_copied(image["properties"], image["created_at"] / 1e6):
+        return True
+    row = rows.read(view, rows.key_of(server_of(image) or ("", None)))
+    earlier = [*islice(row.images(view), _COMPARED_MAX)] or [*row.last_copies(view).values()]
+    if not earlier or "undeleted_from" in image["properties"] or order(image)[0] < order(earlier[0])[0]:
+        return False
+    mark, is_elsewhere = _mark(image), zone_of(image) != zone_of(earlier[0])
+    if not _is_described(image):
+        if is_elsewhere and any(map(_is_described, earlier)):
+            return True
+        if not is_elsewhere and _mark(earlier[0]).startswith(mark):  # as each backup of a stopped server
+            return False
+    return bool(mark) and any(known.startswith(mark) for known in (*map(_mark, earlier), *_marks(view, row.key)))
+
+
+def remember(ctx: Context, key: bytes, deleted: Image) -> None:
+    if mark := _mark(deleted):
+        ctx.put(rows.MARKS + key, pack([*dict.fromkeys((mark, *_marks(ctx.view, key)))][:_COMPARED_MAX]))
+
+
+def _marks(view: View, key: bytes) -> list[bytes]:
+    return [] if (row := view.get(rows.MARKS + key)) is None else unpack_row(row)
+
+
+def _is_described(image: Image) -> bool:
+    return server_description.is_current(image["properties"], image["created_at"] / 1e6)
+
+
+def _mark(image: Image) -> bytes:
+    """Empty without a digest, as for Nova's snapshots within Ceph."""
+    properties = image["properties"]
+    if not (image["size"] and image["os_hash_value"]):
+        return b""
+    mark = hash16(pack((image["os_hash_value"], properties.get(DISK))))[:_DIGEST_BYTES]
+    if not _is_described(image):
+        return mark
+    time_s = server_description.time_in(properties[server_description.DESCRIBED], properties["instance_uuid"])
+    return mark + int(time_s or 0).to_bytes(8, "big")[-_TIME_BYTES:]

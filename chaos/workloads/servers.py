@@ -14,8 +14,10 @@ from dataclasses import dataclass, field
 from itertools import product
 from typing import Any, ClassVar
 
+import msgspec
+
 from chaos import config
-from chaos.checker.validators.servers import BURN, BY_UUID, DISKS, GIVE_UP, REPORT, RESTORE, SET_RULE, UNDELETED
+from chaos.checker.validators.servers import BURN, BY_UUID, DISKS, GIVE_UP, PLAN, REPORT, RESTORE, SET_RULE, UNDELETED
 from chaos.cluster.groups import disks
 from chaos.cluster.state_file import ClusterError
 from chaos.cluster.wiring import PROJECT
@@ -27,6 +29,9 @@ from chaos.workloads.recording import RegistryClient, Values, ZoneClient
 from chaos.workloads.workload import Site, Workload, new_uuid
 from raftreg import errors
 from raftreg.state.schema import Rule
+from zonegw.servers import plan
+from zonegw.servers.backups import Backup, by_server
+from zonegw.servers.work import Outcome
 
 # Longer than a fault, and so short that a run sees delays end.
 KEEP_S = 8
@@ -154,9 +159,9 @@ class _Server:
         if len(self._delays) > 1:
             await self.protect()
 
-    async def restore(self) -> None:
-        """Read the backup that the report names, as its owner; and again after the operator has undeleted it."""
-        cluster, backup = self._site.cluster, self._seen.copies.get(self.id)
+    async def restore(self, planned: dict[str, str]) -> None:
+        """Read the backup that the planner chooses, as its owner; and again after the operator has undeleted it."""
+        cluster, backup = self._site.cluster, planned.get(self.id)
         if backup is None:
             return
         await self._read(backup, BY_UUID, backup)
@@ -250,7 +255,26 @@ class Servers(Workload):
             await asyncio.to_thread(cluster.kill, *cluster.wiring.processes_of(home))
             site.history.ok(burn)
         await self._sample_disks(site)
-        await _all(server.restore() for server in self._servers)
+        planned = await self._plan(site)
+        await _all(server.restore(planned) for server in self._servers)
+
+    async def _plan(self, site: Site) -> dict[str, str]:
+        """By server, the backup that `zonegw server restore` chooses in the target."""
+        cluster, (target, *_, home) = site.cluster, site.cluster.gateways
+        wanted, here = plan.Wanted(cluster.zone_of(home)), cluster.zone_of(target)
+        operation, rows, query = site.history.invoke(self.name, PLAN), [], {"zone": wanted.zone}
+        admin = {"X-Auth-Token": cluster.wiring.admin_token(target)}
+        async with ImagesApi(cluster.zones[here]) as api:
+            while query:
+                page = (await api.expect(200, "GET", "/zonegw/v1/backups", params=query, headers=admin)).document()
+                rows += msgspec.convert(page["backups"], list[Backup])
+                query = page["next"] and query | {"after": page["next"]}
+        items = (
+            plan.choose(series, wanted, here.__eq__, Outcome(series.server, "", "")) for series in by_server(rows, ())
+        )
+        planned = {item.series.server: item.backup.id for item in items if item}
+        site.history.ok(operation, copies=planned)
+        return planned
 
     def _with_end(self, end: str) -> list[_Server]:
         return [server for server in self._servers if server.end == end]

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import datetime
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Generic, Literal, TypeVar
@@ -31,6 +32,8 @@ ORDER_FORM, DISK_FORM = re.compile("[0-9]{1,18}"), re.compile("[1-9][0-9]?/[1-9]
 
 Image = Mapping[str, Any]
 """An image as the registry and the gateways store it."""
+Places = Mapping[str, Mapping[str, Any]]
+"""The IDs of each data store of a zone; see `raftreg.state.places`."""
 Server = tuple[str, str | None]
 """ID and project."""
 Flaw = Literal["incomplete", "untrusted", "empty", "deactivated"]
@@ -117,11 +120,17 @@ def holders(image: Image) -> list[str]:
     return sorted(zones) if image["size"] else []
 
 
-def sharing_storage(image: Image, places_of: Callable[[str], Mapping[str, Mapping[str, Any]]]) -> list[str]:
-    """Return the other holders whose copies all lie in storage of the backup's own zone, and may be lost with it.
+def zones_sharing_storage(zones: Mapping[str, Places]) -> list[str]:
+    """Return the zones that have, or had, a data store in common with another one."""
+    ids = {
+        zone: {identity for place in own.values() for identity in place["ids"]} - {""} for zone, own in zones.items()
+    }
+    users = Counter(identity for own in ids.values() for identity in own)
+    return [zone for zone, own in ids.items() if any(users[identity] > 1 for identity in own)]
 
-    `places_of(zone)` has the IDs of each data store; see `raftreg.state.places`.
-    """
+
+def sharing_storage(image: Image, places_of: Callable[[str], Places]) -> list[str]:
+    """Return the other holders whose copies all lie in storage of the backup's own zone, and may be lost with it."""
     home, active = zone_of(image), [at for at in image["locations"] if at["zone"] and at["status"] == "active"]
     stores = {at["store"] for at in active if at["zone"] == home}
     used = [place for store, place in places_of(home or "").items() if place["is_used"] or store in stores]

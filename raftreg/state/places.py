@@ -8,7 +8,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from itertools import islice
 
+from raftreg.service.recovery_points import zones_sharing_storage
 from raftreg.state.queries import is_retired
 from raftreg.state.schema import Image, Location, NewLocation, Place, Places
 from raftreg.state.tables import SERVERS, View, prefix_end, unpack
@@ -17,6 +20,7 @@ LEVEL = 5
 """The feature level from which zones report their places."""
 PLACES = SERVERS + b"p"  # zone: its places by store
 
+_SHARERS_MAX = 256
 _UNKNOWN: Place = {"ids": [""], "is_used": False}
 _ADOPTED = re.compile(r"\.(?:owned|borrowed)\.(.+)")
 _Copy = Location | NewLocation
@@ -53,6 +57,17 @@ def sharers(view: View, zone: str, places: Iterable[Place]) -> Iterator[str]:
             continue
         if any(ids.intersection(place["ids"]) for place in unpack(row).values()):
             yield other
+
+
+def all_sharers(view: View) -> list[str]:
+    """Return zones that share a place with any other. Sharing is a mistake, so they are few."""
+    sharing = _sharing(tuple(view.scan(PLACES, prefix_end(PLACES))))
+    return list(islice((zone for zone in sharing if not is_retired(view, zone)), _SHARERS_MAX))
+
+
+@lru_cache(maxsize=1)
+def _sharing(rows: tuple[tuple[bytes, bytes], ...]) -> list[str]:
+    return zones_sharing_storage({key.removeprefix(PLACES).decode(): unpack(row) for key, row in rows})
 
 
 def _place(view: View, at: _Copy) -> Place:

@@ -10,6 +10,7 @@ from chaos.checker.validators.servers import (
     BY_UUID,
     DISKS,
     GIVE_UP,
+    PLAN,
     REPORT,
     RESTORE,
     SET_RULE,
@@ -18,7 +19,7 @@ from chaos.checker.validators.servers import (
 )
 from tests.chaos.history_builder import HistoryBuilder
 
-RESTORED, ALWAYS, DELAYED, REMOVED, MET = range(5)
+RESTORED, AGREED, ALWAYS, DELAYED, REMOVED, MET = range(6)
 KEEP_S = 15
 
 
@@ -69,7 +70,13 @@ class Run(HistoryBuilder):
 
 def test_a_good_run_passes_every_check_with_a_case():
     run = Run().safe_with_delay().given_up().disks("web1", "db1").wait(KEEP_S).ended()
-    assert [check.result for check in check_servers(run.operations)] == [PASS] * 5
+    run.safe("web1").add(PLAN, answered={"copies": {"web": "web1"}})
+    assert [check.result for check in check_servers(run.operations)] == [PASS] * 6
+
+
+@pytest.mark.parametrize("copies", [{}, {"web": "web0"}, {"web": "web2"}, {"web": "web1", "db": "db1"}])
+def test_a_plan_that_differs_from_the_report_is_found(copies):
+    assert Run().rotated().rule("db", 0).backup("db1").add(PLAN, answered={"copies": copies}).ended().failed == {AGREED}
 
 
 @pytest.mark.parametrize(

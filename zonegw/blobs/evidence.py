@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Protocol, TypeVar
 
+from raftreg.service import recovery_points
 from zonegw.blobs.dedup.chunks import Damaged
 from zonegw.blobs.keys import is_valid
 from zonegw.blobs.ledger import owners
@@ -164,6 +165,7 @@ def _reference(image: Image) -> CopyRef:
     copy: CopyRef = {"uuid": image["uuid"], "created_at": 0 if "imported" in image else image["created_at"]}
     if image["number"] is not None:
         copy["number"] = image["number"]
-    if (server := replicas.server_of(image)) is not None:
-        copy["backup_of"], copy["created_at"] = {"server": server[0], "project": server[1]}, image["created_at"]
+    if (server := recovery_points.server_of(image)) is not None:
+        copy["backup_of"] = image.get("backup_of") or {"server": server[0], "project": server[1]}
+        copy["created_at"] = image["created_at"]
     return copy

@@ -12,6 +12,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import Protocol
 
+from raftreg.service import recovery_points
 from zonegw.blobs.deletions import Deletions, each_row
 from zonegw.blobs.deletions import Registry as DeletionsRegistry
 from zonegw.blobs.ledger import owners, trash
@@ -35,7 +36,7 @@ class Registry(DeletionsRegistry, Protocol):
 
 
 class LastCopies:
-    """Two background tasks, `run` and `watch_homes`. `sizes` are those of the last copies by `replicas.series`.
+    """Two background tasks, `run` and `watch_homes`. `sizes` are those of the last copies by their series.
     `unregistered` counts those that the registry has lost, by their home zone."""
 
     def __init__(
@@ -66,7 +67,7 @@ class LastCopies:
 
     def backup_changed(self, txn: Txn, image: Image) -> None:
         """An image was changed or deleted, which may end the time of a last copy."""
-        if replicas.series(image) in self.sizes:
+        if recovery_points.series(image) in self.sizes:
             txn.after_commit(self._wake.set)
 
     def resynced(self) -> None:
@@ -99,13 +100,15 @@ class LastCopies:
             islice(self._trash.last_copies(self._store.read(), after), self._limits.deletions_batch_max)
         ):
             after, images = rows[-1]["image"]["uuid"], [row["image"] for row in rows]
-            self.sizes |= {replicas.series(image): image["size"] or 0 for image in images}  # for `backup_changed`
+            self.sizes |= {
+                recovery_points.series(image): image["size"] or 0 for image in images
+            }  # for `backup_changed`
             if self._registry.up:
                 await self._review([key_of(image["uuid"]) for image in images])
             for image in images:
                 if (row := self._trash.get(self._store.read(), image["uuid"])) and trash.is_last(row):
-                    sizes[replicas.series(image)] = image["size"] or 0
-                    homes.add(replicas.origin(image) or self._zone)
+                    sizes[recovery_points.series(image)] = image["size"] or 0
+                    homes.add(recovery_points.origin(image) or self._zone)
                     if trash.standing_of(row) == "unknown" and any(at["status"] == "active" for at in row["locations"]):
                         unregistered[replicas.creator(image)] += 1
             await self._store.pause()

@@ -12,10 +12,12 @@ from contextlib import suppress
 from typing import Protocol
 from uuid import uuid4
 
+from raftreg.service import recovery_points
 from zonegw.blobs.mounts import IDENTITY_FILE
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.gateway import Config
 from zonegw.config.stores import FilesystemConfig
+from zonegw.database.store import Store, Txn
 from zonegw.errors import GatewayError, RegistryAway, RegistryRefused
 from zonegw.records import Place, Position
 from zonegw.stores.filesystem import FilesystemStore
@@ -28,6 +30,7 @@ LEVEL = 5
 _SETTLE_S = 1.0
 _IDENTITY_MAX_BYTES = 4096
 _UNKNOWN = ""
+_SHARED = b"places.shared"
 
 
 class Registry(Protocol):
@@ -43,11 +46,16 @@ class Registry(Protocol):
     ) -> dict[str, dict[str, Place]]: ...
 
 
+def shared(txn: Txn) -> dict[str, dict[str, Place]]:
+    """The places of the zones that share one, as the registry last reported them. A restore needs no registry."""
+    return txn.row("meta", _SHARED) or {}
+
+
 class Places:
     """What the registry has last said of the places, by zone and store. `run` keeps that and the registry current."""
 
-    def __init__(self, config: Config, own: OwnStores, registry: Registry) -> None:
-        self._own, self._registry, self._limits = own, registry, config.limits
+    def __init__(self, config: Config, store: Store, own: OwnStores, registry: Registry) -> None:
+        self._store, self._own, self._registry, self._limits = store, own, registry, config.limits
         entries = (one for one in config.stores if isinstance(one, FilesystemConfig) and one.zone is None)
         self._further = {one.name: len(one.more_directories) for one in entries}
         self._ids: dict[str, list[str] | None] = dict.fromkeys(own.offered)
@@ -108,6 +116,10 @@ class Places:
         Raises RegistryAway, RegistryRefused."""
         if self._registry.level >= LEVEL:
             self._zones = await self._registry.set_places(dict(self._ids), sorted(zones))
+            sharing = {zone: self._zones[zone] for zone in recovery_points.zones_sharing_storage(self._zones)}
+            if sharing != shared(self._store.read()):
+                with self._store.transaction() as txn:
+                    txn.put_row("meta", _SHARED, sharing)
 
     async def _identify(self, name: str) -> None:
         """A store that does not answer keeps its IDs; its own check reports it."""

@@ -94,7 +94,7 @@ class Blobs(Subsystem):
         self.unseen = unseen.Unseen(db, ledger.unregistered, self.deletions, own, registry)
         self.last_copies = LastCopies(db, ledger.trash, self.deletions, registry, client.reaches)
         evidence.on_news(db, own, registry, self.last_copies.ask)
-        self.places = places.Places(config, own, registry)
+        self.places = places.Places(config, store, own, registry)
         self.other_users = users = other_users.OtherUsers(db, self.places, registry)
         self.collector = Collector(db, ledger.garbage, own, client, registry, self.deletions, self.places, users)
         self.unconfirmed = UnconfirmedDeletes(db, ledger, self.deletions, own, registry, ask)

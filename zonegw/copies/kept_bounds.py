@@ -5,6 +5,7 @@ Nothing may shorten their delay, so nothing is evicted: a project at its bound g
 
 import time
 
+from raftreg.service import recovery_points
 from zonegw.blobs.ledger.trash import Kept, kept_by
 from zonegw.blobs.subsystem import Blobs
 from zonegw.database import replicas
@@ -58,7 +59,7 @@ class KeptBounds:
     async def _exceeded(self, image: Image, store: str | None, kept: Kept) -> str | None:
         size, taken = image["size"] or 0, kept.stored_bytes
         # Or last copies would keep their own successors out.
-        if size <= 2 * self._blobs.last_copies.sizes.get(replicas.series(image), -1):
+        if size <= 2 * self._blobs.last_copies.sizes.get(recovery_points.series(image), -1):
             taken -= kept.last_bytes
         what, into = f"{taken / 2**20:,.0f} MiB are kept", self._blobs.own_stores.chosen(store)
         coming = min(size, taken)  # a deduplicating store may need far less than the size

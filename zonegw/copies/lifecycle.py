@@ -126,6 +126,8 @@ class DataLifecycle:
         self._other_users.image_arrived(txn, uuid)
         self.replicator.image_arrived(txn, uuid)
         if replicas.may_have_any(txn.get("catalogue", key_of(uuid))) and (image := self._catalogue.get(txn, uuid)):
+            if image["home_zone"] == self._zone:
+                rotation.seen(txn, image)
             for listener in self._on_replicated:
                 txn.after_commit(partial(listener, image))
 

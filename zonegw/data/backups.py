@@ -1,19 +1,24 @@
 """Backups of servers as `zonegw server` needs them: kept copies too, with their zone, and without the registry."""
 
 import heapq
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from itertools import groupby, islice
 from typing import Any
 
+import msgspec
+
+from raftreg.service import recovery_points
+from raftreg.service.recovery_points import Places
+from raftreg.service.server_description import DELETED
 from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
+from zonegw.blobs import places
 from zonegw.blobs.ledger import owners, trash
-from zonegw.database import replicas
 from zonegw.database.catalogue import key_of
 from zonegw.database.store import Txn, uuid_text
 from zonegw.errors import BadRequest, NotFound
 from zonegw.images.images import Images, is_uuid
-from zonegw.records import TrashRow
+from zonegw.records import Image, TrashRow
 
 _RULE = "operate_zone"
 # Images that are read for a page. No other request runs meanwhile.
@@ -22,6 +27,26 @@ _PAGE_IMAGES = 500
 _VALUE_CHARS_MAX = 255
 # A compute host may download the image hours after the request.
 _LENT_US = 24 * 3600 * 1_000_000
+
+
+def is_made_in(image: Image, zone: str) -> bool:
+    """Whether the image is a backup from the zone."""
+    is_backup = recovery_points.names_server(image) and recovery_points.server_of(image) is not None
+    return is_backup and recovery_points.zone_of(image) == zone
+
+
+def row_of(image: Image, readable: Mapping[str, str], shared: Mapping[str, Places]) -> dict[str, Any]:
+    """A backup's row in the list. `readable` are the properties that the caller may see."""
+    properties = {
+        name: value for name, value in readable.items() if name.startswith("server_") or name == "instance_uuid"
+    }
+    if (note := recovery_points.deletion_note(image)) or DELETED in properties:
+        properties[DELETED] = note
+    return msgspec.structs.asdict(recovery_points.backup_in(image)) | {
+        "shared": recovery_points.sharing_storage(image, lambda zone: shared.get(zone, {})),
+        "virtual_size": image["virtual_size"] or 0, "min_disk": image["min_disk"], "min_ram": image["min_ram"],
+        "properties": {name: value[:_VALUE_CHARS_MAX] for name, value in properties.items()},
+    }  # fmt: skip
 
 
 class Backups:
@@ -40,38 +65,28 @@ class Backups:
         start = b"" if after is None else key_of(after) + b"\0"
         keys = heapq.merge(*((key for key, _ in read.scan(one, start)) for one in ("catalogue", "overlay", "graves")))
         uuids = [uuid_text(key) for key, _ in islice(groupby(keys), _PAGE_IMAGES)]
+        shared = places.shared(read)
         return {
-            "backups": [row for uuid in uuids if (row := self._row(read, who, uuid, zone or images.zone))],
+            "backups": [row for uuid in uuids if (row := self._row(read, who, uuid, zone or images.zone, shared))],
             "next": uuids[-1] if len(uuids) == _PAGE_IMAGES else None,
         }
 
-    def _row(self, read: Txn, who: Identity, uuid: str, zone: str) -> dict[str, Any] | None:
+    def _row(
+        self, read: Txn, who: Identity, uuid: str, zone: str, shared: Mapping[str, Places]
+    ) -> dict[str, Any] | None:
         trashed: TrashRow | None = None
         if (image := self._images.catalogue.get(read, uuid)) is None:
             if (trashed := self._trash.get(read, uuid)) is None:
                 return None
             image = trashed["image"] | {"locations": trashed["locations"]}
-        if (
-            replicas.origin(image) != zone
-            or (server := replicas.server_of(image)) is None
-            or not self._images.lists(who, image)
-        ):
+        if not (is_made_in(image, zone) and self._images.lists(who, image)):
             return None
         intact = [at for at in image["locations"] if not owners.is_damaged(read, at["key"])]
         intact = [at for at in intact if at["zone"] != self._images.zone or owners.owns(read, image, at)]
         outward, properties = self._images.projects.outward, self._images.readable(who, image)["properties"]
-        return {
-            "id": uuid, "server": server[0], "project": outward(server[1]), "owner": outward(image["owner"]),
-            "created_us": image["created_at"], "status": image["status"],
-            "size": image["size"] or 0, "virtual_size": image["virtual_size"] or 0,
-            "min_disk": image["min_disk"], "min_ram": image["min_ram"],
-            "copies": sorted({at["zone"] for at in intact if at["zone"] and at["status"] == "active"}),
-            "kept": None if trashed is None else "last" if trash.is_last(trashed) else "delay",
-            "properties": {
-                name: value[:_VALUE_CHARS_MAX] for name, value in properties.items()
-                if name.startswith("server_") or name == "instance_uuid"
-            },
-        }  # fmt: skip
+        row = row_of(image | {"locations": intact}, properties, shared)
+        kept = None if trashed is None else "last" if trash.is_last(trashed) else "delay"
+        return row | {"project": outward(row["project"]), "owner": outward(row["owner"]), "kept": kept}
 
     async def is_alive(self, who: Identity, zone: str) -> bool:
         self._images.policy.require(_RULE, who)
@@ -85,7 +100,7 @@ class Backups:
             trashed = self._trash.get(txn, uuid) if is_uuid(uuid) and images.policy.allows(_RULE, who) else None
             if (
                 trashed is None
-                or replicas.server_of(trashed["image"]) is None
+                or recovery_points.server_of(trashed["image"]) is None
                 or not images.lists(who, trashed["image"])
             ):
                 raise NotFound(f"this zone keeps no deleted backup {uuid:.60}")

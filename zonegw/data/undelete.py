@@ -8,6 +8,7 @@ by which rotation sorts it, and a rule's copy keeps its delay and its rules.
 from typing import Any, Final, cast
 from uuid import uuid4
 
+from raftreg.service import recovery_points
 from zonegw.access.identity import Identity
 from zonegw.blobs.deletions import Deletions
 from zonegw.blobs.ledger import owners
@@ -90,7 +91,7 @@ class Undelete:
         image = images.append_create(txn, request, str(uuid4()), attributes, properties, deleted["tags"], like=deleted)
         protection: Undeleted | None = None
         if images.zone in replicas.of(deleted) and level.in_force(txn) >= replicas.SERVERS_LEVEL:
-            protection = {"origin": replicas.origin(deleted), "keep_s": replicas.keep_s(deleted, images.zone)}
+            protection = {"origin": recovery_points.origin(deleted), "keep_s": replicas.keep_s(deleted, images.zone)}
         position = images.append_update(
             txn, request, image, self._changes(deleted), add_locations=own, conditional=False, undeleted=protection
         )

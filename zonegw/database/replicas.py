@@ -8,6 +8,7 @@ server; creation time; UUID. A row is only a reminder: the catalogue says whethe
 from hashlib import blake2b
 from typing import Any
 
+from raftreg.service.recovery_points import names_server, origin
 from zonegw.database.listing import successor
 from zonegw.database.store import Txn, pack, u64
 from zonegw.records import Image, Replica
@@ -17,7 +18,6 @@ SERVERS_LEVEL = 5
 BACKLOG = b"replicate."
 SOURCE_BYTES = len(BACKLOG) + 8
 SERIES_BYTES = SOURCE_BYTES + 8
-_SERVER_CHARS_MAX = 255
 _FIELD = pack("replication")
 
 
@@ -31,44 +31,14 @@ def keep_s(image: Image, zone: str) -> int:
     return of(image).get(zone, {}).get("keep_s", 0)
 
 
-def is_backup(image: Image) -> bool:
-    """Whether the registry may count the image as a server's backup."""
-    properties = image["properties"]
-    return "backup_of" in image or (
-        "instance_uuid" in properties and properties.get("image_type") in ("backup", "snapshot")
-    )
-
-
 def is_protected(image: Image, zone: str | None) -> bool:
     """Whether only the zone's operator may take its copy away."""
-    return zone is not None and zone in of(image) and bool(keep_s(image, zone) or is_backup(image))
+    return zone is not None and zone in of(image) and bool(keep_s(image, zone) or names_server(image))
 
 
 def may_be_last(image: Image, zone: str) -> bool:
     """Whether the zone's copy can become the last copy of a server in another zone."""
-    return zone in of(image) and is_backup(image) and bool(image["size"]) and origin(image) != zone
-
-
-def server_of(image: Image) -> tuple[str, str | None] | None:
-    """The server and the project that a backup claims, as `raftreg.state.servers.backups` finds them."""
-    properties = image["properties"]
-    if "backup_of" in image:
-        return image["backup_of"]["server"] or "", image["backup_of"]["project"]
-    is_counted = properties.get("image_type") == "backup" or "replication" in image
-    if not (is_backup(image) and is_counted and image["status"] in ("active", "deactivated")):
-        return None
-    named = properties.get("owner_id")
-    return properties["instance_uuid"][:_SERVER_CHARS_MAX], named if named in image["members"] else image["owner"]
-
-
-def series(image: Image) -> tuple[str | None, str | None]:
-    """The same for the backups of one server."""
-    return image["owner"], image["properties"].get("instance_uuid")
-
-
-def origin(image: Image) -> str | None:
-    """The zone in which the image was made."""
-    return image["replication"].get("origin", image["home_zone"]) if "replication" in image else image["home_zone"]
+    return zone in of(image) and names_server(image) and bool(image["size"]) and origin(image) != zone
 
 
 def creator(image: Image) -> str | None:
@@ -98,7 +68,8 @@ def owed(image: Image | None, zone: str) -> bytes | None:
     if not sources or zone in sources:
         return None
     uuid = bytes.fromhex(image["uuid"].replace("-", ""))
-    return BACKLOG + _hashed(sources) + _hashed(series(image)) + u64(image["created_at"]) + uuid
+    related = image["owner"], image["properties"].get("instance_uuid")  # as deduplication finds an image's parent
+    return BACKLOG + _hashed(sources) + _hashed(related) + u64(image["created_at"]) + uuid
 
 
 def _hashed(value: Any) -> bytes:

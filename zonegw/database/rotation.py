@@ -3,27 +3,55 @@
 The registry can't always tell: the newer one may be unfinished or parked, or be withdrawn from the queue by the next
 rotation. A row of `meta` names the backup that was created last here, for each owner and server. Another row
 leads from each backup to that one, since a user can remove the properties that name its server.
+
+A further row has the highest order of this zone's backups, so that they stay in order when the clock goes back.
 """
 
 from hashlib import blake2b
 from uuid import UUID
 
-from zonegw.database import replicas
+from raftreg.service import recovery_points
+from zonegw.config.limits import ITEMS_MAX
+from zonegw.database import level
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Txn, pack
 from zonegw.records import Image
 
+_HIGHEST = b"backup-order"
+
 
 def _key(image: Image) -> bytes:
-    return b"newest." + blake2b(pack(replicas.series(image)), digest_size=12).digest()
+    return b"newest." + blake2b(pack(recovery_points.series(image)), digest_size=12).digest()
 
 
 def _own_key(image: Image) -> bytes:
     return b"newest-of." + UUID(image["uuid"]).bytes
 
 
+def _order(image: Image) -> int:
+    """As the registry will accept it: the image may be pending, or have no data yet."""
+    claim = recovery_points.claimed_position(image["properties"], image["created_at"])
+    return int(claim.get("order", image["created_at"]))
+
+
+def in_order(txn: Txn, properties: dict[str, str], now_us: int) -> dict[str, str]:
+    """The properties of a new image. A backup gets ORDER if its time would put it before an earlier one."""
+    if not recovery_points.names_server({"properties": properties}) or len(properties) >= ITEMS_MAX:
+        return properties
+    highest = txn.row("meta", _HIGHEST) or 0
+    is_needed = now_us < highest and level.in_force(txn) >= recovery_points.LEVEL
+    return properties | {recovery_points.ORDER: str(highest + 1)} if is_needed else properties
+
+
+def seen(txn: Txn, image: Image) -> None:
+    """Note an image of this zone. The changefeed brings those that a lost database had."""
+    if recovery_points.names_server(image) and _order(image) > (txn.row("meta", _HIGHEST) or 0):
+        txn.put_row("meta", _HIGHEST, _order(image))
+
+
 def created(txn: Txn, image: Image) -> None:
-    if image["properties"].get("image_type") == "backup" and replicas.is_backup(image):
+    seen(txn, image)
+    if image["properties"].get("image_type") == "backup" and recovery_points.names_server(image):
         txn.put_row("meta", _key(image), image["uuid"])
         txn.put("meta", _own_key(image), _key(image))
 
@@ -32,11 +60,11 @@ def deleted(txn: Txn, catalogue: Catalogue, image: Image) -> bool:
     """Note that the image is deleted; returns whether its server has a newer backup."""
     if (key := txn.get("meta", _own_key(image))) is not None:
         txn.delete("meta", _own_key(image))
-    elif replicas.is_backup(image):
+    elif recovery_points.names_server(image):
         key = _key(image)
     if key is None or (newest := txn.row("meta", key)) is None:
         return False
     if newest != image["uuid"] and (other := catalogue.get(txn, newest)) is not None:
-        return other["created_at"] >= image["created_at"]
+        return _order(other) >= _order(image)
     txn.delete("meta", key)
     return False

@@ -11,6 +11,7 @@ from collections import Counter
 from contextlib import suppress
 from itertools import islice
 
+from raftreg.service import recovery_points
 from zonegw.blobs.ledger import owners, trash
 from zonegw.database import replicas
 from zonegw.database.catalogue import key_of
@@ -83,11 +84,7 @@ class CopyOwners:
         is_own = image["home_zone"] == self._zone and self._zone not in replicas.of(image)
         if is_own or image["visibility"] in ("public", "community"):
             return set()
-        of_server = image["properties"].get("owner_id")
-        if "backup_of" in image:
-            of_server = image["backup_of"]["project"]
-        elif of_server not in image["members"]:
-            of_server = None
+        of_server, _ = recovery_points.series(image)
         return {project for project in (image["owner"], of_server) if project is not None}
 
     async def _count(self) -> Counter[str]:

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol, cast
 from uuid import uuid4
 
+from raftreg.service import recovery_points
 from zonegw.access import visibility
 from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
@@ -241,6 +242,8 @@ class Images:
             "properties": properties, "tags": tags, "home_zone": self.zone,
             "created_at": self.catalogue.now_us() if like is None else max(1, like["created_at"]),
         }  # fmt: skip
+        if like is None:
+            command["properties"] = rotation.in_order(txn, properties, command["created_at"])
         if self._list_new_here if like is None else "listed_in" in like:
             if not level.in_force(txn):
                 raise Unavailable("this zone has not reached the registry yet")
@@ -445,7 +448,9 @@ class Images:
             is_rotated = rotation.deleted(txn, self.catalogue, image)
             has_servers = level.in_force(txn) >= replicas.SERVERS_LEVEL
             # The registry must hear that a server's last backup is given up, or its last copy would stay.
-            ends_server = has_servers and not is_rotated and image["status"] == "active" and replicas.is_backup(image)
+            ends_server = (
+                has_servers and not is_rotated and image["status"] == "active" and recovery_points.names_server(image)
+            )
             withdrawn = not (self._registry.available() or ends_server) and self._withdraw(txn, image["uuid"])
             if withdrawn:
                 self._data.withdrawn(txn, image)

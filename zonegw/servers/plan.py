@@ -4,12 +4,16 @@ import difflib
 import unicodedata
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime
 from functools import cache
 from itertools import groupby
 from urllib.parse import quote
 
+from msgspec import structs
+
+from raftreg.service import recovery_points
+from raftreg.service.recovery_points import RecoveryPoint
 from raftreg.service.typed_values import listed
 from zonegw.errors import ConfigError
 from zonegw.servers import backups
@@ -37,6 +41,7 @@ class Wanted:
     admin_projects: Sequence[str] = ()
     availability_zone: str | None = None
     is_drill: bool = False
+    any_copy: bool = False
 
 
 @dataclass(frozen=True)
@@ -75,21 +80,25 @@ def choose(series: Series, wanted: Wanted, can_read: Callable[[str], bool], outc
             FAILED if wanted.servers else SKIPPED, f"it has no backup from before --at; its first is of {oldest}"
         )
         return None
-    if claimed := next((one.project for one in candidates if one.project != series.project), None):
+    if not any(backup.is_trusted for backup in candidates):
         outcome.end(
             FAILED,
-            f"its backup claims to be of project {claimed}, and belongs to {series.project}: if only administrators "
-            "are in the latter, name it with --admin-project",
+            f"its backup claims to be of project {candidates[0].project}, and belongs to {series.project}: if only "
+            "administrators are in the latter, name it with --admin-project",
         )
         return None
-    backup = next(
-        (one for one in candidates if one.status == "active" and one.size and any(map(can_read, one.copies))), None
-    )
-    if backup is None:
-        outcome.end(FAILED, f"no active backup of it has a copy outside {wanted.zone} that this zone can read")
+    if (point := _recovery_point(series, candidates, wanted, can_read)) is None:
+        reason = f"no active backup of it has a copy outside {wanted.zone} that this zone can read"
+        if other := _recovery_point(series, candidates, replace(wanted, any_copy=True), can_read):
+            why = _why_uncounted(series, other.root)
+            reason += f"; --any-copy tries that of {_moment(other.root.created_s)}, which {why}"
+        outcome.end(FAILED, reason)
         return None
-    if backup is not candidates[0]:
-        outcome.notes.append(f"its newer backup of {_moment(candidates[0].created_s)} can't be read here")
+    backup = next(backup for backup in candidates if backup.id == point.root.id)
+    if candidates[0].id not in {part.id for part in point.backups}:
+        newer = candidates[0]
+        why = _why_uncounted(series, newer) if newer.kept == "delay" or newer.shared else "can't be read here"
+        outcome.notes.append(f"its newer backup of {_moment(newer.created_s)} {why}")
     # A tenant's own snapshot has no description. The last one before it serves, or else the first one after it.
     place = series.backups.index(backup)
     nearest = [*series.backups[place:], *reversed(series.backups[:place])]
@@ -100,12 +109,30 @@ def choose(series: Series, wanted: Wanted, can_read: Callable[[str], bool], outc
     return Item(series, backup, description, outcome)
 
 
+def _recovery_point(
+    series: Series, candidates: list[Backup], wanted: Wanted, can_read: Callable[[str], bool]
+) -> RecoveryPoint[Backup] | None:
+    """The one that the registry's report names, unless the operator asks for more."""
+    with_retained = [structs.replace(backup, kept=None) for backup in candidates]
+    if wanted.any_copy:
+        return recovery_points.choose((structs.replace(backup, shared=[]) for backup in with_retained), can_read)
+    if wanted.at_s is not None:
+        return recovery_points.choose(with_retained, can_read)
+    point = recovery_points.choose(candidates, can_read)
+    return point or (recovery_points.choose(with_retained, can_read) if series.server in wanted.servers else None)
+
+
+def _why_uncounted(series: Series, backup: Backup) -> str:
+    is_retained = any(other.id == backup.id and other.kept == "delay" for other in series.backups)
+    return "is deleted, and only retained" if is_retained else "has its copy in the lost zone's storage"
+
+
 def _why_left_out(series: Series, wanted: Wanted) -> str | None:
     if not series.has_nova_id():
         return "this is not the ID of a server of Nova"
     if wanted.servers and (series.server in wanted.servers or wanted.at_s is not None):
         return None
-    deleted_s = next(filter(None, (one.server_deleted_s() for one in series.backups)), None)
+    deleted_s = series.deleted_s()
     if deleted_s is not None and (wanted.at_s is None or deleted_s <= wanted.at_s):
         return f"it was deleted on {_moment(deleted_s)}; name its ID to restore it anyway"
     if wanted.at_s is None and all(one.kept == "delay" for one in series.backups):
@@ -151,6 +178,8 @@ def _moment(time_s: float) -> str:
 def losses(description: Description) -> Iterable[str]:
     """What the server had, and does not get back."""
     yield from (f"its volume {volume} is lost: no backup holds it" for volume in description.volumes)
+    if description.vtpm:
+        yield "its vTPM state is lost: a disk that is sealed to the TPM stays locked"
     if description.flavor.ephemeral:
         yield "its ephemeral disk is lost: no backup holds it"
     if description.floating:

@@ -8,6 +8,7 @@ A *home* zone makes the backups, and a *target* zone copies them. Kinds of opera
     target-disks  -> backups                      whose bytes the target's disks have
     give-up       server                          all its backups are about to be deleted on purpose
     burn                                          the home zone is destroyed
+    plan          -> copies                       by server, the backup that the planner chooses in the target
     restore       server, backup, way -> sha512   its owner reads the backup in the target, in each of the `WAYS`
 """
 
@@ -21,6 +22,7 @@ from chaos.checker.history import Operation
 from chaos.checker.results import Check
 
 SET_RULE, REPORT, DISKS, GIVE_UP, BURN, RESTORE = "set-rule", "report", "target-disks", "give-up", "burn", "restore"
+PLAN = "plan"
 WAYS = BY_UUID, UNDELETED = "by its UUID", "after undelete"
 
 
@@ -62,7 +64,7 @@ def check_servers(operations: Sequence[Operation]) -> list[Check]:
     run = _Backups(operations)
     if not run.by_kind[SET_RULE]:
         return []
-    return [_restored(run), _always_there(run), _delayed(run), _removed(run), _met(run)]
+    return [_restored(run), _agreed(run), _always_there(run), _delayed(run), _removed(run), _met(run)]
 
 
 def _restored(run: _Backups) -> Check:
@@ -81,6 +83,17 @@ def _restored(run: _Backups) -> Check:
             else:
                 is_right = run.created[backup].asked["server"] == server and read.answered["sha512"] == stored[backup]
                 check.verify(is_right, f"{was_safe}, but other bytes than its own were read {way}", read.number)
+    return check
+
+
+def _agreed(run: _Backups) -> Check:
+    check = Check("the planner chooses the recovery points that the report names", "P12")
+    for plan in (operation for operation in run.by_kind[PLAN] if operation.acknowledged):
+        for report in [operation for operation in run.by_kind[REPORT] if operation.precedes(plan)][-1:]:
+            for server in sorted({create.asked["server"] for create in run.created.values()}):
+                named, chosen = report.answered["copies"].get(server), plan.answered["copies"].get(server)
+                sentence = f"the report names {named} for server {server}, and the planner chooses {chosen}"
+                check.verify(named == chosen, sentence, report.number, plan.number)
     return check
 
 

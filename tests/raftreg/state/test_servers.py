@@ -55,7 +55,7 @@ def listed(life, **selection):
     while after is not None:
         page, after = report.page(after, 2)
         found += page
-    assert report.sums()["servers"] == len(found)
+    assert report.sums()["servers"] + sum(report.sums()["exempt"].values()) == len(found)
     return found
 
 

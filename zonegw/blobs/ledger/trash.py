@@ -5,6 +5,7 @@ from itertools import islice
 from typing import NamedTuple
 from uuid import UUID
 
+from raftreg.service import recovery_points
 from zonegw.blobs.ledger import manifests
 from zonegw.blobs.retention import Evidence, reasons
 from zonegw.config.deletion import DeletionRules
@@ -163,7 +164,7 @@ def readable(txn: Txn, uuid: str, now_us: int) -> Image | None:
         return None
     image = trashed["image"]
     if now_us >= trashed.get("lent_until_us", 0) and not (
-        is_last(trashed) and replicas.origin(image) in lost_zones(txn)
+        is_last(trashed) and recovery_points.origin(image) in lost_zones(txn)
     ):
         return None
     return image | {

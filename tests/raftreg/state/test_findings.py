@@ -1,0 +1,208 @@
+"""What the report makes of the findings of backup runs, and of what a backup's properties claim."""
+
+import hashlib
+
+import pytest
+
+from raftreg.service.server_description import described
+from raftreg.state.servers.report import Report
+from tests.harness.state_life import RAISES, Life, a_state, create, delete, location, update
+from tests.raftreg.state import test_servers
+from tests.raftreg.state.test_rules import ZONES, copy, joining, retire, rule, settle
+from tests.raftreg.state.test_servers import (
+    ADMIN,
+    BACKUPS,
+    HOUR_US,
+    TENANT,
+    backup,
+    last_in,
+    lease,
+    listed,
+    naming,
+    the_server,
+)  # fmt: skip
+
+life = test_servers.life
+
+
+def finding(life, server, result, *, zone="fra", lacks=(), reason="", **more):
+    found = {"server": server, "project": "p", "name": "shop", "result": result, "reason": reason, "lacks": [*lacks]}
+    life.ok({"op": "report_servers", "zone": zone, "findings": [found | {"time": life.now_us + 1}], **more})
+
+
+def sums(life):
+    return Report(life.view, life.now_us).sums()
+
+
+def states(life):
+    return [server["state"] for server in listed(life)]
+
+
+def with_data(life, data, **more):
+    digest = hashlib.sha256(data.encode()).hexdigest()
+    return backup(life, os_hash_algo="sha256", os_hash_value=digest, **{"to": ["ams"]} | more)
+
+
+def restores_from(life, number):
+    return the_server(life)["copy"]["uuid"] == life.image(number)["uuid"]
+
+
+@pytest.mark.parametrize(
+    ("result", "lacks", "without_backup", "with_backup"),
+    [
+        ("pending", [], ["no_backup"], "safe"),
+        ("backed_up", ["ephemeral"], ["no_backup"], "safe"),
+        ("backed_up", ["vtpm"], ["vtpm"], "vtpm"),
+        ("skipped", ["volumes", "vtpm"], ["volumes"], "volumes"),
+        ("skipped", [], ["no_backup"], "backup_failed"),
+        ("failed", [], ["no_backup"], "backup_failed"),
+        ("unknown", [], [], "backup_failed"),
+        ("excluded", ["volumes"], ["excluded"], "excluded"),
+        ("not_chosen", [], ["excluded"], "safe"),
+        ("deleted", [], [], "safe"),
+    ],
+)
+def test_a_finding_gives_a_server_its_state(life, result, lacks, without_backup, with_backup):
+    finding(life, "web", result, lacks=lacks)
+    assert states(life) == without_backup
+    number = backup(life, to=["ams"])
+    finding(life, "web", result, lacks=lacks)
+    assert (states(life), the_server(life)["restorable"]) == ([with_backup], True)
+    life.ok(delete(number))
+    assert states(life) == without_backup
+    life.ok({"op": "forget_servers", "servers": [{"server": "web", "project": "p"}]})
+    assert states(life) == []
+
+
+def test_a_failure_is_reported_with_its_reason_until_a_later_backup(life):
+    finding(life, "web", "failed", reason="its host is down")
+    server = the_server(life)
+    assert (server["name"], server["reason"].endswith(": its host is down"), sums(life)["without_copy"]) == (
+        "shop",
+        True,
+        1,
+    )
+    backup(life, to=["ams"])
+    finding(life, "web", "excluded", zone="ams")
+    assert states(life) == ["safe"]
+
+
+@pytest.mark.parametrize(
+    ("properties", "state"),
+    [
+        ({"server_0": '{"flavor":[],"volu', "server_1": 'mes":["a"]}'}, "volumes"),
+        ({"server_0": '{"metadata":{"}":"\\"{"},"vtpm":true}'}, "vtpm"),
+        ({"hw_tpm_version": "2.0"}, "vtpm"),
+        ({"server_0": '{"metadata":{"volumes":"3"},"tags":["vtpm"]}', "server_1": '"volumes":["inherited"]}'}, "safe"),
+    ],
+)
+def test_a_description_shows_what_a_backup_lacks_before_any_finding(life, properties, state):
+    backup(life, to=["ams"], properties=naming(life, "shop") | properties)
+    assert states(life) == [state]
+
+
+def test_only_an_administrator_declares_a_server_deleted_and_it_then_counts_apart(life):
+    number = backup(life, to=["ams"], properties={"server_deleted": described("web", 1e9)}, actor=TENANT)
+    for value, actor, state in (
+        (described("web", 2e9), TENANT, "safe"), (described("web", 3e9), ADMIN, "deleted"), ("exists", ADMIN, "safe"),
+        (described("web", 4e9), ADMIN, "deleted"), ("exists", TENANT, "deleted"),
+    ):  # fmt: skip
+        life.ok(update(number, set={"properties.server_deleted": value}, actor=actor))
+        life.ok(update(number, set={"name": value}, actor=ADMIN))
+        assert states(life) == [state]
+    found = sums(life)
+    assert (found["exempt"]["deleted"], found["servers"], found["oldest_s"], found["without_copy"]) == (1, 0, None, 0)
+    assert not any(ages["servers"] for ages in found["ages"])
+    backup(life, to=["ams"])
+    assert states(life) == ["safe"]
+
+
+@pytest.mark.parametrize("is_retired", [False, True])
+def test_the_last_run_ages_until_no_further_one_is_expected(life, is_retired):
+    finding(life, "web", "failed", last_run=life.now_us + 1000 * HOUR_US)
+    life.now_us += 40 * HOUR_US
+    assert sums(life)["zones"]["fra"]["last_run_s"] == sums(life)["last_run_s"] == 40 * 3600
+    if is_retired:
+        life.ok(lease("fra", live=False))
+        retire(life, "fra", "ams")
+    else:
+        life.ok({"op": "forget_servers", "servers": [], "runs_of": "fra"})
+    assert sums(life)["last_run_s"] is None
+
+
+@pytest.mark.parametrize("zone", ["fra", "lon"])
+@pytest.mark.parametrize("is_rotated", [False, True])
+@pytest.mark.parametrize(("is_described", "data"), [(False, "monday"), (True, "monday"), (True, "converted")])
+def test_an_upload_of_an_earlier_backup_is_no_backup(life, zone, is_rotated, is_described, data):
+    properties = naming(life, "shop") if is_described else {}
+    monday, tuesday = with_data(life, "monday", properties=properties), with_data(life, "tuesday")
+    if is_rotated:
+        life.ok(delete(monday))
+    upload = with_data(life, data, properties=properties, zone=zone)
+    life.ok(update(upload, set={"properties.server_described": described("web", life.now_us / 1e6)}))
+    assert (restores_from(life, tuesday), the_server(life)["zone"], states(life)) == (True, "fra", ["safe"])
+
+
+def test_an_upload_within_the_hour_or_from_another_zone_does_not_displace_a_described_backup(life):
+    properties = naming(life, "shop")
+    monday = with_data(life, "monday", properties=properties)
+    life.now_us -= HOUR_US // 2
+    with_data(life, "monday", properties=properties)
+    with_data(life, "converted", zone="lon")
+    assert restores_from(life, monday)
+
+
+def test_backups_of_a_stopped_a_rebuilt_and_a_moved_server_count(life):
+    with_data(life, "same")
+    assert restores_from(life, with_data(life, "same"))
+    first = naming(life, "shop") | {"server_image": "base", "base_image_ref": "base"}
+    with_data(life, "other", properties=first)
+    assert restores_from(life, with_data(life, "same", properties=naming(life, "shop")))
+    assert restores_from(life, with_data(life, "rebuilt", properties=first | {"base_image_ref": "backup"}))
+    assert restores_from(life, with_data(life, "moved", properties=naming(life, "shop"), zone="lon"))
+
+
+def test_a_registry_whose_clock_goes_back_keeps_the_backups_in_order(life):
+    life.now_us += 2000 * HOUR_US
+    backup(life, to=["ams"])
+    true_us, life.now_us = life.now_us, life.now_us - 1000 * HOUR_US
+    for hour in (1, 2):
+        fields = {"owner": "p", "status": "active", "size": 1, "home_zone": "fra", "locations": [location(f"{hour}")]}
+        command = create(f"{hour}", properties={"image_type": "backup", "instance_uuid": "web"}, **fields)
+        number = life.ok(command | {"created_at": true_us + hour * HOUR_US})["number"]
+        life.ok(copy(number, "ams"))
+        assert restores_from(life, number)
+
+
+def test_a_recovery_point_counts_and_ends_a_last_copy_only_with_all_its_disks(life):
+    monday, description = backup(life, to=["ams"]), naming(life, "shop")
+    root = backup(life, to=["ams"], properties=description | {"server_disk": "1/2"})
+    life.now_us -= HOUR_US
+    data = backup(life, properties=description | {"server_disk": "2/2"})
+    assert (restores_from(life, monday), states(life)) == (True, ["behind"])
+    life.ok(delete(monday))
+    assert last_in(life, monday) == ["ams"]
+    life.ok(copy(data, "ams"))
+    assert (restores_from(life, root), states(life), last_in(life, monday)) == (True, ["safe"], [])
+
+
+def test_a_backup_that_was_shared_during_an_administrators_upload_is_not_trusted(life):
+    monday = backup(life, to=["ams"])
+    claim = {"image_type": "backup", "instance_uuid": "web", "owner_id": "p"}
+    number = life.ok(create("forged", properties=claim, home_zone="fra", owner="admin", visibility="private"))["number"]
+    life.ok(update(number, set={"visibility": "shared"}, set_members={"p": {}}, actor={"project": "admin"}))
+    life.ok(update(number, set={"status": "active", "size": 1}, add_locations=[location("forged")], actor=ADMIN))
+    life.ok(copy(number, "ams"))
+    assert restores_from(life, monday)
+
+
+def test_raising_the_level_judges_the_servers_of_the_last_release_again(tmp_path):
+    with a_state(tmp_path) as view:
+        life = Life(view)
+        life.do(*RAISES[:4], *map(joining, ZONES), *map(lease, ZONES), rule(**BACKUPS))
+        backup(life, "gone", to=["ams"], properties={"server_deleted": described("gone", 1e9)})
+        backup(life, to=["ams"], owner="admin", properties={"owner_id": "p"}, members=["p"], actor=ADMIN)
+        assert states(life) == ["safe", "safe"]
+        life.do(*RAISES[4:])
+        settle(life)
+        assert (states(life), "--admin-project" in listed(life)[0]["reason"]) == (["behind", "deleted"], True)

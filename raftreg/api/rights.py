@@ -83,6 +83,7 @@ ROUTES: Mapping[str, Rights] = {
     f"GET {_V1}/zones/{{zone}}/kept": _GATEWAY,
     f"PUT {_V1}/zones/{{zone}}/doubts": _GATEWAY,
     f"POST {_V1}/zones/{{zone}}/drills": _GATEWAY,
+    f"POST {_V1}/zones/{{zone}}/findings": _GATEWAY,
     f"PUT {_V1}/zones/{{zone}}/places": _GATEWAY,
     f"GET {_V1}/zones/{{zone}}/imports": _GATEWAY,
     f"POST {_V1}/zones/{{zone}}/imports": _GATEWAY,

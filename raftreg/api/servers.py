@@ -27,6 +27,12 @@ _OF_READS = ("project", "consistency", "max_staleness")
 
 class ServersBody(Body):
     servers: list[Any]
+    runs_of: str | None = None
+
+
+class FindingsBody(Body):
+    findings: list[Any]
+    last_run: int | None = None
 
 
 class DoubtsBody(Body):
@@ -45,7 +51,7 @@ class PlacesBody(Body):
 
 
 class Servers(Handlers):
-    """Handlers of /registry/v1/servers, forgotten-servers, and a zone's kept, doubts, drills and places."""
+    """Handlers of /registry/v1/servers, forgotten-servers, and a zone's kept, doubts, drills, findings and places."""
 
     def __init__(self, context: Context) -> None:
         super().__init__(context)
@@ -59,6 +65,7 @@ class Servers(Handlers):
             web.get(f"{wire.PREFIX}/zones/{{zone}}/kept", self.kept, allow_head=False),
             web.put(f"{wire.PREFIX}/zones/{{zone}}/doubts", self.set_doubts),
             web.post(f"{wire.PREFIX}/zones/{{zone}}/drills", self.record_drill),
+            web.post(f"{wire.PREFIX}/zones/{{zone}}/findings", self.report),
             web.put(f"{wire.PREFIX}/zones/{{zone}}/places", self.set_places),
         ]
 
@@ -114,8 +121,16 @@ class Servers(Handlers):
 
     async def forget(self, request: web.Request) -> web.Response:
         """{"forgotten": how many of the servers were known}. May be repeated."""
-        servers = (await self._context.body(request, ServersBody)).servers
-        return await self._context.write(request, {"op": "forget_servers", "servers": servers})
+        body = await self._context.body(request, ServersBody)
+        runs = {} if body.runs_of is None else {"runs_of": body.runs_of}
+        return await self._context.write(request, {"op": "forget_servers", "servers": body.servers, **runs})
+
+    async def report(self, request: web.Request) -> web.Response:
+        """{"changed": whether a finding was new}. May be repeated."""
+        body = await self._context.body(request, FindingsBody)
+        command = {"op": "report_servers", "zone": request.match_info["zone"], "findings": body.findings}
+        run = {} if body.last_run is None else {"last_run": body.last_run}
+        return await self._context.write(request, {**command, **run})
 
     async def kept(self, request: web.Request) -> web.Response:
         """{"images": deleted ones of which the zone keeps a copy by rule, "next"}"""

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Any, TypedDict, cast
 
 from raftreg.client.requests import Requests, path_of
+from raftreg.service.findings import Finding
 from raftreg.state.schema import CopyRef, CopyStanding, Doubts, Image, Places, ServerRef, ServerReport, ServerSums
 
 
@@ -24,7 +25,7 @@ class ServerRequests(Requests):
         self, *, zones: Sequence[str] = (), project: str | None = None, states: Sequence[str] = (),
         only_in: str | None = None, after: str | None = None, limit: int | None = None,
     ) -> ServerPage:  # fmt: skip
-        """Return a page of servers: those at risk, those behind, then the safe ones; of each, the oldest first.
+        """Return a page of servers: those at risk, behind, safe, then the exempt ones; of each, the oldest first.
 
         `only_in` selects those whose copy is in this zone, and in no further one.
         """
@@ -37,10 +38,20 @@ class ServerRequests(Requests):
         found: list[ServerReport] = answer["servers"]
         return found
 
-    async def forget_servers(self, servers: Sequence[ServerRef]) -> int:
-        """Take up to 256 servers out of the report, and let their last copies go. Returns how many were known."""
-        answer = await self.request("POST", "forgotten-servers", body={"servers": list(servers)}, safe=True)
+    async def forget_servers(self, servers: Sequence[ServerRef], *, runs_of: str | None = None) -> int:
+        """Take up to 256 servers out of the report, and let their last copies go. Returns how many were known.
+
+        `runs_of` is a zone from which no further backup run is expected. It needs feature level 6.
+        """
+        body = {"servers": list(servers), **({} if runs_of is None else {"runs_of": runs_of})}
+        answer = await self.request("POST", "forgotten-servers", body=body, safe=True)
         return int(answer["forgotten"])
+
+    async def report_servers(self, zone: str, findings: Sequence[Finding], last_run_us: int | None = None) -> None:
+        """Replace the findings of up to 200 servers, and the time of the zone's last backup run if it is given. It
+        needs feature level 6."""
+        body = {"findings": list(findings), "last_run": last_run_us}
+        await self.request("POST", path_of("zones", zone, "findings"), body=body, safe=True)
 
     async def kept_copies(self, zone: str) -> AsyncIterator[list[Image]]:
         """Yield pages of the deleted images of which the zone keeps a copy by rule."""

@@ -104,10 +104,12 @@ async def fill(client: Client, peer: Peer) -> None:
         properties={"image_type": "backup", "instance_uuid": "db"},
     )  # fmt: skip
     await client.record_drill("ams", drilled["uuid"], "no output")
+    finding = {"server": "mail", "project": "demo", "name": "mail", "result": "failed", "reason": "its host is down"}
+    await client.report_servers("fra", [finding | {"lacks": ["vtpm"], "time": 1}], 2)
     record = {name: drilled[name] for name in ("uuid", "created_at", "updated_at", "status")}
     offered = {"image": record | {"locations": [location("k7", "ams")]}, "number": drilled["number"], "home": None}
     await client.offer_copy("ams", offered)
-    await client.forget_servers([{"server": "web", "project": "demo"}])
+    await client.forget_servers([{"server": "web", "project": "demo"}], runs_of="ams")
     await client.set_rule("twice", {"copies": 2, "projects": ["demo"], "keep_s": 60})
     await peer.proposer.propose([{"op": "apply_rules", "actor": {}}])
     await client.compact(floor=(await client.image_history(gone["number"]))["acts"][-1]["revision"] + 1)

@@ -41,3 +41,9 @@ async def back_up(
     (result,) = await client.batch([command])
     assert "ok" in result, result
     return str(command["uuid"])
+
+
+def finding(server, result="failed", **more):
+    """What a backup run that begins now reports of a server."""
+    about = {"server": server, "project": "demo", "name": "", "lacks": []}
+    return about | {"result": result, "reason": "", "time": time.time_ns() // 1000} | more

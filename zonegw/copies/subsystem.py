@@ -8,6 +8,7 @@ from zonegw.copies.cache_management import CacheManagement
 from zonegw.copies.conversion import Conversion
 from zonegw.copies.copier import Copier, Copying
 from zonegw.copies.doubts import Doubts
+from zonegw.copies.findings import Findings
 from zonegw.copies.kept_bounds import KeptBounds
 from zonegw.copies.lifecycle import DataLifecycle
 from zonegw.copies.lost_data import LostData
@@ -44,6 +45,7 @@ class Copies(Subsystem):
         self.doubts = Doubts(
             db.store, sync.uplink, self.spot_checks, owners, blobs.verified, blobs.last_copies.has_compared
         )
+        self.findings = Findings(db, sync.uplink)
         lifecycle.on_replicated(self.spot_checks.note)
         lifecycle.on_replicated(owners.note)
         self.cache_management = CacheManagement(images, blobs.cache, blobs.machine.cached, self.prefetch)
@@ -57,6 +59,7 @@ class Copies(Subsystem):
             "conversion": self.conversion.run, "lost data": self.lost_data.run,
             "lost data in remote stores": self.lost_data.run_remote, "spot checks": self.spot_checks.run_stores,
             "spot checks of last copies": self.spot_checks.run_last_copies, "doubts": self.doubts.run,
+            "findings": self.findings.run,
         }  # fmt: skip
         return {"journals": self.copier.sweep, **prefetch, **self._db.at_leader(writers)}
 

@@ -18,6 +18,7 @@ from zonegw.api.backups import BackupsApi
 from zonegw.api.console import ParkedApi
 from zonegw.api.data_transfer import Downloads
 from zonegw.api.drills import Drills
+from zonegw.api.findings import FindingsApi
 from zonegw.api.interzone import InterzoneHandlers, build_interzone_app
 from zonegw.api.learning import Waiting
 from zonegw.api.monitoring import Monitoring
@@ -87,6 +88,7 @@ class Listeners:
         )  # fmt: skip
         routes += Drills(role.uplink, self._config.policy, self._config.limits).routes()
         routes += BackupsApi(role.data.backups).routes()
+        routes += FindingsApi(role.copies.findings, role.store, self._config).routes()
         # In a group, the leader's setting decides what the catalogue holds.
         if self._config.learn_tenants or self._config.group or learnt.is_partial(role.store.committed()):
             return [*map(Waiting(role.images, role.sync.held_projects).before, routes)]

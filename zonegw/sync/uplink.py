@@ -23,6 +23,7 @@ from raftreg.credentials.revocations import Revocation
 from raftreg.protocol import cloud_size, wire
 from raftreg.protocol.zone_report import BYTES_MAX, ERRORS_CHARS_MAX, FIGURE_MAX, STORES_CHARS_MAX, ZoneReport
 from raftreg.service.age_clock import age_now
+from raftreg.service.findings import Finding
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.state.schema import Project
 from zonegw.config.gateway import Config
@@ -416,6 +417,11 @@ class Uplink:
         """Record that this backup has booted in this zone, or why it has not."""
         with _translated():
             await self._client.record_drill(self._config.zone, backup, failure)
+
+    async def report_servers(self, findings: list[Finding], last_run_us: int | None) -> None:
+        """Pass on what this zone's backup runs have found."""
+        with _translated():
+            await self._client.report_servers(self._config.zone, findings, last_run_us)
 
     async def directory(self, known: str | None) -> Directory:
         """The zones by name, with the endpoints of their gateways, unless `known` is still their digest."""

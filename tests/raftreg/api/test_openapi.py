@@ -43,6 +43,7 @@ from raftreg.protocol import feed_filter, wire
 from raftreg.state import commands, definitions, image_rules, listing, tables
 from tests.harness.openapi_document import Document
 from tests.harness.registry import Answer, Http, registry
+from tests.harness.server_backups import finding
 from tests.raftreg.api.test_app import SESSION, UUID, image, session
 from tests.raftreg.api.test_bad_input import BAD
 
@@ -385,6 +386,12 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
     for zone, more in (("ams", {}), ("fra", {}), ("ams", {"op": "retire_zone"})):
         offered = {"image": record, "number": number, "home": None} | more
         await checked("POST", f"zones/{zone}/offers", {"copy": offered}, accept=accept)
+    for result in ("failed", "excluded", "good"):
+        await checked(
+            "POST", "zones/ams/findings", {"findings": [finding(result, result)], "last_run": 1}, accept=accept
+        )
+    await checked("GET", "servers?state=excluded&state=no_backup", accept=accept)
+    await checked("POST", "forgotten-servers", {"servers": [], "runs_of": "fra"}, accept=accept)
     for path in ("servers?limit=1", "servers?state=good", "servers/web", "servers/db", "zones/ams/kept"):
         await checked("GET", path, accept=accept)
     for owners in (["p"], ["p"], [1]):

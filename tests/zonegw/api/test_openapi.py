@@ -18,6 +18,7 @@ from tests.harness.gateway import PATCH_TYPE, Zone, running
 from tests.harness.openapi_document import Document, walk
 from tests.harness.parked import parked_create
 from tests.harness.registry import registry
+from tests.harness.server_backups import finding
 from zonegw import errors
 from zonegw.access.visibility import MEMBER_STATUSES
 from zonegw.api import schema as images_schema
@@ -375,6 +376,10 @@ async def exercise_drills(described_api: DescribedApi) -> None:
     await described_api("POST", path, 204, json=drill, user="root")
     await described_api("GET", "/zonegw/v1/backups", 200, user="root")
     await described_api("GET", "/zonegw/v1/backups?after=x", 400, user="root")
+    for result, status in (("failed", 200), ("good", 400)):
+        body = {"findings": [finding("web", result, selection="")], "run": "ended"}
+        await described_api("POST", "/zonegw/v1/findings", status, json=body, user="root")
+    await described_api("GET", "/zonegw/v1/findings?after=a", 200, user="root")
     await described_api("GET", "/zonegw/v1/zones/ams", 200, user="root")
     await described_api("POST", f"/zonegw/v1/backups/{backup['id']}/lend", 404, user="root")
 

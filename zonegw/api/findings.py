@@ -1,0 +1,55 @@
+"""The routes by which `zonegw server backup` records its findings, and reads those of earlier runs."""
+
+from dataclasses import dataclass
+from typing import Annotated
+
+import msgspec
+from aiohttp import web
+
+from raftreg.service.findings import FINDINGS_MAX
+from zonegw.api.context import identity, json_body, json_response
+from zonegw.config.gateway import Config
+from zonegw.copies.findings import Findings, Row, RunEvent, ServerId
+from zonegw.database import level
+from zonegw.database.store import Store
+from zonegw.errors import BadRequest
+
+
+class _Body(msgspec.Struct, forbid_unknown_fields=True):
+    findings: Annotated[list[Row], msgspec.Meta(max_length=FINDINGS_MAX)]
+    run: RunEvent | None = None
+
+
+@dataclass(slots=True)
+class FindingsApi:
+    """Handlers of /zonegw/v1/findings. They need no registry."""
+
+    findings: Findings
+    store: Store
+    config: Config
+
+    def routes(self) -> list[web.RouteDef]:
+        path = "/zonegw/v1/findings"
+        return [web.get(path, self.page, allow_head=False), web.post(path, self.record)]
+
+    async def page(self, request: web.Request) -> web.Response:
+        self.config.policy.require("operate_zone", identity(request))
+        after = request.query.get("after", "")
+        try:
+            rows, following = self.findings.page(after and msgspec.convert(after, ServerId))
+        except msgspec.ValidationError:
+            raise BadRequest(f"after must be the ID of a server, not {after!r:.60}") from None
+        for row in rows:
+            row.project = self.config.projects.outward(row.project)
+        return json_response({"findings": msgspec.to_builtins(rows), "next": following})
+
+    async def record(self, request: web.Request) -> web.Response:
+        self.config.policy.require("operate_zone", identity(request))
+        try:
+            body = msgspec.convert(await json_body(request, self.config.limits), _Body)
+        except msgspec.ValidationError as error:
+            raise BadRequest(f"no finding was recorded: {error!s:.200}") from None
+        for row in body.findings:
+            row.project = self.config.projects.inward(row.project)
+        await self.findings.record(body.findings, body.run)
+        return json_response({"level": level.in_force(self.store.committed())})

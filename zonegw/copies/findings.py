@@ -1,0 +1,160 @@
+"""The findings of `zonegw server backup`. The zone keeps the last one of each server, and its leader passes them on to
+the registry's report by server."""
+
+import asyncio
+import logging
+from itertools import islice
+from typing import Annotated, Literal, cast
+
+import msgspec
+from msgspec import Meta
+
+from raftreg.service.findings import CHARS_MAX, FINDINGS_MAX, Finding, Lack, Result
+from raftreg.service.recovery_points import LEVEL
+from zonegw.database.listing import successor
+from zonegw.database.store import Txn
+from zonegw.database.subsystem import Database
+from zonegw.errors import RegistryAway, RegistryRefused, StorageFull
+from zonegw.records import Position
+from zonegw.sync.uplink import Uplink
+
+logger = logging.getLogger(__name__)
+
+# More servers than one run backs up in a night. Their rows have about 30 MB.
+SERVERS_MAX = 100_000
+_PRUNED_AFTER_US = 30 * 86_400 * 1_000_000
+_PRUNE_EVERY_S = 86_400
+_TIME_US_MAX = 253_402_300_799 * 1_000_000  # the end of the year 9999, as in the registry
+# Rows of `meta`. The first two are followed by a server's ID.
+_ROWS, _UNSENT = b"findings.server.", b"findings.unsent."
+_COUNT, _EPOCH, _RUN, _SENT_RUN = b"findings.count", b"findings.epoch", b"findings.run", b"findings.sent_run"
+
+RunEvent = Literal["began", "ended"]
+ServerId = Annotated[str, Meta(pattern=r"\A[ -~]+\Z", max_length=CHARS_MAX)]
+"""ASCII, so that it fits into a key."""
+
+
+class Row(msgspec.Struct, forbid_unknown_fields=True):
+    """A `Finding` that the registry accepts. `selection` is the command's own note, which stays in the zone."""
+
+    server: ServerId
+    project: Annotated[str, Meta(pattern=r"\A[^\x00]*\Z", max_length=CHARS_MAX)]
+    name: Annotated[str, Meta(max_length=CHARS_MAX)]
+    result: Result
+    reason: Annotated[str, Meta(max_length=CHARS_MAX)]
+    lacks: Annotated[list[Lack], Meta(max_length=3)]
+    time: Annotated[int, Meta(ge=0, le=_TIME_US_MAX)]
+    selection: Annotated[str, Meta(max_length=64)]
+
+    def finding(self) -> Finding:
+        return cast("Finding", {name: getattr(self, name) for name in Finding.__annotations__})
+
+
+def _servers(txn: Txn, prefix: bytes, after: bytes = b"") -> list[bytes]:
+    rows = txn.scan("meta", prefix + after + b"\0", successor(prefix))
+    return [key.removeprefix(prefix) for key, _ in islice(rows, FINDINGS_MAX)]
+
+
+def _row(txn: Txn, server: bytes) -> Row | None:
+    """A corrupt row is treated as missing: the next run replaces it."""
+    try:
+        return msgspec.msgpack.decode(txn.get("meta", _ROWS + server) or b"", type=Row)
+    except (msgspec.DecodeError, UnicodeError):
+        return None
+
+
+class Findings:
+    """Stores findings and sends each once per epoch, so that a restart doesn't undo `raftreg server forget`."""
+
+    def __init__(self, db: Database, link: Uplink) -> None:
+        self._db, self._store, self._link = db, db.store, link
+        self._epoch, self._wake = 0, asyncio.Event()
+        link.on_position(self._heard)
+
+    def _heard(self, position: Position, _age_s: float) -> None:
+        self._epoch = position[0]
+        self._wake.set()
+
+    def page(self, after: str) -> tuple[list[Row], str | None]:
+        """Return findings in the order of their servers' IDs, and the next `after`, or None at the end."""
+        read = self._store.committed()
+        servers = _servers(read, _ROWS, after.encode())
+        rows = [row for server in servers if (row := _row(read, server))]
+        return rows, servers[-1].decode() if len(servers) == FINDINGS_MAX else None
+
+    async def record(self, rows: list[Row], run: RunEvent | None) -> None:
+        """Store all durably, or none. Raises StorageFull."""
+        with self._store.transaction(grows=True) as txn:
+            count = txn.row("meta", _COUNT) or 0
+            for row in rows:
+                server = row.server.encode()
+                count += txn.get("meta", _ROWS + server) is None
+                txn.put_row("meta", _ROWS + server, row)
+                txn.put_row("meta", _UNSENT + server, True)
+            if count > SERVERS_MAX:
+                raise StorageFull(f"a zone keeps findings of at most {SERVERS_MAX} servers; back up fewer projects")
+            txn.put_row("meta", _COUNT, count)
+            # The first beginning counts, so that runs which never end raise the alert too.
+            if run == "ended" or (run == "began" and txn.get("meta", _RUN) is None):
+                txn.put_row("meta", _RUN, self._db.now_us())
+            txn.after_commit(self._wake.set)
+        await self._store.durable()
+
+    async def run(self) -> None:
+        """Never returns."""
+        prune_at = self._db.clock()
+        while True:
+            await self._wake.wait()
+            self._wake.clear()
+            read = self._store.committed()
+            if not (self._link.up and self._epoch and self._link.level >= LEVEL and read.get("meta", _COUNT)):
+                continue
+            if read.row("meta", _EPOCH) != self._epoch or self._db.clock() >= prune_at:
+                await self._review(self._epoch)
+                prune_at = self._db.clock() + _PRUNE_EVERY_S
+            try:
+                await self._send()
+            except (RegistryAway, RegistryRefused) as error:
+                logger.warning("the findings of the backup run have not reached the registry yet: %s", error)
+                await asyncio.sleep(self._store.limits.retry_delay_max_s)
+
+    async def _review(self, epoch: int) -> None:
+        """Mark all rows as unsent if the epoch is new; else prune those of servers that are long gone."""
+        is_new, after = self._store.read().row("meta", _EPOCH) != epoch, b""
+        while servers := _servers(self._store.read(), _ROWS, after):
+            with self._store.transaction() as txn:
+                for server in servers:
+                    if is_new:
+                        txn.put_row("meta", _UNSENT + server, True)
+                    elif self._has_expired(_row(txn, server)) and txn.get("meta", _UNSENT + server) is None:
+                        txn.delete("meta", _ROWS + server)
+                        txn.put_row("meta", _COUNT, txn.row("meta", _COUNT) - 1)
+            after = servers[-1]
+            await self._store.pause()
+        if is_new:
+            with self._store.transaction() as txn:
+                txn.delete("meta", _SENT_RUN)
+                txn.put_row("meta", _EPOCH, epoch)
+        await self._store.durable()
+
+    def _has_expired(self, row: Row | None) -> bool:
+        return row is None or (row.result in ("deleted", "unknown") and row.time < self._db.now_us() - _PRUNED_AFTER_US)
+
+    async def _send(self) -> None:
+        """Send one batch. The time of the run goes with the last one."""
+        read = self._store.committed()
+        rows = {server: _row(read, server) for server in _servers(read, _UNSENT)}
+        run_us = read.row("meta", _RUN)
+        if len(rows) == FINDINGS_MAX or run_us == read.row("meta", _SENT_RUN):
+            run_us = None
+        if not rows and run_us is None:
+            return
+        await self._link.report_servers([row.finding() for row in rows.values() if row], run_us)
+        with self._store.transaction() as txn:
+            for server, row in rows.items():
+                if _row(txn, server) == row:  # else it was replaced meanwhile
+                    txn.delete("meta", _UNSENT + server)
+            if run_us is not None:
+                txn.put_row("meta", _SENT_RUN, run_us)
+        await self._store.durable()
+        self._wake.set()

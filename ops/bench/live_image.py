@@ -116,7 +116,6 @@ class Registry:
             pass
 
     def bytes_by_table(self) -> dict[str, int]:
-        """Empties the state."""
         found = {}
         with self.env.begin(write=True) as txn:
             for name, (start, end) in _TABLES.items():
@@ -127,6 +126,7 @@ class Registry:
                     sign * (stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"])
                     for sign, stat in ((1, before), (-1, after))
                 )
+            txn.abort()
         return found
 
 

@@ -17,6 +17,7 @@ from contextlib import contextmanager
 import lmdb
 
 from ops.bench.live_image import DAYS, ZONES, Command, Registry, backup
+from raftreg.service.findings import FINDINGS_MAX
 from raftreg.state import tables
 from raftreg.state.servers.report import Report, Selection
 from raftreg.state.tables import View
@@ -25,6 +26,7 @@ FEW, RATIO_MAX, BYTES_MAX = 10_000, 1.5, 300
 # A drill that has passed has 31 bytes, and pages that have just been split are half empty.
 DRILL_BYTES_MAX = 100
 _NOW_US, _DAY_US, _ENTRY, _PAGE, _TURNS = 1_800_000_000_000_000, 86_400_000_000, 500, 100, 101
+_FINDING = {"name": "web-frontend-01", "result": "backed_up", "reason": "", "lacks": [], "time": _NOW_US}
 _SELECTIONS = {
     "all servers": Selection(), "one zone": Selection(zones=["zone1"]), "one state": Selection(states=["safe"]),
     "one project": Selection(project=backup(0, 0, "", 0)[0]["attributes"]["owner"]),
@@ -42,6 +44,30 @@ def _backup(server: int, day: int, made_us: int) -> Command:
 def _drill(server: int, day: int) -> Command:
     image = backup(server, day, "", 0)[0]["uuid"]
     return {"op": "record_drill", "zone": f"zone{(server + 1) % ZONES}", "backup": image, "failure": None}
+
+
+def _report_all(registry: Registry, servers: int) -> None:
+    """Give each server the finding of a nightly run."""
+    for zone in range(ZONES):
+        own = range(zone, servers, ZONES)
+        for start in range(0, len(own), FINDINGS_MAX):
+            creates = (backup(server, 0, "", 0)[0] for server in own[start : start + FINDINGS_MAX])
+            findings = [
+                {"server": create["properties"]["instance_uuid"], "project": create["attributes"]["owner"], **_FINDING}
+                for create in creates
+            ]
+            registry.do("", {"op": "report_servers", "zone": f"zone{zone}", "findings": findings})
+
+
+def _bytes_after_rotation(servers: int, days: int) -> float:
+    with loaded(servers, days) as registry:
+        _report_all(registry, servers)
+        for day in range(days - DAYS):
+            old = (backup(server, day, "", 0)[0]["uuid"] for server in range(servers))
+            numbers = [registry.do("", {"op": "delete_image", "image": {"uuid": uuid}})["number"] for uuid in old]
+            for zone in range(ZONES):
+                registry.do("", {"op": "confirm_deletions", "zone": f"zone{zone}", "numbers": numbers})
+        return registry.bytes_by_table()["servers"] / servers
 
 
 @contextmanager
@@ -89,14 +115,17 @@ def main() -> None:
     servers, ratios = max(parser.parse_args().servers, FEW), []
     print(f"| first page and sums, in ms | {FEW:,} servers | {servers:,} | ratio |\n| --- | ---: | ---: | ---: |")
     with loaded(FEW) as few, loaded(servers) as many:
+        sizes = many.bytes_by_table()["servers"] / servers, bytes_of_server(FEW, DAYS)
+        _report_all(few, FEW)
+        _report_all(many, servers)
         for name, selection in _SELECTIONS.items():
             turns = [(_read_s(few, selection), _read_s(many, selection)) for _ in range(_TURNS)]
             small, large = (statistics.median(times) for times in zip(*turns, strict=True))
             ratios.append(large / small)
             print(f"| {name} | {small * 1000:.2f} | {large * 1000:.2f} | {large / small:.2f} |")
-        sizes = many.bytes_by_table()["servers"] / servers, bytes_of_server(FEW, DAYS)
     drill = bytes_of_server(FEW, DAYS, drilled=True) - sizes[1]
     print(f"\nbytes of a server: {sizes[0]:.0f} with one backup, {sizes[1]:.0f} with {DAYS}; a drill adds {drill:.0f}")
+    print(f"with its finding, after 40 nights of rotation: {_bytes_after_rotation(_ENTRY, 40):.0f}")
     is_met = max(ratios) <= RATIO_MAX and max(sizes) <= BYTES_MAX and drill <= DRILL_BYTES_MAX
     print(f"at most {RATIO_MAX} times as long, {BYTES_MAX} and {DRILL_BYTES_MAX} bytes: {'PASS' if is_met else 'FAIL'}")
     raise SystemExit(0 if is_met else 1)

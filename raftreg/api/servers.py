@@ -155,7 +155,7 @@ class Servers(Handlers):
         return await self._context.write(request, {"op": "record_drill", **drill})
 
     async def set_places(self, request: web.Request) -> web.Response:
-        """{"zones": the places of this zone, of those that share one with it, and of the `others`}. Gateways repeat
+        """{"zones": the places of this zone, of all that share one, and of the `others`}. Gateways repeat
         it regularly, so the same places cost no command."""
         context, zone = self._context, request.match_info["zone"]
         body, view = await context.body(request, PlacesBody), await self._view(request)
@@ -163,5 +163,6 @@ class Servers(Handlers):
         if not old or old != places.updated(old, body.places, STORES_MAX):
             await context.propose(request, {"op": "set_places", "zone": zone, "places": body.places})
             view = await context.view(request)
-        zones = (zone, *places.sharers(view, zone, places.places_of(view, zone).values()), *body.others)
+        sharers = places.sharers(view, zone, places.places_of(view, zone).values())
+        zones = (zone, *sharers, *places.all_sharers(view), *body.others)
         return context.answer(request, {"zones": {one: places.places_of(view, one) for one in zones}})

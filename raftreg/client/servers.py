@@ -84,7 +84,7 @@ class ServerRequests(Requests):
         self, zone: str, places: Mapping[str, list[str] | None], others: Sequence[str] = ()
     ) -> dict[str, Places]:
         """Report the IDs of the zone's data stores; None keeps those of a store. Return the places of this zone, of the
-        zones that share one with it, and of the `others`."""
+        zones that share one with any other, and of the `others`."""
         body = {"places": places, "others": others}
         found: dict[str, Places] = (await self.request("PUT", path_of("zones", zone, "places"), body=body, safe=True))[
             "zones"

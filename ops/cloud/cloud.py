@@ -159,6 +159,10 @@ class Cloud:
         page = self.cluster.ask_peer(self.cluster.peers[0], "/registry/v1/servers") or {"servers": []}
         return next((one for one in page["servers"] if one["server"] == server_id), {})
 
+    def edit_nova(self, zone: str, statement: str) -> None:
+        """Run SQL in the database of the zone's cell, for a state that would take days or other hardware."""
+        self._database.execute(f"USE {zone}_nova", statement)
+
     def cut(self, zone: str, mode: Mode = "blackhole") -> None:
         """Cut the links between the zone and the rest of the cloud."""
         self.cluster.isolate(zone, mode)

@@ -1,7 +1,7 @@
 """What the compute service of this cloud does otherwise than Nova's. `serve` runs this file in that process.
 
 Guests get no network card for their ports, which would need devices of the machine, and a volume is a file. The fake
-driver, which has no guests, uploads a small image as a snapshot, and fails if a server's metadata say so.
+driver, which has no guests, uploads a small image as a snapshot, and fails or hangs if a server's metadata say so.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import importlib
 import io
 import subprocess
 import tempfile
+import time
 from typing import Any
 
 _libvirt = importlib.import_module("nova.virt.libvirt.driver").LibvirtDriver
@@ -58,6 +59,8 @@ def _empty_disk() -> bytes:
 def _fake_snapshot(driver: Any, context: Any, instance: Any, image: str, update_task_state: Any) -> None:
     update_task_state(task_state="image_uploading")
     _fail_if_asked(driver, instance, "snapshot")
+    while instance.get_by_uuid(context, instance.uuid, ["metadata"]).metadata.get("hang") == "snapshot":
+        time.sleep(0.5)
     data = io.BytesIO(_empty_disk())
     fields = {"disk_format": "qcow2", "container_format": "bare", "properties": {"owner_id": instance.project_id}}
     importlib.import_module("nova.image.glance").API().update(context, image, fields, data)

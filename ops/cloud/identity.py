@@ -46,6 +46,8 @@ class Identity:
         for keystone in self.own.values():
             stack.callback(keystone.release)
             stack.callback(keystone.stop)
+            with (keystone.directory / "keystone.conf").open("a") as file:  # as in a hardened cloud
+                file.write("[token]\nallow_rescope_scoped_token = false\n")
         self.keystones = {zone: self.own.get(zone, self.own[last]) for zone in directories}
         self.urls = {zone: keystone.auth_url for zone, keystone in self.own.items()}
         if self.is_central:

@@ -8,6 +8,7 @@ from ops.cloud.cloud import HOME, OTHER, Plan
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import User
 from tests.nova.conftest import MARKS
+from tests.nova.operators import Operator, create, settled
 
 pytestmark = [*MARKS, pytest.mark.needs("ceph"), pytest.mark.release]
 
@@ -19,6 +20,18 @@ def plan():
 
 def parent_pool(cloud, server):
     return json.loads(cloud.ceph.rbd("info", "--format=json", f"vms/{server['id']}_disk"))["parent"]["pool"]
+
+
+def test_the_backup_of_a_guest_that_is_no_clone_warns_that_nova_suspends_it(cloud, alice):
+    alice.openstack(f"image create --disk-format qcow2 --file '{cloud.base / 'guest.qcow2'}' packed")
+    flat = create(alice, "flat", imageRef=alice.image("packed")["id"])
+    for server in (flat, create(alice, "cloned")):
+        settled(alice, server)
+    alice.openstack("image delete packed")
+    night = Operator(cloud, HOME).outcomes("backup flat cloned")
+    assert "direct snapshot failed" in (cloud.logs / f"{HOME}-nova-compute.log").read_text()
+    assert "the guest was suspended" in night["flat"]["notes"][0]
+    assert night["cloned"]["notes"] == []
 
 
 def test_guests_are_clones_and_their_backups_boot_in_both_zones(cloud, alice):

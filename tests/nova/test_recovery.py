@@ -125,7 +125,7 @@ def test_a_burnt_zones_servers_come_back_with_one_command_and_are_protected_agai
     (names := tmp_path / "fra.toml").write_text(example)
 
     restore = f"restore --from {HOME} --map {shlex.quote(str(names))}"
-    printed = other.zonegw_server(restore)
+    printed = other.zonegw_server(restore, 5)
     print(printed)
     assert f"note: {ODD_NAME} ({ids[ODD_NAME]}): its volume {volume} is lost" in printed
     assert printed.endswith(f"servers in {OTHER}: 1 left out, 3 restored\n")

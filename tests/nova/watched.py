@@ -14,7 +14,7 @@ import tracemalloc
 from collections import Counter
 from itertools import count
 
-import zonegw.servers.backing_up
+import zonegw.servers.nightly
 import zonegw.servers.restoring  # noqa: F401
 from zonegw.cli.main import main
 

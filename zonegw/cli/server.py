@@ -18,16 +18,18 @@ from raftreg.service import mistakes, typed_files, typed_values
 from raftreg.service.printing import PlainTable, printable, progress_console
 from zonegw.cli.connection import Commands, add_login, add_noun, show
 from zonegw.errors import ConfigError
+from zonegw.servers.retention import Decision, Policy
 from zonegw.servers.work import FAILED, SKIPPED, Job, Outcome, worked_off
 
 if TYPE_CHECKING:
     from zonegw.servers.cloud import Cloud
 
 EXIT_SKIPPED = 5
-_DRILLED = 5
+_DRILLED, _KEPT = 5, 7
 _EXAMPLES = """\
   zonegw server backup --os-cloud fra
   zonegw server backup --os-cloud fra --project shop --tag nightly --keep 14
+  zonegw server backup --os-cloud fra --keep-daily 7 --keep-weekly 4 --dry-run
   zonegw server backup --os-cloud fra --type before-upgrade --min-age 0 web
   zonegw server restore --os-cloud ams --from fra --dry-run
   zonegw server restore --os-cloud ams --from fra --map fra.toml
@@ -43,13 +45,24 @@ def add(commands: Commands) -> None:
     text = "only servers with this metadata; if repeated, with all"
     add("--metadata", action="append", default=[], type=_pair, metavar="KEY=VALUE", help=text)
     add("--availability-zone", metavar="NAME", help="only servers in it, if Nova serves several zones")
+    add("--exclude", action="append", default=[], metavar="SERVER", help="not this name or ID; may be repeated")
+    text = "no server with this tag, unless it is named; may be repeated. The tag zonegw-no-backup always excludes"
+    add("--exclude-tag", action="append", default=[], metavar="TAG", help=text)
     text = "backups of different types rotate apart; default: scheduled"
     add("--type", default="scheduled", type=_word, metavar="WORD", help=text)
-    add("--keep", default=7, type=_count, metavar="N", help="backups of this type for each server; default: 7")
+    text = f"keep each server's last N backups of this type; default: {_KEPT}, unless another keep option is given"
+    add("--keep", default=0, type=_count, metavar="N", help=text)
+    for option, periods in (("daily", "days"), ("weekly", "weeks"), ("monthly", "months")):
+        text = f"keep the newest backup in each of the last N {periods} that have one, in UTC"
+        add(f"--keep-{option}", default=0, type=_count, metavar="N", help=text)
+    text = "delete the backups of this type once their server has been deleted for so long, like 30d; default: never"
+    add("--expire-deleted", type=_expiry, metavar="AGE", help=text)
     text = "a server whose last backup of this type is younger gets none; default: 12h"
     add("--min-age", default="12h", type=_duration, metavar="AGE", help=text)
     add("--per-host", default=2, type=_count, metavar="N", help="backups at once on one host; default: 2")
     add("--timeout", default="6h", type=_timeout, metavar="TIME", help="for one server; default: 6h")
+    add("--deadline", default="20h", type=_timeout, metavar="TIME", help="for all servers; default: 20h")
+    add("--dry-run", action="store_true", help="only show what would be backed up, kept and deleted, and why")
 
     add = _verb(verbs, "restore", "start a lost zone's servers here from their backups; it can be repeated", _restore)
     add("--from", dest="zone", required=True, metavar="ZONE", help="the zone in which the backups were made")
@@ -112,6 +125,12 @@ def _duration(text: str) -> int:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 
+def _expiry(text: str) -> int:
+    if (seconds := _duration(text)) and typed_files.plain(text).strip().isdigit():
+        raise argparse.ArgumentTypeError(f"{text!r} needs a unit, as in {seconds}d")
+    return seconds
+
+
 def _timeout(text: str) -> int:
     if not (seconds := _duration(text)):
         raise argparse.ArgumentTypeError("0 would wait for no server: give a time like 30m or 1d")
@@ -141,28 +160,34 @@ def _cloud(arguments: argparse.Namespace) -> Cloud:
 
 
 def _backup(arguments: argparse.Namespace) -> int:
-    from zonegw.servers.backing_up import DONE, RECENT, BackupRun, Wanted
+    from zonegw.servers.backing_up import DONE, RECENT
+    from zonegw.servers.nightly import BackupRun
+    from zonegw.servers.selection import Selection, Wanted
 
     cloud = _cloud(arguments)
+    selection = Selection(
+        kind=arguments.type, servers=arguments.servers, projects=list(map(cloud.project_named, arguments.project)),
+        tags=arguments.tag, metadata=dict(arguments.metadata), availability_zone=arguments.availability_zone,
+        excluded=arguments.exclude, excluded_tags=arguments.exclude_tag,
+    )  # fmt: skip
     wanted = Wanted(
-        kind=arguments.type, keep=arguments.keep, min_age_s=arguments.min_age, timeout_s=arguments.timeout,
-        servers=arguments.servers, projects=list(map(cloud.project_named, arguments.project)), tags=arguments.tag,
-        metadata=dict(arguments.metadata), availability_zone=arguments.availability_zone,
+        selection, _policy(arguments), min_age_s=arguments.min_age, timeout_s=arguments.timeout,
+        deadline_s=arguments.deadline, expire_deleted_s=arguments.expire_deleted, is_dry=arguments.dry_run,
     )  # fmt: skip
     run = BackupRun(cloud, wanted)
-    outcomes = _work("backups", run.jobs(), arguments.parallel, arguments.per_host)
-    is_empty = not outcomes
-    idle = {cloud.name_of(one) for one in wanted.projects} - {one.project for one in outcomes}
-    remarks = [f"project {name} has no server that the options choose" for name in sorted(idle)]
-    try:
-        noted = worked_off(run.deleted_servers(outcomes), arguments.parallel, arguments.parallel)
-        outcomes = list({id(one): one for one in (*outcomes, *noted)}.values())
-    finally:
-        rows = [one for one in outcomes if one.result not in (DONE, RECENT)]
-        status = _report(arguments, cloud, outcomes, rows, remarks)
-    if is_empty:
+    with run.findings.posting():
+        _work("backups", run.jobs, arguments.parallel, arguments.per_host, run.record)
+        run.settle_deleted(arguments.parallel)
+    rows = [one for one in run.outcomes if wanted.is_dry or one.result not in (DONE, RECENT)]
+    status = _report(arguments, cloud, run.outcomes, rows, run.remarks())
+    if not run.jobs:
         raise RuntimeError(f"nothing was backed up: {cloud.zone} has no server that the options choose")
-    return status
+    return 1 if run.problems or run.findings.has_failed else status
+
+
+def _policy(arguments: argparse.Namespace) -> Policy:
+    counts = arguments.keep, arguments.keep_daily, arguments.keep_weekly, arguments.keep_monthly
+    return Policy(*counts) if any(counts) else Policy(last=_KEPT)
 
 
 def _restore(arguments: argparse.Namespace) -> int:
@@ -209,13 +234,18 @@ def _restore(arguments: argparse.Namespace) -> int:
             remarks.append(f"the drill has tried {count} of {len(plan.items)} servers; --count takes more")
     else:
         work("servers", Restore(builder).jobs(plan.items))
-    status = _report(arguments, cloud, outcomes, outcomes, remarks)
+    started = [] if arguments.drill else [item for item in plan.items if item.outcome.result != FAILED]
+    if incomplete := sum(item.description.has_data_elsewhere() for item in started if item.description):
+        remarks.append(f"no backup holds the volumes or the vTPM state of {typed_values.counted(incomplete, 'server')}")
+    status = _report(arguments, cloud, outcomes, outcomes, remarks) or (EXIT_SKIPPED if incomplete else 0)
     if all(one.result in (LEFT_OUT, SKIPPED) for one in plan.outcomes):
         raise RuntimeError("there is no server to start: all are left out or skipped")
     return status
 
 
-def _work(what: str, jobs: Sequence[Job], parallel: int, per_host: int) -> list[Outcome]:
+def _work(
+    what: str, jobs: Sequence[Job], parallel: int, per_host: int, record: Callable[[Outcome], None] = lambda _: None
+) -> list[Outcome]:
     """Run the jobs with a bar on a terminal, and with a line for each server in a log."""
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeElapsedColumn
 
@@ -225,6 +255,7 @@ def _work(what: str, jobs: Sequence[Job], parallel: int, per_host: int) -> list[
         task, failed = bar.add_task(what, total=len(jobs), failed=0), 0
         try:
             for number, outcome in enumerate(worked_off(jobs, parallel, per_host), 1):
+                record(outcome)
                 failed += outcome.result == FAILED
                 bar.update(task, advance=1, failed=failed)
                 if not console.is_terminal:
@@ -259,12 +290,20 @@ def _report(
     for one in sorted(outcomes, key=lambda one: (one.result == FAILED, one.project, one.name)):
         lines += [f"note: {_title(one)}: {note}" for note in one.notes]
         lines += [f"{one.result}: {_title(one)}: {one.reason}"] * bool(one.reason)
+        if is_dry and one.retention:
+            lines += [f"{one.result}: {_title(one)}"] * (not one.reason)
+            lines += map(_decision, one.retention)
     summary = ", ".join(f"{number} {result}" for result, number in sorted(counts.items())) or "none"
     lines += [*remarks, f"{'dry run, nothing was changed; ' if is_dry else ''}servers in {cloud.zone}: {summary}"]
     servers = list(map(asdict, outcomes))
     document = {"zone": cloud.zone, "servers": servers, "counts": counts, "remarks": remarks, "dry_run": is_dry}
     show(arguments, document, *[table] * bool(rows), *map(printable, lines))
     return 1 if counts[FAILED] else EXIT_SKIPPED if counts[SKIPPED] else 0
+
+
+def _decision(decision: Decision) -> str:
+    verb = "keep" if decision.keep else "delete"
+    return f"  {verb:6} {decision.created} {' '.join(decision.images)}: {', '.join(decision.reasons)}"
 
 
 def _title(outcome: Outcome) -> str:

@@ -5,6 +5,7 @@ needs a role in each project. With a member's token, the services themselves ref
 """
 
 import contextlib
+import copy
 import re
 import threading
 import time
@@ -15,6 +16,7 @@ from typing import Any
 
 import requests
 from keystoneauth1.exceptions import ClientException, EndpointNotFound
+from keystoneauth1.identity import generic, v3
 from keystoneauth1.identity.base import BaseIdentityPlugin
 from keystoneauth1.session import Session
 from openstack.config.cloud_region import CloudRegion
@@ -84,8 +86,9 @@ class Cloud:
                 "and not with an application credential"
             )
         self.user, self.project = str(access.user_id), access.project_id
+        self._parent_login = _unscoped(auth, session, self._urls[KEYSTONE])
         self.zone = self._own_zone(access.username)
-        self.projects: dict[str, Document] = {one["id"]: one for one in self._all_projects()}
+        self.projects: dict[str, Document] = {one["id"]: one for one in self.each(KEYSTONE, "projects", "projects")}
         roles = {one["name"].lower(): one["id"] for one in self.ask(KEYSTONE, "GET", "roles")["roles"]}
         if role.lower() not in roles:
             raise ConfigError(f"Keystone has no role {role!r:.80}: name that of a project's members with --role")
@@ -99,12 +102,6 @@ class Cloud:
                 f"{user} is no administrator of this zone: log in as one, or see `operate_zone` in policy"
             )
         return str(overview["zone"])
-
-    def _all_projects(self) -> list[Document]:
-        listed = self.ask(KEYSTONE, "GET", "projects")
-        if listed.get("truncated"):
-            raise ConfigError("Keystone lists only some of its projects: raise its `list_limit`")
-        return list(listed["projects"])
 
     def project_named(self, typed: str) -> str:
         """The ID of a project that the operator has named. Keystone need not know an ID. Raises ConfigError."""
@@ -129,8 +126,8 @@ class Cloud:
     def ask(
         self, service: str, method: str, path: str, body: Any = None, token: str | None = None, **query: Any
     ) -> Any:
-        """The answer's document, as the operator or with a project's `token`. A POST is sent only once.
-        `version` is no part of the query, but another microversion of Nova."""
+        """The answer's document, as the operator or with a project's `token`. Two arguments are no part of the query:
+        `version`, another microversion of Nova, and `repeat`, whether to retry, by default all but a POST."""
         answer = self._send(service, method, path, body, token, query)
         try:
             return answer.json() if answer.content else None
@@ -152,7 +149,9 @@ class Cloud:
         while True:
             page = self.ask(service, "GET", path, limit=_PAGE_ITEMS, **query, **marker)
             yield from page[key]
-            has_next = page.get("next") or any(link["rel"] == "next" for link in page.get(f"{key}_links", ()))
+            links = {link["rel"]: link["href"] for link in page.get(f"{key}_links", ())} or page.get("links", page)
+            if not (has_next := links.get("next")) and page.get("truncated"):
+                raise ConfigError(f"{service} lists only some of its {key}: raise its `list_limit`")
             if not (has_next and page[key]):
                 return
             marker = {"marker": page[key][-1]["id"]}
@@ -172,7 +171,7 @@ class Cloud:
     ) -> requests.Response:
         if not self._urls.get(service):
             raise Refused(f"the service catalogue has no endpoint of type {_TYPES[service]} in this region", None)
-        version = query.pop("version", _NOVA_VERSION)
+        version, repeat = query.pop("version", _NOVA_VERSION), query.pop("repeat", method != "POST")
         headers = {"OpenStack-API-Version": f"compute {version}", "Accept": "application/json"}
         headers |= {"X-Auth-Token": token} if token else {}
         if method == "PATCH":
@@ -180,7 +179,7 @@ class Cloud:
         try:
             answer = self._session.request(
                 f"{self._urls[service]}/{path}", method, json=body, params=query, headers=headers, raise_exc=False,
-                authenticated=token is None, log=False, **({} if method == "POST" else _REPEATED),
+                authenticated=token is None, log=False, **(_REPEATED if repeat else {}),
             )  # fmt: skip
         except ClientException as error:
             raise Refused(f"no answer from {service}: {error}", None) from None
@@ -198,9 +197,9 @@ class Cloud:
         with self._lock:
             if time.monotonic() - self._logged_in_s > _LOGIN_AGE_MAX_S:
                 self._logged_in_s = time.monotonic()
-                self._session.invalidate()
+                self._parent_login.invalidate()
             try:
-                own = self._session.get_token()
+                own = self._parent_login.get_token(self._session)
             except ClientException as error:
                 raise Refused(f"can't log in again: {error}", None) from None
             if own != self._tokens_from:
@@ -250,6 +249,15 @@ class Cloud:
             }  # fmt: skip
             self._trusts[project] = self.ask(KEYSTONE, "POST", "OS-TRUST/trusts", {"trust": trust})["trust"]["id"]
         return self._trusts[project]
+
+
+def _unscoped(login: BaseIdentityPlugin, session: Session, url: str) -> BaseIdentityPlugin:
+    """Return the same login without a project, if its type allows. Keystone may refuse to rescope a project's token."""
+    twin = login.create_plugin(session, (3, 0), url) if isinstance(login, generic.Password) else copy.copy(login)
+    if not isinstance(twin, v3.Password):
+        return login
+    twin.project_id, twin.project_name, twin.auth_ref, twin.unscoped = None, None, None, True
+    return twin
 
 
 def _message(answer: requests.Response) -> str:

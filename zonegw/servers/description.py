@@ -13,10 +13,12 @@ from typing import Any
 import msgspec
 
 from raftreg.service import server_description
+from raftreg.service.findings import Lack
 from raftreg.service.server_description import DESCRIBED, NAME, NAME_CHARS_MAX, PIECES_MAX
 
 RESTORED_FROM, UNFINISHED, DRILL = "restored-from:", "zonegw-restoring", "zonegw-drill"
 """Tags of the servers that a restore or a drill makes. The first is followed by the ID of the lost server."""
+VOLUMES = "os-extended-volumes:volumes_attached"
 
 _PIECE_CHARS = 255
 # Cloudbase-init, for one, reads the administrator's password from the metadata.
@@ -61,6 +63,10 @@ class Description(msgspec.Struct, omit_defaults=True):
     config_drive: bool = False
     left_out: list[str] = []
 
+    def has_data_elsewhere(self) -> bool:
+        """Whether the server had volumes or vTPM state, which a restore does not give back."""
+        return bool(self.volumes or self.vtpm or "volumes" in self.left_out)
+
 
 def is_own_tag(tag: str) -> bool:
     """Whether the tag is one of these commands. A restore would take a server that inherits it for another one."""
@@ -70,6 +76,13 @@ def is_own_tag(tag: str) -> bool:
 def is_drill(server: Mapping[str, Any]) -> bool:
     """A tag alone is given too easily, and a drill's server is deleted."""
     return DRILL in server["tags"] and server["name"].startswith(f"{DRILL}-") and not server["addresses"]
+
+
+def lacks_of(server: Mapping[str, Any], *, vtpm: bool) -> list[Lack]:
+    """Return what the server has, and no backup holds."""
+    volumes = server.get(VOLUMES) or not server["image"]
+    has: dict[Lack, object] = {"volumes": volumes, "vtpm": vtpm, "ephemeral": server["flavor"].get("ephemeral")}
+    return [lack for lack in has if has[lack]]
 
 
 def describe(server: Mapping[str, Any], project_name: str, own_networks: set[str]) -> Description:
@@ -91,7 +104,7 @@ def describe(server: Mapping[str, Any], project_name: str, own_networks: set[str
         key=server.get("key_name"),
         metadata={key: value for key, value in server["metadata"].items() if key not in secrets},
         tags=[tag for tag in server["tags"] if not is_own_tag(tag)],
-        volumes=[volume["id"] for volume in server.get("os-extended-volumes:volumes_attached", ())],
+        volumes=[volume["id"] for volume in server.get(VOLUMES, ())],
         stopped=server["status"] in ("SHUTOFF", "SUSPENDED", "PAUSED"),
         config_drive=bool(server.get("config_drive")),
         left_out=[f"metadata {key}" for key in secrets],

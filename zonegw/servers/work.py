@@ -6,9 +6,9 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import TypeVar
 
-T = TypeVar("T")
+from raftreg.service.findings import Lack
+from zonegw.servers.retention import Decision
 
 FAILED, SKIPPED = "failed", "skipped"
 # Between two looks at a server. Short jobs are noticed soon, and long ones cost Nova little.
@@ -34,6 +34,8 @@ class Outcome:
     new_server: str | None = None
     flavor: str | None = None
     networks: list[str] = field(default_factory=list)
+    lacks: list[Lack] = field(default_factory=list)
+    retention: list[Decision] = field(default_factory=list)
 
     def end(self, result: str, reason: str = "") -> None:
         self.result, self.reason = result, reason
@@ -49,17 +51,17 @@ class Job:
 
 
 def worked_off(jobs: Sequence[Job], parallel: int, per_host: int) -> Iterator[Outcome]:
-    """Run the jobs, those of a host in their order, and yield each outcome. The threads end with the process."""
-    waiting: dict[Hashable, deque[Job]] = {}
-    for job in jobs:
-        waiting.setdefault(job.host, deque()).append(job)
+    """Start the jobs in their order, as the bounds allow, and yield each outcome. The threads end with the process."""
+    waiting: dict[Hashable, deque[int]] = {}
+    for place, job in enumerate(jobs):
+        waiting.setdefault(job.host, deque()).append(place)
     running: Counter[Hashable] = Counter()
     ended: queue.SimpleQueue[Job] = queue.SimpleQueue()
     for _ in jobs:
         while running.total() < parallel and (free := [host for host in waiting if running[host] < per_host]):
-            host = min(free, key=lambda one: (running[one], -len(waiting[one])))
+            host = min(free, key=lambda one: waiting[one][0])
             running[host] += 1
-            threading.Thread(target=_run, args=(waiting[host].popleft(), ended), daemon=True).start()
+            threading.Thread(target=_run, args=(jobs[waiting[host].popleft()], ended), daemon=True).start()
             if not waiting[host]:
                 del waiting[host]
         job = ended.get()

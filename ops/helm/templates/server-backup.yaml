@@ -10,6 +10,8 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
+      # 23 hours. The command has its own --deadline. Even a run that hangs must not block that of the next night.
+      activeDeadlineSeconds: 82800
       # A failed backup shall be seen. Only a pod that was evicted is replaced: the command can be repeated.
       backoffLimit: 0
       podFailurePolicy:

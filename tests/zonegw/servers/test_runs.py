@@ -1,4 +1,4 @@
-"""Rotation, the bounds of a run, its report, and the command line."""
+"""The selection and the bounds of a run, its findings, its report, and the command line."""
 
 import argparse
 import shlex
@@ -8,31 +8,20 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 from rich.console import Console
 
 from tests.harness.guide import blocks_of
 from tests.zonegw.servers.examples import ID, server
 from zonegw.cli import main
 from zonegw.cli import server as command
-from zonegw.servers.backing_up import Wanted, is_whole, surplus
+from zonegw.servers.cloud import Refused
+from zonegw.servers.findings import Findings, before_backup
+from zonegw.servers.retention import Policy
+from zonegw.servers.selection import NO_BACKUP, Selection
 from zonegw.servers.work import Job, Outcome, ServerError, worked_off
 
-IMAGES = st.fixed_dictionaries({
-    "status": st.sampled_from(["active", "active", "queued", "deactivated"]), "size": st.sampled_from([0, 1, 1]),
-    "protected": st.sampled_from([False, False, True]), "os_glance_parked": st.booleans(),
-})  # fmt: skip
-
-
-@settings(max_examples=100, derandomize=True, deadline=None)
-@given(images=st.lists(IMAGES, max_size=8), keep=st.integers(1, 3))
-def test_rotation_keeps_the_newest_good_backups_whatever_has_failed_since(images, keep):
-    images = [one | {"id": number} for number, one in enumerate(images)]
-    deleted = list(surplus(images, keep))
-    good = [one for one in images if is_whole(one) and not one["os_glance_parked"]]
-    assert [one for one in good if one in deleted] == [one for one in good[keep:] if not one["protected"]]
-    assert not [one for one in deleted if one["protected"] or one["status"] == "deactivated"]
+NIGHTLY = Selection("daily", tags=["nightly"], excluded_tags=["large"])
+OURS = NIGHTLY.digest()
 
 
 @pytest.mark.parametrize(
@@ -45,8 +34,68 @@ def test_rotation_keeps_the_newest_good_backups_whatever_has_failed_since(images
     ],
 )
 def test_options_choose_servers(choice, other):
-    wanted = Wanted("daily", 1, 0, 0, **choice)
+    wanted = Selection("daily", **choice)
     assert (wanted.covers(server()), wanted.covers(server(**other))) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("tags", "was", "chosen_by", "reported"),
+    [
+        (["nightly"], None, "", "pending"),
+        (["nightly"], "deleted", OURS, "pending"),
+        (["nightly"], "excluded", "other", "pending"),
+        (["nightly"], "failed", OURS, None),
+        (["nightly", "large"], None, "", "excluded"),
+        (["nightly", "large"], "failed", OURS, "excluded"),
+        (["nightly", "large"], "failed", "other", None),
+        (["nightly", NO_BACKUP], "failed", "other", "excluded"),
+        ([], None, "", "not_chosen"),
+        ([], "not_chosen", "", "not_chosen"),
+        ([], "deleted", "other", "not_chosen"),
+        ([], "backed_up", OURS, "excluded"),
+        ([], "backed_up", "other", None),
+    ],
+)
+def test_a_run_makes_every_server_known_and_hides_none_of_another_run(tags, was, chosen_by, reported):
+    previous = was and {"result": was, "reason": "", "selection": chosen_by, "lacks": []}
+    assert (before_backup(server(tags=tags), [], previous, NIGHTLY) or [None])[0] == reported
+    for elsewhere in (Selection("daily", servers=["db"]), Selection("daily", availability_zone="north")):
+        assert before_backup(server(tags=tags), [], previous, elsewhere) is None
+
+
+def test_a_new_volume_is_reported_before_the_backup_with_the_last_result():
+    previous = {"result": "failed", "reason": "why", "selection": OURS, "lacks": []}
+    assert before_backup(server(), ["volumes"], previous, NIGHTLY) == ("failed", "why")
+
+
+@pytest.mark.parametrize(("status", "has_failed"), [(404, False), (503, True)])
+def test_findings_that_the_gateway_refuses_stop_no_run_and_are_posted_again(status, has_failed):
+    posts = []
+
+    def ask(_service, method, _path, body=None, **_):
+        if method == "POST":
+            posts.append((len(body["findings"]), body["run"]))
+            if len(posts) == 1:
+                raise Refused("refused", status)
+        return {"findings": [], "next": None, "level": 6}
+
+    findings = Findings(SimpleNamespace(ask=ask, now_s=lambda: 1), NIGHTLY, is_dry=False)
+    for number in range(201):
+        findings.add(server(id=str(number)), "pending")
+    with findings.posting():
+        findings.add(server(id="0"), "backed_up")
+    assert posts == [(200, None), (200, None), (1, "ended")]
+    assert (findings.has_failed, "may lack the results" in findings.remark) == (has_failed, True)
+
+
+@pytest.mark.parametrize(("line", "policy"), [("", Policy(last=7)), ("--keep-weekly 2", Policy(weekly=2))])
+def test_seven_backups_are_kept_only_without_a_keep_option(line, policy):
+    assert command._policy(main.parser().parse_args(["server", "backup", *line.split()])) == policy
+
+
+def test_jobs_start_in_their_order_across_hosts():
+    jobs = [Job(Outcome(str(place), "", ""), lambda: None, host) for place, host in enumerate("abbbacb")]
+    assert list(worked_off(jobs, 1, 2)) == [job.outcome for job in jobs]
 
 
 def test_a_run_fills_its_bounds_keeps_them_and_goes_on_after_failures():
@@ -92,7 +141,8 @@ def test_names_stay_text_in_the_report_and_results_decide_the_exit_status(capsys
 @pytest.mark.parametrize(
     "line",
     ["backup --keep 0", "backup --type a,b", "backup --metadata a", "restore", "restore --from a --at 2026-01-31",
-     "restore --from a --expect (", "backup --timeout 0", "restore --from a --timeout 0s"],
+     "restore --from a --expect (", "backup --timeout 0", "restore --from a --timeout 0s", "backup --deadline 0",
+     "backup --keep-daily -1", "backup --expire-deleted 30"],
 )  # fmt: skip
 def test_wrong_options_are_refused(line):
     with pytest.raises(SystemExit, match="2"):
@@ -100,7 +150,7 @@ def test_wrong_options_are_refused(line):
 
 
 def test_the_examples_of_the_help_and_the_guide_are_understood():
-    texts = [block.text for page in ("recovery.md", "server-backups.md") for block in blocks_of(page)]
+    texts = [block.text for page in ("recovery.md", "nightly-backups.md") for block in blocks_of(page)]
     lines = [
         shlex.split(line) for line in "\n".join([command._EXAMPLES, *texts]).splitlines() if "zonegw server" in line
     ]

@@ -1,0 +1,107 @@
+"""Servers that Nova no longer lists: notes their deletes in their backups, undoes such notes, and expires backups.
+
+Only Nova's record proves a delete. A Nova that has lost a cell or its database lacks servers too.
+"""
+
+from raftreg.service import server_description
+from raftreg.service.findings import Result
+from raftreg.service.typed_values import counted
+from zonegw.servers.backups import Series
+from zonegw.servers.cloud import GATEWAY, Cloud, Document, seconds_of
+from zonegw.servers.findings import Findings
+from zonegw.servers.retention import Decision
+from zonegw.servers.rotation import own_backups, to_delete
+from zonegw.servers.selection import Wanted
+from zonegw.servers.work import Outcome, ServerError
+
+GONE, UNKNOWN = "deleted", "unknown"
+SETTLED = "settled"
+"""The result of a server that needs no line in the output."""
+
+
+class DeletedServers:
+    """The public methods are jobs. Their `series` has no backups, or a newest one that is not a retained copy."""
+
+    def __init__(self, cloud: Cloud, wanted: Wanted, findings: Findings) -> None:
+        self._cloud, self._wanted, self._findings = cloud, wanted, findings
+
+    def undo_note(self, series: Series, outcome: Outcome) -> None:
+        """For a server that Nova listed when the run began, although its backup says that it is deleted."""
+        if (server := self._cloud.server(series.server)) and server["status"] != "SOFT_DELETED":
+            self._note(series.newest().id, f"{series.server} exists", self._cloud.now_s())
+        outcome.end(SETTLED)
+
+    def settle(self, series: Series, outcome: Outcome) -> None:
+        """For a server that Nova has not listed, or that was deleted during the run."""
+        noted_s, record = series.deleted_s() if series.backups else None, None
+        was = None if outcome.result == GONE else self._previous(series).get("result")
+        is_settled = not to_delete(self._expired(series, noted_s)) if noted_s else was == UNKNOWN
+        if not is_settled and series.has_nova_id():
+            record = self._record(series)
+        deleted_s = seconds_of(record["updated"]) if record else noted_s
+        if deleted_s and series.backups and not noted_s:
+            self._note(series.newest().id, series.server, deleted_s)
+        # The gateway prunes old findings of deleted servers, and the expiry needs their selection.
+        if was != (GONE if deleted_s else UNKNOWN) or (deleted_s and self._wanted.expire_deleted_s):
+            self._report(series, outcome.name, "deleted" if deleted_s else "unknown")
+        if deleted_s and not is_settled and (not record or record["status"] == "DELETED"):
+            outcome.retention = self._expired(series, deleted_s)
+        if deleted_s and (images := to_delete(outcome.retention)):
+            self._delete(series, images, deleted_s)
+            outcome.end(GONE, f"--expire-deleted deletes {counted(len(images), 'backup')}")
+        elif noted_s or not series.backups:
+            outcome.end(GONE if outcome.result == GONE else SETTLED, outcome.reason)
+        elif deleted_s:
+            outcome.end(GONE, "its backups stay, and a restore leaves it out")
+        else:
+            outcome.notes.append("a restore would start it: if it is gone for good, delete its backups")
+            outcome.end(UNKNOWN, "it has backups, but Nova does not know it")
+
+    def _previous(self, series: Series) -> Document:
+        return self._findings.previous.get(series.server, {})
+
+    def _report(self, series: Series, name: str, result: Result) -> None:
+        """Another project's image can name the same server, and must not replace its finding."""
+        if series.has_nova_id() and self._previous(series).get("project", series.project) == series.project:
+            self._findings.add({"id": series.server, "tenant_id": series.project, "name": name}, result)
+
+    def _record(self, series: Series) -> Document | None:
+        """Return Nova's record of the delete, which may be a soft one; None if Nova surely has no such server."""
+        for record in self._cloud.servers(deleted="true", uuid=series.server):
+            if record["id"] == series.server and record["status"] in ("DELETED", "SOFT_DELETED"):
+                return record if record["tenant_id"] == series.project else None
+        # Nova's list silently lacks the servers of a cell that is down. Asking for one of them fails.
+        if self._cloud.server(series.server):
+            raise ServerError("it was missing in Nova's list of servers: repeat the command")
+        return None
+
+    def _expired(self, series: Series, deleted_s: float) -> list[Decision]:
+        age_s = self._wanted.expire_deleted_s
+        if age_s is None or max(0, self._cloud.now_s() - deleted_s) < age_s or not self._is_chosen(series):
+            return []
+        return own_backups(self._cloud, series.project, series.server, self._wanted.selection.kind).expired()
+
+    def _is_chosen(self, series: Series) -> bool:
+        """Nova forgets the tags of a deleted server. Its last description has them, but no availability zone."""
+        selection = self._wanted.selection
+        description = next(filter(None, (backup.description() for backup in series.backups)), None)
+        if selection.servers or not description or not series.has_nova_id():
+            return False
+        server: Document = {"id": series.server, "name": series.name(), "tenant_id": series.project}
+        server |= {"tags": description.tags, "metadata": description.metadata}
+        was_chosen = self._previous(series).get("selection") == selection.digest()
+        return (was_chosen or selection.covers(server)) and not selection.why_excluded(server)
+
+    def _delete(self, series: Series, images: list[str], deleted_s: float) -> None:
+        """The operator's token does it, since the project may be deleted too."""
+        remaining = [backup for backup in series.backups if not backup.kept and backup.id not in images]
+        if remaining and series.newest().id in images:  # or a restore would start the server from it
+            self._note(remaining[0].id, series.server, deleted_s)
+        for image in () if self._wanted.is_dry else images:
+            self._cloud.find(GATEWAY, f"v2/images/{image}", "DELETE")
+
+    def _note(self, image: str, subject: str, time_s: float) -> None:
+        if not self._wanted.is_dry:
+            value = server_description.described(subject, time_s)
+            patch = [{"op": "add", "path": f"/{server_description.DELETED}", "value": value}]
+            self._cloud.ask(GATEWAY, "PATCH", f"v2/images/{image}", patch)

@@ -1,0 +1,79 @@
+"""The retention policy: which recovery points of a server are kept, and why. All functions are pure."""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from raftreg.service.recovery_points import Backup, RecoveryPoint
+
+Point = RecoveryPoint[Backup]
+
+UNFINISHED = ("queued", "saving", "uploading", "importing")
+
+
+@dataclass(frozen=True)
+class Policy:
+    """How many to keep, as in `restic forget`. Periods are those of UTC, and count only if they have a backup."""
+
+    last: int = 0
+    daily: int = 0
+    weekly: int = 0
+    monthly: int = 0
+
+
+@dataclass(frozen=True)
+class Decision:
+    """What becomes of one recovery point. `images` are the IDs of its backups."""
+
+    images: list[str]
+    created: str
+    keep: bool
+    reasons: list[str]
+
+
+def decide(
+    points: Sequence[Point], policy: Policy | None, parked: Collection[str], held: Mapping[str, str]
+) -> list[Decision]:
+    """Return a decision for each of a server's points, which come with the newest first.
+
+    Without a policy, they have expired. A `parked` image has no copy elsewhere, so it replaces only parked ones.
+    `held` has the images that must stay in any case, each with its reason.
+    """
+    whole = [point for point in points if not point.flaw]
+    registered = [point for point in whole if not any(backup.id in parked for backup in point.backups)]
+    matches = _matches(whole, policy) | _matches(registered, policy) if policy else {}
+    decisions = []
+    for point in points:
+        images = [backup.id for backup in point.backups]
+        reasons = matches.get(point.root.id, []) or [held[image] for image in images if image in held]
+        why_not = "no keep option covers it" if policy else "expired"
+        if any(backup.status in UNFINISHED for backup in point.backups):
+            why_not = "unfinished"
+        elif point.flaw:
+            reasons.append(point.flaw)
+        decisions.append(Decision(images, f"{_time(point):%Y-%m-%dT%H:%M:%SZ}", bool(reasons), reasons or [why_not]))
+    return decisions
+
+
+def _matches(points: Sequence[Point], policy: Policy) -> dict[str, list[str]]:
+    """Return the options that keep each point, by the ID of its root disk."""
+    found: dict[str, list[str]] = {point.root.id: [] for point in points}
+    last = max(policy.last, 1)
+    for point in points[:last]:
+        found[point.root.id].append(f"last {last}")
+    rules = ("daily", policy.daily, "%F"), ("weekly", policy.weekly, "%G-W%V"), ("monthly", policy.monthly, "%Y-%m")
+    for name, count, form in rules:
+        periods: set[str] = set()
+        for point in points:
+            if len(periods) == count:
+                break
+            if (period := _time(point).strftime(form)) not in periods:
+                periods.add(period)
+                found[point.root.id].append(f"{name} {period}")
+            elif point is points[-1]:
+                found[point.root.id].append(f"oldest {name}")
+    return found
+
+
+def _time(point: Point) -> datetime:
+    return datetime.fromtimestamp(point.root.created_s, UTC)

@@ -14,6 +14,7 @@ from raftreg.cli.server import age, collect, is_current, servers_table
 from raftreg.client.client import Client
 from raftreg.service.printing import print_table
 from raftreg.state.schema import LostImage, Rule, ServerReport
+from raftreg.state.servers.verdicts import EXEMPT
 
 # A longer table takes minutes to print. --json has all images.
 LOST_SHOWN_MAX = 1000
@@ -170,6 +171,9 @@ def _print_servers(report: Report) -> None:
     if servers is None:
         print("which servers come back is unknown below feature level 5")
         return
+    exempt = sum(one["state"] in EXEMPT and not one["restorable"] for one in servers)
+    servers = [one for one in servers if one["state"] not in EXEMPT or one["restorable"]]
+    without_backup = sum(not (one["newest"] or one["copy"]) for one in servers)
     back = [one for one in servers if one["restorable"]]
     oldest = f", the oldest from {age(max(one['age_s'] or 0 for one in back))} ago" if back else ""
     if worse := [one for one in servers if one["notes"] or not is_current(one)]:
@@ -178,6 +182,10 @@ def _print_servers(report: Report) -> None:
     if servers:
         print(f"`raftreg server list --zone {zone}` has all, and `raftreg server show ID` the backup to start from.")
     print(f"servers of {zone} that can come back in another zone: {len(back)}{oldest}")
-    print(f"servers of {zone} with backups that can't: {len(servers) - len(back)}")
+    print(f"servers of {zone} with backups that can't: {len(servers) - len(back) - without_backup}")
+    if without_backup:
+        print(f"servers of {zone} without a usable backup: {without_backup}")
+    if exempt:
+        print(f"deleted or excluded servers of {zone} that won't be restored: {exempt}")
     if report["exposed"]:
         print(f"servers of other zones that lose their only copy: {report['exposed']}")

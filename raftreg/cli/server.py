@@ -6,6 +6,7 @@ import argparse
 import re
 import time
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
@@ -43,7 +44,8 @@ from raftreg.state.schema import (
     ServerSums,
     ZoneServers,
 )
-from raftreg.state.servers.report import STATES
+from raftreg.state.servers.report import ALL_STATES, STATES
+from raftreg.state.servers.verdicts import EXEMPT
 
 _EXAMPLES = """\
   raftreg server list                              those at risk first, and the oldest
@@ -53,23 +55,30 @@ _EXAMPLES = """\
   raftreg server show web-1
   raftreg server forget 4fa44310-91b3-4000-8000-000000000001
   raftreg server forget --zone fra --older-than 30d --yes
+  raftreg server forget --zone fra --runs          its nightly backups have ended for good
 """
 _LIST = """\
-List the servers that have backups. A server is safe if a rule covers its newest backup, and another zone can read that,
-unless its last drill has failed. Its age is that of the newest backup which another zone can read.
+List the servers that have backups, or that `zonegw server backup` has reported. A server is safe if a rule covers its
+newest backup, and another zone can read that. It is not safe if its last backup or drill has failed, or if no backup
+holds its volumes or its vTPM. Its age is that of the newest backup which another zone can read.
 
-The registry knows no server that was never backed up, and no volume that is attached to one. The exit status is 0 only
-if there are servers, and all that match are safe. With --max-age, they may be behind, but no copy may be older.
-It is also 0 if there are servers, but none in the --state that you ask for.
+Deleted and excluded servers are exempt: they are counted separately, and are never at risk.
+
+The exit status is 0 only if there are servers, and all that match are safe or exempt. It is also 0 if there are
+servers, but none in the --state that you ask for. With --max-age, servers may be behind, but no copy may be older, nor
+the last backup run of their zone.
 """
 _FORGET = """\
-Take servers that are gone out of the report. Their backups stay, and a new backup brings a server back.
+Take servers that are gone out of the report. Their backups stay. A server returns with its next backup, or when
+`zonegw server backup` reports it again. --older-than chooses no server that has no backup at all.
 
 A last copy, which is a deleted backup that another zone keeps, does not stay. Its data are removed after the rule's
 --keep, or at once. So forgetting a server that has one needs --lose-last-copies.
 """
 _FIRST = f"{'state':13} {'age':7} server"
 _FIELDS = ("server", "name", "project", "zone", "state", "reason")
+_STATE_WORDS = f"{', '.join(ALL_STATES)}, or at_risk for all but safe, deleted and excluded"
+_ZONES_SHOWN_MAX = 20
 _APPLYING = "A change has not reached all servers yet: this is not complete."
 
 
@@ -92,14 +101,13 @@ def add(commands: Commands) -> None:
     forgetting.add_argument("--older-than", type=_age_s, metavar="TIME", help="without a backup for so long: 30d")
     forgetting.add_argument("--yes", action="store_true", help="forget the servers that options choose; else list them")
     forgetting.add_argument("--lose-last-copies", action="store_true", help="even if that removes their only data")
+    forgetting.add_argument("--runs", action="store_true", help="forget no server, but expect no further run in --zone")
 
 
 def _add_filters(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--zone", dest="zones", action="extend", type=_words, metavar="ZONE", help="of these zones")
     parser.add_argument("--project", type=_project_id, metavar="ID", help="of this project")
-    parser.add_argument(
-        "--state", dest="states", action="extend", type=_states, metavar="STATE", help=", ".join(STATES)
-    )
+    parser.add_argument("--state", dest="states", action="extend", type=_states, metavar="STATE", help=_STATE_WORDS)
 
 
 def _words(text: str) -> list[str]:
@@ -110,8 +118,8 @@ def _words(text: str) -> list[str]:
 
 def _states(text: str) -> list[str]:
     states = [re.sub("[ -]+", "_", word.lower()) for word in _words(text)]
-    if unknown := [state for state in states if state not in (*STATES, "at_risk")]:
-        raise argparse.ArgumentTypeError(f"{unknown[0]!r} is none of {', '.join(STATES)}, or at_risk for all but safe")
+    if unknown := [state for state in states if state not in (*ALL_STATES, "at_risk")]:
+        raise argparse.ArgumentTypeError(f"{unknown[0]!r} is none of {_STATE_WORDS}")
     return [one for state in states for one in (STATES[1:] if state == "at_risk" else [state])]
 
 
@@ -140,6 +148,9 @@ async def collect(client: Client, limit: int | None, **filters: Any) -> ServerPa
     if any(zone != zone.lower() for zone in filters.get("zones", ())):
         zones = await client.zones()
         filters["zones"] = [zone_named(zone, zones) for zone in filters["zones"]]
+    if len(states := filters.get("states", ())) > 1:  # a registry of release 0.3.0 refuses the states that it lacks
+        sums = (await client.servers(limit=1))["sums"]
+        filters["states"] = [state for state in states if state in (*sums["states"], *sums.get("exempt", ()))] or states
     found = page = await client.servers(**filters, limit=min(limit or 1000, 1000))
     while page["next"] is not None and (left := 1000 if limit is None else limit - len(found["servers"])) > 0:
         page = await client.servers(**filters, after=page["next"], limit=min(left, 1000))
@@ -156,7 +167,7 @@ def _list(arguments: argparse.Namespace) -> int:
     sums, servers = found["sums"], found["servers"]
     if arguments.states and not servers:
         of_all = ask(arguments, lambda client: collect(client, 1, **_filters(arguments) | {"states": ()}))["sums"]
-        risk = _risk(of_all, arguments.max_age, accepted=STATES)
+        risk = _risk(of_all, arguments.max_age, accepted=of_all["states"])
     else:
         risk = _risk(sums, arguments.max_age, accepted=["safe"] if arguments.max_age is None else ["safe", "behind"])
     zones = [f"zone {zone or 'unknown'}: {summary(own)}" for zone, own in sums["zones"].items()]
@@ -165,16 +176,28 @@ def _list(arguments: argparse.Namespace) -> int:
         arguments, {"servers": servers, "sums": sums, "more": found["next"] is not None, "at_risk": risk},
         servers_table(servers) if servers else None,
         f"These are the first {len(servers)}: raise --limit for more." if found["next"] else None,
-        *(zones if 1 < len(zones) <= 20 else ()), summary(sums), *unregistered.notes(lost or {}), risk,
+        *(zones if 1 < len(zones) <= _ZONES_SHOWN_MAX else ()), summary(sums, is_of_several=len(zones) > 1),
+        *unregistered.notes(lost or {}), risk,
     )  # fmt: skip
     return DONE if risk is None else AT_RISK
 
 
 def _risk(sums: ServerSums, max_age_s: int | None, accepted: Collection[ServerState]) -> str | None:
     """Return why the exit status is not 0."""
+    risks = [_risk_of_servers(sums, max_age_s, accepted)]
+    runs = {zone: own.get("last_run_s") or 0 for zone, own in sums["zones"].items()}
+    if max_age_s is not None and (stopped := [zone for zone, ago_s in runs.items() if ago_s > max_age_s]):
+        zones = ", ".join(stopped[:_ZONES_SHOWN_MAX]) + ", ..." * (len(stopped) > _ZONES_SHOWN_MAX)
+        risks.append(
+            f"No backup run has ended for over {age(max_age_s)} in {zones}: check `zonegw server backup` there."
+        )
+    return " ".join(filter(None, risks)) or None
+
+
+def _risk_of_servers(sums: ServerSums, max_age_s: int | None, accepted: Collection[ServerState]) -> str | None:
     if sums["applying"]:
         return _APPLYING
-    if not sums["servers"]:
+    if not sums["servers"] and not any(sums.get("exempt", {}).values()):
         return "No such server has a backup. --project takes a project's ID, not its name."
     if at_risk := sums["servers"] - sum(sums["states"][state] for state in accepted):
         return f"Not {' or '.join(accepted)}: {at_risk} of {sums['servers']}. `raftreg server show ID` has the details."
@@ -183,14 +206,18 @@ def _risk(sums: ServerSums, max_age_s: int | None, accepted: Collection[ServerSt
     return None
 
 
-def summary(sums: ZoneServers) -> str:
-    """Return the sums in one line."""
+def summary(sums: ZoneServers, *, is_of_several: bool = False) -> str:
+    """Return the sums in one line. A registry of release 0.3.0 reports neither exempt servers nor runs."""
     states = ", ".join(f"{number} {state}" for state, number in sums["states"].items() if number)
     parts = [f"{counted(sums['servers'], 'server')}{states and ': '}{states}"]
     if sums["without_copy"]:
         parts.append(f"{sums['without_copy']} without a usable copy in another zone")
     if sums["oldest_s"] is not None:
         parts.append(f"the oldest copy is {age(sums['oldest_s'])} old")
+    if exempt := [f"{number} {state}" for state, number in sums.get("exempt", {}).items() if number]:
+        parts.append(f"not counted: {', '.join(exempt)}")
+    if (run_s := sums.get("last_run_s")) is not None:
+        parts.append(f"last backup run {'up to ' * is_of_several}{age(run_s)} ago")
     return "; ".join(parts)
 
 
@@ -208,6 +235,7 @@ def servers_table(servers: Iterable[ServerReport]) -> Table:
         first = f"{one['state']:13} {'-' if one['age_s'] is None else age(one['age_s']):7} {one['server']}"
         newest, copy = one["newest"], one["copy"]
         backups = f"newest backup {_named(newest)}" + ("" if _is_same(newest, copy) else f"; copy {_named(copy)}")
+        backups = backups if newest or copy else "no usable backup"
         where = f"zone {one['zone']}, project {one['project']}"
         name, drill = one["name"] and repr(one["name"]), one["drill"] and f"drill {_drilled(one['drill'])}"
         details = filter(None, [name, one["reason"], *one["notes"], drill, backups, _scrubbed(one), where])
@@ -258,12 +286,15 @@ async def _found(client: Client, text: str, project: str | None) -> list[ServerR
 
 def _show(arguments: argparse.Namespace) -> int:
     servers = ask(arguments, lambda client: _found(client, arguments.server, arguments.project))
-    parts: list[Table | str] = []
+    parts: list[Table | str | None] = []
     for one in servers:
         copy, drill = one["copy"], one["drill"]
         fields: dict[str, Any] = {name: value for name, value in one.items() if name in _FIELDS}
         fields["comes back from"] = "nothing" if copy is None else f"{copy['uuid']} in {', '.join(copy['zones'])}"
-        fields["comes back from"] += "" if copy is None or one["restorable"] else ", but not now"
+        if copy is not None and not one["restorable"]:
+            fields["comes back from"] += (
+                ", but a restore leaves it out" if one["state"] == "deleted" else ", but not now"
+            )
         fields["age"] = None if one["age_s"] is None else age(one["age_s"])
         fields["last scrub"] = None if copy is None else _scrubbed(one) or "unknown below feature level 6"
         fields["last drill"] = "none" if drill is None else f"{_drilled(drill)}, from backup {drill['backup']}"
@@ -276,16 +307,18 @@ def _show(arguments: argparse.Namespace) -> int:
         ]  # fmt: skip
         parts += (
             fields_table(fields),
-            rows_table(("uuid", "name", "made", "is_in"), rows),
+            rows_table(("uuid", "name", "made", "is_in"), rows) if rows else None,
             *map(printable, one["notes"]),
         )
         if copy is not None and copy["deleted"]:
             parts.append(f"`zonegw data undelete {copy['uuid']}` in {copy['zones'][0]} makes it an image again.")
     print_result(arguments, {"servers": servers}, *parts)
-    return DONE if all(one["state"] == "safe" for one in servers) else AT_RISK
+    return DONE if all(one["state"] in ("safe", *EXEMPT) for one in servers) else AT_RISK
 
 
 def _forget(arguments: argparse.Namespace) -> int:
+    if arguments.runs:
+        return _forget_runs(arguments)
     by_options = arguments.zones or arguments.states or arguments.older_than is not None
     if bool(arguments.servers) == bool(by_options or (arguments.project and not arguments.servers)):
         raise WrongUsage("name servers by their IDs, or choose them with --zone, --project, --state or --older-than")
@@ -306,13 +339,50 @@ def _forget(arguments: argparse.Namespace) -> int:
     return print_result(arguments, {"servers": servers, "forgotten": forgotten}, line, ends)
 
 
+def _forget_runs(arguments: argparse.Namespace) -> int:
+    chooses_servers = arguments.servers or arguments.project or arguments.states or arguments.older_than is not None
+    if chooses_servers or not arguments.zones:
+        raise WrongUsage(
+            "--runs needs --zone, and forgets no server: leave out IDs, --project, --state and --older-than"
+        )
+
+    async def forget(client: Client) -> list[str]:
+        known = await client.zones()
+        zones = [zone_named(zone, known) for zone in arguments.zones]
+        if "last_run_s" not in (await client.servers(zones=zones, limit=1))["sums"]:  # it refuses unknown zones
+            raise WrongUsage("--runs needs feature level 6: upgrade the registry, then run `raftreg level raise`")
+        for zone in zones:
+            await client.forget_servers([], runs_of=zone)
+        return zones
+
+    zones = ask(arguments, forget)
+    line = f"No further backup run is expected in {', '.join(zones)}, until one ends there. No server was forgotten."
+    return print_result(arguments, {"servers": [], "forgotten": 0, "runs_of": zones}, line)
+
+
 async def _chosen(client: Client, arguments: argparse.Namespace) -> list[ServerReport]:
     if arguments.servers:
         return [one for name in arguments.servers for one in await client.server(name, project=arguments.project)]
     servers = (await collect(client, None, **_filters(arguments)))["servers"]
     until_us = time.time_ns() // 1000 - (arguments.older_than or 0) * 1_000_000
-    made = ((one, one["newest"] or one["copy"]) for one in servers)
-    return [one for one, last in made if not arguments.older_than or last is None or last["created_at"] < until_us]
+    if arguments.older_than:
+        servers = [one for one in servers if one["newest"] is None or one["newest"]["created_at"] < until_us]
+    with bar("reading their backups"):
+        servers = [await _with_backups(client, server) for server in servers]
+    return [server for server in servers if not arguments.older_than or _was_last_backed_up_before(server, until_us)]
+
+
+async def _with_backups(client: Client, server: ServerReport) -> ServerReport:
+    """The list names a last copy only if a restore would choose it."""
+    with suppress(errors.NotFound, errors.BadRequest):  # a backup can claim an ID that fits into no path
+        namesakes = await client.server(server["server"], project=server["project"])
+        return next((found for found in namesakes if found["project"] == server["project"]), server)
+    return server
+
+
+def _was_last_backed_up_before(server: ServerReport, time_us: int) -> bool:
+    last = server["newest"] or next(iter(server.get("backups", ())), server["copy"])
+    return last is not None and last["created_at"] < time_us
 
 
 async def _forget_all(client: Client, servers: list[ServerReport]) -> int:

@@ -47,3 +47,15 @@ def finding(server, result="failed", **more):
     """What a backup run that begins now reports of a server."""
     about = {"server": server, "project": "demo", "name": "", "lacks": []}
     return about | {"result": result, "reason": "", "time": time.time_ns() // 1000} | more
+
+
+def hours_ago(hours):
+    """In microseconds."""
+    return int((time.time() - hours * 3600) * 1e6)
+
+
+async def deleted_server(client, server, age_h=240):
+    """Add a server of ams whose backup has a copy, and the note that the server was deleted."""
+    note = server_description.described(server, time.time())
+    properties = {"image_type": "backup", "instance_uuid": server, "server_deleted": note}
+    await back_up(client, server, "ams", "fra", age_h=age_h, properties=properties)

@@ -1,4 +1,4 @@
-"""Names, drills and scrubs in `raftreg server`."""
+"""Names, drills, scrubs and the findings of backup runs in `raftreg server`."""
 
 import json
 import shlex
@@ -9,8 +9,15 @@ from raftreg import errors
 from raftreg.cli.connection import AT_RISK, moment
 from raftreg.state.servers.rows import NO_DOUBTS
 from tests.harness.registry import registry, until
-from tests.harness.server_backups import BACKUPS, ODD_NAMES, back_up, live_zones
+from tests.harness.server_backups import BACKUPS, ODD_NAMES, back_up, deleted_server, finding, hours_ago, live_zones
 from tests.raftreg.cli.test_understood import LONG_LEASES, run
+
+
+async def applied(client):
+    async def is_so():
+        return not (await client.servers())["sums"]["applying"]
+
+    await until(is_so)
 
 
 @pytest.fixture
@@ -19,6 +26,7 @@ async def cloud(tmp_path):
         await client.raise_level()
         await live_zones(client, "ams", "fra")
         await client.set_rule("backups", BACKUPS)
+        await applied(client)
         yield cluster, client
 
 
@@ -59,12 +67,73 @@ async def test_from_level_6_on_list_and_show_say_when_the_store_of_the_copy_was_
             await client.set_doubts("fra", NO_DOUBTS, {"default": 10**15})
         assert "unknown below feature level 6" in (await run(cluster, "server show id-1")).out
         await client.raise_level()
-
-        async def is_applied():
-            return not (await client.servers())["sums"]["applying"]
-
-        await until(is_applied)
+        await applied(client)
         for verified, text in (({"default": 10**15}, f"verified {moment(10**15)}"), ({}, "never verified")):
             await client.set_doubts("fra", NO_DOUBTS, verified)
             for command in ("server list", "server show id-1"):
                 assert f"store default in fra {text}" in (await run(cluster, command)).out
+
+
+async def test_exempt_servers_are_counted_separately_and_are_never_at_risk(cloud):
+    cluster, client = cloud
+    await deleted_server(client, "old-1")
+    await client.report_servers("ams", [finding("ci-1", "excluded")])
+    for options in ("", "--max-age 1h", "--state deleted,excluded"):
+        assert "0 servers; not counted: 1 deleted, 1 excluded" in (await run(cluster, f"server list {options}")).out
+    assert json.loads((await run(cluster, "server list --state at_risk --json")).out)["servers"] == []
+    for server in ("old-1", "ci-1"):
+        await run(cluster, f"server show {server}")
+    await client.report_servers("ams", [finding("new-1")])
+    report = (await run(cluster, "zone retire ams --new-home fra --dry-run")).out
+    assert all(text in report for text in ("that can't: 0", "without a usable backup: 1", "won't be restored: 2"))
+    assert ("new-1" in report, "old-1" in report) == (True, False)
+
+
+@pytest.mark.parametrize("text", ODD_NAMES)
+async def test_a_server_without_a_backup_is_at_risk_with_the_reason_as_text(cloud, text, monkeypatch):
+    monkeypatch.delenv("COLUMNS", raising=False)
+    cluster, client = cloud
+    await client.report_servers("ams", [finding("new-1", name=text, reason=text)])
+    for command in ("server list --state at_risk", "server list --max-age 36h", "server show new-1"):
+        printed = (await run(cluster, command, AT_RISK)).out
+        assert "no_backup" in printed
+        assert ": " + text.replace("\n", "\ufffd").replace("\x1b", "\ufffd") in printed
+        assert all(line.isprintable() for line in printed.splitlines())
+    assert "forgotten: 0" in (await run(cluster, "server forget --older-than 1d --yes")).out
+    assert "forgotten: 1" in (await run(cluster, "server forget --state no_backup --yes")).out
+
+
+async def test_a_stopped_run_fails_max_age_until_none_is_expected(cloud):
+    cluster, client = cloud
+    await back_up(client, "id-1", "ams", "fra")
+    await client.report_servers("ams", [], hours_ago(50.5))
+    assert "last backup run 2d2h ago" in (await run(cluster, "server list")).out
+    await run(cluster, "server list --max-age 3d")
+    for options, status in (("", 2), ("--zone ams id-1", 2), ("--zone ams --state safe", 2), ("--zone ams,lon", 1)):
+        await run(cluster, f"server forget --runs {options}", status)
+    for options in ("2d", "2d --state at_risk", "10m"):
+        assert " in ams: check" in (await run(cluster, f"server list --max-age {options}", AT_RISK)).out
+    assert "No further backup run is expected in ams" in (await run(cluster, "server forget --zone AMS --runs")).out
+    assert "1 safe" in (await run(cluster, "server list --max-age 2d")).out
+
+
+async def test_forget_sees_a_last_copy_that_no_restore_would_choose(cloud):
+    cluster, client = cloud
+    older = await back_up(client, "id-1", "ams", "fra", age_h=50)
+    number = (await client.get_image(older))["number"]
+    await client.batch([{"op": "delete_image", "image": {"uuid": older}, "rotated": True}])
+    await client.set_doubts("fra", NO_DOUBTS | {"kept": [number]})
+    (server,) = (await client.servers())["servers"]
+    assert (server["newest"], server["copy"]) == (None, None)
+    for options in ("id-1", "--zone ams", "--older-than 2d"):
+        assert "would lose a last copy" in (await run(cluster, f"server forget {options} --yes", 2)).err
+    for age, forgotten in (("3d", 0), ("2d", 1)):
+        command = f"server forget --older-than {age} --yes --lose-last-copies"
+        assert f"forgotten: {forgotten}" in (await run(cluster, command)).out
+
+
+async def test_options_forget_servers_whatever_ids_their_backups_claim(cloud):
+    cluster, client = cloud
+    for server in (".", "..", "a/b?c", "{x}", *ODD_NAMES):
+        await back_up(client, server, "ams", age_h=50, name="backup")
+    assert "forgotten: 7" in (await run(cluster, "server forget --older-than 1d --yes")).out

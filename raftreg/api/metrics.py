@@ -191,12 +191,21 @@ def of_census(zones: Zones | None, lost: Mapping[str, int] | None) -> Iterator[M
 def of_servers(sums: ServerSums | None) -> Iterator[Metric]:
     """The metrics of `raftreg.peer.census.count_servers`. They have no series while servers are unknown."""
     zones = sums["zones"] if sums else {}
-    text = "Servers with backups, by their zone and state; zones after the first 100 by name are summed as (other)."
+    text = "Servers that need backups, by zone and state; zones after the first 100 by name are summed as (other)."
     by_state = GaugeMetricFamily("raftreg_servers", text, labels=["zone", "state"])
     for zone, own in zones.items():
         for state, servers in own["states"].items():
             by_state.add_metric([zone, state], servers)
     yield by_state
+    text = "Servers that are deleted or excluded, by zone and state. They count in no other metric."
+    exempt = GaugeMetricFamily("raftreg_servers_exempt", text, labels=["zone", "state"])
+    for zone, own in zones.items():
+        for why, servers in own["exempt"].items():
+            exempt.add_metric([zone, why], servers)
+    yield exempt
+    text = "Time since the last run of `zonegw server backup` ended in this zone; NaN: none is expected."
+    runs = {zone: own["last_run_s"] for zone, own in zones.items()}
+    yield readings("raftreg_servers_last_run_age_seconds", text, "zone", runs)
     text = "Servers of this zone of which no other zone has a backup that can be used now."
     yield readings("raftreg_servers_without_copy", text, "zone", {zone: zones[zone]["without_copy"] for zone in zones})
     text = "Age of the newest backup in another zone, for this zone's server where it is highest; NaN: none has one."

@@ -14,6 +14,8 @@ from raftreg.state.tables import View
 
 SERVERS_MAX = 8
 ZONES_MAX = 6
+STOPPED_S = 36 * 3600
+"""As in the alert BackupRunStopped."""
 REUSE_TIMES = 20
 """A result is reused for so many times what it took: 5,000 zones take a tenth of a second."""
 REUSE_MAX_S = 15.0
@@ -49,6 +51,6 @@ class ServerSummary:
         }
 
 
-def _danger(sums: ZoneServers) -> tuple[int, int, int]:
-    states = sums["states"]
-    return sums["servers"] - states["safe"] - states["behind"], sums["without_copy"], sums["oldest_s"] or 0
+def _danger(sums: ZoneServers) -> tuple[bool, int, int, int]:
+    at_risk = sums["servers"] - sums["states"]["safe"] - sums["states"]["behind"]
+    return (sums["last_run_s"] or 0) > STOPPED_S, at_risk, sums["without_copy"], sums["oldest_s"] or 0

@@ -29,7 +29,7 @@ BUSY_PART = 0.02
 AWAY_NAMED_MAX = 100
 """Zones that are away and have a time series of their own."""
 SERVER_ZONES_MAX = 100
-"""Zones whose servers have time series of their own, ten each."""
+"""Zones whose servers have time series of their own, 17 each."""
 OTHER_ZONES = "(other)"
 """Stands for all further zones, and for servers whose zone is unknown. No zone can have this name."""
 

@@ -73,6 +73,7 @@ def servers(state: str) -> str:
 
 WITHOUT_COPY = 'raftreg_servers_without_copy{zone="ams"}'
 OLDEST_COPY = 'raftreg_servers_oldest_copy_seconds{zone="ams"}'
+LAST_RUN = 'raftreg_servers_last_run_age_seconds{zone="ams"}'
 ANSWERS, DURATIONS = "raftreg_http_requests_total", "raftreg_http_request_duration_seconds"
 IMAGES = "GET /registry/v1/images"
 RUNWAY, REMAINING = 'a raftreg_ids_runway_seconds{limit="int32"}', 'a raftreg_ids_remaining{limit="int32"}'
@@ -152,10 +153,15 @@ CASES: list[tuple[str, Case]] = [
     ),
     ("ServersAtRisk", Case(AMS, [], [f"{LEADER}; b {servers('safe')} 9; b {servers('behind')} 9"])),
     ("ServersWithoutCopy", Case(
-        AMS, [f"{LEADER}; b {WITHOUT_COPY} {some + 1}; b {servers('volumes')} {some}" for some in (0, 2)],
-        [f"{LEADER}; b {WITHOUT_COPY} 9>0@350; b {servers('volumes')} 0",
-         f"{LEADER}; b {WITHOUT_COPY} 2; b {servers('volumes')} 2",
-         f"{LEADER}; a {WITHOUT_COPY} 1; a {servers('volumes')} 0"],
+        # Servers with volumes may have a copy of their root disk.
+        AMS, [f"{LEADER}; b {WITHOUT_COPY} 1; b {servers('volumes')} {some}" for some in (0, 2)],
+        [f"{LEADER}; b {WITHOUT_COPY} 9>0@350", f"{LEADER}; b {WITHOUT_COPY} 0; b {servers('volumes')} 2",
+         f"{LEADER}; a {WITHOUT_COPY} 1"],
+    )),
+    ("BackupRunStopped", Case(
+        AMS, [f"{LEADER}; b {LAST_RUN} {37 * 3600}"],
+        [f"{LEADER}; b {LAST_RUN} {30 * 3600}+60", f"{LEADER}; b {LAST_RUN} NaN",
+         f"{LEADER}; a {LAST_RUN} {37 * 3600}"],
     )),
     ("ServerCopiesOld", Case(
         AMS, [f"{LEADER}; b {OLDEST_COPY} {37 * 3600}"],

@@ -24,9 +24,9 @@ from raftreg.client.client import Client
 from raftreg.config import Limits
 from raftreg.console.local import build_local_app
 from raftreg.peer.rule_pass import RulePass
-from raftreg.state.servers.rows import NO_DOUBTS
+from raftreg.state.servers.rows import NO_DOUBTS, NOT_COMPARED
 from tests.harness.registry import Registry, registry
-from tests.harness.server_backups import BACKUPS, ODD_NAMES, back_up, live_zones
+from tests.harness.server_backups import BACKUPS, ODD_NAMES, back_up, deleted_server, finding, hours_ago, live_zones
 from tests.system.test_console import AUDIT, HOSTILE, Open, chromium, open_page, pytestmark
 
 __all__ = ["chromium", "open_page", "pytestmark"]
@@ -154,6 +154,43 @@ async def test_a_server_without_a_rule_or_with_volumes_or_an_unknown_owner_is_at
     await cloud.looks_well("volumes")
 
 
+async def test_servers_that_a_run_could_not_protect_are_at_risk_with_the_reason_as_text(cloud: Cloud) -> None:
+    for server in ("db-1", "win-1"):
+        await back_up(cloud.client, server, "ams", "fra", age_h=25)
+    for found, verdict, advice in (
+        (finding("win-1", "backed_up", lacks=["vtpm"]), "no backup holds the vTPM", "recovery key"),
+        (finding("db-1", reason="its host is down"), "the last run made no backup", "--state backup_failed"),
+        (finding("new-1", name=HOSTILE[0], reason=HOSTILE[0]), "there is no backup", "zonegw-no-backup"),
+    ):
+        await cloud.client.report_servers("ams", [found], hours_ago(3))
+        await cloud.says("warn", f"1 server at risk: {verdict}")
+        await cloud.advises(cloud.part("tr").filter(has_text=found["server"]), advice)
+    await expect(cloud.part("tbody tr").first).to_contain_text(f": {HOSTILE[0]}")
+    assert await cloud.page.locator("main img, main script").count() == 0
+    await cloud.looks_well("findings")
+
+
+async def test_exempt_servers_raise_no_alarm_and_a_stopped_run_does(cloud: Cloud) -> None:
+    await deleted_server(cloud.client, "old-1")
+    excluded = finding("ci-1", "excluded", name="runner", reason="it has the tag zonegw-no-backup")
+    await cloud.client.report_servers("ams", [excluded], hours_ago(3))
+    await expect(cloud.part(".exempt .badge")).to_have_text(["excluded: 1", "deleted: 1"])
+    await expect(cloud.part("tbody .badge")).to_have_text(["safe", "excluded", "deleted"])
+    await expect(cloud.part(".zones")).to_contain_text("last run 3 h ago")
+    await cloud.says("good", "The only server to back up is safe")
+    await cloud.looks_well("exempt")
+
+    await cloud.client.report_servers("ams", [], hours_ago(40))
+    await cloud.says("warn", "Zone ams has reported no backup run for 40 h")
+    await cloud.advises(cloud.page.locator("#health"), "--runs")
+    await cloud.looks_well("stopped")
+
+    await cloud.client.forget_servers([{"server": "web-1", "project": "demo"}], runs_of="ams")
+    await cloud.says("good", "All peers and zones are well")
+    await expect(cloud.part("tbody tr")).to_have_count(2)
+    await cloud.looks_well("only_exempt")
+
+
 async def test_nothing_is_green_that_depends_on_a_zone_which_is_unreadable_away_or_retired(cloud: Cloud) -> None:
     first = cloud.page.locator("#verdict-advice")
     await live_zones(cloud.client, "lon")
@@ -170,6 +207,9 @@ async def test_nothing_is_green_that_depends_on_a_zone_which_is_unreadable_away_
     await cloud.rule_is("unreadable")
     await cloud.advises(first, "zonegw status")
     await cloud.looks_well("unreadable")
+    await cloud.client.set_doubts("fra", {**NO_DOUBTS, "problem": NOT_COMPARED})
+    await expect(cloud.page.locator("#problems")).to_contain_text("in zone fra don't count: it has not compared")
+    await cloud.looks_well("not_compared")
     await cloud.client.set_doubts("fra", NO_DOUBTS)
 
     for zone in ("fra", "ams"):

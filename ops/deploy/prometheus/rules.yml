@@ -162,11 +162,10 @@ groups:
           summary: "Servers of zone {{ $labels.zone }} are at risk: {{ $labels.state }}."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#serversatrisk
 
-      # A server's first copy may take hours. Volume-backed servers never get one, and ServersAtRisk stands for them.
+      # A server's first copy may take hours.
       - alert: ServersWithoutCopy
         expr: |
-          max by (zone) (raftreg_servers_without_copy > ignoring (state) raftreg_servers{state="volumes"}
-            and on (job, instance) raftreg_is_leader == 1)
+          max by (zone) (raftreg_servers_without_copy and on (job, instance) raftreg_is_leader == 1) > 0
         for: 6h
         labels: {severity: warning}
         annotations:
@@ -182,6 +181,16 @@ groups:
         annotations:
           summary: "A server of zone {{ $labels.zone }} would come back from a backup that is over 36 hours old."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#servercopiesold
+
+      # For nightly runs, too. A zone that has never reported a run raises no alert.
+      - alert: BackupRunStopped
+        expr: |
+          max by (zone) (raftreg_servers_last_run_age_seconds and on (job, instance) raftreg_is_leader == 1) > 36 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Zone {{ $labels.zone }} has not reported the end of a backup run for over 36 hours."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#backuprunstopped
 
   - name: raftreg-zones
     rules:

@@ -5,6 +5,7 @@ import { openDialog } from "./paging.js";
 
 const GUIDE = "/usr/share/doc/raftreg/guide";
 const GONE = "If a server is gone, take it out of the report with `raftreg server forget ID`.";
+const EXCLUDE = "If a server needs no backup, give it the tag `zonegw-no-backup` in Nova. The next run excludes it.";
 
 // Title, place in the guide, and steps.
 const ADVICE = {
@@ -39,8 +40,36 @@ const ADVICE = {
   volumes: [
     "A server's data are in volumes",
     "runbooks.md#serversatrisk",
-    "Its snapshot is an empty image that refers to Cinder. No rule protects the volumes: back them up with Cinder.",
-    "`raftreg server list --state volumes` has these entries, and `raftreg server forget ID` takes one out.",
+    "It boots from a volume, or has volumes attached. No rule protects the volumes: back them up with Cinder.",
+    "`raftreg server list --state volumes` has these servers. If one has a copy, that holds only its root disk.",
+    EXCLUDE,
+  ],
+  vtpm: [
+    "No backup holds a server's vTPM state",
+    "runbooks.md#serversatrisk",
+    "`raftreg server list --state vtpm` has these servers.",
+    "After a restore, a disk that is sealed to the TPM stays locked. Keep its recovery key outside the zone.",
+  ],
+  no_backup: [
+    "A server has no backup",
+    "runbooks.md#serversatrisk",
+    "`raftreg server list --state no_backup` has these servers, each with the reason.",
+    "If the run has not reached the server yet, wait. Otherwise repair the cause, and repeat the run in its zone.",
+    EXCLUDE,
+  ],
+  backup_failed: [
+    "The last run made no backup of a server",
+    "runbooks.md#serversatrisk",
+    "`raftreg server list --state backup_failed` has these servers, each with the reason.",
+    "Repair the cause, and repeat the run in its zone. Until then, a restore uses an older copy, if there is one.",
+    GONE,
+  ],
+  stopped: [
+    "A zone's nightly backup run has stopped",
+    "runbooks.md#backuprunstopped",
+    "Check the timer or CronJob that runs `zonegw server backup` in that zone, and its log.",
+    "If the zone is partitioned, its gateway reports the runs once it reaches the registry again.",
+    "If the runs have ended on purpose, say so with `raftreg server forget --zone ZONE --runs`.",
   ],
   owner_unknown: [
     "The owner can't log in where the copy is",
@@ -55,10 +84,11 @@ const ADVICE = {
     "Repair the cause, and repeat the server's drill. Only a drill that passes ends this state.",
   ],
   unreadable: [
-    "A zone can't read its copies",
+    "A zone's copies may be unreadable",
     "runbooks.md#serversatrisk",
     "`raftreg server list --state unreadable` names the zone for each server.",
     "Run `zonegw status` in that zone, and repair what it reports. Until then, don't rely on these copies.",
+    "After a restore of the registry, this state lasts until the zone has compared its copies with the registry.",
   ],
   zone_away: [
     "A zone has no contact with the registry",

@@ -127,7 +127,7 @@ function zoneCard({ zone, live, since, retired, silent_s: silent, report, proble
     return { ...card, badge: live ? "no contact" : "away", tone: "bad" };
   }
   card.lateInS = lateInS;
-  if (problem) card.problems.push(["bad", `Zone ${zone} can't read its copies: ${problem}`, "unreadable"]);
+  if (problem) card.problems.push(["bad", `The copies in zone ${zone} don't count: ${problem}`, "unreadable"]);
   if (silent === null) return { ...card, badge: "unknown", tone: "idle", note: "Only a leader hears from zones." };
   const tone = () => (card.problems.length ? "warn" : "good");
   if (!report) return { ...card, badge: "live", tone: tone(), note: "It has not reported its figures." };

@@ -5,7 +5,7 @@ import { bar } from "./board.js";
 import { foreign, h, withCode } from "./dom.js";
 import { count, counted, duration, LAGS_S, moment } from "./format.js";
 
-// As in the alert ServerCopiesOld: a nightly backup is 24 hours old before the next is made and copied.
+// As in the alerts ServerCopiesOld and BackupRunStopped: a nightly backup is 24 hours old before the next is made.
 const OLD_S = 36 * 3600;
 // The tone of each state, and what the headline says of servers in it.
 const STATES = {
@@ -13,11 +13,16 @@ const STATES = {
   unreadable: ["bad", "at risk: the copy can't be read"],
   drill_failed: ["bad", "at risk: the last drill failed"],
   zone_retired: ["bad", "of a retired zone"],
+  no_backup: ["warn", "at risk: there is no backup"],
+  backup_failed: ["warn", "at risk: the last run made no backup"],
   no_rule: ["warn", "at risk: no rule covers the newest backup"],
   owner_unknown: ["warn", "at risk: the owner can't log in where the copy is"],
   volumes: ["warn", "at risk: the data are in volumes, which are not copied"],
+  vtpm: ["warn", "at risk: no backup holds the vTPM state"],
   behind: ["lead", "behind: the newest backup has no copy yet"],
   safe: ["good"],
+  excluded: ["idle"],
+  deleted: ["idle"],
 };
 const stateOf = (state) => STATES[state] ?? ["warn", `at risk: ${state}`]; // of a later release
 const words = (state) => state.replaceAll("_", " ");
@@ -27,24 +32,26 @@ export function serversPart(activity, isCurrent) {
   if (!activity?.servers) return unknown(activity);
   const { time, sums, zones_more: more, worst } = activity.servers;
   const problems = problemsOf(sums, worst, time);
-  if (!sums.servers && !sums.applying) {
-    const none = "No server has a backup yet. A server appears here after its first `openstack server backup create`.";
+  const exempt = exemptOf(sums).reduce((sum, [, servers]) => sum + servers, 0);
+  if (!sums.servers && !exempt && !sums.applying) {
+    const none = "No server has a backup yet. A server appears here with its first backup, or `zonegw server backup`.";
     return { problems, content: head(withCode(none), !isCurrent && notCurrent()) };
   }
   const caveat = isCurrent ? sums.applying && h("p", { class: "badge lead" }, "applying") : notCurrent();
   const tone = ["bad", "warn", "lead"].find((one) => problems.some(([own]) => own === one)) ?? "good";
   const asOf = isCurrent ? `As of ${moment(time / 1000)}.` : "This is the last that is known.";
-  const rest = sums.servers > worst.length && "The least protected are first. `raftreg server list` has all.";
-  const all = sums.servers === 1 ? "The only server is" : `All ${count(sums.servers)} servers are`;
+  const rest = sums.servers + exempt > worst.length && "The least protected are first. `raftreg server list` has all.";
+  const which = exempt ? " to back up" : "";
+  const all = sums.servers === 1 ? `The only server${which} is` : `All ${count(sums.servers)} servers${which} are`;
   return {
     problems,
-    fine: `${all} safe, and all peers and zones are well`,
+    fine: sums.servers ? `${all} safe, and all peers and zones are well` : null,
     content: [
       head(`Which come back if their zone burns now, and from when? ${asOf}`, caveat),
       h(
         "div",
         { class: !isCurrent && "past" },
-        h("div", { class: "answer" }, total(sums, tone), zones(sums.zones, more), ages(sums)),
+        h("div", { class: "answer" }, total(sums, sums.servers ? tone : "idle"), zones(sums.zones, more), ages(sums)),
         table(worst, time),
         rest && h("div", { class: "panel-foot" }, h("p", { class: "quiet" }, withCode(rest))),
       ),
@@ -72,12 +79,15 @@ function unknown(activity) {
 const isOverdue = ({ state, copy, newest }, time) =>
   state === "behind" && !copy && (!newest || time - newest.created_at > LAGS_S * 1e6);
 
-function problemsOf({ states, oldest_s: oldest, applying }, worst, time) {
+function problemsOf({ states, oldest_s: oldest, zones, applying }, worst, time) {
   const problems = present(states)
     .filter(([state]) => state !== "safe")
     .map(([state, servers]) => [stateOf(state)[0], `${counted(servers, "server")} ${stateOf(state)[1]}`, state]);
   if (worst.some((server) => isOverdue(server, time))) {
     problems.push(["warn", `A server has waited for a copy for over ${duration(LAGS_S)}, and has none`, "behind"]);
+  }
+  for (const [zone, { last_run_s: run }] of Object.entries(zones)) {
+    if (run > OLD_S) problems.push(["warn", `Zone ${zone} has reported no backup run for ${duration(run)}`, "stopped"]);
   }
   if (oldest > OLD_S) problems.push(["warn", `The oldest copy of a server is ${duration(oldest)} old`, "old"]);
   if (applying) problems.push(["lead", "A change has not reached all servers yet: their states may still change"]);
@@ -90,6 +100,7 @@ function present(states) {
   return Object.entries(states).filter(([, servers]) => servers).sort((one, other) => place(one) - place(other));
 }
 
+const exemptOf = ({ exempt = {} }) => present(exempt); // release 0.3.0 has none
 const atRiskOf = ({ servers, states }) => servers - states.safe - states.behind;
 
 function total(sums, tone) {
@@ -103,17 +114,19 @@ function total(sums, tone) {
     h("p", { class: `value ${tone}` }, `${count(states.safe)} of ${count(servers)}`),
     atRiskOf(sums) > 0 && h("p", {}, h("b", {}, `${count(atRiskOf(sums))} at risk`)),
     h("p", {}, present(states).filter(([state]) => state !== "safe").map(badge)),
+    exemptOf(sums).length > 0 && h("p", { class: "quiet exempt" }, "Not counted: ", exemptOf(sums).map(badge)),
   );
 }
 
 function zones(sums, more) {
-  const row = ([zone, { servers, states, oldest_s: oldest }]) => {
+  const row = ([zone, { servers, states, oldest_s: oldest, last_run_s: run = null }]) => {
     const atRisk = atRiskOf({ servers, states });
     const figures = [
       `${count(states.safe)} safe`,
       states.behind > 0 && `${count(states.behind)} behind`,
       atRisk > 0 && `${count(atRisk)} at risk`,
       oldest !== null && `oldest ${duration(oldest)}`,
+      run !== null && `last run ${duration(run)} ago`,
     ];
     return h(
       "li",
@@ -150,7 +163,7 @@ function ages({ ages: ranges, without_copy: none }) {
     return [label, servers, from < OLD_S ? "lead" : "warn"];
   });
   rows.push(["none usable", none, "bad"]);
-  const most = Math.max(...rows.map(([, servers]) => servers));
+  const most = Math.max(1, ...rows.map(([, servers]) => servers));
   const bars = rows.map(([label, servers, tone]) => bar({ label, share: servers / most, value: count(servers), tone }));
   return h("div", {}, h("h3", {}, "By the age of their copy"), h("dl", { class: "bars" }, bars));
 }
@@ -164,8 +177,9 @@ function table(servers, time) {
 
 function row(one, time) {
   const { server, name, project, zone, state, reason, newest, copy, age_s: age, notes, drill, scrubs } = one;
-  const isOld = age > OLD_S;
   const [tone] = stateOf(state);
+  const isExempt = tone === "idle";
+  const isOld = !isExempt && age > OLD_S;
   const shown = tone !== "bad" && (isOld || isOverdue(one, time)) ? "warn" : tone;
   return h(
     "tr",
@@ -184,7 +198,8 @@ function row(one, time) {
       h("span", { class: `badge ${shown}` }, words(state), isOld && ", old"),
       adviceButton(state === "safe" && isOld ? "old" : state),
       [reason, ...notes].map((text) => h("p", { class: "quiet" }, foreign(text))),
-      h("p", { class: "quiet drill" }, drill ? drilled(drill, time) : "No drill yet"),
+      (drill || (!isExempt && (newest || copy))) &&
+        h("p", { class: "quiet drill" }, drill ? drilled(drill, time) : "No drill yet"),
       (scrubs ?? []).map((scrub) => h("p", { class: "quiet scrub" }, scrubbed(scrub, time))),
     ),
   );

@@ -22,7 +22,7 @@ from raftreg.peer import census
 from raftreg.storage.view import View
 from tests.harness.registry import READY_S, Http, free_ports, registry, until
 from tests.harness.scrapes import samples
-from tests.harness.server_backups import BACKUPS, back_up, live_zones
+from tests.harness.server_backups import BACKUPS, back_up, finding, hours_ago, live_zones
 
 
 @pytest.mark.slow
@@ -95,7 +95,9 @@ async def test_servers_are_counted_in_few_series_and_again_without_a_new_revisio
     await back_up(client, "web-1", "ams", "fra", age_h=3)
     await back_up(client, "web-2", "fra", "ams", age_h=200)
     await back_up(client, "web-3", "lon")
+    await client.report_servers("lon", [finding("web-4", "excluded")], hours_ago(40.5))
     others = {
+        '_exempt{state="excluded",zone="(other)"}': 1, '_last_run_age_seconds{zone="(other)"}': 40,
         '{state="no_rule",zone="(other)"}': 2, '_without_copy{zone="(other)"}': 1,
         '_oldest_copy_seconds{zone="(other)"}': 200, '_by_copy_age{age="over 168h"}': 1,
     }  # fmt: skip

@@ -69,6 +69,8 @@ def add(commands: Commands) -> None:
     add("--dry-run", action="store_true", help="only show the plan, and all that is missing")
     text = "take the last backups before this time, like 2026-01-31T12:00Z or '2026-01-31 13:00+01:00'"
     add("--at", type=_time, metavar="TIME", help=text)
+    text = "also use copies that the report doesn't count: of deleted backups, or in the lost zone's storage"
+    add("--any-copy", action="store_true", help=text)
     add("--map", type=Path, metavar="FILE", help="TOML with other names for flavors, networks and security groups")
     add("--flavor", metavar="NAME", help="for servers that no backup describes; default: the smallest that fits")
     add("--network", metavar="NAME", help="for servers that no backup describes; default: none")
@@ -204,7 +206,7 @@ def _restore(arguments: argparse.Namespace) -> int:
         zone=arguments.zone, servers=arguments.servers, projects=list(map(cloud.project_named, arguments.project)),
         at_s=arguments.at, names=names, flavor=arguments.flavor, network=arguments.network,
         admin_projects=list(map(cloud.project_named, arguments.admin_project)), is_drill=arguments.drill,
-        availability_zone=arguments.availability_zone,
+        availability_zone=arguments.availability_zone, any_copy=arguments.any_copy,
     )  # fmt: skip
     plan = Plan(cloud, wanted)
     remarks = plan.remarks

@@ -6,7 +6,6 @@ import argparse
 import re
 import time
 from collections.abc import Collection, Iterable
-from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
@@ -365,19 +364,7 @@ async def _chosen(client: Client, arguments: argparse.Namespace) -> list[ServerR
         return [one for name in arguments.servers for one in await client.server(name, project=arguments.project)]
     servers = (await collect(client, None, **_filters(arguments)))["servers"]
     until_us = time.time_ns() // 1000 - (arguments.older_than or 0) * 1_000_000
-    if arguments.older_than:
-        servers = [one for one in servers if one["newest"] is None or one["newest"]["created_at"] < until_us]
-    with bar("reading their backups"):
-        servers = [await _with_backups(client, server) for server in servers]
     return [server for server in servers if not arguments.older_than or _was_last_backed_up_before(server, until_us)]
-
-
-async def _with_backups(client: Client, server: ServerReport) -> ServerReport:
-    """The list names a last copy only if a restore would choose it."""
-    with suppress(errors.NotFound, errors.BadRequest):  # a backup can claim an ID that fits into no path
-        namesakes = await client.server(server["server"], project=server["project"])
-        return next((found for found in namesakes if found["project"] == server["project"]), server)
-    return server
 
 
 def _was_last_backed_up_before(server: ServerReport, time_us: int) -> bool:

@@ -81,10 +81,11 @@ class Report:
     def _state(self, group: Group) -> tuple[ServerState | ExemptState, str | None]:
         """Return the state that is reported, with its reason if a zone is the cause."""
         home, there = self._trouble(group.zone), [self._trouble(zone) for zone in group.holders]
-        if home and home[0] == "zone_retired" and group.state in (*_COPIED, "no_rule", "no_backup"):
+        is_copied = group.state in _COPIED or (group.state in ("volumes", "vtpm") and group.holders)
+        if home and home[0] == "zone_retired" and (is_copied or group.state in ("no_rule", "no_backup")):
             then = "restore the server elsewhere, then forget it" if group.holders else "no other zone has a backup"
             return home[0], f"{home[1]}: {then}"
-        if group.state in _COPIED:
+        if is_copied:
             if there and None not in there and (first := there[0]):
                 state: ServerState = "zone_away" if first[0] == "zone_away" else "unreadable"
                 return state, f"its copy may be lost: {first[1]}"
@@ -133,9 +134,11 @@ class Report:
                     sums["oldest_s"] = max(sums["oldest_s"] or 0, self._age_s(made_s * 1_000_000))
                 else:
                     sums["without_copy"] += count
-        for zone, sums in zones.items():
-            if (ended_us := rows.last_run_us(self._view, zone)) is not None:
-                sums["last_run_s"] = age_s = self._age_s(ended_us)
+        wanted = self._selection
+        is_of_zones = not (wanted.project or wanted.states or wanted.only_in)
+        for zone, ended_us in rows.last_runs(self._view):
+            if zone in zones or (is_of_zones and zone in (wanted.zones or [zone])):
+                zones.setdefault(zone, _no_servers())["last_run_s"] = age_s = self._age_s(ended_us)
                 total["last_run_s"] = max(total["last_run_s"] or 0, age_s)
         is_filtered = any(astuple(self._selection))
         ages = [] if is_filtered else self._ages(total["servers"] - total["without_copy"], doubtful)
@@ -170,7 +173,9 @@ class Report:
         while heads and len(servers) < rows_max:
             after, prefix = heapq.heappop(heads)
             key = rows.key_in(self._scope, prefix[-GROUP_BYTES:] + after[1:])
-            servers.append(self._described(rows.read(self._view, key)))
+            servers.append(server := self._described(row := rows.read(self._view, key)))
+            if row.last and not (server["copy"] and server["copy"]["deleted"]):  # `server forget` must see a last copy
+                server["backups"] = self._backups(row)
             for head in following(prefix, after[:1]):
                 heapq.heappush(heads, head)
         return servers, after if heads else None
@@ -180,11 +185,12 @@ class Report:
         prefix, found = ROWS + rows.id_key(server), []
         for key, _ in islice(self._view.scan(prefix, prefix + _BEYOND), _NAMESAKES_MAX):
             row = rows.read(self._view, key.removeprefix(ROWS))
-            images = sorted((*row.images(self._view), *row.last_copies(self._view).values()), key=order)
-            described = self._described(row)
-            described["backups"] = [_backup(row, image) for image in reversed(images)]
-            found.append(described)
+            found.append(self._described(row) | {"backups": self._backups(row)})
         return [one for one in found if self._selection.project in (None, one["project"])]
+
+    def _backups(self, row: Row) -> list[ServerBackup]:
+        images = sorted((*row.images(self._view), *row.last_copies(self._view).values()), key=order)
+        return [_backup(row, image) for image in reversed(images)]
 
     def _described(self, row: Row) -> ServerReport:
         verdict = verdicts.judge(self._view, self._level, row)

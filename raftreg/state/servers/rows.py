@@ -11,7 +11,7 @@ from raftreg.service.recovery_points import Server
 from raftreg.state.image_rows import read_image
 from raftreg.state.schema import Doubts, Image, ZoneFinding
 from raftreg.state.servers import kept
-from raftreg.state.tables import SERVERS, View, hash16, pack, unpack_row
+from raftreg.state.tables import SERVERS, View, hash16, pack, prefix_end, unpack_row
 
 ROWS, GROUPS, BY_AGE, HOURS, DOUBTS, WORK = (SERVERS + letter for letter in (b"s", b"g", b"a", b"h", b"d", b"w"))
 UNENDED, FINDINGS, MARKS, RUNS = (SERVERS + letter for letter in (b"u", b"f", b"m", b"r"))
@@ -56,9 +56,9 @@ def verified_in(view: View, zone: str) -> dict[str, int]:
     return {} if row is None else unpack_row(row)
 
 
-def last_run_us(view: View, zone: str) -> int | None:
-    """Return when `zonegw server backup` has last ended in the zone."""
-    return None if (row := view.get(RUNS + zone.encode())) is None else int(unpack_row(row))
+def last_runs(view: View) -> list[tuple[str, int]]:
+    """Return the zones in which `zonegw server backup` runs, each with the time at which it last ended."""
+    return [(key.removeprefix(RUNS).decode(), unpack_row(row)) for key, row in view.scan(RUNS, prefix_end(RUNS))]
 
 
 def doubts_of(view: View, zone: str) -> Doubts:

@@ -122,10 +122,9 @@ def _state(level: int, row: Row, verdict: Verdict, can_log_in: bool) -> ServerSt
             return "deleted"
         if result == "excluded" or (result == "not_chosen" and newest is None):
             return "excluded"
-        if lacks := verdict.lacks - {"ephemeral"}:
-            return "volumes" if "volumes" in lacks else "vtpm"
+    lacks = verdict.lacks if level >= recovery_points.LEVEL else set()
     if newest is None:
-        return "no_backup"
+        return "volumes" if "volumes" in lacks and result in ("pending", "skipped") else "no_backup"
     if recovery_points.is_of_volumes(newest):
         return "volumes"
     if row.backups and not ("replication" in newest and newest["replication"]["rules"]):
@@ -136,6 +135,8 @@ def _state(level: int, row: Row, verdict: Verdict, can_log_in: bool) -> ServerSt
         return "drill_failed"
     if verdict.was_missed:
         return "backup_failed"
+    if lacks & {"volumes", "vtpm"}:  # these last, so they must not hide a new failure
+        return "volumes" if "volumes" in lacks else "vtpm"
     numbers = {image["number"] for image in verdict.point}
     is_current = newest["number"] in numbers and numbers.isdisjoint(row.last.values())
     return "safe" if is_current and newest["status"] == "active" and all(map(keepers, verdict.point)) else "behind"

@@ -52,8 +52,9 @@ def restores_from(life, number):
     [
         ("pending", [], ["no_backup"], "safe"),
         ("backed_up", ["ephemeral"], ["no_backup"], "safe"),
-        ("backed_up", ["vtpm"], ["vtpm"], "vtpm"),
-        ("skipped", ["volumes", "vtpm"], ["volumes"], "volumes"),
+        ("backed_up", ["vtpm"], ["no_backup"], "vtpm"),
+        ("pending", ["volumes"], ["volumes"], "volumes"),
+        ("skipped", ["volumes", "vtpm"], ["volumes"], "backup_failed"),
         ("skipped", [], ["no_backup"], "backup_failed"),
         ("failed", [], ["no_backup"], "backup_failed"),
         ("unknown", [], [], "backup_failed"),
@@ -99,6 +100,8 @@ def test_a_failure_is_reported_with_its_reason_until_a_later_backup(life):
 def test_a_description_shows_what_a_backup_lacks_before_any_finding(life, properties, state):
     backup(life, to=["ams"], properties=naming(life, "shop") | properties)
     assert states(life) == [state]
+    life.ok(lease("ams", live=False))
+    assert states(life) == ["zone_away"]
 
 
 def test_only_an_administrator_declares_a_server_deleted_and_it_then_counts_apart(life):
@@ -119,7 +122,7 @@ def test_only_an_administrator_declares_a_server_deleted_and_it_then_counts_apar
 
 @pytest.mark.parametrize("is_retired", [False, True])
 def test_the_last_run_ages_until_no_further_one_is_expected(life, is_retired):
-    finding(life, "web", "failed", last_run=life.now_us + 1000 * HOUR_US)
+    finding(life, "web", "deleted", last_run=life.now_us + 1000 * HOUR_US)
     life.now_us += 40 * HOUR_US
     assert sums(life)["zones"]["fra"]["last_run_s"] == sums(life)["last_run_s"] == 40 * 3600
     if is_retired:

@@ -114,10 +114,12 @@ async def test_the_report_by_server_has_the_owners_that_keystone_lacks_without_w
         await until(lambda: ams.gateway.identity.copy_owners.doubted is not None, "the count")
         rotated = await backup("b", OF_FRA)
         # Nova shares an administrator's backup with the server's project.
-        made = {"owner": admins, "owner_id": tenant, "image_type": "backup", "instance_uuid": "c", **FORMATS}
+        made = {"owner_id": tenant, "image_type": "backup", "instance_uuid": "c", **FORMATS}
         shared = await fra.create(user="root", visibility="shared", **made)
         assert await fra.status("POST", f"{shared['self']}/members", user="root", json={"member": tenant}) == 200
         await fra.upload(shared, b"disk", user="root")
+        # The project of root's token is not in this Keystone.
+        assert await fra.patch(shared, {"op": "replace", "path": "/owner", "value": admins}, user="root") == 200
         await reported(client, 3)
         await servers_are(client, "safe", "owner_unknown", "owner_unknown")
         await fra.create(user="root", owner=OF_FRA, image_type="backup", instance_uuid="b")

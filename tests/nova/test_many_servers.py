@@ -106,10 +106,10 @@ def test_a_kill_at_each_point_and_a_repetition_give_one_backup_and_one_server(ho
         assert [one["status"] for one in home.all_backups() if one["backup_type"] == f"point-{point}"] == ["active"]
         if has_ended:
             break
-    assert point == 4, "createBackup has three points"
+    assert point >= 10, "createBackup, and the findings before and after it"
 
     rotating = "backup --keep 1"
-    for point in (1, 2, 3):
+    for point in (4, 5, 6):  # of the delete, after the first findings
         newest = home.outcomes("backup --min-age 0")["web"]["backup"]
         assert watched(home, rotating, point) is None
         assert home.results(rotating) == {"web": "up to date"}
@@ -242,7 +242,7 @@ def test_an_edited_description_gains_no_rights_and_an_old_backup_gets_a_flavor_t
     forced = other.outcomes(f"{RESTORE} --availability-zone nova:{OTHER}-host {ids['mapped']}", 1)
     assert "403" in forced["mapped"]["reason"]
 
-    assert "name it with --admin-project" in other.zonegw_server(f"{RESTORE} {ids['old']}", 1)
+    assert set(other.results(f"{RESTORE} --dry-run {ids['old']}").values()) == {"ready"}, "made by an administrator"
     restored = other.outcomes(f"{RESTORE} --admin-project {home.keystone.project_id} {' '.join(ids.values())}", 1)
     assert restored["flavor"]["reason"].startswith("missing: flavor 'bobs'")
     assert restored["network"]["reason"] == "missing: shared network 'secret'"

@@ -159,6 +159,8 @@ def test_a_burnt_zones_servers_come_back_with_one_command_and_are_protected_agai
     cloud.raftreg(f"zone retire {HOME} --new-home {OTHER} --force")
     assert other.results(restore)["web"] == "there already"
     cloud.raftreg(f"server forget {' '.join(one['instance_uuid'] for one in backups.values())}")
+    assert "on-volume" in cloud.raftreg("server list --state at_risk", 5), "it had no backup, and is lost"
+    cloud.raftreg(f"server forget {first['on-volume']['server']}")
     assert {one["name"] for one in json.loads(cloud.raftreg("server list --json"))["servers"]} == set(ids)
     assert other.results("backup") == dict.fromkeys(ids, "up to date")
 
